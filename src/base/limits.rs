@@ -136,7 +136,7 @@ pub const PEER_STALL_MAX: Duration = Duration::from_secs(15);
 pub const PEER_SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
 /// How long sender and receiver try to resume a snapshot transfer after its connection broke.
 pub const PEER_SNAPSHOT_RESUME_MAX: Duration = Duration::from_secs(60);
-/// Pause before the first attempt to reconnect to a peer. It doubles after each failure.
+/// Pause before the first attempt to reconnect to a peer. It grows after each failure.
 pub const PEER_RETRY_MIN: Duration = Duration::from_millis(25);
 /// Longest pause between attempts to reconnect to a peer.
 pub const PEER_RETRY_MAX: Duration = Duration::from_secs(1);

@@ -1,6 +1,7 @@
 //! Other members, and the addresses that their peer URLs name.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use urd_base::ids::MemberId;
@@ -35,6 +36,12 @@ pub enum PeerEndpoint {
 }
 
 impl PeerAddress {
+    /// Whether the address depends on the resolver of the machine that dials it.
+    #[must_use]
+    pub fn has_host_name(&self) -> bool {
+        matches!(&self.endpoint, PeerEndpoint::Tcp { host, .. } if host.parse::<IpAddr>().is_err())
+    }
+
     /// The host name that the member's certificate must have. For a unix socket it is the file's name, as in etcd.
     pub(super) fn server_name(&self) -> &str {
         match &self.endpoint {

@@ -16,7 +16,6 @@ use super::error::RefusalReason;
 use super::frame::{self, ConnectionPurpose, Hello, PeerFrameKind};
 use super::occupant::ProcessId;
 use super::remote::{RemotePeer, RemotePeers, Standing};
-use super::shared::TransportState;
 
 /// Most connections that are accepted at a time from processes that are not members.
 const NON_MEMBER_CONNECTIONS_MAX: usize = 64;
@@ -38,61 +37,61 @@ pub(super) enum Caller {
     NonMember,
 }
 
-impl TransportState {
+impl RemotePeers {
     /// Decides whether to accept a connection. Two members first exchange cards, and the disk of an accepted member is recorded.
     pub(super) async fn admit(
         self: &Rc<Self>,
-        peers: &Rc<RemotePeers>,
+
         hello: &Hello,
         stream: &mut FrameStream,
     ) -> Result<Caller, Refused> {
         self.check_cluster(hello)?;
         if !hello.is_from_member() {
-            return self.check_hello(peers, hello).map(|()| Caller::NonMember);
+            return self.check_hello(hello).map(|()| Caller::NonMember);
         }
         let introduction = self.exchange_cards(hello, stream).await;
         let (process, card) =
             introduction.map_err(|broken| (RefusalReason::Malformed, broken.to_string()))?;
         if card.is_none() {
-            self.check_hello(peers, hello)?;
+            self.check_hello(hello)?;
         }
         // A clone is refused before its card counts, so that it leaves no trace.
         let mut is_at_recorded_address = false;
-        if hello.from == self.options.member {
+        if hello.from == self.shared.options.member {
             return Err(self.refuse_clone(hello.from, process, card.as_ref()));
         }
-        if let Some(peer) = peers.get(hello.from) {
+        if let Some(peer) = self.get(hello.from) {
             if !self.counts_as(&peer, process).await {
                 return Err(self.refuse_clone(peer.id, process, card.as_ref()));
             }
             is_at_recorded_address = peer.occupant.borrow().is_at_recorded_address;
         }
         if let Some(card) = &card {
-            self.records.meet(hello.from, card, is_at_recorded_address);
+            self.shared.records.meet(hello.from, card, is_at_recorded_address);
         }
         let card = card.unwrap_or_default();
-        let comparison = self.compare_card(hello.from, &card);
+        let comparison = self.shared.compare_card(hello.from, &card);
         // Check the membership only if the raft logs agree, as they do if just one of the two has a new disk. A member with
         // another log must not be refused as removed: it would stop, and its data would seem worthless.
         if matches!(comparison, Ok(()) | Err(CardMismatch::Disk { .. })) {
-            self.check_hello(peers, hello)?;
-            if peers.get(hello.from).is_none() && !self.may_have_missed(peers, hello, &card) {
+            self.check_hello(hello)?;
+            if self.get(hello.from).is_none() && !self.may_have_missed(hello, &card) {
                 let text = format!("member {} is not known here", hello.from);
                 return Err((RefusalReason::Unknown, text));
             }
         }
         // Refuse only this connection: in an earlier release, the process may be a second one with the member's id.
         comparison.map_err(|mismatch| {
-            (RefusalReason::History, self.report_mismatch(hello.from, mismatch))
+            (RefusalReason::History, self.shared.report_mismatch(hello.from, mismatch))
         })?;
-        let peer = peers.get(hello.from).unwrap_or_else(|| {
+        let peer = self.get(hello.from).unwrap_or_else(|| {
             tracing::info!(member = %hello.from, "accepting a member that was added while this one was away");
-            peers.add(self, hello.from, Vec::new(), Standing::Unlisted)
+            self.add(hello.from, Vec::new(), Standing::Unlisted)
         });
         if !self.counts_as(&peer, process).await {
             return Err(self.refuse_clone(peer.id, process, Some(&card)));
         }
-        peer.record_disk(self, &card).await;
+        peer.record_disk(&self.shared, &card).await;
         Ok(Caller::Member(peer, process))
     }
 
@@ -106,8 +105,8 @@ impl TransportState {
         if !self.shares_feature(hello, Feature::Histories) {
             return Ok((process, None));
         }
-        let timeout = self.options.handshake_timeout();
-        writer.write_frame(PeerFrameKind::Card, &self.encode_card(), timeout).await?;
+        let timeout = self.shared.options.handshake_timeout();
+        writer.write_frame(PeerFrameKind::Card, &self.shared.encode_card(), timeout).await?;
         reader.body_bytes_max = limits::UNKNOWN_PEER_REQUEST_BYTES_MAX;
         let mut frame = reader.read_frame_within(timeout).await?;
         if let (PeerFrameKind::Process, body) = &frame {
@@ -122,7 +121,8 @@ impl TransportState {
 
     /// Whether both this member and the sender of `hello` understand `feature`.
     pub(super) fn shares_feature(&self, hello: &Hello, feature: Feature) -> bool {
-        let common_version = self.options.supported_versions.common(hello.supported_versions);
+        let common_version =
+            self.shared.options.supported_versions.common(hello.supported_versions);
         common_version.is_some_and(|version| version.has(feature))
     }
 
@@ -131,15 +131,15 @@ impl TransportState {
         if peer.occupant.borrow().is(process) {
             return true;
         }
-        let claimed_at = self.host.now();
-        let asking = Box::pin(peer.process_at_recorded_address(self));
+        let claimed_at = self.shared.host.now();
+        let asking = Box::pin(peer.process_at_recorded_address(&self.shared));
         let at_address =
             or(async { asking.await.ok() }, after(self.address_check_expired(peer), None)).await;
         if let Some(at_address) = at_address {
             peer.found_at_recorded_address(at_address);
         } else if peer.is_connected() && !peer.occupant.borrow().is(process) {
             // The connections of a machine that has lost power stay open, so only a pong proves that the occupant runs.
-            self.host.sleep_until(claimed_at + ADDRESS_CHECK_TIMEOUT).await;
+            self.shared.host.sleep_until(claimed_at + ADDRESS_CHECK_TIMEOUT).await;
         }
         let has_sent_pong = peer.is_connected() && peer.liveness.last_pong.get() > Some(claimed_at);
         let counts =
@@ -150,8 +150,8 @@ impl TransportState {
 
     /// The refusal of a second process with the id `member`. Only the applied index of its card counts, as a floor for votes.
     fn refuse_clone(&self, member: MemberId, process: ProcessId, card: Option<&Card>) -> Refused {
-        if let Some(card) = card.filter(|card| self.compare_card(member, card).is_ok()) {
-            self.vote_floor.raise(card.marks.applied, self.host.now());
+        if let Some(card) = card.filter(|card| self.shared.compare_card(member, card).is_ok()) {
+            self.shared.vote_floor.raise(card.marks.applied, self.shared.host.now());
         }
         let text = format!(
             "process {process} is a clone of member {member}: another process runs as that member, or did so beside this one. \
@@ -165,46 +165,46 @@ impl TransportState {
     /// would make the real member seem gone, and let a clone in. If the caller gives up meanwhile, its next attempt finds the
     /// verdict.
     async fn address_check_expired(&self, peer: &RemotePeer) {
-        self.host.sleep(ADDRESS_CHECK_TIMEOUT).await;
+        self.shared.host.sleep(ADDRESS_CHECK_TIMEOUT).await;
         let addresses = peer.addresses.borrow().clone();
         let lookups = async {
             for address in &addresses {
                 if let PeerEndpoint::Tcp { host, port } = &address.endpoint {
-                    self.host.resolve(host, *port).await.ok();
+                    self.shared.host.resolve(host, *port).await.ok();
                 }
             }
         };
-        self.host.within(ADDRESS_LOOKUP_MAX, lookups).await;
+        self.shared.host.within(ADDRESS_LOOKUP_MAX, lookups).await;
     }
 
     /// Whether the unknown sender of `hello` may have been added by an entry that this member lacks. The sender may then need
     /// this member's vote, or be its leader. With a listed leader there is no such need: that leader will send the entry.
-    fn may_have_missed(&self, peers: &RemotePeers, hello: &Hello, card: &Card) -> bool {
-        let own_id = self.options.member;
-        let is_listed = |id| id == own_id || peers.get(id).is_some_and(|peer| peer.is_listed());
-        let unlisted_peers = peers.by_id.borrow().values().filter(|peer| !peer.is_listed()).count();
+    fn may_have_missed(&self, hello: &Hello, card: &Card) -> bool {
+        let own_id = self.shared.options.member;
+        let is_listed = |id| id == own_id || self.get(id).is_some_and(|peer| peer.is_listed());
+        let unlisted_peers = self.by_id.borrow().values().filter(|peer| !peer.is_listed()).count();
         // Without an address, only callbacks reach the sender.
         self.shares_feature(hello, Feature::Callbacks)
-            && !self.options.skips_raft_connections
-            && card.marks.applied > self.records.card().marks.applied
-            && !self.handler.leader().is_some_and(is_listed)
+            && !self.shared.options.skips_raft_connections
+            && card.marks.applied > self.shared.records.card().marks.applied
+            && !self.shared.handler.leader().is_some_and(is_listed)
             && unlisted_peers < UNLISTED_PEERS_MAX
     }
 
     /// Refuses all connections while this member stops, and members of other clusters. Member id 0 means a process that is not a
     /// member yet, and cluster id 0 one that would join any cluster.
     fn check_cluster(&self, hello: &Hello) -> Result<(), Refused> {
-        if self.is_stopping.get() {
+        if self.shared.is_stopping.get() {
             return Err((RefusalReason::Stopping, "this member is stopping".to_owned()));
         }
         let names_cluster = hello.is_from_member() || hello.cluster != ClusterId(0);
-        if names_cluster && ![hello.cluster, ClusterId(0)].contains(&self.options.cluster) {
-            let own_cluster = self.options.cluster;
+        if names_cluster && ![hello.cluster, ClusterId(0)].contains(&self.shared.options.cluster) {
+            let own_cluster = self.shared.options.cluster;
             let text =
                 format!("this is a member of cluster {own_cluster}, not of {}", hello.cluster);
             return Err((RefusalReason::Cluster, text));
         }
-        if hello.is_from_member() && self.options.member == MemberId(0) {
+        if hello.is_from_member() && self.shared.options.member == MemberId(0) {
             // With the reason `Stopping`, neither side logs a warning, and the member dials again later.
             return Err((RefusalReason::Stopping, "this process is not a member yet".to_owned()));
         }
@@ -212,15 +212,16 @@ impl TransportState {
     }
 
     /// Checks the ids and the versions of a process of this cluster, or of one that is not a member.
-    fn check_hello(&self, peers: &RemotePeers, hello: &Hello) -> Result<(), Refused> {
-        let own_id = self.options.member;
+    fn check_hello(&self, hello: &Hello) -> Result<(), Refused> {
+        let own_id = self.shared.options.member;
         // Check the sender's removal before the addressee's id (`hello.to`). A removed member must learn of its removal even if
         // it meant to reach a former member that had this member's URL.
-        if hello.is_from_member() && self.handler.was_removed(hello.from) {
+        if hello.is_from_member() && self.shared.handler.was_removed(hello.from) {
             let text = format!("member {} was removed from the cluster", hello.from);
             return Err((RefusalReason::Removed, text));
         }
-        self.check_versions(hello.from, hello.supported_versions)
+        self.shared
+            .check_versions(hello.from, hello.supported_versions)
             .map_err(|text| (RefusalReason::Version, text))?;
         // The addressee 0 means whichever member listens at this address.
         if hello.to != MemberId(0) && hello.to != own_id {
@@ -228,7 +229,7 @@ impl TransportState {
             // Keep etcd's wording: container entrypoint scripts delete the member's data when they find this text in its log. As
             // in etcd, it is logged only if the sender is a known member.
             const ID_MISMATCH: &str = "ignored streaming request; ID mismatch";
-            if peers.get(hello.from).is_some() && self.should_log(ID_MISMATCH) {
+            if self.get(hello.from).is_some() && self.shared.should_log(ID_MISMATCH) {
                 tracing::warn!("remote-peer-id" = %hello.from, "{ID_MISMATCH}: {text}");
             }
             return Err((RefusalReason::WrongMember, text));
@@ -239,7 +240,7 @@ impl TransportState {
                 return Err((RefusalReason::NotAllowed, text));
             }
             // Each open connection of a non-member holds a clone of this `Rc`.
-            if Rc::strong_count(&self.non_member_connections) > NON_MEMBER_CONNECTIONS_MAX {
+            if Rc::strong_count(&self.shared.non_member_connections) > NON_MEMBER_CONNECTIONS_MAX {
                 let text = "too many connections of processes that are not members".to_owned();
                 return Err((RefusalReason::Busy, text));
             }

@@ -24,7 +24,7 @@ use super::host::ByteStream;
 use super::occupant::ProcessId;
 use super::remote::{RemotePeer, RemotePeers};
 use super::replies::ReplyQueue;
-use super::shared::{ResponseFuture, TransportOptions, TransportState};
+use super::shared::{ResponseFuture, TransportOptions};
 use super::snapshot_reader::accept::accept_snapshot;
 use super::upgrade::{self, Opening};
 
@@ -35,18 +35,18 @@ const PEER_CONTROL_BYTES_MAX: usize = 64 * 1024;
 
 const _: () = assert!(Card::BYTES_MAX <= PEER_CONTROL_BYTES_MAX);
 
-impl TransportState {
+impl RemotePeers {
     /// Serves a connection from `address` to the peer port until it ends. If `refusal_text` is set, refuses the handshake.
     pub(super) async fn serve(
         self: &Rc<Self>,
-        peers: &Rc<RemotePeers>,
+
         stream: Box<dyn ByteStream>,
         address: &str,
         refusal_text: Option<String>,
     ) {
-        let mut stream = split_stream(&self.host, stream, PEER_HELLO_BYTES_MAX);
+        let mut stream = split_stream(&self.shared.host, stream, PEER_HELLO_BYTES_MAX);
         match self.accept_upgrade(&mut stream, address).await {
-            Ok(()) => self.serve_frames(peers, stream, address, refusal_text).await,
+            Ok(()) => self.serve_frames(stream, address, refusal_text).await,
             Err(broken) => tracing::debug!(address, "no upgrade: {broken}"),
         }
     }
@@ -57,12 +57,12 @@ impl TransportState {
         (reader, writer): &mut FrameStream,
         address: &str,
     ) -> Result<(), BrokenConnection> {
-        let timeout = self.options.handshake_timeout();
+        let timeout = self.shared.options.handshake_timeout();
         match reader.read_preamble(timeout, upgrade::parse_opening).await? {
             Opening::Frames => Ok(()),
             Opening::Upgrade => writer.write(upgrade::ACCEPTED, timeout).await,
             Opening::StrippedUpgrade => {
-                if self.should_log(upgrade::PROXY_REMEDY) {
+                if self.shared.should_log(upgrade::PROXY_REMEDY) {
                     tracing::warn!(address, "refused a connection: {}", upgrade::PROXY_REMEDY);
                 }
                 writer.write(upgrade::REJECTED, timeout).await?;
@@ -75,15 +75,15 @@ impl TransportState {
     /// Serves a stream from its HELLO until it ends.
     pub(super) async fn serve_frames(
         self: &Rc<Self>,
-        peers: &Rc<RemotePeers>,
+
         mut stream: FrameStream,
         address: &str,
         refusal_text: Option<String>,
     ) {
-        let admission = match stream.0.read_hello(self.options.handshake_timeout()).await {
+        let admission = match stream.0.read_hello(self.shared.options.handshake_timeout()).await {
             Ok(Some(hello)) => match refusal_text {
                 Some(text) => Err((RefusalReason::NotAllowed, text)),
-                None => self.admit(peers, &hello, &mut stream).await.map(|caller| (hello, caller)),
+                None => self.admit(&hello, &mut stream).await.map(|caller| (hello, caller)),
             },
             Ok(None) => {
                 tracing::debug!(address, "the first frame is not a hello");
@@ -117,7 +117,8 @@ impl TransportState {
         caller: Caller,
         (mut reader, writer): FrameStream,
     ) -> Result<(), BrokenConnection> {
-        let TransportOptions { supported_versions, leader_priority, stall_max, .. } = self.options;
+        let TransportOptions { supported_versions, leader_priority, stall_max, .. } =
+            self.shared.options;
         let welcome =
             Welcome { supported_versions, leader_priority, process: self.process_id_for(hello) };
         writer.write_frame(PeerFrameKind::Welcome, &welcome.encode(), stall_max).await?;
@@ -130,14 +131,16 @@ impl TransportState {
                 "invariant: a process that is not a member is admitted only for requests"
             );
             // The reference count of `non_member_connections` limits the connections of non-members. This clone counts this one.
-            let _counted = Rc::clone(&self.non_member_connections);
+            let _counted = Rc::clone(&self.shared.non_member_connections);
             let reading = self.serve_requests(None, &mut reader, &replies);
             return or(reading, replies.write_to(&writer, stall_max)).await;
         };
         peer.check_occupant(process)?;
         peer.supported_versions.set(Some(hello.supported_versions));
         match hello.purpose {
-            ConnectionPurpose::Snapshot => accept_snapshot(self, &peer, reader, writer).await,
+            ConnectionPurpose::Snapshot => {
+                accept_snapshot(&self.shared, &peer, reader, writer).await
+            }
             ConnectionPurpose::Callback => {
                 peer.callbacks.deliver((reader, writer));
                 Ok(())
@@ -151,7 +154,7 @@ impl TransportState {
     /// The process id for a WELCOME. A peer gets it either in both directions or in neither.
     fn process_id_for(&self, hello: &Hello) -> ProcessId {
         if self.shares_feature(hello, Feature::Histories) {
-            self.process
+            self.shared.process
         } else {
             ProcessId::UNKNOWN
         }
@@ -168,7 +171,7 @@ impl TransportState {
     ) -> Result<(), BrokenConnection> {
         let is_control = hello.purpose == ConnectionPurpose::Control;
         if is_control {
-            peer.liveness.record_incoming_connection(self.host.now());
+            peer.liveness.record_incoming_connection(self.shared.host.now());
         }
         if self.shares_feature(hello, Feature::Callbacks) {
             peer.callbacks.add_channel(replies);
@@ -181,9 +184,9 @@ impl TransportState {
                 purpose => self.receive_messages(peer, purpose, &mut reader, replies).await,
             }
         };
-        let serving = or(reading, replies.write_to(&writer, self.options.stall_max));
+        let serving = or(reading, replies.write_to(&writer, self.shared.options.stall_max));
         // The check comes first, so that no message of a replaced process is read.
-        let end = or(peer.wait_until_removed_or_incompatible(self, process), serving).await;
+        let end = or(peer.wait_until_removed_or_incompatible(&self.shared, process), serving).await;
         peer.callbacks.remove_channel(replies);
         if is_control {
             peer.liveness.record_end_of_incoming_connection();
@@ -194,7 +197,7 @@ impl TransportState {
     /// Sends a REFUSAL frame, and closes the connection. Logs the refusal, unless this member is stopping or has logged it
     /// lately.
     async fn refuse(&self, address: &str, writer: &PeerFrameWriter, (reason, text): Refused) {
-        if reason != RefusalReason::Stopping && self.should_log(&text) {
+        if reason != RefusalReason::Stopping && self.shared.should_log(&text) {
             tracing::warn!(address, ?reason, "refused a connection: {text}");
         }
         let refusal = frame::encode_refusal(reason, &text);
@@ -220,28 +223,28 @@ impl TransportState {
         };
         loop {
             let (kind, body) =
-                replies.read_frame(reader, self.options.incoming_silence_max()).await?;
+                replies.read_frame(reader, self.shared.options.incoming_silence_max()).await?;
             peer.traffic.borrow_mut().received_bytes += (frame::HEAD_BYTES + body.len()) as u64;
             match kind {
                 PeerFrameKind::Message => {
-                    let message = message::decode(&body, peer.id, self.options.member)
+                    let message = message::decode(&body, peer.id, self.shared.options.member)
                         .map_err(frame::MalformedFrame::from)?;
                     // Only a later release knows the type of this message.
                     let Some(message) = message else { continue };
                     if message.get_msg_type() == MessageType::MsgAppend {
                         peer.traffic.borrow_mut().received_appends += 1;
                     }
-                    if self.passes_vote_floor(&message) {
-                        self.handler.message(message);
+                    if self.shared.passes_vote_floor(&message) {
+                        self.shared.handler.message(message);
                     }
                 }
-                // The peer's card, the ids of its raft log and of the members' data directories, has changed. It must still agree.
+                // The peer's card has changed. It must still agree.
                 PeerFrameKind::Card => {
                     let card = frame::decode_card(&body)?;
                     let is_at_recorded_address = peer.occupant.borrow().is_at_recorded_address;
-                    self.records.meet(peer.id, &card, is_at_recorded_address);
-                    if let Err(mismatch) = self.compare_card(peer.id, &card) {
-                        peer.disconnect_for_mismatch(self, mismatch);
+                    self.shared.records.meet(peer.id, &card, is_at_recorded_address);
+                    if let Err(mismatch) = self.shared.compare_card(peer.id, &card) {
+                        peer.disconnect_for_mismatch(&self.shared, mismatch);
                         return Err(BrokenConnection::CardMismatch);
                     }
                 }
@@ -271,7 +274,8 @@ impl TransportState {
         let running_requests = Rc::new(());
         loop {
             let request =
-                match replies.read_frame(reader, self.options.incoming_silence_max()).await? {
+                match replies.read_frame(reader, self.shared.options.incoming_silence_max()).await?
+                {
                     (PeerFrameKind::Ping, _) => continue,
                     (PeerFrameKind::Request, body) => RequestOrResponse::decode(body)?,
                     _ => return Err(BrokenConnection::unexpected_frame()),
@@ -279,10 +283,10 @@ impl TransportState {
             if Rc::strong_count(&running_requests) > limits::PEER_REQUESTS_MAX {
                 return Err(MalformedFrame::Body("too many requests at once").into());
             }
-            let response = self.handler.request(peer, request.kind, request.body);
+            let response = self.shared.handler.request(peer, request.kind, request.body);
             let replies = Rc::clone(replies);
             let counted = Rc::clone(&running_requests);
-            self.host.spawn(Box::pin(async move {
+            self.shared.host.spawn(Box::pin(async move {
                 respond(&replies, request.number, response).await;
                 drop(counted);
             }));

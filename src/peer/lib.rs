@@ -18,6 +18,7 @@
 //! sockets come from a [`PeerHost`], so the simulator runs the same code as the server.
 
 mod address;
+mod address_checks;
 mod admission;
 mod callbacks;
 mod connection;

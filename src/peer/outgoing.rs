@@ -36,11 +36,11 @@ impl RemotePeers {
     /// Adds a peer, and starts a task for each connection to it: one for requests and, except during a repair, two for raft.
     pub(super) fn add(
         self: &Rc<Self>,
-        shared: &Rc<TransportState>,
         id: MemberId,
         addresses: Vec<PeerAddress>,
         standing: Standing,
     ) -> Rc<RemotePeer> {
+        let shared = &self.shared;
         let peer = RemotePeer::new(id, addresses, standing);
         let former = self.by_id.borrow_mut().insert(id, Rc::clone(&peer));
         assert!(former.is_none(), "invariant: a peer is added once");
@@ -106,7 +106,8 @@ impl RemotePeer {
             let jitter = shared.jitter_source.borrow_mut().draw() % 100;
             let pause = shared.host.sleep(backoff.mul_f64(0.75 + jitter as f64 / 200.0));
             or(pause, self.liveness.peer_connected.notified()).await;
-            backoff = (backoff * 2).min(limits::PEER_RETRY_MAX);
+            // The pause grows slowly, so that a short outage, such as the restart of a proxy, ends before an election begins.
+            backoff = (backoff * 5 / 4).min(limits::PEER_RETRY_MAX);
         }
     }
 

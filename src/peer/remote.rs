@@ -235,9 +235,9 @@ impl RemotePeer {
     }
 }
 
-/// All peers by their ids.
-#[derive(Default)]
+/// All peers by their ids. Incoming connections are admitted and served here.
 pub(super) struct RemotePeers {
+    pub(super) shared: Rc<TransportState>,
     pub(super) by_id: RefCell<BTreeMap<MemberId, Rc<RemotePeer>>>,
 }
 

@@ -5,14 +5,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_lite::future::or;
-use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_base::race::after;
 
-use super::address::PeerAddress;
 use super::connection::FrameStream;
 use super::error::RefusalReason;
-use super::frame::{ConnectionPurpose, Hello, Welcome};
+use super::frame::{ConnectionPurpose, Welcome};
 use super::handshake::{ConnectionEnd, Greeting, HandshakeReply};
 use super::occupant::ProcessId;
 use super::remote::{RemotePeer, RemotePeers, Standing};
@@ -32,45 +30,6 @@ type Connected = Result<(FrameStream, ProcessId), ConnectionEnd>;
 enum Route {
     Dialled,
     CalledBack,
-}
-
-impl TransportState {
-    /// The process that responds as `member` at one of `addresses`.
-    ///
-    /// This member asks as a non-member, because the admission of a member would make the other side ask in return.
-    pub(super) async fn process_at(
-        &self,
-        member: MemberId,
-        addresses: &[PeerAddress],
-    ) -> Result<ProcessId, ConnectionEnd> {
-        let hello = Hello { from: MemberId(0), ..self.hello(member, ConnectionPurpose::Request) };
-        let (_, welcome) = self.dialler().greet_as_non_member(addresses, hello).await?;
-        Ok(welcome.process)
-    }
-
-    pub(super) async fn is_own_address(&self, addresses: &[PeerAddress]) -> Option<bool> {
-        Some(self.process_at(self.options.member, addresses).await.ok()? == self.process)
-    }
-
-    /// Shows this process's card to any other one at its recorded address, for that one's [floor](super::vote_floor). Ends when
-    /// this process responds there itself.
-    pub(super) async fn show_card_to_original(&self) {
-        let hello = self.hello(self.options.member, ConnectionPurpose::Request);
-        let greeting = Greeting { hello, introduction: &|| self.introduction() };
-        loop {
-            self.host.sleep(limits::PEER_RETRY_MAX).await;
-            let addresses = self.unconfirmed_addresses.borrow().clone().unwrap_or_default();
-            match self.is_own_address(&addresses).await {
-                Some(true) => break,
-                Some(false) => {
-                    let attempts = addresses.iter().map(|it| self.dialler().greet(it, greeting));
-                    self.dialler().first_success(attempts).await.ok();
-                }
-                None => {}
-            }
-        }
-        self.unconfirmed_addresses.take();
-    }
 }
 
 impl RemotePeer {
@@ -198,7 +157,7 @@ impl RemotePeer {
             let dialled = peer.dial(&shared, ConnectionPurpose::Callback).await;
             peer.callbacks.dialling.update(|count| count - 1);
             match dialled {
-                Ok((stream, _)) => shared.serve_frames(&peers, stream, "a callback", None).await,
+                Ok((stream, _)) => peers.serve_frames(stream, "a callback", None).await,
                 Err(end) => tracing::debug!(member = %peer.id, "cannot call a member back: {end}"),
             }
         });

@@ -1,5 +1,6 @@
 //! This member's connections with its peers, as the server uses them.
 
+use std::cell::RefCell;
 use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -48,10 +49,9 @@ impl PeerTransport {
         handler: Rc<dyn Handler>,
         records: Rc<dyn DiskRecords>,
     ) -> Rc<Self> {
-        Rc::new(Self {
-            shared: TransportState::new(options, host, handler, records),
-            peers: Rc::default(),
-        })
+        let shared = TransportState::new(options, host, handler, records);
+        let peers = Rc::new(RemotePeers { shared: Rc::clone(&shared), by_id: RefCell::default() });
+        Rc::new(Self { shared, peers })
     }
 
     /// Sets the list of peers, ignoring this member's own entry, and connects to new ones. A removed peer still gets its queued
@@ -74,7 +74,7 @@ impl PeerTransport {
             if let Some(peer) = self.peers.get(*id) {
                 peer.list_at(addresses);
             } else {
-                self.peers.add(&self.shared, *id, addresses.clone(), Standing::Listed);
+                self.peers.add(*id, addresses.clone(), Standing::Listed);
             }
         }
     }
@@ -97,8 +97,7 @@ impl PeerTransport {
     /// refuses the handshake with that text.
     pub fn serve(&self, stream: Box<dyn ByteStream>, origin: String, refusal_text: Option<String>) {
         let peers = Rc::clone(&self.peers);
-        self.shared
-            .spawn(async move |shared| shared.serve(&peers, stream, &origin, refusal_text).await);
+        self.shared.spawn(async move |_| peers.serve(stream, &origin, refusal_text).await);
     }
 
     /// Whether the process that responds as this member at `addresses` is this very one. `None` if none does.
