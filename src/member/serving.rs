@@ -111,7 +111,9 @@ impl fmt::Display for ServingState {
                 "publishing this member's URLs, comparing its data, or enabling authentication"
             }
             Self::Serving => "serving clients",
-Self::Outvoted => "most voters have other data, so this member serves no clients; see docs/histories.md",
+            Self::Outvoted => {
+                "most voters have other data, so this member serves no clients; see docs/histories.md"
+            }
             Self::Superseded(supersession) => return supersession.fmt(f),
         })
     }

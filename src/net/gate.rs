@@ -32,7 +32,7 @@ pub(super) async fn pass(
         ClientGate::Refusing => Poll::Ready(Some(Scope::NotReady)),
         ClientGate::Holding => {
             control.enter_phase(ConnectionPhase::Held, connections.current_tick());
-            match transport.peek(context, HELD_BYTES_MAX, is_liveness_probe) {
+            match transport.peek(context, HELD_BYTES_MAX, is_probe_or_console) {
                 Some(true) => Poll::Ready(Some(Scope::NotReady)),
                 Some(false) if !control.must_drain.get() => Poll::Pending,
                 _ => Poll::Ready(None),
@@ -44,11 +44,11 @@ pub(super) async fn pass(
     scope
 }
 
-/// Whether `bytes` begin with an HTTP/1 request for `/livez` or `/health?serializable=true`.
-fn is_liveness_probe(bytes: &[u8]) -> bool {
+/// Whether `bytes` begin with an HTTP/1 request for `/livez`, `/health?serializable=true` or the console.
+fn is_probe_or_console(bytes: &[u8]) -> bool {
     let target = bytes.split(|byte| *byte == b' ').nth(1).unwrap_or_default();
     match target.strip_prefix(b"/health?") {
         Some(query) => query.split(|byte| *byte == b'&').any(|it| it == b"serializable=true"),
-        None => target.starts_with(b"/livez"),
+        None => target.starts_with(b"/livez") || target.starts_with(b"/console"),
     }
 }

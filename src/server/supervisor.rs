@@ -92,7 +92,7 @@ pub fn run(
         // `starting` does nothing once the member is ready. After the data are open, the log shard handles signals.
         if is_open() {
             let state = shared.publication.load().serving;
-            if state.is_starting() {
+            if !state.may_serve() {
                 manager.starting(&state.to_string());
             }
         } else {

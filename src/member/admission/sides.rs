@@ -6,7 +6,7 @@
 //! - The peer is *in place*: it runs at the address that this member's list has for a started member.
 //! - The peer has a *sighting*: it has earlier worked with a process at this member's address, and remembers its member list.
 //!
-//! Sides with the same voters need no rule, since only one of them can have a quorum.
+//! Sides with nearly the same voters need no rule, since only one of them can have a quorum.
 
 #[cfg(test)]
 mod tests;
@@ -37,6 +37,10 @@ struct Sighting {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Encounters {
     pub superseded: Option<Supersession>,
+    /// Whether this process has itself met the side that continues. A verdict from before its start may be obsolete, for example
+    /// if the operator has undone the recovery, and must not spread.
+    #[serde(skip)]
+    is_witness: bool,
     sightings: BTreeMap<MemberId, Sighting>,
     /// The timelines of other sides that have competed for this cluster's addresses.
     rivals: BTreeSet<Timeline>,
@@ -51,7 +55,7 @@ impl Encounters {
     pub(super) fn after_forcing(mut self) -> Self {
         self.former_members.append(&mut self.sightings);
         self.overruled.append(&mut self.rivals);
-        Self { superseded: None, ..self }
+        Self { superseded: None, is_witness: false, ..self }
     }
 
     pub(super) fn standing(
@@ -82,6 +86,7 @@ impl Encounters {
             generation: members.generation(),
             timeline: members.history().map(|history| history.timeline),
             superseded: self.superseded,
+            is_witness: self.is_witness,
             ancestors: branches.map(|it| it.parent).chain(self.overruled.iter().copied()).collect(),
             removed: members.removed().to_vec(),
             seats: members.iter().map(seat).collect(),
@@ -102,7 +107,7 @@ impl Encounters {
         is_at_recorded_address: bool,
     ) {
         let (Some(own), Some(peer)) = (&own_card.standing, &peer_card.standing) else { return };
-        if self.superseded.is_some() || own.member == peer.member {
+        if self.is_witness || own.member == peer.member {
             return;
         }
         // The peer's own check of its address counts too, since this member may be unable to dial it.
@@ -116,8 +121,8 @@ impl Encounters {
         let comparison = own_card.check(own.member, peer.member, peer_card);
         let is_other_log = matches!(comparison, Err(CardMismatch::History { .. }));
         if let Some(verdict) = peer.superseded {
-            if !is_other_log && meeting.shares(verdict) {
-                self.superseded = Some(verdict);
+            if peer.is_witness && !is_other_log && meeting.shares(verdict) {
+                self.superseded.get_or_insert(verdict);
             }
             return;
         }
@@ -125,7 +130,10 @@ impl Encounters {
             true => meeting.judge_other_log(&self.former_members),
             false => meeting.judge_same_log(matches!(comparison, Err(CardMismatch::Fork { .. }))),
         };
-        self.superseded = cause.map(|cause| Supersession { by: peer.member, cause });
+        if let Some(cause) = cause {
+            self.superseded.get_or_insert(Supersession { by: peer.member, cause });
+            self.is_witness = true;
+        }
         let is_rival = cause.is_some() || (is_other_log && place.is_some());
         if is_rival && self.rivals.len() < RIVALS_MAX {
             self.rivals.extend(peer.timeline);
@@ -169,7 +177,9 @@ impl Meeting<'_> {
                     && self.lacks_changes(generation, verdict.by)
             }
         };
-        is_same_side && self.place.is_some()
+        // The witness may have an outdated member list, or have met this member before a recovery was undone.
+        let is_refuted = verdict.by == self.own.member || self.own.removed.contains(&verdict.by);
+        is_same_side && self.place.is_some() && !is_refuted
     }
 
     /// Whether this member's list is not a successor of one that had `generation` and included `member`.
@@ -200,7 +210,7 @@ impl Meeting<'_> {
     /// Finds out whether this side runs on old copies that have elected their own leader. Until then a copy can catch up.
     fn judge_same_log(&self, has_forked: bool) -> Option<SupersessionCause> {
         let Self { own, peer, .. } = *self;
-        if own.voters().map(|seat| seat.id).eq(peer.voters().map(|seat| seat.id)) {
+        if own.outvotes(peer) {
             return None;
         }
         // The marks of a very old copy show no fork. However, with the real leader it would have caught up on the changes.

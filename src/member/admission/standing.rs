@@ -3,7 +3,7 @@
 //! ```text
 //! standing   member | flags | advertised address | verified address | generation | timeline
 //!            | superseded by | cause | generation of the cause | ancestors | removed ids | seats
-//! flags      1 has a leader, 2 has caught up
+//! flags      1 has a leader, 2 has caught up, 4 is a witness
 //! cause      0 none, 1 recovery, 2 old copy, 3 foreign data
 //! seat       id | address | flags (1 voter, 2 started) | sighted generation
 //! ```
@@ -39,7 +39,8 @@ impl AddressHash {
 pub struct Whereabouts {
     /// From `--initial-advertise-peer-urls`. The member list of an old copy may still have an earlier address.
     pub advertised: Option<AddressHash>,
-    /// The listed address of the member, once the process has dialled it and reached itself.
+    /// The listed address of the member, once the process has dialled it and reached itself. Never set for a host name,
+    /// which the machine of a restore drill may resolve to itself.
     pub verified: Option<AddressHash>,
 }
 
@@ -65,6 +66,8 @@ pub struct Standing {
     pub(super) generation: u64,
     pub(super) timeline: Option<Timeline>,
     pub(super) superseded: Option<Supersession>,
+    /// Whether the process has itself met the side that has superseded it.
+    pub(super) is_witness: bool,
     /// The timelines from which this one descends, and those that an operator has overruled by forcing it.
     pub(super) ancestors: Vec<Timeline>,
     pub(super) removed: Vec<MemberId>,
@@ -80,6 +83,14 @@ impl Standing {
 
     pub(super) fn voters(&self) -> impl Iterator<Item = &Seat> {
         self.seats.iter().filter(|seat| seat.is_voter)
+    }
+
+    /// Whether these voters are a majority in the list of `other` too, and any quorum of theirs leaves that side without one.
+    pub(super) fn outvotes(&self, other: &Self) -> bool {
+        let quorum = |side: &Self| side.voters().count() / 2 + 1;
+        let common = self.voters().filter(|own| other.voters().any(|it| it.id == own.id)).count();
+        let all = self.voters().count() + other.voters().count() - common;
+        common >= quorum(other) && quorum(self) + quorum(other) > all
     }
 
     /// The address that the member's own list has for it.
@@ -107,7 +118,9 @@ impl Standing {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         let flags = |first: bool, second: bool| u64::from(first) | (u64::from(second) << 1);
         let Whereabouts { advertised, verified } = self.whereabouts;
-        put_numbers(out, &[self.member.0, flags(self.has_leader, self.has_caught_up)]);
+        let own_flags =
+            flags(self.has_leader, self.has_caught_up) | (u64::from(self.is_witness) << 2);
+        put_numbers(out, &[self.member.0, own_flags]);
         put_numbers(out, &[advertised, verified].map(|address| address.map_or(0, |it| it.0)));
         put_numbers(out, &[self.generation, self.timeline.map_or(0, |it| it.0)]);
         let verdict = self.superseded.map(|Supersession { by, cause }| match cause {
@@ -140,6 +153,7 @@ impl Standing {
             member: MemberId(member),
             has_leader: flags & 1 != 0,
             has_caught_up: flags & 2 != 0,
+            is_witness: flags & 4 != 0,
             whereabouts: Whereabouts { advertised, verified },
             generation,
             timeline: Timeline::unless_zero(timeline),

@@ -13,7 +13,7 @@ use urd_shard::mesh::port::{Port, post_to_all};
 use urd_shard::table::LOG_SHARD;
 use urd_start::listeners::listen::Listening;
 
-/// Time for which a starting member lets clients wait, as etcd does, before it refuses them and serves its console.
+/// Time for which a member without a leader lets clients wait, as etcd does, before it refuses them and serves its console.
 const CONSOLE_DELAY: Duration = Duration::from_secs(10);
 
 /// The tasks that accept connections. Dropping this stops them.
@@ -65,7 +65,7 @@ impl Accepting {
             ServingState::Serving => ClientGate::Open,
             _ if state.has_yielded() => ClientGate::Refusing,
             ServingState::AwaitingLeader if has_conflicts() => ClientGate::Refusing,
-            _ if is_console_due() => ClientGate::Refusing,
+            ServingState::AwaitingLeader if is_console_due() => ClientGate::Refusing,
             _ => ClientGate::Holding,
         };
         if std::mem::replace(&mut self.gate, gate) != gate {

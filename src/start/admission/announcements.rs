@@ -34,7 +34,7 @@ impl Announcer {
         Rc::new(Self { certificate: Arc::clone(certificate), busy: RefCell::default() })
     }
 
-    /// Sends the encoded `status` to the address of `member`. A failure is ignored, since the next refusal causes another attempt.
+    /// Sends the encoded `status` to the address of `member`. A failure is ignored, since each refusal causes another attempt.
     pub fn announce(self: &Rc<Self>, member: Member, status: Bytes) {
         if !self.busy.borrow_mut().insert(member.id) {
             return;

@@ -13,7 +13,7 @@ use urd_base::ids::MemberId;
 use urd_member::admission::{AddressHash, Card, DiskRecord, TermMarks, Whereabouts};
 use urd_member::supersession::Supersession;
 use urd_monitoring::metrics::Metrics;
-use urd_peer::{DiskRecorded, DiskRecords, PeerTransport};
+use urd_peer::{DiskRecorded, DiskRecords, PeerAddress, PeerTransport};
 use urd_runtime as runtime;
 use urd_store::history::Recorded;
 
@@ -96,6 +96,7 @@ impl Roster {
     /// card then says so to peers that cannot dial this member themselves.
     pub async fn verify_address(self: Rc<Self>, transport: Weak<PeerTransport>) {
         let Some(member) = &self.open_member else { return };
+        let mut reached_address = None;
         let mut pause = RETRY_PAUSE_MIN;
         loop {
             runtime::sleep(pause).await;
@@ -104,12 +105,14 @@ impl Roster {
             let Some(listed) = members.get(self.own_id) else { continue };
             let address = Some(AddressHash::of(&listed.peer_ur_ls));
             let has_had_peers = members.len() + members.removed().len() > 1;
-            if !has_had_peers || self.verified_address.get() == address {
+            if !has_had_peers || reached_address == address {
                 continue;
             }
             let addresses: Vec<_> = peer_urls(listed).iter().map(peer_address).collect();
             let is_own = transport.is_own_address(&addresses).await == Some(true);
-            self.verified_address.set(if is_own { address } else { None });
+            reached_address = if is_own { address } else { None };
+            let has_names = addresses.iter().any(PeerAddress::has_host_name);
+            self.verified_address.set(if has_names { None } else { reached_address });
             pause = if is_own { RETRY_PAUSE_MIN } else { RETRY_PAUSE_MAX.min(2 * pause) };
             transport.show_card();
         }

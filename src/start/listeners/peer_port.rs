@@ -1,7 +1,7 @@
 //! Serves the peer addresses. Members connect to them, and scripts send HTTP requests, as to etcd.
 //!
-//! With TLS, members ask for the protocol [`PROTOCOL`] by ALPN. Without TLS, or behind a proxy that terminates it, the first bytes
-//! show whether the connection is a member's.
+//! With TLS, members ask for the protocol [`PROTOCOL`] by ALPN. Without TLS, or behind a proxy that terminates it, the first
+//! bytes show whether the connection is a member's.
 
 use std::io;
 use std::rc::Rc;

@@ -42,6 +42,7 @@ impl Process {
     fn card(&self) -> Card {
         let mut standing = self.standing.clone();
         standing.superseded = self.encounters.superseded;
+        standing.is_witness = self.encounters.is_witness;
         standing.ancestors.extend(&self.encounters.overruled);
         for seat in &mut standing.seats {
             seat.sighted = self.encounters.sighted(seat.id, seat.address);
@@ -141,6 +142,31 @@ fn a_verdict_spreads_on_its_own_side_and_not_from_a_clone() {
     assert_eq!(of_three(3).meet(&former.clone().elsewhere()), None);
     // Forcing the superseded member reverses the decision.
     assert_eq!(verdicts(&survivor, &former.forced(3)), [Some(Recovery), None]);
+}
+
+#[test]
+fn a_verdict_that_may_be_obsolete_does_not_spread() {
+    let survivor = of_three(1).forced(2);
+    let mut former = of_three(2);
+    former.meet(&survivor);
+    assert_eq!(of_three(1).meet(&former), None);
+    assert_eq!(member(3, &[2, 3]).with(|it| it.removed.push(MemberId(1))).meet(&former), None);
+    // As after a restart.
+    former.encounters.is_witness = false;
+    assert_eq!(of_three(3).meet(&former), None);
+    former.meet(&survivor);
+    assert_eq!(of_three(3).meet(&former), Some(Recovery));
+}
+
+#[test]
+fn copies_yield_to_one_later_member_only_if_they_are_no_majority_with_it() {
+    let fourth = member(4, &[1, 2, 3, 4]).having_met_all().elected(7);
+    assert_eq!(verdicts(&of_three(1).elected(8), &fourth), [None, None]);
+    let second = member(2, &[1, 2]).having_met_all().elected(7);
+    assert_eq!(
+        verdicts(&member(1, &[1]).elected(8), &second),
+        [Some(OldCopy { generation: 4 }), None]
+    );
 }
 
 #[test]

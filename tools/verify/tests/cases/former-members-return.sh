@@ -16,15 +16,16 @@ eventually logs 1 '"error".*superseded.*join again.*--force-new-cluster' || wron
 curl -sm 30 "http://127.0.0.1:$((C + 10))/console/status" | grep -q 'is superseded' || wrong "the console does not show it"
 curl -fsm 30 "http://127.0.0.1:$((C + 10))/livez" >/dev/null || wrong "it is not alive"
 
-# The other former member never meets the survivor.
+# The other former member finds no quorum without the survivor.
 eventually grep -q Recovery "$T/m1/member/snap/urd/disk" || wrong "the verdict is not stored"
 end_members TERM 0 1
 start_members 12
-eventually is_in_state superseded 1 2 || wrong "the verdict is lost: $(last_words "$T/m2.log")"
-are_ready 2 || reads 2 old && wrong "a superseded member serves"
+eventually is_in_state superseded 1 || wrong "the verdict is lost: $(last_words "$T/m1.log")"
+are_ready 2 || reads 2 old && wrong "a former member serves"
 
 # The survivor's data count.
 start_members 0
+eventually is_in_state superseded 2 || wrong "the other former member is not superseded: $(last_words "$T/m2.log")"
 end_members TERM 1
 mv "$T/m1" "$T/kept"
 eventually at 0 member add m1 --peer-urls "http://127.0.0.1:$((P + 10))" >/dev/null 2>&1 || wrong "no member is added"
