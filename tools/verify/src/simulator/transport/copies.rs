@@ -1,6 +1,6 @@
 //! Mishaps with a second process or a second cluster: clones, restore drills, old copies and forced recoveries.
 //!
-//! Each begins in a mended cluster. While its original cannot be reached, a copy cannot be told from a member that has moved,
+//! Each begins in a mended cluster. While its original cannot be reached, a copy looks exactly like a member that has moved,
 //! and `docs/histories.md` promises nothing.
 
 use std::time::Duration;
@@ -39,7 +39,9 @@ pub(super) fn run_clone(site: &mut NetworkSite, machine: usize, forces: bool) ->
     site.note(if forces { "restore drills" } else { "clones" }, (original, clone));
     site.start(clone, forces)?;
     // A peer that restarts has to choose between the two processes without knowing either.
-    if let Some(peer) = site.rng.choice(peers.clone()).filter(|_| site.rng.u32(..3) == 0) {
+    if let Some(peer) = site.rng.choice(peers.clone())
+        && site.rng.u32(..3) == 0
+    {
         site.crash(peer);
         site.start(peer, false)?;
     }

@@ -1,4 +1,4 @@
-//! The clients' requests, and what the real cluster has committed and acknowledged. Each put has a key of its own.
+//! The clients' requests, and what the real cluster has committed and acknowledged. Each put writes a new key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

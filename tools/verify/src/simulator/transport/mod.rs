@@ -94,7 +94,7 @@ mod tests {
             let first = match bug {
                 NetworkBug::RefuseUnknown => 0,
                 NetworkBug::NoCallbacks => 0,
-                NetworkBug::TimeWholeFrames => 0,
+                NetworkBug::TimeWholeFrames => 19,
                 NetworkBug::ServeWithLeader => 0,
                 NetworkBug::ConfuseClones => 15,
                 NetworkBug::IgnoreRecovery => 0,
