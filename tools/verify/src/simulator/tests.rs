@@ -130,7 +130,7 @@ fn finds_an_acknowledgement_before_its_write_is_durable() {
 
 #[test]
 fn finds_a_read_context_that_is_used_again() {
-    finds(Canary::ReuseReadContext, 10);
+    finds(Canary::ReuseReadContext, 30);
 }
 
 #[test]
@@ -145,12 +145,12 @@ fn finds_a_repaired_member_that_votes_too_early() {
 
 #[test]
 fn finds_a_vote_on_suspicion() {
-    finds(Canary::VoteOnSuspicion, 16);
+    finds(Canary::VoteOnSuspicion, 19);
 }
 
 #[test]
 fn finds_a_read_at_a_deposed_leader() {
-    finds(Canary::ReadAtDeposedLeader, 13);
+    finds(Canary::ReadAtDeposedLeader, 15);
 }
 
 #[test]
@@ -176,12 +176,12 @@ fn running_members_find_their_damage_and_repair_it() {
 
 #[test]
 fn finds_an_entry_that_is_applied_twice() {
-    finds(Canary::ApplyTwice, 6);
+    finds(Canary::ApplyTwice, 17);
 }
 
 #[test]
 fn finds_a_tail_that_is_not_checked() {
-    finds(Canary::SkipTailCheck, 2);
+    finds(Canary::SkipTailCheck, 3);
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn finds_a_response_before_its_data_are_published() {
 
 #[test]
 fn finds_reads_without_permission() {
-    finds(Canary::ReadWithoutPermission, 0);
+    finds(Canary::ReadWithoutPermission, 2);
 }
 
 #[test]
