@@ -100,7 +100,6 @@ impl SimulatedServer {
         transport.set_peers(&peers);
         transport.require_version(process.driver().required_version());
         process.world().peers.borrow_mut().transport = Some((own, Rc::clone(&transport)));
-        host.executor.spawn(Box::pin(Rc::clone(&service).verify_address(Rc::clone(&transport))));
         Ok(Self {
             shown_card: CardSummary::default(),
             next_tick: now + Duration::from_millis(rng.u64(1..100)),

@@ -23,7 +23,6 @@ use urd_peer::{
     DiskRecorded, DiskRecords, Handler, PeerRefusal, PeerTransport, RefusalReason, ResponseFuture,
     SnapshotReader,
 };
-use urd_start::member_list;
 use urd_store::storage::SnapshotExport;
 use urd_wal::disk::memory::MemoryDisk;
 
@@ -54,7 +53,8 @@ pub(super) struct MemberService {
     publication: Arc<Publication>,
     disk: MemoryDisk,
     pub(super) record: RefCell<DiskRecord>,
-    whereabouts: Cell<Whereabouts>,
+    /// All peer URLs have names here, and the server shows no such address as verified.
+    whereabouts: Whereabouts,
     /// When each peer's card has last disagreed.
     conflicts: RefCell<BTreeMap<MemberId, Instant>>,
     pub(super) inputs: RefCell<Vec<MemberInput>>,
@@ -87,7 +87,7 @@ impl MemberService {
             publication: Arc::clone(&process.world().publication),
             disk,
             record: RefCell::new(record),
-            whereabouts: Cell::new(Whereabouts { advertised, verified: None }),
+            whereabouts: Whereabouts { advertised, verified: None },
             conflicts: RefCell::default(),
             inputs: RefCell::default(),
             requests: RefCell::default(),
@@ -138,22 +138,6 @@ impl MemberService {
         for (_, is_installed) in effects.verdicts {
             if let Some(waiting) = self.snapshot_outcome.take() {
                 waiting.send(is_installed).ok();
-            }
-        }
-    }
-
-    /// Finds out whether this process is the one at its member's recorded address.
-    pub(super) async fn verify_address(self: Rc<Self>, transport: Rc<PeerTransport>) {
-        loop {
-            self.host.sleep(Duration::from_secs(1)).await;
-            let listed = self.publication.load().view.members().get(self.own).cloned();
-            let verified = listed.as_ref().map(|it| AddressHash::of(&it.peer_ur_ls));
-            if verified != self.whereabouts.get().verified
-                && let [own] = &member_list::peers(listed.iter(), MemberId(0))[..]
-                && transport.is_own_address(&own.addresses).await == Some(true)
-            {
-                self.whereabouts.update(|it| Whereabouts { verified, ..it });
-                transport.show_card();
             }
         }
     }
@@ -271,11 +255,7 @@ impl Handler for MemberService {
 
 impl DiskRecords for MemberService {
     fn card(&self) -> Card {
-        self.record.borrow().running_card(
-            self.own,
-            &self.publication.load(),
-            self.whereabouts.get(),
-        )
+        self.record.borrow().running_card(self.own, &self.publication.load(), self.whereabouts)
     }
 
     fn meet(&self, peer: MemberId, card: &Card, is_at_recorded_address: bool) {
