@@ -141,7 +141,7 @@ impl Suspicion {
     pub(super) fn presumed_leader(&self, node: &RaftNode) -> Option<MemberId> {
         node.leader().or_else(|| {
             let (suspect, term) = self.search.as_ref()?.suspect?;
-            (term == node.term()).then_some(suspect)
+            if term == node.term() { Some(suspect) } else { None }
         })
     }
 

@@ -98,7 +98,8 @@ impl<R> ReadIndex<R> {
     /// The tick of the newest request, if any reader waits for a confirmation.
     pub(super) fn awaited_since(&self) -> Option<u64> {
         let newest = self.unconfirmed.back()?;
-        self.unconfirmed.iter().any(|it| !it.readers.is_empty()).then_some(newest.requested_tick)
+        let has_readers = self.unconfirmed.iter().any(|it| !it.readers.is_empty());
+        if has_readers { Some(newest.requested_tick) } else { None }
     }
 
     /// Moves the reads whose read index is applied to `released`.

@@ -125,7 +125,7 @@ impl Roster {
         }
         runtime::spawn_local(async move {
             let mut pause = RETRY_PAUSE_MIN;
-            while self.record != self.durable_record {
+            while *self.record.borrow() != *self.durable_record.borrow() {
                 if let Err(error) = self.persist_record().await {
                     tracing::warn!("{error}");
                     runtime::sleep(pause).await;

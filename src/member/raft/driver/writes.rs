@@ -283,8 +283,10 @@ impl Barriers {
         use MessageType::{MsgHeartbeat, MsgHeartbeatResponse};
         let (change, _) = self.membership_commit?;
         let is_heartbeat = matches!(message.get_msg_type(), MsgHeartbeat | MsgHeartbeatResponse);
-        (is_heartbeat && self.vote_write.is_none() && reports_commit(message, change))
-            .then(|| Message { commit: change.0 - 1, ..message.clone() })
+        if !is_heartbeat || self.vote_write.is_some() || !reports_commit(message, change) {
+            return None;
+        }
+        Some(Message { commit: change.0 - 1, ..message.clone() })
     }
 
     /// Whether a follower may send this raft message at once, without waiting for its log writes in flight.
