@@ -41,7 +41,6 @@ impl RemotePeers {
     /// Decides whether to accept a connection. Two members first exchange cards, and the disk of an accepted member is recorded.
     pub(super) async fn admit(
         self: &Rc<Self>,
-
         hello: &Hello,
         stream: &mut FrameStream,
     ) -> Result<Caller, Refused> {
@@ -58,6 +57,8 @@ impl RemotePeers {
         // A clone is refused before its card counts, so that it leaves no trace.
         let mut is_at_recorded_address = false;
         if hello.from == self.shared.options.member {
+            // A wrong peer URL, such as one with `localhost`, may have led this member to itself.
+            self.check_hello(hello)?;
             return Err(self.refuse_clone(hello.from, process, card.as_ref()));
         }
         if let Some(peer) = self.get(hello.from) {

@@ -39,7 +39,6 @@ impl RemotePeers {
     /// Serves a connection from `address` to the peer port until it ends. If `refusal_text` is set, refuses the handshake.
     pub(super) async fn serve(
         self: &Rc<Self>,
-
         stream: Box<dyn ByteStream>,
         address: &str,
         refusal_text: Option<String>,
@@ -75,7 +74,6 @@ impl RemotePeers {
     /// Serves a stream from its HELLO until it ends.
     pub(super) async fn serve_frames(
         self: &Rc<Self>,
-
         mut stream: FrameStream,
         address: &str,
         refusal_text: Option<String>,

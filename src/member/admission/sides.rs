@@ -3,9 +3,10 @@
 //! Terms and indexes prove nothing here, because an old copy can overtake the cluster. Neither do ids, because a clone has them
 //! too. What a clone or a restore drill lacks is a member's address, so each rule rests on one of two facts:
 //!
-//! - The peer is *in place*: it runs at the address that this member's list has for a started member.
+//! - The peer is *in place*: this member has dialled it at the address that its list has for a started member.
 //! - The peer has a *sighting*: it has earlier worked with a process at this member's address, and remembers its member list.
 //!
+//! A verdict is never passed on: the operator may have abandoned the winning side since, and it would stop a healthy cluster.
 //! Sides with nearly the same voters need no rule, since only one of them can have a quorum.
 
 #[cfg(test)]
@@ -37,10 +38,6 @@ struct Sighting {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Encounters {
     pub superseded: Option<Supersession>,
-    /// Whether this process has itself met the side that continues. A verdict from before its start may be obsolete, for example
-    /// if the operator has undone the recovery, and must not spread.
-    #[serde(skip)]
-    is_witness: bool,
     sightings: BTreeMap<MemberId, Sighting>,
     /// The timelines of other sides that have competed for this cluster's addresses.
     rivals: BTreeSet<Timeline>,
@@ -55,7 +52,7 @@ impl Encounters {
     pub(super) fn after_forcing(mut self) -> Self {
         self.former_members.append(&mut self.sightings);
         self.overruled.append(&mut self.rivals);
-        Self { superseded: None, is_witness: false, ..self }
+        Self { superseded: None, ..self }
     }
 
     pub(super) fn standing(
@@ -85,8 +82,7 @@ impl Encounters {
             whereabouts,
             generation: members.generation(),
             timeline: members.history().map(|history| history.timeline),
-            superseded: self.superseded,
-            is_witness: self.is_witness,
+            is_superseded: self.superseded.is_some(),
             ancestors: branches.map(|it| it.parent).chain(self.overruled.iter().copied()).collect(),
             removed: members.removed().to_vec(),
             seats: members.iter().map(seat).collect(),
@@ -107,33 +103,24 @@ impl Encounters {
         is_at_recorded_address: bool,
     ) {
         let (Some(own), Some(peer)) = (&own_card.standing, &peer_card.standing) else { return };
-        if self.is_witness || own.member == peer.member {
+        if self.superseded.is_some() || peer.is_superseded || own.member == peer.member {
             return;
         }
-        // The peer's own check of its address counts too, since this member may be unable to dial it.
-        let peer_seat = own.seats.iter().filter(|seat| seat.id != own.member).find(|seat| {
-            (is_at_recorded_address && seat.id == peer_id)
-                || peer.whereabouts.verified == Some(seat.address)
-        });
+        let dialled_seat = if is_at_recorded_address { own.seat(peer_id) } else { None };
         // A member that was only added proves nothing: anything may still run at its address.
-        let place = peer_seat.filter(|seat| seat.is_started && !own.has_removed(peer));
-        let meeting = Meeting { own, peer, own_card, peer_card, place };
+        let place = dialled_seat.filter(|seat| seat.is_started && !own.has_removed(peer));
+        // The peer's own check of its address is enough for a sighting. It does not put the peer in place, because a drill in
+        // another network may have the same address.
+        let is_verified = |seat: &&Seat| peer.whereabouts.verified == Some(seat.address);
+        let peer_seat = dialled_seat.or_else(|| own.seats.iter().find(is_verified));
+        let meeting = Meeting { own, peer, own_card, place };
         let comparison = own_card.check(own.member, peer.member, peer_card);
         let is_other_log = matches!(comparison, Err(CardMismatch::History { .. }));
-        if let Some(verdict) = peer.superseded {
-            if peer.is_witness && !is_other_log && meeting.shares(verdict) {
-                self.superseded.get_or_insert(verdict);
-            }
-            return;
-        }
         let cause = match is_other_log {
             true => meeting.judge_other_log(&self.former_members),
             false => meeting.judge_same_log(matches!(comparison, Err(CardMismatch::Fork { .. }))),
         };
-        if let Some(cause) = cause {
-            self.superseded.get_or_insert(Supersession { by: peer.member, cause });
-            self.is_witness = true;
-        }
+        self.superseded = cause.map(|cause| Supersession { by: peer.member, cause });
         let is_rival = cause.is_some() || (is_other_log && place.is_some());
         if is_rival && self.rivals.len() < RIVALS_MAX {
             self.rivals.extend(peer.timeline);
@@ -158,30 +145,11 @@ struct Meeting<'a> {
     own: &'a Standing,
     peer: &'a Standing,
     own_card: &'a Card,
-    peer_card: &'a Card,
     /// The entry of this member's list at whose address the peer runs, if the peer is in place.
     place: Option<&'a Seat>,
 }
 
 impl Meeting<'_> {
-    /// Whether the verdict on a peer with the same log holds for this member, too.
-    fn shares(&self, verdict: Supersession) -> bool {
-        let is_same_side = match verdict.cause {
-            SupersessionCause::Recovery | SupersessionCause::ForeignData => {
-                self.own_card.log == self.peer_card.log
-            }
-            // Here both sides have one log. A member that merely lags has not followed the copy's leader, and can catch up.
-            SupersessionCause::OldCopy { generation } => {
-                let newest_mark = self.peer_card.marks.newest.last();
-                newest_mark.is_some_and(|mark| self.own_card.marks.newest.contains(mark))
-                    && self.lacks_changes(generation, verdict.by)
-            }
-        };
-        // The witness may have an outdated member list, or have met this member before a recovery was undone.
-        let is_refuted = verdict.by == self.own.member || self.own.removed.contains(&verdict.by);
-        is_same_side && self.place.is_some() && !is_refuted
-    }
-
     /// Whether this member's list is not a successor of one that had `generation` and included `member`.
     fn lacks_changes(&self, generation: u64, member: MemberId) -> bool {
         self.own.generation < generation || !self.own.knows(member)

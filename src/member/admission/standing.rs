@@ -2,9 +2,8 @@
 //!
 //! ```text
 //! standing   member | flags | advertised address | verified address | generation | timeline
-//!            | superseded by | cause | generation of the cause | ancestors | removed ids | seats
-//! flags      1 has a leader, 2 has caught up, 4 is a witness
-//! cause      0 none, 1 recovery, 2 old copy, 3 foreign data
+//!            | ancestors | removed ids | seats
+//! flags      1 has a leader, 2 has caught up, 4 is superseded
 //! seat       id | address | flags (1 voter, 2 started) | sighted generation
 //! ```
 //!
@@ -15,8 +14,6 @@ use urd_base::history::Timeline;
 use urd_base::ids::MemberId;
 use urd_base::numbers::{ByteReader, put_numbers};
 use urd_base::random::SplitMix64;
-
-use crate::supersession::{Supersession, SupersessionCause};
 
 /// Most items in each list of an encoded standing.
 const ITEMS_MAX: usize = 512;
@@ -65,9 +62,7 @@ pub struct Standing {
     /// See [`Members::generation`](urd_store::members::Members::generation).
     pub(super) generation: u64,
     pub(super) timeline: Option<Timeline>,
-    pub(super) superseded: Option<Supersession>,
-    /// Whether the process has itself met the side that has superseded it.
-    pub(super) is_witness: bool,
+    pub(super) is_superseded: bool,
     /// The timelines from which this one descends, and those that an operator has overruled by forcing it.
     pub(super) ancestors: Vec<Timeline>,
     pub(super) removed: Vec<MemberId>,
@@ -75,7 +70,7 @@ pub struct Standing {
 }
 
 impl Standing {
-    pub(super) const BYTES_MAX: usize = 8 * (12 + 6 * ITEMS_MAX);
+    pub(super) const BYTES_MAX: usize = 8 * (9 + 6 * ITEMS_MAX);
 
     pub(super) fn seat(&self, id: MemberId) -> Option<&Seat> {
         self.seats.iter().find(|seat| seat.id == id)
@@ -119,16 +114,10 @@ impl Standing {
         let flags = |first: bool, second: bool| u64::from(first) | (u64::from(second) << 1);
         let Whereabouts { advertised, verified } = self.whereabouts;
         let own_flags =
-            flags(self.has_leader, self.has_caught_up) | (u64::from(self.is_witness) << 2);
+            flags(self.has_leader, self.has_caught_up) | (u64::from(self.is_superseded) << 2);
         put_numbers(out, &[self.member.0, own_flags]);
         put_numbers(out, &[advertised, verified].map(|address| address.map_or(0, |it| it.0)));
         put_numbers(out, &[self.generation, self.timeline.map_or(0, |it| it.0)]);
-        let verdict = self.superseded.map(|Supersession { by, cause }| match cause {
-            SupersessionCause::Recovery => [by.0, 1, 0],
-            SupersessionCause::OldCopy { generation } => [by.0, 2, generation],
-            SupersessionCause::ForeignData => [by.0, 3, 0],
-        });
-        put_numbers(out, &verdict.unwrap_or_default());
         put_list(out, &self.ancestors, |timeline| [timeline.0]);
         put_list(out, &self.removed, |id| [id.0]);
         put_list(out, &self.seats, |it| {
@@ -142,22 +131,14 @@ impl Standing {
         let [member, flags, advertised, verified, generation, timeline] = reader.numbers()?;
         let [advertised, verified] =
             [advertised, verified].map(|address| unless_zero(address).map(AddressHash));
-        let by = MemberId(reader.u64()?);
-        let cause = match reader.numbers()? {
-            [1, _] => Some(SupersessionCause::Recovery),
-            [2, generation] => Some(SupersessionCause::OldCopy { generation }),
-            [3, _] => Some(SupersessionCause::ForeignData),
-            _ => None,
-        };
         Some(Self {
             member: MemberId(member),
             has_leader: flags & 1 != 0,
             has_caught_up: flags & 2 != 0,
-            is_witness: flags & 4 != 0,
+            is_superseded: flags & 4 != 0,
             whereabouts: Whereabouts { advertised, verified },
             generation,
             timeline: Timeline::unless_zero(timeline),
-            superseded: cause.map(|cause| Supersession { by, cause }),
             ancestors: read_list(reader, |[timeline]| Timeline(timeline))?,
             removed: read_list(reader, |[id]| MemberId(id))?,
             seats: read_list(reader, |[id, address, flags, sighted]| Seat {

@@ -97,8 +97,10 @@ fn wrong_addresses() -> ([Member; 2], [PeerAddress; 4]) {
 fn one_direction_is_enough() {
     run(async {
         let (_others, addresses) = wrong_addresses();
-        for recorded in addresses {
+        // The last address leads the member to itself.
+        for recorded in addresses.into_iter().map(Some).chain([None]) {
             let one = Member::new(options(9, 1));
+            let recorded = recorded.unwrap_or_else(|| one.address.clone());
             let two = Member::new(options(9, 2));
             introduce(&one, &two, &[one.peer(1), peer_at(2, &recorded)]);
             exchange_everything(&one, &two).await;

@@ -41,8 +41,7 @@ fn member(id: u64, voters: &[u64]) -> Process {
 impl Process {
     fn card(&self) -> Card {
         let mut standing = self.standing.clone();
-        standing.superseded = self.encounters.superseded;
-        standing.is_witness = self.encounters.is_witness;
+        standing.is_superseded = self.encounters.superseded.is_some();
         standing.ancestors.extend(&self.encounters.overruled);
         for seat in &mut standing.seats {
             seat.sighted = self.encounters.sighted(seat.id, seat.address);
@@ -60,13 +59,16 @@ impl Process {
         }
     }
 
-    /// Receives the card of a `peer` that this member cannot dial.
+    /// Receives the card of `peer`, by dialling it if it runs at a listed address.
     fn meet(&mut self, peer: &Self) -> Option<SupersessionCause> {
         let mut bytes = Vec::new();
         peer.card().encode(peer.standing.member, &mut bytes);
         let card = Card::decode(&bytes).unwrap();
         assert_eq!(card, peer.card());
-        self.encounters.meet(&self.card(), peer.standing.member, &card, false);
+        let mut others = self.standing.seats.iter().filter(|it| it.id != self.standing.member);
+        let dialled = others.find(|it| Some(it.address) == peer.standing.whereabouts.verified);
+        let peer_id = dialled.map_or(peer.standing.member, |it| it.id);
+        self.encounters.meet(&self.card(), peer_id, &card, dialled.is_some());
         self.encounters.superseded.map(|it| it.cause)
     }
 
@@ -133,29 +135,21 @@ fn former_members_yield_to_a_recovery_only_at_a_members_address() {
 }
 
 #[test]
-fn a_verdict_spreads_on_its_own_side_and_not_from_a_clone() {
+fn a_verdict_does_not_spread_and_can_be_overruled() {
     let survivor = of_three(1).forced(2).adding_learner_at(2);
     let mut former = of_three(2);
     former.meet(&survivor);
-    assert_eq!(of_three(3).meet(&former), Some(Recovery));
+    assert_eq!(of_three(3).meet(&former), None);
     assert_eq!(survivor.clone().meet(&former), None);
-    assert_eq!(of_three(3).meet(&former.clone().elsewhere()), None);
     // Forcing the superseded member reverses the decision.
     assert_eq!(verdicts(&survivor, &former.forced(3)), [Some(Recovery), None]);
 }
 
 #[test]
-fn a_verdict_that_may_be_obsolete_does_not_spread() {
-    let survivor = of_three(1).forced(2);
-    let mut former = of_three(2);
-    former.meet(&survivor);
-    assert_eq!(of_three(1).meet(&former), None);
-    assert_eq!(member(3, &[2, 3]).with(|it| it.removed.push(MemberId(1))).meet(&former), None);
-    // As after a restart.
-    former.encounters.is_witness = false;
-    assert_eq!(of_three(3).meet(&former), None);
-    former.meet(&survivor);
-    assert_eq!(of_three(3).meet(&former), Some(Recovery));
+fn a_drill_with_a_members_address_in_another_network_supersedes_nobody() {
+    let mut real = of_three(2);
+    real.encounters.meet(&real.card(), MemberId(1), &of_three(1).restored(2).card(), false);
+    assert_eq!(real.encounters.superseded, None);
 }
 
 #[test]
@@ -192,7 +186,6 @@ fn an_old_copy_yields_once_it_has_its_own_leader() {
         }
         let mut copy = of_three(1).elected(8);
         copy.meet(&current);
-        assert_eq!(of_three(2).elected(8).meet(&copy), outdated);
         assert_eq!(lagging.meet(&copy), None);
         assert_eq!(current.clone().meet(&copy), None);
     }
