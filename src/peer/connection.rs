@@ -47,6 +47,8 @@ pub(super) enum BrokenConnection {
     CardMismatch,
     #[error("another process runs as this member now")]
     Replaced,
+    #[error("the control connection to the peer has ended")]
+    ControlEnded,
 }
 
 impl BrokenConnection {

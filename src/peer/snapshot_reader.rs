@@ -56,7 +56,7 @@ impl SnapshotConnection {
 
     /// Sends the outcome of the snapshot transfer to its sender, and closes the connection.
     async fn close_with_outcome(
-        self,
+        &self,
         outcome: &Result<(), String>,
     ) -> Result<(), BrokenConnection> {
         let body = frame::encode_outcome(outcome);

@@ -6,7 +6,9 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_lite::future::or;
 use urd_base::limits;
+use urd_base::race::after;
 
 use super::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter};
 use super::error::SnapshotError;
@@ -29,6 +31,8 @@ struct SnapshotSender<'a> {
     writer: PeerFrameWriter,
     /// The number of chunks that the receiver has acknowledged.
     acknowledged_chunks: u64,
+    /// How often the control connection had ended when this connection was made.
+    disconnects: u64,
 }
 
 impl SnapshotSender<'_> {
@@ -40,12 +44,20 @@ impl SnapshotSender<'_> {
     }
 
     /// The next frame other than a receipt. Each receipt starts the timeout again.
+    ///
+    /// The timeout allows for a slow disk, and there are no pings here. So only the control connection shows a lost link soon.
     async fn read_response(
         &mut self,
         timeout: Duration,
     ) -> Result<(PeerFrameKind, Bytes), BrokenConnection> {
         loop {
-            let (kind, body) = self.reader.read_frame(timeout).await?;
+            let control_ended = async {
+                while self.peer.traffic.borrow().disconnects == self.disconnects {
+                    self.shared.host.sleep(limits::PEER_RETRY_MAX).await;
+                }
+            };
+            let lost = after(control_ended, Err(BrokenConnection::ControlEnded));
+            let (kind, body) = or(self.reader.read_frame(timeout), lost).await?;
             if kind != PeerFrameKind::Pong {
                 return Ok((kind, body));
             }
@@ -122,6 +134,7 @@ impl SnapshotSender<'_> {
         let (reader, writer) = connect(self.shared, self.peer).await?;
         self.reader = reader;
         self.writer = writer;
+        self.disconnects = self.peer.traffic.borrow().disconnects;
         let body = [&self.acknowledged_chunks.to_le_bytes()[..], &self.header].concat();
         self.write_frame(PeerFrameKind::Resume, &body).await.map_err(ConnectionEnd::from)
     }
@@ -144,8 +157,16 @@ pub(super) async fn send(
         shared.host.now(),
     );
     let (reader, writer) = connect(shared, peer).await?;
-    let mut sender =
-        SnapshotSender { shared, peer, header, reader, writer, acknowledged_chunks: 0 };
+    let disconnects = peer.traffic.borrow().disconnects;
+    let mut sender = SnapshotSender {
+        shared,
+        peer,
+        header,
+        reader,
+        writer,
+        acknowledged_chunks: 0,
+        disconnects,
+    };
     sender.write_frame(PeerFrameKind::Header, &sender.header).await?;
     loop {
         let chunk = match next_chunk().await {

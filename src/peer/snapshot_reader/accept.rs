@@ -78,7 +78,7 @@ async fn resume_transfer(
     shared: &TransportState,
     peer: &RemotePeer,
     header: &[u8],
-    connection: SnapshotConnection,
+    mut connection: SnapshotConnection,
 ) -> Result<(), BrokenConnection> {
     let newest = shared.resumable_snapshot.newest.borrow().clone();
     if let Some((from, known_header, connection_sender)) = newest
@@ -89,5 +89,8 @@ async fn resume_transfer(
         permit.send(connection);
         return Ok(());
     }
-    connection.close_with_outcome(&Err("it has no transfer to continue".to_owned())).await
+    connection.close_with_outcome(&Err("it has no transfer to continue".to_owned())).await?;
+    // The sender repeats one frame before it reads. If that met a closed socket, the reset could destroy the outcome, and the
+    // sender would keep trying to resume.
+    connection.reader.read_frame(limits::PEER_STALL_MAX).await.map(drop)
 }

@@ -82,6 +82,14 @@ mod tests {
         }
     }
 
+    /// The receiver is killed, its link is cut, and a former leader's transfer aborts the new leader's.
+    #[test]
+    fn a_broken_snapshot_does_not_hold_up_a_new_member() {
+        for seed in [1751, 2260, 6447] {
+            run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+        }
+    }
+
     #[test]
     fn a_seed_gives_the_same_run_every_time() {
         assert_eq!(history(0, None), history(0, None));
