@@ -167,7 +167,7 @@ async fn accept_tls(
         if listener.is_tls_optional && !begins_tls(&stream).await? {
             return Ok(ClientStream::Plain(stream));
         }
-        let stream = ClientStream::accept(stream, identity.server()).await?;
+        let stream = ClientStream::accept(stream, gate::tls_config(identity, connections)).await?;
         // Only at a metrics address must a client's certificate match the address that the client connects from.
         if listener.scope == Scope::Metrics {
             let checked =

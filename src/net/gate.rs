@@ -2,8 +2,11 @@
 //!
 //! A held connection gets no byte of HTTP. So gRPC clients use their other endpoints, or wait as they do for a starting etcd.
 
+use std::sync::Arc;
 use std::task::Poll;
 
+use rustls::ServerConfig;
+use urd_client::tls::TlsIdentity;
 use urd_rpc::Scope;
 
 use super::connections::{ClientGate, Connections};
@@ -12,6 +15,16 @@ use super::transport::ClientTransport;
 
 /// A held connection is read up to this many bytes, to find its request line and to notice that the client has given up.
 const HELD_BYTES_MAX: usize = 4096;
+
+/// The TLS configuration for a new connection. While clients are held it prefers HTTP/1.1, so that the gate can read the requests
+/// of browsers and probes, which offer both versions. gRPC clients offer only HTTP/2.
+pub(super) fn tls_config(identity: &TlsIdentity, connections: &Connections) -> Arc<ServerConfig> {
+    let mut config = identity.server();
+    if connections.gate() == ClientGate::Holding {
+        Arc::make_mut(&mut config).alpn_protocols.sort_by_key(|protocol| protocol == b"h2");
+    }
+    config
+}
 
 /// Waits until the gate lets a connection to an address of `scope` through, and returns the services that it gets. `None` if the
 /// connection ends first.

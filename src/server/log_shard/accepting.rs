@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use urd_member::serving::ServingState;
 use urd_net::{ClientGate, accept};
@@ -13,15 +13,11 @@ use urd_shard::mesh::port::{Port, post_to_all};
 use urd_shard::table::LOG_SHARD;
 use urd_start::listeners::listen::Listening;
 
-/// Time for which a member without a leader lets clients wait, as etcd does, before it refuses them and serves its console.
-const CONSOLE_DELAY: Duration = Duration::from_secs(10);
-
 /// The tasks that accept connections. Dropping this stops them.
 pub struct Accepting {
     shard_channels: Rc<[Port]>,
     shared: Arc<MemberShared>,
     gate: ClientGate,
-    started_at: Instant,
     accept_tasks: Vec<Task<()>>,
 }
 
@@ -49,7 +45,6 @@ impl Accepting {
         Self {
             accept_tasks: spawn_accept_tasks(client_listeners, shard_channels, shared),
             gate: ClientGate::Holding,
-            started_at: Instant::now(),
             shard_channels: Rc::clone(shard_channels),
             shared: Arc::clone(shared),
         }
@@ -58,14 +53,11 @@ impl Accepting {
     /// Admits clients exactly while the member may serve. If it may never do so, they are refused instead of held, so that an
     /// operator reaches the console and the probes.
     pub fn follow(&mut self, state: ServingState) {
-        let is_console_due =
-            || self.shared.limits.console && self.started_at.elapsed() >= CONSOLE_DELAY;
         let has_conflicts = || !self.shared.metrics.conflicts.get().is_empty();
         let gate = match state {
             ServingState::Serving => ClientGate::Open,
             _ if state.has_yielded() => ClientGate::Refusing,
             ServingState::AwaitingLeader if has_conflicts() => ClientGate::Refusing,
-            ServingState::AwaitingLeader if is_console_due() => ClientGate::Refusing,
             _ => ClientGate::Holding,
         };
         if std::mem::replace(&mut self.gate, gate) != gate {
