@@ -43,11 +43,17 @@ pub struct Encounters {
     rivals: BTreeSet<Timeline>,
     /// The sightings at the time of `--force-new-cluster`.
     former_members: BTreeMap<MemberId, Sighting>,
-    /// The rivals at that time. The operator has decided against them.
+    /// The timelines against which the operator has decided: the rivals at that time, or the source of a restored backup.
     overruled: BTreeSet<Timeline>,
 }
 
 impl Encounters {
+    /// For a backup of `timeline` that etcd's tools have restored. Its store records no parent, since its log is etcd's.
+    #[must_use]
+    pub fn after_restoring(timeline: Timeline) -> Self {
+        Self { overruled: BTreeSet::from([timeline]), ..Self::default() }
+    }
+
     /// What remains after `--force-new-cluster`. The flag may stay set for several starts.
     pub(super) fn after_forcing(mut self) -> Self {
         self.former_members.append(&mut self.sightings);
@@ -210,7 +216,8 @@ impl Meeting<'_> {
             && peer.has_removed(own)
             && former_address.is_some_and(|it| peer.whereabouts.verified == Some(it));
         let is_recovery = if peer.descends_from(own) {
-            self.place.is_some() || is_other_survivor
+            // A restored member without a timeline has never had a quorum, and so is not a cluster yet.
+            peer.timeline.is_some() && (self.place.is_some() || is_other_survivor)
         } else if own.descends_from(peer) && (is_other_survivor || !peer.has_removed(own)) {
             // The peer yields, unless its side has replaced this member, and so has abandoned this recovery.
             false

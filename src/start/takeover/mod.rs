@@ -55,12 +55,15 @@ use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_config::Config;
 use urd_formats::etcd::bolt::read::Database;
+use urd_formats::etcd::history::Taken;
 use urd_formats::etcd::import::{Continuation, EtcdFiles, ImportError};
 use urd_formats::etcd::wal::EtcdLog;
 use urd_formats::etcd::wal::message::Owner;
 use urd_formats::etcd::{EtcdFileError, restore};
+use urd_member::admission::{DiskRecord, Encounters};
 use urd_member::raft::entry;
 use urd_store::Store;
+use urd_store::history::Recorded;
 use urd_system::clock::unix_nanoseconds;
 use urd_system::stop::Stop;
 
@@ -216,6 +219,7 @@ impl<'a> LockedEtcdData<'a> {
             vote: etcd_hard_state.vote,
             last: last_entry,
         };
+        record_restored_timeline(&source, &new_member)?;
         // If this member has run Urd before, and etcd has not changed raft's state (`end`) since, it gets back the random ids of
         // its data directory and its log, by which its peers know it.
         self.restore_disk_ids(&end, &new_member, &mut store)?;
@@ -327,6 +331,19 @@ impl<'a> LockedEtcdData<'a> {
         // With many small keys, Urd's files are larger than etcd's database. Never report a `needed` that would fit in `free`.
         TakeoverError::NoSpace { path, free, needed: needed.max(free + self.reserved_bytes()) }
     }
+}
+
+/// If etcd's files were restored from a snapshot of Urd, records that they continue its cluster. The former members would
+/// otherwise take this member for one with foreign data, and supersede it.
+fn record_restored_timeline(source: &EtcdFiles, member: &NewMember) -> Result<(), TakeoverError> {
+    let taken = Taken::read(&source.database)
+        .map_err(|error| ImportError::database(&source.path, error))?;
+    let Some(taken) = taken else { return Ok(()) };
+    let record = DiskRecord {
+        encounters: Encounters::after_restoring(taken.history.timeline),
+        ..DiskRecord::of_running(None, MemberId(source.log.owner.member), &Recorded::default())
+    };
+    Ok(disk_file::write(&member.state_dir(), &record)?)
 }
 
 fn device(path: &Path) -> Option<u64> {

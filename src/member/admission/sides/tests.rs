@@ -251,3 +251,13 @@ fn unrelated_data_yield_to_a_working_cluster_unless_they_are_forced_against_it()
     let wiped_majority = member(2, &[1, 2, 3]).with(unrelated);
     assert_eq!(verdicts(&wiped_majority, &of_three(1).forced(2)), [Some(Recovery), None]);
 }
+
+#[test]
+fn a_restore_by_etcds_tools_counts_once_it_has_had_a_quorum() {
+    let restored = |timeline| Process {
+        encounters: Encounters::after_restoring(Timeline(1)),
+        ..member(1, &[1]).with(|it| it.timeline = timeline)
+    };
+    assert_eq!(verdicts(&of_three(2), &restored(None)), [None, None]);
+    assert_eq!(verdicts(&of_three(2), &restored(Some(Timeline(2)))), [Some(Recovery), None]);
+}
