@@ -6,15 +6,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_lite::StreamExt;
+use futures_lite::{AsyncReadExt, AsyncWriteExt, FutureExt, StreamExt};
 use futures_util::stream::FuturesUnordered;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ServerConfig};
+use urd_client::http1::Tunnel;
 use urd_client::tls::{self, MaybeTlsStream, TlsIdentity};
 
 use super::address::{PeerAddress, PeerEndpoint};
 use super::host::{ByteStream, PeerHost};
-use super::upgrade::PROTOCOL;
+use super::upgrade::{PROTOCOL, parse_status};
 
 /// How long an attempt to connect runs alone, before the next address is tried beside it.
 const HEAD_START: Duration = Duration::from_millis(300);
@@ -59,11 +60,42 @@ impl Dialler<'_> {
         }
     }
 
+    /// Connects directly, or else through the forward proxy. Machines often have a proxy for other purposes, so the direct
+    /// route comes first.
     async fn connect_socket(self, address: &PeerAddress) -> io::Result<Box<dyn ByteStream>> {
-        let remotes = match &address.endpoint {
+        let (host, port) = match &address.endpoint {
             PeerEndpoint::Unix(path) => return self.host.connect_unix(path),
-            PeerEndpoint::Tcp { host, port } => self.host.resolve(host, *port).await?,
+            PeerEndpoint::Tcp { host, port } => (host, *port),
         };
+        let direct = self.connect_tcp(host, port);
+        let Some(tunnel) = self.host.tunnel_to(host, port, address.is_encrypted) else {
+            return direct.await;
+        };
+        let tunnelled = async {
+            self.open_tunnel(&tunnel).await.map_err(|error| {
+                io::Error::other(format!("the proxy in HTTP_PROXY or HTTPS_PROXY: {error}"))
+            })
+        };
+        let attempts = [direct.boxed_local(), tunnelled.boxed_local()];
+        self.first_success(attempts.into_iter()).await.map_err(|errors| {
+            let texts: Vec<_> = errors.iter().map(ToString::to_string).collect();
+            io::Error::other(texts.join("; "))
+        })
+    }
+
+    async fn open_tunnel(self, tunnel: &Tunnel) -> io::Result<Box<dyn ByteStream>> {
+        let mut stream = self.connect_tcp(&tunnel.proxy_host, tunnel.proxy_port).await?;
+        let status = self.host.within(self.timeout, request_tunnel(&mut stream, tunnel)).await;
+        match status.ok_or_else(|| timed_out("no response to CONNECT"))?? {
+            200..300 => Ok(stream),
+            status => Err(io::Error::other(format!(
+                "it responds {status} to CONNECT, which it must allow for the peer port"
+            ))),
+        }
+    }
+
+    async fn connect_tcp(self, host: &str, port: u16) -> io::Result<Box<dyn ByteStream>> {
+        let remotes = self.host.resolve(host, port).await?;
         // The TLS settings may name a source address, so that it matches this member's certificate.
         let local = self.identity.and_then(|identity| identity.settings().local_address);
         let connect = async |remote: SocketAddr| {
@@ -73,7 +105,6 @@ impl Dialler<'_> {
         };
         let connected = self.first_success(remotes.into_iter().map(&connect)).await;
         connected.map_err(|mut errors| {
-            self.host.report_failed_dial();
             errors.pop().unwrap_or_else(|| io::Error::other("the host name has no address"))
         })
     }
@@ -116,6 +147,22 @@ impl Dialler<'_> {
                 Some(None) => return Err(errors),
                 None => {}
             }
+        }
+    }
+}
+
+/// Returns the status of the proxy's response. No byte of the member can follow it, because the dialling side sends first.
+async fn request_tunnel(stream: &mut impl ByteStream, tunnel: &Tunnel) -> io::Result<u16> {
+    stream.write_all(&tunnel.request).await?;
+    let mut head = Vec::new();
+    let mut buffer = [0; 1024];
+    loop {
+        match stream.read(&mut buffer).await? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            length => head.extend_from_slice(&buffer[..length]),
+        }
+        if let Some((status, _)) = parse_status(&head).map_err(io::Error::other)? {
+            return Ok(status);
         }
     }
 }

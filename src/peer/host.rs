@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use futures_lite::future::or;
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use urd_base::race::after;
+use urd_client::http1::Tunnel;
 
 pub type LocalFuture<T> = Pin<Box<dyn Future<Output = T>>>;
 
@@ -41,8 +42,10 @@ pub trait PeerHost {
         local: Option<IpAddr>,
     ) -> LocalFuture<io::Result<Box<dyn ByteStream>>>;
 
-    /// Called when no address of a peer has accepted a TCP connection, so that the host can log a likely cause.
-    fn report_failed_dial(&self) {}
+    /// The tunnel through a forward proxy that may lead to a peer, if direct connections do not.
+    fn tunnel_to(&self, _host: &str, _port: u16, _is_encrypted: bool) -> Option<Tunnel> {
+        None
+    }
 
     /// Connects to a unix socket without waiting.
     fn connect_unix(&self, path: &Path) -> io::Result<Box<dyn ByteStream>>;

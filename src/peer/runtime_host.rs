@@ -1,12 +1,14 @@
 //! The server's [`PeerHost`]: the executor of the current thread, and the system's sockets and resolver.
 
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Once;
 use std::time::{Duration, Instant};
+use std::{env, io};
 
 use urd_base::limits;
+use urd_base::url::join_host_port;
+use urd_client::http1::Tunnel;
 use urd_client::lookup;
 use urd_runtime::{self as runtime, TcpStream, Timer, tcp};
 
@@ -49,17 +51,17 @@ impl PeerHost for RuntimeHost {
         })
     }
 
-    fn report_failed_dial(&self) {
-        static WARN_ONCE: Once = Once::new();
-        let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-        WARN_ONCE.call_once(|| {
-            if ["HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy"].into_iter().any(is_set) {
-                tracing::warn!(
-                    "a member cannot be reached. Unlike etcd, Urd does not use HTTP_PROXY or HTTPS_PROXY between members: if \
-                     only that proxy leads there, allow direct connections, or let the peer URLs name a reverse proxy"
-                );
-            }
-        });
+    /// Reads the same variables as etcd, which also never uses a proxy for loopback addresses.
+    fn tunnel_to(&self, host: &str, port: u16, is_encrypted: bool) -> Option<Tunnel> {
+        if host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) {
+            return None;
+        }
+        let variable = |name: &str| {
+            let values = [env::var(name), env::var(name.to_lowercase())];
+            values.into_iter().flatten().find(|value| !value.is_empty())
+        };
+        let proxy = variable(if is_encrypted { "HTTPS_PROXY" } else { "HTTP_PROXY" })?;
+        Tunnel::to(&join_host_port(host, port), &proxy, &variable("NO_PROXY").unwrap_or_default())
     }
 
     fn connect_unix(&self, path: &Path) -> io::Result<Box<dyn ByteStream>> {

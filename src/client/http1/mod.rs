@@ -10,5 +10,5 @@ mod session;
 
 pub use self::agent::{HttpAgent, HttpClientError, HttpLimits, Timeouts};
 pub use self::response::HttpAnswer;
-pub use self::route::{HttpCause, Route};
+pub use self::route::{HttpCause, Route, Tunnel};
 pub use self::session::{HttpRequest, HttpSession};

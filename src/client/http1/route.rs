@@ -1,7 +1,7 @@
 //! Decides how the server of a URL is reached: directly, or through the tunnel of an HTTP proxy.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use http::Uri;
@@ -52,12 +52,8 @@ impl Route {
         let url = url.parse()?;
         let mut route = Route::direct(connector_for(&url)?);
         if let Some(proxy) = proxy_for(&url, proxy, no_proxy) {
-            let mut request = HttpRequest::new("CONNECT", &route.server.host_and_port());
-            if let Some(login) = proxy.basic_auth() {
-                request.headers.push(("Proxy-Authorization", login.to_str()?.to_owned()));
-            }
-            // The target of a CONNECT request, `host:port`, is also its `Host`.
-            route.proxy = Some((connector_for(proxy.uri())?, request.encode(&request.path)?));
+            let request = connect_request(&proxy, &route.server.host_and_port())?;
+            route.proxy = Some((connector_for(proxy.uri())?, request));
         }
         Ok(route)
     }
@@ -78,6 +74,39 @@ impl Route {
     }
 }
 
+/// An unencrypted HTTP proxy, and the request that asks it for a tunnel. It is for callers that open their own sockets.
+#[derive(Clone)]
+pub struct Tunnel {
+    pub proxy_host: String,
+    pub proxy_port: u16,
+    pub request: Vec<u8>,
+}
+
+impl Tunnel {
+    /// The tunnel to `server`, a `host:port`. `None` if `no_proxy` exempts the server, or `proxy` is not an `http://` URL.
+    pub fn to(server: &str, proxy: &str, no_proxy: &str) -> Option<Self> {
+        if proxy.split_once("://").is_some_and(|(scheme, _)| scheme != "http") {
+            warn_of_unusable_proxy();
+            return None;
+        }
+        let proxy = proxy_for(&format!("http://{server}").parse().ok()?, proxy, no_proxy)?;
+        Some(Self {
+            proxy_host: proxy.uri().host()?.trim_matches(['[', ']']).to_owned(),
+            proxy_port: proxy.uri().port_u16().unwrap_or(80),
+            request: connect_request(&proxy, server).ok()?,
+        })
+    }
+}
+
+/// Encodes the `CONNECT` request for a tunnel to `server`. That `host:port` is both its target and its `Host`.
+fn connect_request(proxy: &Intercept, server: &str) -> Result<Vec<u8>, HttpCause> {
+    let mut request = HttpRequest::new("CONNECT", server);
+    if let Some(login) = proxy.basic_auth() {
+        request.headers.push(("Proxy-Authorization", login.to_str()?.to_owned()));
+    }
+    Ok(request.encode(server)?)
+}
+
 /// The proxy through which `url` is reached, if any. `proxy` and `no_proxy` have the forms of `HTTPS_PROXY` and `NO_PROXY`.
 fn proxy_for(url: &Uri, proxy: &str, no_proxy: &str) -> Option<Intercept> {
     let host = url.host()?.to_lowercase();
@@ -94,10 +123,17 @@ fn proxy_for(url: &Uri, proxy: &str, no_proxy: &str) -> Option<Intercept> {
     };
     // Match without exceptions first, to tell an unusable proxy URL from a host that is excepted.
     if !match_proxy("").is_some_and(|it| matches!(it.uri().scheme_str(), Some("http" | "https"))) {
-        tracing::warn!("the proxy in the environment is not used: write it like http://host:3128");
+        warn_of_unusable_proxy();
         return None;
     }
     match_proxy(no_proxy)
+}
+
+fn warn_of_unusable_proxy() {
+    static ONCE: Once = Once::new();
+    ONCE.call_once(|| {
+        tracing::warn!("the proxy in the environment is not used: write it like http://host:3128");
+    });
 }
 
 /// Percent-encodes the user and password in a proxy's URL. Otherwise a part of a password could be parsed as the host, and so be
