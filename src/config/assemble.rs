@@ -46,6 +46,7 @@ pub(super) fn config(
         initial_cluster_token: settings.text("initial-cluster-token").to_owned(),
         initial_cluster_state: initial_cluster_state(settings),
         strict_reconfig_check: settings.read("strict-reconfig-check", values::boolean)?,
+        checkpoints_leases: features::gate_value(settings, gates::LEASE_CHECKPOINT)? != Some(false),
         promotes_learners: features::is_on(settings, gates::AUTO_PROMOTE)?,
         max_learners: settings.read("max-learners", parse_not_negative)?,
         force_new_cluster: settings.read("force-new-cluster", values::boolean)?,

@@ -4,7 +4,8 @@ use super::Config;
 use super::failure::ConfigFailure;
 use super::gates::GateEffect::{Fixed, Used};
 use super::gates::{
-    ALL_ALPHA, AUTO_PROMOTE, COMPACT_HASH_CHECK, GATES, INITIAL_CORRUPT_CHECK, LOCAL_ADDRESS, parse,
+    ALL_ALPHA, AUTO_PROMOTE, COMPACT_HASH_CHECK, GATES, INITIAL_CORRUPT_CHECK, LEASE_CHECKPOINT,
+    LOCAL_ADDRESS, parse,
 };
 use super::settings::FlagValues;
 
@@ -12,8 +13,9 @@ use super::settings::FlagValues;
 /// are that Urd implements.
 pub(super) fn gate_value(settings: &FlagValues, gate: &str) -> Result<Option<bool>, ConfigFailure> {
     let gates = settings.read("feature-gates", parse)?;
-    // `AllAlpha` does not turn on `AutoPromoteLearners`, because etcd 3.7 lacks that gate.
-    let all_alpha = if gate == AUTO_PROMOTE { None } else { gates.get(ALL_ALPHA) };
+    // `AllAlpha` covers neither `AutoPromoteLearners`, which etcd 3.7 lacks, nor `LeaseCheckpoint`, which is on by default.
+    let is_covered = ![AUTO_PROMOTE, LEASE_CHECKPOINT].contains(&gate);
+    let all_alpha = if is_covered { gates.get(ALL_ALPHA) } else { None };
     Ok(gates.get(gate).or(all_alpha).copied())
 }
 
@@ -45,6 +47,7 @@ impl Config {
         let features = GATES.iter().filter(|(gate, ..)| !gate.starts_with("All"));
         let is_on = |gate, effect| match (gate, effect) {
             (_, Fixed(is_on, _)) => is_on,
+            (LEASE_CHECKPOINT, _) => self.checkpoints_leases,
             (AUTO_PROMOTE, _) => self.promotes_learners,
             (COMPACT_HASH_CHECK, _) => !self.compact_hash_check_time.is_zero(),
             (INITIAL_CORRUPT_CHECK, _) => self.initial_corrupt_check,

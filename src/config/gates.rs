@@ -10,13 +10,14 @@ pub(super) const COMPACT_HASH_CHECK: &str = "CompactHashCheck";
 /// A feature gate that is proposed for etcd 3.8. `--feature-gates=AllAlpha=true` leaves it off, because etcd 3.7 lacks it.
 pub(super) const AUTO_PROMOTE: &str = "AutoPromoteLearners";
 pub(super) const INITIAL_CORRUPT_CHECK: &str = "InitialCorruptCheck";
+pub(super) const LEASE_CHECKPOINT: &str = "LeaseCheckpoint";
 pub(super) const LOCAL_ADDRESS: &str = "SetMemberLocalAddr";
 pub(super) const ALL_ALPHA: &str = "AllAlpha";
 
 /// The effect of a feature gate in Urd.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum GateEffect {
-    /// Urd implements the feature gate, which is off by default. The text describes the gate in the generated docs.
+    /// Urd implements the feature gate. The text describes the gate in the generated docs.
     Used(
         #[cfg_attr(not(test), expect(dead_code, reason = "the docs are generated from it"))]
         &'static str,
@@ -24,8 +25,6 @@ pub(super) enum GateEffect {
     /// The gate has no effect: Urd always behaves as if it had this value. The text says why.
     Fixed(bool, &'static str),
 }
-
-const TTLS: &str = "the remaining TTLs of leases are always saved";
 
 /// The feature gates of etcd 3.7, and [`AUTO_PROMOTE`]: (name, maturity such as `ALPHA`, effect in Urd).
 #[rustfmt::skip] // Keeps the form of a table.
@@ -36,8 +35,8 @@ pub(super) const GATES: &[(&str, &str, GateEffect)] = &[
     (COMPACT_HASH_CHECK, "ALPHA", Used("The leader compares the members' hashes of the last compaction, once a minute.")),
     ("FastLeaseKeepAlive", "BETA", Fixed(true, "there is only one way to renew a lease")),
     (INITIAL_CORRUPT_CHECK, "ALPHA", Used("A member compares its data with those of the others before it serves clients.")),
-    ("LeaseCheckpoint", "ALPHA", Fixed(true, TTLS)),
-    ("LeaseCheckpointPersist", "ALPHA", Fixed(true, TTLS)),
+    (LEASE_CHECKPOINT, "ALPHA", Used("The remaining TTLs of leases survive a leader change. Unlike in etcd, it is on by default.")),
+    ("LeaseCheckpointPersist", "ALPHA", Fixed(true, "lease checkpoints are always persisted")),
     ("PriorityRequest", "ALPHA", Fixed(false, "requests are applied in the order of the log")),
     (LOCAL_ADDRESS, "ALPHA", Used("Connections to other members come from the first advertised peer address that is not loopback.")),
     ("StopGRPCServiceOnDefrag", "ALPHA", Fixed(false, "requests are served during a defragmentation")),

@@ -111,6 +111,8 @@ pub struct Config {
     pub strict_reconfig_check: bool,
     /// Whether learners become voters once they have caught up.
     pub promotes_learners: bool,
+    /// The feature gate `LeaseCheckpoint`.
+    pub checkpoints_leases: bool,
     /// Maximum number of learners.
     pub max_learners: u64,
     /// Whether this member removes all other members at its start.

@@ -54,8 +54,8 @@ pub fn timeout_error(has_leader: bool) -> Unavailable {
 }
 
 impl LeaseService {
-    pub(super) fn new(now: Instant) -> Self {
-        Self { lessor: Lessor::new(now), peer_calls: Slab::new() }
+    pub(super) fn new(now: Instant, writes_checkpoints: bool) -> Self {
+        Self { lessor: Lessor::new(now, writes_checkpoints), peer_calls: Slab::new() }
     }
 
     /// Notifies the lessor, which times the leases, that the raft entry which it proposed in `term` was applied.

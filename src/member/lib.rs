@@ -171,7 +171,7 @@ impl<W: World> Member<W> {
             health: Health::default(),
             reads: Reads::default(),
             proposals: Proposals::default(),
-            leases: LeaseService::new(now),
+            leases: LeaseService::new(now, settings.failover.checkpoints_leases),
             v2_expiry: V2Expiry::new(settings.v2_history),
             membership: Membership::new(&settings, Arc::clone(driver.published().members())),
             snapshots: Snapshots::default(),

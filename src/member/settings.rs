@@ -45,6 +45,8 @@ pub struct FailoverSettings {
     pub heartbeat_interval: Duration,
     /// A follower suspects its leader after this much silence, or later if the leader is far away or alarms were false.
     pub silence_min: Duration,
+    /// The feature gate `LeaseCheckpoint`: a leader saves the remaining TTLs of leases for its successor.
+    pub checkpoints_leases: bool,
     /// `--shed-clients`.
     pub sheds_clients: bool,
     /// False for an arbiter, to which no clients are sent.

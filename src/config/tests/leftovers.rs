@@ -14,7 +14,7 @@ fn harmless_settings_only_give_a_warning() {
         ("--auto-compaction-mode=", "ETCD_AUTO_COMPACTION_RETENTION=-5s", "it is negative"),
         ("", "ETCD_AUTO_COMPACTION_RETENTION=99999999999", "it is too long"),
         ("--enable-distributed-tracing", "ETCD_DISTRIBUTED_TRACING_ADDRESS=a", "no traces"),
-        ("", "ETCD_FEATURE_GATES=LeaseCheckpoint=false", "are always saved"),
+        ("", "ETCD_FEATURE_GATES=LeaseCheckpointPersist=false", "are always persisted"),
         ("", "ETCD_FEATURE_GATES=SetMemberLocalAddr=true", "only names or loopback"),
     ] {
         let (config, warnings) = run(arguments, &[variable]);

@@ -126,6 +126,8 @@ struct ProposalInFlight {
 /// Times the leases on the leader. `A` identifies the sender of a request.
 #[derive(Debug)]
 pub(crate) struct Lessor<A> {
+    /// If false, the lessor only honours and clears the checkpoints of earlier leaders.
+    writes_checkpoints: bool,
     /// The term in which this member, as the leader, has started the timers. `None` while they do not run.
     term: Option<Term>,
     /// The time from which ticks are counted.
@@ -152,8 +154,9 @@ pub(crate) struct Lessor<A> {
 
 impl<A> Lessor<A> {
     /// An inactive lessor, for a member that does not lead.
-    pub(crate) fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant, writes_checkpoints: bool) -> Self {
         Self {
+            writes_checkpoints,
             term: None,
             tick_origin: now,
             timers: BTreeSet::new(),
@@ -212,7 +215,11 @@ impl<A> Lessor<A> {
         let mut responses = std::mem::take(&mut self.responses);
         let waiting = std::mem::take(&mut self.waiting_renewals).into_values().flatten();
         responses.extend(waiting.map(|sender| (sender, Err(Unavailable::LeaderChanged))));
-        *self = Self { responses, renewal_count: self.renewal_count, ..Self::new(now) };
+        *self = Self {
+            responses,
+            renewal_count: self.renewal_count,
+            ..Self::new(now, self.writes_checkpoints)
+        };
     }
 
     /// Updates the timers after an applied entry has changed a lease.
@@ -482,8 +489,9 @@ impl<A> Lessor<A> {
             let time_left = lease.expires_at.saturating_duration_since(now);
             // Round up: under a new leader, the lease must not end earlier than here.
             let remaining_ttl = whole_seconds(time_left + Duration::from_nanos(999_999_999));
-            let is_worth_storing =
-                time_left > Duration::ZERO && remaining_ttl < whole_seconds(lease.ttl);
+            let is_worth_storing = self.writes_checkpoints
+                && time_left > Duration::ZERO
+                && remaining_ttl < whole_seconds(lease.ttl);
             // A migrated lease that the former etcd cluster may still renew has no known remaining TTL.
             if is_worth_storing && lease.stored_ttl != StoredTtl::Clearing && !lease.etcd_may_renew
             {

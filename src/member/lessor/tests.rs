@@ -27,7 +27,7 @@ impl Bench {
             now,
             store: Store::new(),
             index: Index(0),
-            lessor: Lessor::new(now),
+            lessor: Lessor::new(now, true),
         };
         bench.restart();
         bench
@@ -35,7 +35,7 @@ impl Bench {
 
     /// Another leader, who knows no more than the store.
     fn restart(&mut self) {
-        self.lessor = Lessor::new(self.now);
+        self.lessor = Lessor::new(self.now, true);
         let view = self.store.publish();
         self.lessor.promote(self.now, view.term(), &view).unwrap();
         assert!(self.lessor.leads());
@@ -466,7 +466,7 @@ fn a_leader_waits_for_what_earlier_ones_did() {
     bench.settle();
     assert_eq!(bench.lessor.take_responses(), [(7, Ok(Some(60)))]);
     // The next leader has the entry that cleared the checkpoint, and its own first one behind it.
-    bench.lessor = Lessor::new(bench.now);
+    bench.lessor = Lessor::new(bench.now, true);
     bench.lessor.promote(bench.now, Term(2), &before).unwrap();
     assert!(!bench.lessor.leads());
     bench.index = bench.index.next();

@@ -37,6 +37,7 @@ fn settings(member: MemberId) -> MemberSettings {
             priority: 1,
             heartbeat_interval: ELECTION_TIMEOUT / 10,
             silence_min: ELECTION_TIMEOUT,
+            checkpoints_leases: true,
             sheds_clients: true,
             takes_clients: true,
             campaigns_at_start: false,

@@ -326,6 +326,7 @@ impl LogExecutor {
                 // A follower suspects its leader after at least this long without a message.
                 silence_min: config.silence_min(),
                 // Whether a member that cannot keep up sends its clients to the others.
+                checkpoints_leases: config.checkpoints_leases,
                 sheds_clients: config.sheds_clients,
                 takes_clients: !config.is_arbiter,
                 // After a take-over from etcd all members start together, so the first election need not wait for a timeout.

@@ -458,6 +458,7 @@ fn member_settings(
             priority: settings.priority(id),
             heartbeat_interval: tick,
             silence_min: if settings.has_given_timeout() { election_timeout } else { 3 * tick },
+            checkpoints_leases: true,
             sheds_clients: true,
             takes_clients: true,
             campaigns_at_start: settings.has_given_timeout(),
