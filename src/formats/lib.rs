@@ -10,6 +10,5 @@
 //! - Every byte that it reads is untrusted: a damaged file is an error, and never a panic.
 //! - Archiving never delays a put. If the archive's queue or disk is full, the archive has a gap.
 
-#[cfg_attr(not(feature = "buckets"), allow(dead_code, reason = "some items serve only buckets"))]
 pub mod archive;
 pub mod etcd;

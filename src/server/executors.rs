@@ -3,6 +3,7 @@
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
+use crate::tasks::archiving;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use urd_member::MemberEnd;
 use urd_net as net;
@@ -16,7 +17,6 @@ use urd_start::{PreparedMember, RunError};
 use urd_system::executor::{join, spawn};
 use urd_system::service_manager::ServiceManager;
 use urd_system::{SystemError, cpus, memory_limit};
-use urd_tasks::archiving;
 
 use crate::log_shard::log_executor::LogExecutor;
 use crate::options;

@@ -1,7 +1,7 @@
 //! Runs a member: starts one executor for each CPU, connects them, and ends them in order.
 //!
 //! Each executor runs a [shard](urd_shard), which serves connections. One of them is the `log_shard`: it also runs the
-//! [member](urd_member), and accepts the connections of all shards. Beside the requests run [tasks](urd_tasks), such as the
+//! [member](urd_member), and accepts the connections of all shards. Beside the requests run `tasks`, such as the
 //! scrubber.
 //!
 //! # Start
@@ -22,5 +22,6 @@ mod executors;
 mod log_shard;
 mod options;
 mod supervisor;
+mod tasks;
 
 pub use self::executors::serve;

@@ -18,7 +18,6 @@
 //! warning, and continues with a new base.
 
 mod archiver;
-#[cfg_attr(not(feature = "buckets"), path = "bucket/absent.rs")]
 pub mod bucket;
 pub mod catalogue;
 pub mod changes;

@@ -5,6 +5,10 @@ use std::rc::Rc;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use crate::tasks::hashes::comparer::Comparer;
+use crate::tasks::hashes::hasher::Hasher;
+use crate::tasks::hashes::initial_check;
+use crate::tasks::{migration, root_password, spawn};
 use futures_lite::future::{or, pending};
 use urd_api::quota;
 use urd_base::ids::Index;
@@ -30,10 +34,6 @@ use urd_start::listeners::peer_port;
 use urd_start::{PreparedMember, RunError, member_list, survivor};
 use urd_store::View;
 use urd_system::memory_pressure::Prefetcher;
-use urd_tasks::hashes::comparer::Comparer;
-use urd_tasks::hashes::hasher::Hasher;
-use urd_tasks::hashes::initial_check;
-use urd_tasks::{migration, root_password, spawn};
 
 use super::accepting::Accepting;
 use super::end_recorder::EndRecorder;

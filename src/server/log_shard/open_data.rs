@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use crate::tasks::archiving::ArchiveFeed;
 use urd_base::limits;
 use urd_base::random;
 use urd_formats::archive::ArchiveQueue;
@@ -16,7 +17,6 @@ use urd_start::data_dir::{free_bytes, log_end, log_owner};
 use urd_start::{PreparedMember, RunError, bootstrap};
 use urd_store::Store;
 use urd_store::storage;
-use urd_tasks::archiving::ArchiveFeed;
 use urd_wal::{KnownEnd, Log, OpenError, Recovered};
 
 /// Most attempts to open the log while the disk is full: the kernel frees a killed process's files only after a delay.

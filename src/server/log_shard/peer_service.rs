@@ -5,6 +5,8 @@ use std::future::ready;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use crate::tasks::hashes::hasher::Hasher;
+use crate::tasks::member_reports;
 use bytes::Bytes;
 use prost::Message as _;
 use raft::eraftpb::Message;
@@ -21,8 +23,6 @@ use urd_start::admission::announcements::Announcer;
 use urd_start::admission::roster::Roster;
 use urd_start::admission::wire;
 use urd_start::member_list;
-use urd_tasks::hashes::hasher::Hasher;
-use urd_tasks::member_reports;
 
 use super::rejoins::Rejoins;
 use super::snapshots::SnapshotReceiver;

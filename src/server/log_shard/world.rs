@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::{Duration, Instant};
 
+use crate::tasks::publish::lists_name_and_client_urls;
+use crate::tasks::root_password;
 use raft::eraftpb::Message;
 use urd_api::v2;
 use urd_base::history::DiskId;
@@ -39,8 +41,6 @@ use urd_store::command::Batch;
 use urd_store::history::Mark;
 use urd_store::members::Members;
 use urd_system::clock::unix_nanoseconds;
-use urd_tasks::publish::lists_name_and_client_urls;
-use urd_tasks::root_password;
 
 use super::snapshots::SnapshotSender;
 

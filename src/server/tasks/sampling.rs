@@ -13,7 +13,7 @@ use urd_runtime as runtime;
 use urd_shard::MemberShared;
 use urd_system::clock::unix_nanoseconds;
 
-use crate::member_reports;
+use crate::tasks::member_reports;
 
 /// A task that samples request rates and write latencies for the web console.
 pub async fn run(shared: Arc<MemberShared>, transport: Rc<PeerTransport>) {

@@ -19,8 +19,8 @@ use urd_start::RunError;
 use urd_store::View;
 
 use super::comparer::{Comparer, OwnHash};
-use crate::member_reports;
-use crate::publish::lists_name_and_client_urls;
+use crate::tasks::member_reports;
+use crate::tasks::publish::lists_name_and_client_urls;
 
 /// Most attempts at startup to compare data hashes with a majority. Peers that lag or are still starting may need a retry.
 const ATTEMPTS_MAX: u32 = 3;

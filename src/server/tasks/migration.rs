@@ -18,7 +18,7 @@ use urd_start::data_dir::MIGRATED;
 use urd_store::mirror::Phase;
 use urd_store::{Checked, View};
 
-use crate::follower;
+use crate::tasks::follower;
 
 /// Checks whether the member's data permit a migration, and starts or continues it.
 ///

@@ -17,7 +17,7 @@ use urd_runtime as runtime;
 use urd_shard::ServerShard;
 use urd_store::command::CommandKind;
 
-use crate::response_log::log_response;
+use crate::tasks::response_log::log_response;
 
 /// Periodic compaction samples the store's revision this many times per retention period, or per hour if the period is longer.
 const SAMPLES_PER_COMPACTION: u32 = 10;

@@ -11,10 +11,10 @@ use urd_shard::mesh::inbox::Inbox;
 use urd_shard::{MemberShared, ServerShard};
 use urd_start::PreparedMember;
 
-use crate::hashes::comparer::Comparer;
-use crate::hashes::corruption;
-use crate::scrubber::Scrubber;
-use crate::{auto_compaction, member_reports, publish, sampling};
+use crate::tasks::hashes::comparer::Comparer;
+use crate::tasks::hashes::corruption;
+use crate::tasks::scrubber::Scrubber;
+use crate::tasks::{auto_compaction, member_reports, publish, sampling};
 
 /// Starts the tasks that propose without a client: compactions, and this member's name and URLs.
 pub fn proposing_tasks(shard: &Rc<ServerShard>, config: &Config) {

@@ -27,9 +27,9 @@ use urd_system::clock::unix_seconds;
 use urd_system::stop::Stop;
 use urd_wal::salvage;
 
-use crate::hashes::comparer::Comparer;
-use crate::member_reports;
-use crate::slow_reader::SlowReader;
+use crate::tasks::hashes::comparer::Comparer;
+use crate::tasks::member_reports;
+use crate::tasks::slow_reader::SlowReader;
 
 /// The file whose modification time records the last scrub. If it is not empty, no scrub has run yet, and the time is that of the
 /// member's first start.

@@ -23,7 +23,7 @@ use urd_store::View;
 use urd_store::command::CommandKind;
 
 use super::comparer::Comparer;
-use crate::response_log::log_response;
+use crate::tasks::response_log::log_response;
 
 /// The revision at which a corruption check compares the members' hashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
