@@ -67,6 +67,7 @@ pub(super) fn config(
         auto_disarm: settings.read("auto-disarm", values::boolean)?,
         scrub_interval: settings.read("scrub-interval", values::duration_with_days)?,
         auto_rejoin: settings.read("auto-rejoin", values::boolean)?,
+        reinstate: settings.read("reinstate", values::boolean)?,
         unattended: unattended::build(settings, warnings)?,
         leader_priority: leader_priority(settings)?,
         is_arbiter: settings.read("arbiter", values::boolean)?,

@@ -154,6 +154,8 @@ pub struct Config {
     pub scrub_interval: Duration,
     /// `--auto-rejoin`: whether a member that starts with an empty data directory replaces its former membership.
     pub auto_rejoin: bool,
+    /// `--reinstate`: whether the member forgets at startup that it was superseded.
+    pub reinstate: bool,
     pub unattended: unattended::Unattended,
     /// `--leader-priority`: the healthy member with the highest priority leads.
     pub leader_priority: u32,

@@ -76,7 +76,7 @@ pub(super) const URD_ONLY_FLAGS: &str = "
     carried-etcd client-cert-allowed-cn client-skip-client-san-verification compress-values cpus enable-console
     initial-root-password-file io leader-priority leader-silence-timeout learner-serves-clients memory-limit migrate-from
     migrate-from-cacert migrate-from-cert migrate-from-key migrate-from-password migrate-from-password-file migrate-from-user
-    require-empty-archive reset-when-removed restore-from restore-identity restore-timeline restore-to scrub-interval shards
+    require-empty-archive reinstate reset-when-removed restore-from restore-identity restore-timeline restore-to scrub-interval shards
     shed-clients shed-clients-delay survivor-file takeover-after takeover-cacert takeover-cert takeover-key takeover-password
     takeover-password-file takeover-user v2-history";
 
@@ -195,6 +195,8 @@ pub(super) const FLAGS: &[Flag] = &[
         "Whether the first start creates the cluster (new) or joins it (existing)."),
     used(Clustering, "auto-rejoin", Bool, "false",
         "An empty member replaces its former self, and a new cluster waits for all. Set it on all."),
+    used(Clustering, "reinstate", Bool, "false",
+        "A superseded member serves again, until it meets the other side again. Stop that side first."),
     used(Clustering, "reset-when-removed", Bool, "false",
         "A removed member moves its data aside, so that it can be added again. Needs --auto-rejoin."),
     used(Clustering, "survivor-file", Text, "",

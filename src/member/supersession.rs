@@ -5,7 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use urd_base::ids::MemberId;
 
-/// Why a member must not serve its data. The verdict stays in the data directory until `--force-new-cluster` overrules it.
+/// Why a member must not serve its data. The verdict stays in the data directory until a start with `--reinstate` or
+/// `--force-new-cluster`, because the other side may still serve while it is unreachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Supersession {
     /// A member of the side that continues.
@@ -38,8 +39,8 @@ impl fmt::Display for Supersession {
             "this member is superseded: {cause}. Member {by} continues the cluster, so this one serves no clients, and keeps its \
              data. To continue with the data of member {by}, stop this member, move its data directory away, and let it join \
              again (`member remove` if it is still listed, then `member add`). To continue with the data of this member, stop \
-             the members of both sides, start this one with --force-new-cluster, and add the others with empty directories. \
-             See docs/histories.md"
+             the other side for good, and restart the superseded members with --reinstate, or one of them with \
+             --force-new-cluster if they have no quorum. See docs/histories.md"
         )
     }
 }

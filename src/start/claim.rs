@@ -80,6 +80,12 @@ impl IdentityClaim {
         }
         identity
             .fill_own_name_and_urls(&config.name, &url::texts(&config.initial_advertise_peer_urls));
+        if config.reinstate
+            && let Some(record) = &mut disk_record
+            && let Some(verdict) = record.encounters.superseded.take()
+        {
+            tracing::warn!(by = %verdict.by, "--reinstate: this member is no longer superseded");
+        }
         // A `seed` marks restored data whose members have not agreed on their new cluster yet. They do that now.
         if let Some(restored) =
             disk_record.take_if(|it| it.seed.is_some() && !config.force_new_cluster)
