@@ -57,6 +57,11 @@ fn main() -> Result<(), Box<dyn Error>> {
         .preserve_proto_field_names()
         .ignore_unknown_fields()
         .build(&IN_JSON)?;
+    // Both generators would call etcd's fields `peerURLs` and `clientURLs` `peer_ur_ls` and `client_ur_ls`.
+    for file in ["etcdserverpb.rs", "etcdserverpb.serde.rs"] {
+        let path = out_dir.join(file);
+        fs::write(&path, fs::read_to_string(&path)?.replace("_ur_ls", "_urls"))?;
+    }
     fs::write(out_dir.join("schema.rs"), schema_code(&DescriptorPool::decode(&descriptors[..])?))?;
     Ok(())
 }

@@ -31,7 +31,7 @@ pub mod http;
 pub mod limits;
 mod member_changes;
 pub mod member_report;
-pub mod migrate;
+pub mod migration;
 pub mod node;
 pub mod operations;
 mod password_check;

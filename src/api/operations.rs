@@ -40,7 +40,7 @@ impl Operations {
             | CommandResponse::Auth(_)
             | CommandResponse::V2(_)
             | CommandResponse::V2Expiry(_)
-            | CommandResponse::Mirror
+            | CommandResponse::Migration
             | CommandResponse::Downgrade(_) => {}
         }
     }

@@ -15,7 +15,7 @@ use super::scrubs::Scrubs;
 use super::v2::{hub as v2_hub, logins::Logins};
 use super::v3::watch::hub::WatchHub;
 use crate::auth::Authenticator;
-use crate::migrate::Migration;
+use crate::migration::Migration;
 
 /// The state that all services of one shard share.
 pub struct ShardState {

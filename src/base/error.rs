@@ -149,7 +149,7 @@ pub enum Rejected {
     NotEmpty,
     /// A step of a migration with a gap after the data copied so far, or with invalid data.
     #[error("the step does not follow what was copied")]
-    MirrorMismatch,
+    MigrationMismatch,
     /// A request that only the leader can serve, at another member.
     #[error("not leader")]
     NotLeader,

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | [`Origin`] | a cluster is formed without data, or with data that have no origin | the store, so also in checkpoints, snapshots and archives |
 //! | [`Timeline`] | a cluster is formed; also after a restore, by `--force-new-cluster`, and when a standby takes over | the same |
-//! | [`DiskId`] | a data directory is first used | that directory, the directories of its peers, and the store |
+//! | [`DirectoryId`] | a data directory is first used | that directory, the directories of its peers, and the store |
 //!
 //! A [`ClusterHistory`] has these bytes, all little-endian:
 //!
@@ -73,7 +73,7 @@ random_id! {
 }
 random_id! {
     /// Names a data directory. A copy of the directory has the same id.
-    DiskId
+    DirectoryId
 }
 
 impl Timeline {
@@ -179,7 +179,8 @@ pub struct LogId {
     pub timeline: Timeline,
     /// The log is older than its id: an entry has given it one, after an upgrade or after the take-over of etcd's files. So a
     /// member that lacks this entry knows no id.
-    pub is_late: bool,
+    #[serde(rename = "is_late")]
+    pub assigned_by_upgrade: bool,
 }
 
 impl LogId {
@@ -191,7 +192,7 @@ impl LogId {
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(Self::BYTES);
         put_numbers(&mut bytes, &[self.origin.0, self.timeline.0]);
-        bytes.push(self.is_late.into());
+        bytes.push(self.assigned_by_upgrade.into());
         bytes
     }
 
@@ -202,12 +203,12 @@ impl LogId {
         let origin = Origin::unless_zero(reader.u64()?)?;
         let timeline = Timeline::unless_zero(reader.u64()?)?;
         // Exactly one unread byte must be left: whether the log got its id only later, as after an upgrade.
-        let is_late = match reader.unread {
+        let assigned_by_upgrade = match reader.unread {
             [0] => false,
             [1] => true,
             _ => return None,
         };
-        Some(Self { origin, timeline, is_late })
+        Some(Self { origin, timeline, assigned_by_upgrade })
     }
 }
 
@@ -262,7 +263,7 @@ mod tests {
 
     #[test]
     fn only_a_whole_id_of_a_log_is_decoded() {
-        let id = LogId { origin: Origin(1), timeline: Timeline(2), is_late: true };
+        let id = LogId { origin: Origin(1), timeline: Timeline(2), assigned_by_upgrade: true };
         assert_eq!(LogId::decode(&id.encode()), Some(id));
         assert_eq!(LogId::decode(&id.encode()[..16]), None);
         assert_eq!(LogId::decode(&[0; LogId::BYTES]), None);

@@ -91,7 +91,7 @@ pub enum Feature {
     /// Once the cluster version has this feature, applying a transaction fails if its compares read too many keys.
     LimitedCompares,
     /// Three additions to a migration from etcd: a copied change may span several log entries, a flag records that etcd's users
-    /// were copied, and a copied lease expires only after it has expired at etcd (`urd_store::mirror::Hold`).
+    /// were copied, and a copied lease expires only after it has expired at etcd (`urd_store::migration::Hold`).
     MigrationHold,
     /// Support for log entries whose transactions nest so deeply (`urd_proto::txn::PROST_REJECTED_DEPTH`) that prost alone does
     /// not decode them.
@@ -103,7 +103,7 @@ pub enum Feature {
     /// Support for sending a snapshot to a member as the storage engine's files.
     FileSnapshots,
     /// Support for the log entry that ends a migration without contacting the source cluster
-    /// (`urd_store::mirror::StandbyFailover`).
+    /// (`urd_store::migration::StandbyFailover`).
     Failover,
     /// Support for entries with the [history](crate::history), disks and marks, and for replacing a member in one entry.
     Histories,

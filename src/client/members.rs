@@ -39,7 +39,7 @@ impl Client {
 /// Makes the client URLs of the voters in `list` the client's learned endpoints, and logs a change.
 fn learn_endpoints(endpoints: &Endpoints, list: &MemberListResponse) {
     let voters = list.members.iter().filter(|member| !member.is_learner);
-    let urls = voters.flat_map(|member| &member.client_ur_ls);
+    let urls = voters.flat_map(|member| &member.client_urls);
     if let Some(all_urls) =
         endpoints.policy.set_learned_endpoints(urls.filter_map(|url| Url::parse(url).ok()))
     {

@@ -76,7 +76,7 @@ pub(super) const URD_ONLY_FLAGS: &str = "
     carried-etcd client-cert-allowed-cn client-skip-client-san-verification compress-values cpus enable-console
     initial-root-password-file io leader-priority leader-silence-timeout learner-serves-clients memory-limit migrate-from
     migrate-from-cacert migrate-from-cert migrate-from-key migrate-from-password migrate-from-password-file migrate-from-user
-    require-empty-archive reinstate reset-when-removed restore-from restore-identity restore-timeline restore-to scrub-interval shards
+    reinstate require-empty-archive reset-when-removed restore-from restore-identity restore-timeline restore-to scrub-interval shards
     shed-clients shed-clients-delay survivor-file takeover-after takeover-cacert takeover-cert takeover-key takeover-password
     takeover-password-file takeover-user v2-history";
 

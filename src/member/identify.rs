@@ -1,6 +1,6 @@
 //! The leader writes the members' disks to the log, and gives a log of an earlier release or of etcd its history.
 
-use urd_base::history::{ClusterHistory, DiskId, Origin, Timeline};
+use urd_base::history::{ClusterHistory, DirectoryId, Origin, Timeline};
 use urd_base::ids::{Index, MemberId, Term};
 use urd_base::random::SplitMix64;
 use urd_base::version::Feature;
@@ -60,7 +60,7 @@ impl Identifier {
         }
         let ids = members.iter().map(|member| MemberId(member.id));
         let without_recorded_disk = ids.filter(|id| !members.recorded().disks.contains_key(id));
-        let new_disks: Vec<(MemberId, DiskId)> =
+        let new_disks: Vec<(MemberId, DirectoryId)> =
             without_recorded_disk.filter_map(|id| Some((id, world.disk_of(id)?))).collect();
         if members.log().is_some() {
             if new_disks.is_empty() {

@@ -377,7 +377,7 @@ impl<W: World> Member<W> {
             slow_disks: self.driver.disks().slow().clone(),
             sheds_clients: self.health.sheds_clients(),
             // A mark is the random number in a term's first entry. Peers compare them to notice that their logs have forked.
-            unapplied_marks: self.driver.unapplied_marks(),
+            unapplied_nonces: self.driver.unapplied_nonces(),
         };
         self.world.measure(Measurement::Pending(self.driver.pending_proposals()));
         self.world.publish(published);

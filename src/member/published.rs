@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use urd_base::ids::{Index, MemberId, Term};
-use urd_store::history::Mark;
+use urd_store::history::TermNonce;
 use urd_store::{EngineStatistics, Store, View};
 
 use crate::serving::ServingState;
@@ -32,7 +32,7 @@ pub struct Published {
     /// Whether this member cannot keep up with the cluster, so that its clients should use other members.
     pub sheds_clients: bool,
     /// The marks of the log's entries after `view`.
-    pub unapplied_marks: Arc<[Mark]>,
+    pub unapplied_nonces: Arc<[TermNonce]>,
 }
 
 impl Published {
@@ -54,7 +54,7 @@ impl Published {
             // A member sends its clients to other members only after a fault here has delayed them.
             sheds_clients: false,
             // A mark is a random number in a term's first entry, by which peers notice forked logs. The log is not read yet.
-            unapplied_marks: Arc::default(),
+            unapplied_nonces: Arc::default(),
         }
     }
 }

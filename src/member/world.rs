@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft::eraftpb::Message;
 use urd_base::error::{Error, Unavailable};
-use urd_base::history::DiskId;
+use urd_base::history::DirectoryId;
 use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_base::version::Version;
 use urd_engine::{Engine, EngineError, StagedStore};
@@ -267,7 +267,7 @@ pub trait World: 'static {
     /// Reports this member's condition to all peers, now and on later connections, unless they have it.
     fn report_condition(&self, condition: Condition);
     /// The disk of `member`, if this member is that one or [has met it](crate::admission).
-    fn disk_of(&self, member: MemberId) -> Option<DiskId>;
+    fn disk_of(&self, member: MemberId) -> Option<DirectoryId>;
     /// The members have changed: connects to new ones, and disconnects from removed ones.
     fn update_connections(&self, members: &Members, leads: bool);
     /// Refuses connections to members that do not understand this version.

@@ -29,7 +29,7 @@ impl TransportState {
 
     /// Shows this process's card to any other one at its recorded address, for that one's [floor](super::vote_floor). Ends when
     /// this process responds there itself.
-    pub(super) async fn show_card_to_original(&self) {
+    pub(super) async fn introduce_to_original(&self) {
         let hello = self.hello(self.options.member, ConnectionPurpose::Request);
         let greeting = Greeting { hello, introduction: &|| self.introduction() };
         loop {

@@ -8,7 +8,7 @@ use urd_base::ids::{ClusterId, MemberId};
 use urd_base::limits;
 use urd_base::race::after;
 use urd_base::version::Feature;
-use urd_member::admission::{Card, CardMismatch};
+use urd_member::admission::{HandshakeIdentity, IdentityMismatch};
 
 use super::address::PeerEndpoint;
 use super::connection::{BrokenConnection, FrameStream};
@@ -26,7 +26,7 @@ const ADDRESS_CHECK_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The most time that slow name lookups add to this. It spans a resolver's usual 5 s for a dead name server.
 const ADDRESS_LOOKUP_MAX: Duration = Duration::from_secs(7);
 
-const _: () = assert!(Card::BYTES_MAX <= limits::UNKNOWN_PEER_REQUEST_BYTES_MAX);
+const _: () = assert!(HandshakeIdentity::BYTES_MAX <= limits::UNKNOWN_PEER_REQUEST_BYTES_MAX);
 
 /// The refusal to send to the dialling side.
 pub(super) type Refused = (RefusalReason, String);
@@ -48,10 +48,10 @@ impl RemotePeers {
         if !hello.is_from_member() {
             return self.check_hello(hello).map(|()| Caller::NonMember);
         }
-        let introduction = self.exchange_cards(hello, stream).await;
-        let (process, card) =
+        let introduction = self.exchange_identities(hello, stream).await;
+        let (process, handshake_identity) =
             introduction.map_err(|broken| (RefusalReason::Malformed, broken.to_string()))?;
-        if card.is_none() {
+        if handshake_identity.is_none() {
             self.check_hello(hello)?;
         }
         // A clone is refused before its card counts, so that it leaves no trace.
@@ -59,24 +59,24 @@ impl RemotePeers {
         if hello.from == self.shared.options.member {
             // A wrong peer URL, such as one with `localhost`, may have led this member to itself.
             self.check_hello(hello)?;
-            return Err(self.refuse_clone(hello.from, process, card.as_ref()));
+            return Err(self.refuse_clone(hello.from, process, handshake_identity.as_ref()));
         }
         if let Some(peer) = self.get(hello.from) {
             if !self.counts_as(&peer, process).await {
-                return Err(self.refuse_clone(peer.id, process, card.as_ref()));
+                return Err(self.refuse_clone(peer.id, process, handshake_identity.as_ref()));
             }
             is_at_recorded_address = peer.occupant.borrow().is_at_recorded_address;
         }
-        if let Some(card) = &card {
-            self.shared.records.meet(hello.from, card, is_at_recorded_address);
+        if let Some(handshake_identity) = &handshake_identity {
+            self.shared.records.meet(hello.from, handshake_identity, is_at_recorded_address);
         }
-        let card = card.unwrap_or_default();
-        let comparison = self.shared.compare_card(hello.from, &card);
+        let handshake_identity = handshake_identity.unwrap_or_default();
+        let comparison = self.shared.compare_identity(hello.from, &handshake_identity);
         // Check the membership only if the raft logs agree, as they do if just one of the two has a new disk. A member with
         // another log must not be refused as removed: it would stop, and its data would seem worthless.
-        if matches!(comparison, Ok(()) | Err(CardMismatch::Disk { .. })) {
+        if matches!(comparison, Ok(()) | Err(IdentityMismatch::Disk { .. })) {
             self.check_hello(hello)?;
-            if self.get(hello.from).is_none() && !self.may_have_missed(hello, &card) {
+            if self.get(hello.from).is_none() && !self.may_have_missed(hello, &handshake_identity) {
                 let text = format!("member {} is not known here", hello.from);
                 return Err((RefusalReason::Unknown, text));
             }
@@ -90,24 +90,26 @@ impl RemotePeers {
             self.add(hello.from, Vec::new(), Standing::Unlisted)
         });
         if !self.counts_as(&peer, process).await {
-            return Err(self.refuse_clone(peer.id, process, Some(&card)));
+            return Err(self.refuse_clone(peer.id, process, Some(&handshake_identity)));
         }
-        peer.record_disk(&self.shared, &card).await;
+        peer.record_disk(&self.shared, &handshake_identity).await;
         Ok(Caller::Member(peer, process))
     }
 
     /// Sends this member's card, and reads the process id and the card of the dialling member, as far as its release has them.
-    async fn exchange_cards(
+    async fn exchange_identities(
         &self,
         hello: &Hello,
         (reader, writer): &mut FrameStream,
-    ) -> Result<(ProcessId, Option<Card>), BrokenConnection> {
+    ) -> Result<(ProcessId, Option<HandshakeIdentity>), BrokenConnection> {
         let mut process = ProcessId::UNKNOWN;
         if !self.shares_feature(hello, Feature::Histories) {
             return Ok((process, None));
         }
         let timeout = self.shared.options.handshake_timeout();
-        writer.write_frame(PeerFrameKind::Card, &self.shared.encode_card(), timeout).await?;
+        writer
+            .write_frame(PeerFrameKind::HandshakeIdentity, &self.shared.encode_identity(), timeout)
+            .await?;
         reader.body_bytes_max = limits::UNKNOWN_PEER_REQUEST_BYTES_MAX;
         let mut frame = reader.read_frame_within(timeout).await?;
         if let (PeerFrameKind::Process, body) = &frame {
@@ -115,7 +117,9 @@ impl RemotePeers {
             frame = reader.read_frame_within(timeout).await?;
         }
         match frame {
-            (PeerFrameKind::Card, body) => Ok((process, Some(frame::decode_card(&body)?))),
+            (PeerFrameKind::HandshakeIdentity, body) => {
+                Ok((process, Some(frame::decode_identity(&body)?)))
+            }
             _ => Err(BrokenConnection::unexpected_frame()),
         }
     }
@@ -150,9 +154,16 @@ impl RemotePeers {
     }
 
     /// The refusal of a second process with the id `member`. Only the applied index of its card counts, as a floor for votes.
-    fn refuse_clone(&self, member: MemberId, process: ProcessId, card: Option<&Card>) -> Refused {
-        if let Some(card) = card.filter(|card| self.shared.compare_card(member, card).is_ok()) {
-            self.shared.vote_floor.raise(card.marks.applied, self.shared.host.now());
+    fn refuse_clone(
+        &self,
+        member: MemberId,
+        process: ProcessId,
+        handshake_identity: Option<&HandshakeIdentity>,
+    ) -> Refused {
+        if let Some(handshake_identity) = handshake_identity.filter(|handshake_identity| {
+            self.shared.compare_identity(member, handshake_identity).is_ok()
+        }) {
+            self.shared.vote_floor.raise(handshake_identity.nonces.applied, self.shared.host.now());
         }
         let text = format!(
             "process {process} is a clone of member {member}: another process runs as that member, or did so beside this one. \
@@ -180,14 +191,15 @@ impl RemotePeers {
 
     /// Whether the unknown sender of `hello` may have been added by an entry that this member lacks. The sender may then need
     /// this member's vote, or be its leader. With a listed leader there is no such need: that leader will send the entry.
-    fn may_have_missed(&self, hello: &Hello, card: &Card) -> bool {
+    fn may_have_missed(&self, hello: &Hello, handshake_identity: &HandshakeIdentity) -> bool {
         let own_id = self.shared.options.member;
         let is_listed = |id| id == own_id || self.get(id).is_some_and(|peer| peer.is_listed());
         let unlisted_peers = self.by_id.borrow().values().filter(|peer| !peer.is_listed()).count();
         // Without an address, only callbacks reach the sender.
         self.shares_feature(hello, Feature::Callbacks)
             && !self.shared.options.skips_raft_connections
-            && card.marks.applied > self.shared.records.card().marks.applied
+            && handshake_identity.nonces.applied
+                > self.shared.records.handshake_identity().nonces.applied
             && !self.shared.handler.leader().is_some_and(is_listed)
             && unlisted_peers < UNLISTED_PEERS_MAX
     }

@@ -44,7 +44,7 @@ pub(super) enum BrokenConnection {
     #[error("{0}")]
     Version(String),
     #[error("the members have different histories or disks")]
-    CardMismatch,
+    IdentityMismatch,
     #[error("another process runs as this member now")]
     Replaced,
     #[error("the control connection to the peer has ended")]

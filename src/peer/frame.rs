@@ -5,7 +5,7 @@ use prost::Enumeration;
 use thiserror::Error;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::version::{self, Version, VersionRange};
-use urd_member::admission::Card;
+use urd_member::admission::HandshakeIdentity;
 use urd_member::condition::Condition;
 
 use super::error::{RefusalReason, RequestError};
@@ -37,7 +37,7 @@ pub(super) enum PeerFrameKind {
     Outcome = 12,
     ChunkAck = 13,
     Resume = 14,
-    Card = 15,
+    HandshakeIdentity = 15,
     Condition = 16,
     Process = 17,
     CallBack = 18,
@@ -211,8 +211,9 @@ impl Welcome {
 
 /// Reads the body of a CARD frame, in which a member shows the id of its raft log, and the id of each member's disk as it knows
 /// them.
-pub(super) fn decode_card(body: &[u8]) -> Result<Card, MalformedFrame> {
-    Card::decode(body).ok_or(MalformedFrame::Body("a card that is cut short or invalid"))
+pub(super) fn decode_identity(body: &[u8]) -> Result<HandshakeIdentity, MalformedFrame> {
+    HandshakeIdentity::decode(body)
+        .ok_or(MalformedFrame::Body("a card that is cut short or invalid"))
 }
 
 pub(super) fn decode_process(mut body: &[u8]) -> Result<ProcessId, MalformedFrame> {

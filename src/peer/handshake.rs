@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 use urd_base::limits;
-use urd_member::admission::Card;
+use urd_member::admission::HandshakeIdentity;
 
 use super::address::PeerAddress;
 use super::connection::{BrokenConnection, FrameStream, split_stream};
@@ -56,7 +56,7 @@ impl From<ConnectionEnd> for RequestError {
 pub(super) struct HandshakeReply {
     pub(super) stream: FrameStream,
     /// `None` if the peer runs an earlier release or has refused at once, or if the dialling side is not a member.
-    pub(super) card: Option<Card>,
+    pub(super) handshake_identity: Option<HandshakeIdentity>,
     pub(super) verdict: Result<Welcome, PeerRefusal>,
 }
 
@@ -79,10 +79,10 @@ impl Greeting<'_> {
         let mut out = Vec::new();
         frame::put_hello(&mut out, &self.hello);
         writer.write(&out, timeout).await?;
-        let mut card = None;
+        let mut handshake_identity = None;
         let mut frame = reader.read_frame_within(timeout).await?;
-        if let (PeerFrameKind::Card, body) = &frame {
-            card = Some(frame::decode_card(body)?);
+        if let (PeerFrameKind::HandshakeIdentity, body) = &frame {
+            handshake_identity = Some(frame::decode_identity(body)?);
             writer.write(&(self.introduction)(), timeout).await?;
             frame = reader.read_frame_within(timeout).await?;
         }
@@ -94,7 +94,7 @@ impl Greeting<'_> {
             }
             _ => return Err(BrokenConnection::unexpected_frame()),
         };
-        Ok(HandshakeReply { stream: (reader, writer), card, verdict })
+        Ok(HandshakeReply { stream: (reader, writer), handshake_identity, verdict })
     }
 }
 

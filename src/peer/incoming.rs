@@ -9,7 +9,7 @@ use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_base::race::after;
 use urd_base::version::Feature;
-use urd_member::admission::Card;
+use urd_member::admission::HandshakeIdentity;
 use urd_member::raft::message;
 
 use super::admission::{Caller, Refused};
@@ -33,7 +33,7 @@ const PEER_HELLO_BYTES_MAX: usize = 4 * 1024;
 /// Most bytes in a frame's body on a peer's control connection, which carries the raft messages without entries.
 const PEER_CONTROL_BYTES_MAX: usize = 64 * 1024;
 
-const _: () = assert!(Card::BYTES_MAX <= PEER_CONTROL_BYTES_MAX);
+const _: () = assert!(HandshakeIdentity::BYTES_MAX <= PEER_CONTROL_BYTES_MAX);
 
 impl RemotePeers {
     /// Serves a connection from `address` to the peer port until it ends. If `refusal_text` is set, refuses the handshake.
@@ -237,13 +237,15 @@ impl RemotePeers {
                     }
                 }
                 // The peer's card has changed. It must still agree.
-                PeerFrameKind::Card => {
-                    let card = frame::decode_card(&body)?;
+                PeerFrameKind::HandshakeIdentity => {
+                    let handshake_identity = frame::decode_identity(&body)?;
                     let is_at_recorded_address = peer.occupant.borrow().is_at_recorded_address;
-                    self.shared.records.meet(peer.id, &card, is_at_recorded_address);
-                    if let Err(mismatch) = self.shared.compare_card(peer.id, &card) {
+                    self.shared.records.meet(peer.id, &handshake_identity, is_at_recorded_address);
+                    if let Err(mismatch) =
+                        self.shared.compare_identity(peer.id, &handshake_identity)
+                    {
                         peer.disconnect_for_mismatch(&self.shared, mismatch);
-                        return Err(BrokenConnection::CardMismatch);
+                        return Err(BrokenConnection::IdentityMismatch);
                     }
                 }
                 // The peer reports its health, such as a slow or full disk.

@@ -330,8 +330,10 @@ impl RemotePeer {
         sent_condition: &mut Option<Condition>,
         out: &mut Vec<u8>,
     ) {
-        if self.history_check.is_own_card_unsent.take() && self.supports(Feature::Histories) {
-            frame::put(out, PeerFrameKind::Card, |out| out.extend(shared.encode_card()));
+        if self.history_check.is_own_identity_unsent.take() && self.supports(Feature::Histories) {
+            frame::put(out, PeerFrameKind::HandshakeIdentity, |out| {
+                out.extend(shared.encode_identity())
+            });
         }
         if let Some(condition) = shared.condition.get()
             && sent_condition.replace(condition) != Some(condition)

@@ -91,7 +91,9 @@ fn decode(
         PeerFrameKind::Ping => Received::Ping(body),
         // The frame's head is not at hand. Zeros in its place mean that the sender supports only one version.
         PeerFrameKind::Hello => Received::Other(Hello::decode([0; 2], &body)?.purpose as u8),
-        PeerFrameKind::Card => frame::decode_card(&body).map(|_| Received::Other(kind as u8))?,
+        PeerFrameKind::HandshakeIdentity => {
+            frame::decode_identity(&body).map(|_| Received::Other(kind as u8))?
+        }
         PeerFrameKind::Condition => {
             frame::decode_condition(&body).map(|_| Received::Other(kind as u8))?
         }

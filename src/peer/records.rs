@@ -1,23 +1,27 @@
-//! The part of the handshake in which two members compare their [cards](Card).
+//! The part of the handshake in which two members compare their [cards](HandshakeIdentity).
 
 use std::pin::Pin;
 use std::rc::Rc;
 
 use urd_base::ids::MemberId;
-use urd_member::admission::Card;
+use urd_member::admission::HandshakeIdentity;
 
 /// Completes when a peer's disk is durable, or with the reason why it is not.
-pub type DiskRecorded = Pin<Box<dyn Future<Output = Result<(), String>>>>;
+pub type DirectoryRecorded = Pin<Box<dyn Future<Output = Result<(), String>>>>;
 
 /// This member's records of its log and of the members' disks.
-pub trait DiskRecords {
-    fn card(&self) -> Card;
+pub trait DirectoryRecords {
+    fn handshake_identity(&self) -> HandshakeIdentity;
 
-    /// Records the disk of `peer`, whose card agrees with this member's. The next [`DiskRecords::card`] has it.
-    fn record_peer_disk(self: Rc<Self>, peer: MemberId, card: &Card) -> DiskRecorded;
+    /// Records the disk of `peer`, whose card agrees with this member's. The next [`DirectoryRecords::handshake_identity`] has it.
+    fn record_peer_disk(
+        self: Rc<Self>,
+        peer: MemberId,
+        handshake_identity: &HandshakeIdentity,
+    ) -> DirectoryRecorded;
 
     /// Receives every card that is shown as that of `peer`, whether or not it agrees, except those of clones.
-    fn meet(&self, _peer: MemberId, _card: &Card, _is_at_recorded_address: bool) {}
+    fn meet(&self, _peer: MemberId, _identity: &HandshakeIdentity, _is_at_recorded_address: bool) {}
 
     /// A handshake has shown that this member and `peer` must not exchange messages.
     fn conflict(&self, peer: MemberId, explanation: &str);
@@ -26,14 +30,14 @@ pub trait DiskRecords {
 /// The records of a process that knows no log and no disk, and keeps none.
 pub struct Anonymous;
 
-impl DiskRecords for Anonymous {
+impl DirectoryRecords for Anonymous {
     /// A process without records has no log id and no disk ids to show in a handshake.
-    fn card(&self) -> Card {
-        Card::default()
+    fn handshake_identity(&self) -> HandshakeIdentity {
+        HandshakeIdentity::default()
     }
 
     /// Succeeds without storing the disk id from the peer's handshake: this process keeps no records.
-    fn record_peer_disk(self: Rc<Self>, _: MemberId, _: &Card) -> DiskRecorded {
+    fn record_peer_disk(self: Rc<Self>, _: MemberId, _: &HandshakeIdentity) -> DirectoryRecorded {
         Box::pin(async { Ok(()) })
     }
 

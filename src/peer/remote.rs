@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use urd_base::ids::MemberId;
 use urd_base::traffic::PeerTraffic;
 use urd_base::version::{Feature, VersionRange};
-use urd_member::admission::{Card, CardMismatch};
+use urd_member::admission::{HandshakeIdentity, IdentityMismatch};
 
 use super::address::PeerAddress;
 use super::callbacks::Callbacks;
@@ -26,7 +26,7 @@ use super::shared::TransportState;
 #[derive(Default)]
 pub(super) struct HistoryCheck {
     /// This member's card has changed since it was last sent on the control connection.
-    pub(super) is_own_card_unsent: Cell<bool>,
+    pub(super) is_own_identity_unsent: Cell<bool>,
     /// The cards have disagreed since the last handshake that succeeded.
     is_mismatched: Cell<bool>,
 }
@@ -191,15 +191,19 @@ impl RemotePeer {
         Ok(())
     }
 
-    /// Durably records the id of the peer's disk from `card`, its description of itself in a handshake. The caller has checked
+    /// Durably records the id of the peer's disk from `handshake_identity`, its description of itself in a handshake. The caller has checked
     /// that both members have the same raft log, which clears an earlier mismatch. Await this before accepting any message from
     /// the peer.
     ///
     /// If the record cannot be written, it is kept in memory, and the peer is accepted anyway: moving to a new member may be the
     /// operator's way out of a full disk. The log will have the id, too.
-    pub(super) async fn record_disk(&self, shared: &TransportState, card: &Card) {
+    pub(super) async fn record_disk(
+        &self,
+        shared: &TransportState,
+        handshake_identity: &HandshakeIdentity,
+    ) {
         self.history_check.is_mismatched.set(false);
-        let stored = Rc::clone(&shared.records).record_peer_disk(self.id, card).await;
+        let stored = Rc::clone(&shared.records).record_peer_disk(self.id, handshake_identity).await;
         if let Err(error) = stored
             && shared.should_log(&error)
         {
@@ -212,7 +216,7 @@ impl RemotePeer {
     pub(super) fn disconnect_for_mismatch(
         &self,
         shared: &TransportState,
-        mismatch: CardMismatch,
+        mismatch: IdentityMismatch,
     ) -> String {
         self.history_check.is_mismatched.set(true);
         self.wake_connections();
@@ -228,7 +232,7 @@ impl RemotePeer {
     ) -> Result<(), BrokenConnection> {
         self.check_occupant(process)?;
         if self.history_check.is_mismatched.get() {
-            return Err(BrokenConnection::CardMismatch);
+            return Err(BrokenConnection::IdentityMismatch);
         }
         let Some(supported_versions) = self.supported_versions.get() else { return Ok(()) };
         shared.check_versions(self.id, supported_versions).map_err(BrokenConnection::Version)

@@ -116,12 +116,12 @@ impl RemotePeer {
         reply: HandshakeReply,
         route: Route,
     ) -> Connected {
-        let HandshakeReply { stream, card, verdict } = reply;
-        if let Some(card) = &card {
-            shared.records.meet(self.id, card, route == Route::Dialled);
+        let HandshakeReply { stream, handshake_identity, verdict } = reply;
+        if let Some(handshake_identity) = &handshake_identity {
+            shared.records.meet(self.id, handshake_identity, route == Route::Dialled);
         }
-        let card = card.unwrap_or_default();
-        let comparison = shared.compare_card(self.id, &card);
+        let handshake_identity = handshake_identity.unwrap_or_default();
+        let comparison = shared.compare_identity(self.id, &handshake_identity);
         // If this member finds the mismatch too, it reports it, and ends its other connections with the peer.
         if verdict.as_ref().is_err_and(|refusal| refusal.reason == RefusalReason::History)
             && let Err(mismatch) = comparison
@@ -141,7 +141,7 @@ impl RemotePeer {
         if let Err(mismatch) = comparison {
             return Err(ConnectionEnd::Broken(self.disconnect_for_mismatch(shared, mismatch)));
         }
-        self.record_disk(shared, &card).await;
+        self.record_disk(shared, &handshake_identity).await;
         Ok((stream, process))
     }
 

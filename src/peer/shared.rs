@@ -18,7 +18,7 @@ use urd_base::limits;
 use urd_base::random::SplitMix64;
 use urd_base::version::{self, SUPPORTED_VERSIONS, Version, VersionRange};
 use urd_client::tls::TlsIdentity;
-use urd_member::admission::{Card, CardMismatch};
+use urd_member::admission::{HandshakeIdentity, IdentityMismatch};
 use urd_member::condition::Condition;
 
 use super::address::PeerAddress;
@@ -27,7 +27,7 @@ use super::error::PeerRefusal;
 use super::frame::{self, ConnectionPurpose, Hello, PRIORITY_DEFAULT, PeerFrameKind};
 use super::host::PeerHost;
 use super::occupant::ProcessId;
-use super::records::DiskRecords;
+use super::records::DirectoryRecords;
 use super::refused::LoggedErrors;
 use super::snapshot_reader::{ResumableSnapshot, SnapshotReader};
 use super::vote_floor::VoteFloor;
@@ -145,7 +145,7 @@ pub(super) struct TransportState {
     pub(super) process: ProcessId,
     pub(super) jitter_source: RefCell<SplitMix64>,
     pub(super) handler: Rc<dyn Handler>,
-    pub(super) records: Rc<dyn DiskRecords>,
+    pub(super) records: Rc<dyn DirectoryRecords>,
     /// The instant from which the timestamps in pings are counted.
     started: Instant,
     pub(super) is_stopping: Cell<bool>,
@@ -169,7 +169,7 @@ impl TransportState {
         options: TransportOptions,
         host: Rc<dyn PeerHost>,
         handler: Rc<dyn Handler>,
-        records: Rc<dyn DiskRecords>,
+        records: Rc<dyn DirectoryRecords>,
     ) -> Rc<Self> {
         Rc::new(Self {
             process: ProcessId::from_seed(options.seed),
@@ -227,7 +227,9 @@ impl TransportState {
         frame::put(&mut out, PeerFrameKind::Process, |out| {
             out.extend(self.process.0.to_le_bytes())
         });
-        frame::put(&mut out, PeerFrameKind::Card, |out| out.extend(self.encode_card()));
+        frame::put(&mut out, PeerFrameKind::HandshakeIdentity, |out| {
+            out.extend(self.encode_identity())
+        });
         out
     }
 
@@ -238,21 +240,25 @@ impl TransportState {
 
     /// The body of this member's CARD frame, by which a peer checks that both have the same history. It has the id of the raft
     /// log, a random number for each of the newest terms, and the known disk id of each member, this member's first.
-    pub(super) fn encode_card(&self) -> Vec<u8> {
+    pub(super) fn encode_identity(&self) -> Vec<u8> {
         let mut body = Vec::new();
-        self.records.card().encode(self.options.member, &mut body);
+        self.records.handshake_identity().encode(self.options.member, &mut body);
         body
     }
 
-    /// Checks by `card`, which `peer` has sent, that both members have the same raft log, and know the same disk id for each
+    /// Checks by `handshake_identity`, which `peer` has sent, that both members have the same raft log, and know the same disk id for each
     /// member.
-    pub(super) fn compare_card(&self, peer: MemberId, card: &Card) -> Result<(), CardMismatch> {
-        self.records.card().check(self.options.member, peer, card)
+    pub(super) fn compare_identity(
+        &self,
+        peer: MemberId,
+        handshake_identity: &HandshakeIdentity,
+    ) -> Result<(), IdentityMismatch> {
+        self.records.handshake_identity().check(self.options.member, peer, handshake_identity)
     }
 
     /// Logs that this member and `peer` must not exchange messages, because they disagree about the raft log or a member's disk
     /// id. Records the conflict for the metrics. Returns a short text for the refusal.
-    pub(super) fn report_mismatch(&self, peer: MemberId, mismatch: CardMismatch) -> String {
+    pub(super) fn report_mismatch(&self, peer: MemberId, mismatch: IdentityMismatch) -> String {
         let explanation = mismatch.explain(self.options.member, peer);
         if self.should_log(&explanation) {
             tracing::error!("{explanation}");
@@ -260,13 +266,13 @@ impl TransportState {
         self.records.conflict(peer, &explanation);
         match mismatch {
             // One of the two runs on another disk than the other has recorded for it.
-            CardMismatch::Disk { member, .. } => {
+            IdentityMismatch::Disk { member, .. } => {
                 format!("member {member} is known with another disk")
             }
             // In this order: different log ids, different entries in one log, and different disk ids for a third member.
-            CardMismatch::History { .. }
-            | CardMismatch::Fork { .. }
-            | CardMismatch::Split { .. } => "the members have different histories".to_owned(),
+            IdentityMismatch::History { .. }
+            | IdentityMismatch::Fork { .. }
+            | IdentityMismatch::Split { .. } => "the members have different histories".to_owned(),
         }
     }
 

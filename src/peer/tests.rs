@@ -14,7 +14,7 @@ use urd_base::history::{LogId, Origin, Timeline};
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::version::{FIRST, SUPPORTED_VERSIONS, Version, VersionRange};
 use urd_client::tls::{MaybeTlsStream, TlsIdentity};
-use urd_member::admission::Card;
+use urd_member::admission::HandshakeIdentity;
 use urd_runtime::{self as runtime, Executor, Task, TcpListener};
 
 use super::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter, split_stream};
@@ -22,9 +22,9 @@ use super::dial::Dialler;
 use super::frame::{self, ConnectionPurpose, Hello, PeerFrameKind};
 use super::occupant::ProcessId;
 use super::{
-    DiskRecorded, DiskRecords, Handler, Peer, PeerAddress, PeerEndpoint, PeerHost, PeerRefusal,
-    PeerTransport, RefusalReason, RequestError, ResponseFuture, RuntimeHost, SnapshotError,
-    SnapshotReader, TransportOptions, accept_tls, request_once,
+    DirectoryRecorded, DirectoryRecords, Handler, Peer, PeerAddress, PeerEndpoint, PeerHost,
+    PeerRefusal, PeerTransport, RefusalReason, RequestError, ResponseFuture, RuntimeHost,
+    SnapshotError, SnapshotReader, TransportOptions, accept_tls, request_once,
 };
 
 /// The longest time that anything here takes, on a slow machine.
@@ -119,14 +119,14 @@ impl Handler for Rc<Recorder> {
     }
 }
 
-impl DiskRecords for Recorder {
-    fn card(&self) -> Card {
-        let mut card = Card::default();
-        card.marks.applied = self.applied.get();
-        card
+impl DirectoryRecords for Recorder {
+    fn handshake_identity(&self) -> HandshakeIdentity {
+        let mut handshake_identity = HandshakeIdentity::default();
+        handshake_identity.nonces.applied = self.applied.get();
+        handshake_identity
     }
 
-    fn record_peer_disk(self: Rc<Self>, _: MemberId, _: &Card) -> DiskRecorded {
+    fn record_peer_disk(self: Rc<Self>, _: MemberId, _: &HandshakeIdentity) -> DirectoryRecorded {
         Box::pin(
             async move { if self.is_disk_full.get() { Err("full".to_owned()) } else { Ok(()) } },
         )
@@ -266,12 +266,15 @@ async fn greet(
     frame::put_hello(&mut out, &hello);
     writer.write(&out, PATIENCE).await.unwrap();
     let mut frame = reader.read_frame_within(PATIENCE).await.unwrap();
-    if frame.0 == PeerFrameKind::Card {
+    if frame.0 == PeerFrameKind::HandshakeIdentity {
         let process = ProcessId::from_seed(SEED).0.to_le_bytes();
         writer.write_frame(PeerFrameKind::Process, &process, PATIENCE).await.unwrap();
-        let mut card = Vec::new();
-        Card::default().encode(hello.from, &mut card);
-        writer.write_frame(PeerFrameKind::Card, &card, PATIENCE).await.unwrap();
+        let mut handshake_identity = Vec::new();
+        HandshakeIdentity::default().encode(hello.from, &mut handshake_identity);
+        writer
+            .write_frame(PeerFrameKind::HandshakeIdentity, &handshake_identity, PATIENCE)
+            .await
+            .unwrap();
         frame = reader.read_frame_within(PATIENCE).await.unwrap();
     }
     (frame.0, frame.1, reader, writer)
@@ -737,11 +740,16 @@ fn a_request_connection_ends_with_a_removal_or_a_mismatch_of_cards() {
             if is_removal {
                 one.transport.set_peers(&[]);
             } else {
-                let log = LogId { origin: Origin(5), timeline: Timeline(6), is_late: false };
-                let card = Card { log: Some(log), ..Card::default() };
+                let log =
+                    LogId { origin: Origin(5), timeline: Timeline(6), assigned_by_upgrade: false };
+                let handshake_identity =
+                    HandshakeIdentity { log: Some(log), ..HandshakeIdentity::default() };
                 let mut body = Vec::new();
-                card.encode(MemberId(2), &mut body);
-                control.write_frame(PeerFrameKind::Card, &body, PATIENCE).await.unwrap();
+                handshake_identity.encode(MemberId(2), &mut body);
+                control
+                    .write_frame(PeerFrameKind::HandshakeIdentity, &body, PATIENCE)
+                    .await
+                    .unwrap();
             }
             until_closed(&mut responses).await;
         }

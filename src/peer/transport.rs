@@ -22,7 +22,7 @@ use super::dial::Dialler;
 use super::error::{RequestError, SnapshotError};
 use super::frame::{ConnectionPurpose, Hello, PeerFrameKind, RequestOrResponse};
 use super::host::{ByteStream, PeerHost};
-use super::records::DiskRecords;
+use super::records::DirectoryRecords;
 use super::remote::{RemotePeer, RemotePeers, Standing};
 use super::shared::{Handler, TransportOptions, TransportState};
 use super::{refused, snapshot_sender};
@@ -47,7 +47,7 @@ impl PeerTransport {
         options: TransportOptions,
         host: Rc<dyn PeerHost>,
         handler: Rc<dyn Handler>,
-        records: Rc<dyn DiskRecords>,
+        records: Rc<dyn DirectoryRecords>,
     ) -> Rc<Self> {
         let shared = TransportState::new(options, host, handler, records);
         let peers = Rc::new(RemotePeers { shared: Rc::clone(&shared), by_id: RefCell::default() });
@@ -105,7 +105,7 @@ impl PeerTransport {
     pub async fn is_own_address(&self, addresses: &[PeerAddress]) -> Option<bool> {
         let is_own = self.shared.is_own_address(addresses).await;
         if self.shared.unconfirmed_addresses.replace(Some(addresses.to_vec())).is_none() {
-            self.shared.spawn(async |shared| shared.show_card_to_original().await);
+            self.shared.spawn(async |shared| shared.introduce_to_original().await);
         }
         is_own
     }
@@ -171,9 +171,9 @@ impl PeerTransport {
 
     /// Sends this member's changed card, the ids of its raft log and of the members' data directories, to all peers. Each
     /// compares it with its own, to notice a member that has another log or has lost its data.
-    pub fn show_card(&self) {
+    pub fn show_identity(&self) {
         for peer in self.peers.by_id.borrow().values() {
-            peer.history_check.is_own_card_unsent.set(true);
+            peer.history_check.is_own_identity_unsent.set(true);
             peer.control_queue.wake_writer.notify_one();
         }
     }

@@ -154,7 +154,7 @@ impl From<Rejected> for Status {
             Rejected::Migrating => fixed(Code::Unavailable, "urd: the cluster is being migrated and takes no writes of its own"),
             Rejected::NotMigrating => fixed(FailedPrecondition, "urd: no migration is under way"),
             Rejected::NotEmpty => fixed(FailedPrecondition, "urd: the cluster has data of its own"),
-            Rejected::MirrorMismatch => fixed(FailedPrecondition, "urd: the step of the migration does not follow what was copied"),
+            Rejected::MigrationMismatch => fixed(FailedPrecondition, "urd: the step of the migration does not follow what was copied"),
             Rejected::NotLeader => fixed(FailedPrecondition, "etcdserver: not leader"),
             Rejected::BadTransferee => fixed(FailedPrecondition, "etcdserver: bad leader transferee"),
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use urd_api::limits::{Roles, ServiceLimits};
-use urd_api::migrate::Migration;
+use urd_api::migration::Migration;
 use urd_base::ids::MemberId;
 use urd_base::{limits, random};
 use urd_config::Config;

@@ -57,7 +57,7 @@ pub fn run(
             Ok(LogShardReport::Changed(ServingState::Serving)) => {
                 assert!(is_open(), "invariant: the data are open before the member is ready");
                 restarter.set_stage(StartStage::Serving);
-                let clients = &shared.startup.advertised.client_ur_ls;
+                let clients = &shared.startup.advertised.client_urls;
                 tracing::info!(member = %shared.identity.member, ?clients, "ready to serve client requests");
                 manager.ready(&format!("serving clients at {}", clients.join(",")));
             }

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use urd_api::limits::ServiceLimits;
-use urd_api::migrate::Migration;
+use urd_api::migration::Migration;
 use urd_api::shard::Publication;
 use urd_base::identity::MemberIdentity;
 use urd_member::defragmentation::DefragmentationRequests;

@@ -27,7 +27,7 @@ impl Startup {
         let advertised = Member {
             id: own_id.0,
             name: config.name.clone(),
-            client_ur_ls: url::texts(&config.advertise_client_urls),
+            client_urls: url::texts(&config.advertise_client_urls),
             ..Member::default()
         };
         let lease_id_seed = random::unpredictable()?;

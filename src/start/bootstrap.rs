@@ -46,7 +46,7 @@ pub fn to_member_message(initial_member: &InitialMember) -> Member {
     Member {
         id: initial_member.id,
         name: initial_member.name.clone(),
-        peer_ur_ls: initial_member.peer_urls.clone(),
+        peer_urls: initial_member.peer_urls.clone(),
         ..Member::default()
     }
 }
@@ -112,6 +112,6 @@ fn name_in_flags<'a>(
     }
     Err(format!(
         "unmatched member while checking PeerURLs: no match found for existing member ({:x}, {:?}){dns_failure}",
-        member.id, member.peer_ur_ls
+        member.id, member.peer_urls
     ))
 }

@@ -7,7 +7,7 @@
 use urd_base::identity::MemberIdentity;
 use urd_base::url;
 use urd_config::{ClusterState, Config, Discovery};
-use urd_member::admission::{Admitted, DiskRecord, NewcomerPlan, NewcomerRole};
+use urd_member::admission::{Admitted, DirectoryIdentity, NewcomerPlan, NewcomerRole};
 use urd_rpc::Scope;
 
 use crate::admission::disk_file;
@@ -26,7 +26,7 @@ pub struct IdentityClaim {
     /// The ids of the cluster and this member, and the initial members.
     pub identity: StoredIdentity,
     /// `None` in a directory of an earlier release or of etcd. At a first start it is not stored yet.
-    pub disk_record: Option<DiskRecord>,
+    pub directory_identity: Option<DirectoryIdentity>,
     /// The members of the running cluster that this member joins. `None` in a new cluster, or if this member has data.
     pub running_members: Option<MemberList>,
     /// The `--initial-...` flags of a restart, kept to warn if they differ from the member's data.
@@ -45,10 +45,10 @@ impl IdentityClaim {
         // Set the status text that systemd shows during a slow start.
         start.manager.starting(session::STATUS);
         // The random ids of this data directory (its disk) and of its raft log, if a former start has stored them.
-        let disk_record = disk_file::read(&config.state_dir())?;
+        let directory_identity = disk_file::read(&config.state_dir())?;
         let claim = match data_dir.stored_identity()? {
-            Some(identity) => Self::of_later_start(config, identity, disk_record, start)?,
-            None => Self::of_first_start(config, disk_record, start)?,
+            Some(identity) => Self::of_later_start(config, identity, directory_identity, start)?,
+            None => Self::of_first_start(config, directory_identity, start)?,
         };
         start.stop.check()?;
         Ok(claim)
@@ -65,12 +65,12 @@ impl IdentityClaim {
         !self.is_first_start && self.running_members.is_none()
     }
 
-    /// Finds a restarting member's identity and cluster, from its stored `identity`. `disk_record` has the random ids of its data
+    /// Finds a restarting member's identity and cluster, from its stored `identity`. `directory_identity` has the random ids of its data
     /// directory and its raft log.
     fn of_later_start(
         config: &Config,
         mut identity: StoredIdentity,
-        mut disk_record: Option<DiskRecord>,
+        mut directory_identity: Option<DirectoryIdentity>,
         start: StartContext<'_>,
     ) -> Result<Self, RunError> {
         // Keep `--name` and the `--initial-...` flags, to warn later if they differ from the member's data.
@@ -81,37 +81,43 @@ impl IdentityClaim {
         identity
             .fill_own_name_and_urls(&config.name, &url::texts(&config.initial_advertise_peer_urls));
         if config.reinstate
-            && let Some(record) = &mut disk_record
+            && let Some(record) = &mut directory_identity
             && let Some(verdict) = record.encounters.superseded.take()
         {
             tracing::warn!(by = %verdict.by, "--reinstate: this member is no longer superseded");
         }
-        // A `seed` marks restored data whose members have not agreed on their new cluster yet. They do that now.
+        // A `restored_from` marks restored data whose members have not agreed on their new cluster yet. They do that now.
         if let Some(restored) =
-            disk_record.take_if(|it| it.seed.is_some() && !config.force_new_cluster)
+            directory_identity.take_if(|it| it.restored_from.is_some() && !config.force_new_cluster)
         {
             let plan = NewcomerPlan {
                 identity: identity.ids(),
-                founders: identity.initial_members.clone(),
-                ..session::newcomer_plan(config, NewcomerRole::Founder)
+                bootstrap_peers: identity.initial_members.clone(),
+                ..session::newcomer_plan(config, NewcomerRole::BootstrapPeer)
             };
             let (_, record_with_log_id) = join_or_found(config, plan, restored, start)?;
-            disk_record = Some(record_with_log_id);
+            directory_identity = Some(record_with_log_id);
         }
         let has_checkpoint = std::fs::metadata(config.engine_dir().join(CHECKPOINT_FILE))
             .is_ok_and(|file| file.len() > 0);
         // This member has joined the cluster, and has not received a snapshot yet.
         let is_joining = identity.initial_members.is_empty() && !has_checkpoint;
         let running_members = if is_joining { Some(await_members(config, start)?) } else { None };
-        Ok(Self { identity, disk_record, running_members, first_flags, is_first_start: false })
+        Ok(Self {
+            identity,
+            directory_identity,
+            running_members,
+            first_flags,
+            is_first_start: false,
+        })
     }
 
     /// Finds the identity of an empty data directory: this member joins the cluster if that runs, or founds it with the other
-    /// initial members. `disk_record` is from an interrupted attempt, if any: the directory's random id, and its state in the
+    /// initial members. `directory_identity` is from an interrupted attempt, if any: the directory's random id, and its state in the
     /// Paxos by which those members agree on their new cluster.
     fn of_first_start(
         config: &Config,
-        disk_record: Option<DiskRecord>,
+        directory_identity: Option<DirectoryIdentity>,
         start: StartContext<'_>,
     ) -> Result<Self, RunError> {
         if config.force_new_cluster {
@@ -139,16 +145,17 @@ impl IdentityClaim {
         let may_found_cluster = config.initial_cluster_state == ClusterState::New && !was_wiped;
         let plan = session::newcomer_plan(
             config,
-            if may_found_cluster { NewcomerRole::Founder } else { NewcomerRole::Joiner },
+            if may_found_cluster { NewcomerRole::BootstrapPeer } else { NewcomerRole::Joiner },
         );
-        let disk_record = DiskRecord::of_first_start(
-            disk_record,
-            disk_file::random_disk_id(&config.state_dir())?,
+        let directory_identity = DirectoryIdentity::of_first_start(
+            directory_identity,
+            disk_file::random_directory_id(&config.state_dir())?,
         );
-        let (admitted, disk_record) = match join_or_found(config, plan, disk_record, start) {
-            Err(RunError::NothingToJoin { .. }) if was_wiped => return Err(RunError::Wiped),
-            admitted => admitted?,
-        };
+        let (admitted, directory_identity) =
+            match join_or_found(config, plan, directory_identity, start) {
+                Err(RunError::NothingToJoin { .. }) if was_wiped => return Err(RunError::Wiped),
+                admitted => admitted?,
+            };
         let MemberIdentity { cluster, member } = admitted.identity;
         // A member that joins gets the list of the running members, one of which will send it a snapshot. A founder needs none.
         let running_members =
@@ -163,7 +170,7 @@ impl IdentityClaim {
         };
         Ok(Self {
             identity,
-            disk_record: Some(disk_record),
+            directory_identity: Some(directory_identity),
             running_members,
             // Only later starts warn of `--initial-...` flags that differ from the member's data.
             first_flags: FirstFlags::default(),
@@ -178,9 +185,9 @@ impl IdentityClaim {
 fn join_or_found(
     config: &Config,
     plan: NewcomerPlan,
-    record: DiskRecord,
+    record: DirectoryIdentity,
     start: StartContext<'_>,
-) -> Result<(Admitted, DiskRecord), RunError> {
+) -> Result<(Admitted, DirectoryIdentity), RunError> {
     match session::run(config, plan, record, start)? {
         Decision::Admitted(admitted, record) => Ok((admitted, *record)),
         Decision::IsClusterRunning(_) => {

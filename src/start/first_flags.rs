@@ -70,7 +70,7 @@ impl FirstFlags {
     pub fn warnings(&self, own_id: MemberId, members: &[Member]) -> Vec<String> {
         let mut warnings = Vec::new();
         if let Some(own_member) = members.iter().find(|member| member.id == own_id.0) {
-            let stored_urls = own_member.peer_ur_ls.join(",");
+            let stored_urls = own_member.peer_urls.join(",");
             let flag_urls = texts(&self.advertised_peer_urls).join(",");
             if !flag_urls.is_empty()
                 && !are_equivalent(&peer_urls(own_member), &self.advertised_peer_urls)
@@ -184,7 +184,7 @@ mod tests {
         let member = |id, name: &str, url: &str| Member {
             id,
             name: name.to_owned(),
-            peer_ur_ls: vec![url.to_owned()],
+            peer_urls: vec![url.to_owned()],
             ..Member::default()
         };
         // Since the first start, this member has moved and another one was added.

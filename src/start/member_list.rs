@@ -70,7 +70,7 @@ impl MemberList {
             if member.id == 0 || !ids.insert(member.id) {
                 return malformed(format!("id {:x} is invalid, or there twice", member.id));
             }
-            if let Err(reason) = url::peer_urls(&member.peer_ur_ls) {
+            if let Err(reason) = url::peer_urls(&member.peer_urls) {
                 return malformed(format!("member {:x}: {reason}", member.id));
             }
         }
@@ -84,8 +84,7 @@ impl MemberList {
 /// Formats the list for error messages: `{ClusterID:1 Members:[a=http://127.0.0.1:2380(2)]}`.
 impl fmt::Display for MemberList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let describe =
-            |it: &Member| format!("{}={}({:x})", it.name, it.peer_ur_ls.join(","), it.id);
+        let describe = |it: &Member| format!("{}={}({:x})", it.name, it.peer_urls.join(","), it.id);
         let members: Vec<String> = self.members.iter().map(describe).collect();
         write!(f, "{{ClusterID:{} Members:[{}]}}", self.cluster, members.join(" "))
     }
@@ -115,5 +114,5 @@ pub(crate) fn peer_address(url: &Url) -> PeerAddress {
 
 /// The peer URLs of a member, without invalid ones.
 pub(crate) fn peer_urls(member: &Member) -> Vec<Url> {
-    member.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()).collect()
+    member.peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect()
 }

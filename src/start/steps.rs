@@ -300,7 +300,7 @@ fn create_member(
 ) -> Result<(), DataDirError> {
     // Store the random id by which peers recognize this data directory before `identity.json` makes it a member. A directory from
     // etcd or from an earlier release has no such record yet.
-    if let Some(record) = &claim.disk_record {
+    if let Some(record) = &claim.directory_identity {
         disk_file::write(&config.state_dir(), record)?;
     }
     let first_identity = if claim.is_first_start { Some(&claim.identity) } else { None };

@@ -24,7 +24,7 @@ use super::failure::RequestFailure;
 use super::lease::{self, Lease, LeaseChange};
 use super::look_ups::LookUps;
 use super::meta::StoreMeta;
-use super::mirror::{self, Migrator};
+use super::migration::{self, Migrator};
 use super::mvcc::{KeyWriter, Scratch, check_put};
 use super::outcome::CommandResponse;
 use super::state::StoreState;
@@ -42,7 +42,7 @@ pub(super) struct RequestProgress {
     txn: txn::TxnProgress,
     /// In a request that expires a list of leases: the position of the next lease to expire.
     next_lease_position: usize,
-    unwritten_changes: mirror::UnwrittenChanges,
+    unwritten_changes: migration::UnwrittenChanges,
     v2: v2::V2Progress,
 }
 
@@ -87,8 +87,8 @@ impl Applier<'_> {
         if let Some(refusal) = self.state.alarms.rejection_of(command) {
             return Err(refusal.into());
         }
-        // `mirror` is set while a migration copies another cluster into this one.
-        if self.state.mirror.is_some() && !command.is_allowed_in_migration() {
+        // `migration_record` is set while a migration copies another cluster into this one.
+        if self.state.migration_record.is_some() && !command.is_allowed_in_migration() {
             return Err(Rejected::Migrating.into());
         }
         if self.state.auth.is_enabled() {
@@ -131,9 +131,9 @@ impl Applier<'_> {
             Command::LeaseRevoke(request) => self.revoke_lease(LeaseId(request.id), progress, work),
             Command::LeaseExpiry(request) => self.expire_leases(request, progress, work),
             // A step of a migration, which copies another cluster into this one.
-            Command::Mirror(request) => {
+            Command::Migration(request) => {
                 ready!(self.migrator().apply(request, &mut progress.unwritten_changes, work))?;
-                Poll::Ready(Ok(CommandResponse::Mirror))
+                Poll::Ready(Ok(CommandResponse::Migration))
             }
             Command::V2(request) => {
                 let outcome = progress.v2.apply(self.engine, &mut self.state.v2, request, work)?;
@@ -196,7 +196,7 @@ impl Applier<'_> {
             | Command::DeleteRange(_)
             | Command::LeaseRevoke(_)
             | Command::LeaseExpiry(_)
-            | Command::Mirror(_)
+            | Command::Migration(_)
             | Command::V2(_)
             | Command::V2Expiry(_) => unreachable!("invariant: the caller applies it"),
         }

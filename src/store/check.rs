@@ -26,7 +26,7 @@ use super::record::{self, LiveKeyValue, VersionRecord};
 use super::table_scan::TableScan;
 use super::value::UnreadValue;
 use super::view::View;
-use super::{mirror, v2};
+use super::{migration, v2};
 
 /// The most faults that a check reports.
 const FAULTS_MAX: usize = 20;
@@ -77,7 +77,7 @@ pub(super) fn is_valid_record(key: &[u8], value: &[u8]) -> bool {
         // This record describes the cluster that a migration copies. It is only written with a valid `history`: the lineage of
         // that cluster's data, which this cluster will continue.
         keys::SOURCE_KEY => {
-            mirror::Source::decode(value).is_ok_and(|source| source.history().is_some())
+            migration::Source::decode(value).is_ok_and(|source| source.history().is_some())
         }
         _ => keys::parse_lease_key(key).is_none() || Lease::decode(value).is_some(),
     }
@@ -163,7 +163,7 @@ impl Check<'_> {
 
     /// Checks that the view's decoded migration state equals the stored record.
     fn check_migration(&mut self) -> Checked<()> {
-        let stored = mirror::read(self.view.snapshot())?;
+        let stored = migration::read(self.view.snapshot())?;
         if stored.as_ref().map(Option::as_ref) != Ok(self.view.migration_record()) {
             self.add_fault(format!(
                 "the view has {:?}, its tables {stored:?}",

@@ -45,11 +45,11 @@ use urd_proto::txn;
 
 use super::auth::request::{AuthRequest, Envelope};
 use super::auth::state::Caller;
-use super::history::{Identify, Mark};
+use super::history::{Identify, TermNonce};
 use super::rope::Rope;
 use super::v2::request::{Expiry as V2Expiry, V2Request, WriteAction};
 use super::value::StoredValue;
-use super::{compressed, mirror};
+use super::{compressed, migration};
 
 /// The version of the entry format, which is an entry's first byte. Other versions are rejected with a distinct error.
 pub const FORMAT_VERSION: u8 = 1;
@@ -80,7 +80,7 @@ pub enum CommandKind {
     V2Expiry = 16,
     ClusterVersion = 17,
     Auth = 19,
-    Mirror = 20,
+    Migration = 20,
     Downgrade = 21,
     CompressedPut = 22,
     CompressedTxn = 23,
@@ -116,7 +116,7 @@ pub enum Command {
     /// Raises the cluster version. Must be the only request of its entry.
     ClusterVersion(ClusterVersion),
     Auth(AuthRequest),
-    Mirror(mirror::MirrorRequest),
+    Migration(migration::MigrationRequest),
     Downgrade(Downgrade),
     /// A put with a [marked](super::compressed) value: the first byte says how the value is compressed.
     CompressedPut(PutRequest),
@@ -162,8 +162,8 @@ pub fn raised_version(entry: &Bytes) -> Option<Version> {
 }
 
 /// The random number with which a leader has begun its term, if `entry` has one. Of other entries this reads only two bytes.
-pub fn mark_of(entry: &Bytes) -> Option<Mark> {
-    Identify::decode(message_if_first_is(entry, CommandKind::Identify)?).ok()?.mark
+pub fn nonce_of(entry: &Bytes) -> Option<TermNonce> {
+    Identify::decode(message_if_first_is(entry, CommandKind::Identify)?).ok()?.nonce
 }
 
 /// The protobuf message of the first request in a raft entry, if that request is of `kind`. Only for kinds that members propose
@@ -211,7 +211,7 @@ pub struct MemberAdd {
     /// The member that this entry removes, because the added learner takes its place; or 0. Needs `Feature::Histories`.
     #[prost(uint64, tag = "6")]
     pub replaces: u64,
-    /// The [disk](urd_base::history::DiskId) of the added member, or 0 if it is not known yet. Needs `Feature::Histories`.
+    /// The [disk](urd_base::history::DirectoryId) of the added member, or 0 if it is not known yet. Needs `Feature::Histories`.
     #[prost(fixed64, tag = "7")]
     pub disk: u64,
 }
@@ -238,7 +238,7 @@ pub struct LeaseExpiry {
 
 impl Command {
     /// Whether the request may be applied while a migration copies another cluster into this one. Keys, leases and users then
-    /// change only through the migration's own steps (`Mirror`).
+    /// change only through the migration's own steps (`MigrationRecord`).
     pub(super) fn is_allowed_in_migration(&self) -> bool {
         match self {
             Self::Put(_)
@@ -261,7 +261,7 @@ impl Command {
             | Self::MemberPublish(_)
             | Self::V2Expiry(_)
             | Self::ClusterVersion(_)
-            | Self::Mirror(_)
+            | Self::Migration(_)
             | Self::Identify(_)
             | Self::Downgrade(_) => true,
         }
@@ -290,7 +290,7 @@ impl Command {
         }
     }
 
-    /// Whether `is_value_valid` accepts every value in a `CompressedPut`, `CompressedTxn` or `Mirror`. True for other requests.
+    /// Whether `is_value_valid` accepts every value in a `CompressedPut`, `CompressedTxn` or `MigrationRecord`. True for other requests.
     fn all_values_satisfy(&self, is_value_valid: impl Fn(StoredValue<'_>) -> bool) -> bool {
         // A marked value begins with a byte that names its compression.
         let is_valid = |marked_value: &[u8]| {
@@ -301,7 +301,7 @@ impl Command {
             Self::CompressedTxn(request) => {
                 !compressed::any_put(request, &|put| !is_valid(&put.value))
             }
-            Self::Mirror(request) => request.all_values_satisfy(is_value_valid),
+            Self::Migration(request) => request.all_values_satisfy(is_value_valid),
             _ => true,
         }
     }
@@ -316,9 +316,9 @@ impl Command {
                 .map(|expiry| Cow::Owned(Self::LeaseExpiry(expiry)))
                 .collect(),
             // A step of a migration may carry the changes of several revisions of the cluster that it copies.
-            Self::Mirror(request) => {
+            Self::Migration(request) => {
                 let parts = request.split_by_revision().into_iter();
-                parts.map(|part| Cow::Owned(Self::Mirror(part))).collect()
+                parts.map(|part| Cow::Owned(Self::Migration(part))).collect()
             }
             other => vec![Cow::Borrowed(other)],
         }
@@ -355,7 +355,9 @@ impl Command {
             CommandKind::Auth => {
                 return Ok(Envelope::decode(message)?.request.map(Self::Auth));
             }
-            CommandKind::Mirror => Self::Mirror(mirror::MirrorRequest::decode(message)?),
+            CommandKind::Migration => {
+                Self::Migration(migration::MigrationRequest::decode(message)?)
+            }
         }))
     }
 }
@@ -442,7 +444,7 @@ impl BatchBuilder {
             Command::ClusterVersion(message) => {
                 self.append_message(CommandKind::ClusterVersion, message)
             }
-            Command::Mirror(message) => self.append_message(CommandKind::Mirror, message),
+            Command::Migration(message) => self.append_message(CommandKind::Migration, message),
             Command::Downgrade(message) => self.append_message(CommandKind::Downgrade, message),
             Command::Identify(message) => self.append_message(CommandKind::Identify, message),
             Command::Auth(request) => {
@@ -563,7 +565,7 @@ pub enum DecodeError {
     #[error(
         "request at byte {at} of the entry copies from another cluster in a way that this binary does not know: {NEWER}"
     )]
-    Mirror { at: usize },
+    Migration { at: usize },
     #[error("a compressed value in the entry is damaged, or too long")]
     Value,
     #[error("a caller is named at byte {at} of the entry, and no request follows")]
@@ -572,7 +574,7 @@ pub enum DecodeError {
 
 impl DecodeError {
     /// Whether a newer release wrote the entry. An unknown format or request is not damage, since the entry's checksum was right.
-    /// `Auth` and `Mirror` mean an unknown kind of auth request or of migration step.
+    /// `Auth` and `MigrationRecord` mean an unknown kind of auth request or of migration step.
     pub fn is_newer(&self) -> bool {
         matches!(
             self,
@@ -580,7 +582,7 @@ impl DecodeError {
                 | Self::Kind { .. }
                 | Self::ClusterVersion { .. }
                 | Self::Auth { .. }
-                | Self::Mirror { .. }
+                | Self::Migration { .. }
         )
     }
 }
@@ -679,8 +681,8 @@ impl Batch {
         let command = command.map_err(|source| DecodeError::Message { at: offset, source })?;
         // `None` is an auth request, and `step: None` a migration step, that this release does not know.
         match command.ok_or(DecodeError::Auth { at: offset })? {
-            Command::Mirror(mirror::MirrorRequest { step: None }) => {
-                Err(DecodeError::Mirror { at: offset })
+            Command::Migration(migration::MigrationRequest { step: None }) => {
+                Err(DecodeError::Migration { at: offset })
             }
             Command::V2(V2Request { action: found, .. }) if !WriteAction::is_valid(found) => {
                 Err(DecodeError::V2Action { at: offset, found })

@@ -31,7 +31,7 @@ fn command_work_max(command: &Command) -> usize {
         Command::LeaseRevoke(_)
         | Command::LeaseExpiry(_)
         | Command::V2Expiry(_)
-        | Command::Mirror(_) => UNBOUNDED_WORK,
+        | Command::Migration(_) => UNBOUNDED_WORK,
         Command::V2(request) if request.recursive => UNBOUNDED_WORK,
         Command::V2(request) => OPERATION_COST + request.value.len(),
         _ => OPERATION_COST,

@@ -2,7 +2,7 @@
 //!
 //! | the cluster | gets them |
 //! |---|---|
-//! | is new, or restored | from its founders, before its first entry ([`record_founding`](crate::Store::record_founding)) |
+//! | is new, or restored | from its founders, before its first entry ([`record_bootstrap`](crate::Store::record_bootstrap)) |
 //! | is forced from one member | at that start ([`force_new_cluster`](crate::Store::force_new_cluster)) |
 //! | was formed by an earlier release, or by etcd | by an entry ([`Identify`]), once its version has `Feature::Histories` |
 //!
@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use urd_base::history::{ClusterHistory, DiskId, LogId, Timeline};
+use urd_base::history::{ClusterHistory, DirectoryId, LogId, Timeline};
 use urd_base::ids::MemberId;
 use urd_engine::{Checked, Engine, EngineReader};
 
@@ -21,13 +21,13 @@ use super::keys;
 use super::table_scan::TableScan;
 
 /// Most marks that a store keeps. A further one drops the oldest.
-pub const MARKS_MAX: usize = 128;
+pub const TERM_NONCES_MAX: usize = 128;
 /// The timeline id in a request for a store that has no history yet.
 const NO_TIMELINE: u64 = 0;
 
 /// A random number with which a leader begins its term, so that members can tell two terms with the same number apart.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
-pub struct Mark {
+pub struct TermNonce {
     /// The index of the entry that has the mark.
     #[prost(uint64, tag = "1")]
     pub index: u64,
@@ -50,7 +50,7 @@ pub struct Identify {
     #[prost(btree_map = "fixed64, fixed64", tag = "3")]
     disks: BTreeMap<u64, u64>,
     #[prost(message, optional, tag = "4")]
-    pub mark: Option<Mark>,
+    pub nonce: Option<TermNonce>,
 }
 
 impl Identify {
@@ -62,17 +62,17 @@ impl Identify {
         Self { history: next.encode(), after: expected_timeline, ..Self::default() }
     }
 
-    /// A request to record `mark`: the random number with which a leader begins its term, so that members can tell two terms with
+    /// A request to record `nonce`: the random number with which a leader begins its term, so that members can tell two terms with
     /// the same number apart.
     #[must_use]
-    pub fn of_mark(mark: Mark) -> Self {
-        Self { mark: Some(mark), ..Self::default() }
+    pub fn of_nonce(nonce: TermNonce) -> Self {
+        Self { nonce: Some(nonce), ..Self::default() }
     }
 
     /// Makes this request also record the random id of each given member's data directory. Peers can then notice a member that
     /// returns with another directory.
     #[must_use]
-    pub fn with_disks(mut self, disks: impl IntoIterator<Item = (MemberId, DiskId)>) -> Self {
+    pub fn with_disks(mut self, disks: impl IntoIterator<Item = (MemberId, DirectoryId)>) -> Self {
         self.disks.extend(disks.into_iter().map(|(member, disk)| (member.0, disk.0)));
         self
     }
@@ -85,9 +85,10 @@ impl Identify {
     }
 
     /// The members and disk ids that this request records. A disk id of 0 means unknown, and is skipped.
-    pub fn disks(&self) -> impl Iterator<Item = (MemberId, DiskId)> {
-        let to_ids =
-            |(member, disk): (&u64, &u64)| Some((MemberId(*member), DiskId::unless_zero(*disk)?));
+    pub fn disks(&self) -> impl Iterator<Item = (MemberId, DirectoryId)> {
+        let to_ids = |(member, disk): (&u64, &u64)| {
+            Some((MemberId(*member), DirectoryId::unless_zero(*disk)?))
+        };
         self.disks.iter().filter_map(to_ids)
     }
 
@@ -110,24 +111,26 @@ impl Identify {
                 let log = LogId {
                     origin: next_history.origin,
                     timeline: next_history.timeline,
-                    is_late: true,
+                    assigned_by_upgrade: true,
                 };
                 engine.insert(keys::LOG_ID_KEY, &log.encode())?;
             }
         }
-        if let Some(Mark { index, term, number }) = self.mark {
-            // Only the newest `MARKS_MAX` marks are kept.
-            if let Some(oldest) = recorded.marks.first()
-                && recorded.marks.len() >= MARKS_MAX
+        if let Some(TermNonce { index, term, number }) = self.nonce {
+            // Only the newest `TERM_NONCES_MAX` marks are kept.
+            if let Some(oldest) = recorded.nonces.first()
+                && recorded.nonces.len() >= TERM_NONCES_MAX
             {
-                engine.remove(&keys::mark(oldest.index))?;
+                engine.remove(&keys::nonce(oldest.index))?;
             }
-            engine
-                .insert(&keys::mark(index), &[term.to_be_bytes(), number.to_be_bytes()].concat())?;
+            engine.insert(
+                &keys::nonce(index),
+                &[term.to_be_bytes(), number.to_be_bytes()].concat(),
+            )?;
         }
         for (member, disk) in self.disks() {
             if !recorded.disks.contains_key(&member) {
-                record_disk_id(engine, member, disk)?;
+                record_directory_id(engine, member, disk)?;
             }
         }
         Ok(())
@@ -141,14 +144,14 @@ pub struct Recorded {
     pub history: Option<ClusterHistory>,
     /// `None` while there is no history, and for restored data until their cluster is formed.
     pub log: Option<LogId>,
-    pub disks: BTreeMap<MemberId, DiskId>,
+    pub disks: BTreeMap<MemberId, DirectoryId>,
     /// The newest marks, in the order of the log.
-    pub marks: Vec<Mark>,
+    pub nonces: Vec<TermNonce>,
 }
 
 impl Recorded {
     /// Reads the random ids by which members notice foreign data: one for each cluster that has had the data (`history`), for the
-    /// raft log, for each recent leader's term (`marks`), and for each member's data directory (`disks`). Fails with the fault
+    /// raft log, for each recent leader's term (`nonces`), and for each member's data directory (`disks`). Fails with the fault
     /// that `invalid` makes if a record is invalid.
     pub(super) fn read(
         reader: &EngineReader,
@@ -161,15 +164,16 @@ impl Recorded {
         if let Some(bytes) = reader.get(keys::LOG_ID_KEY)? {
             recorded.log = Some(LogId::decode(bytes).ok_or_else(invalid)?);
         }
-        let mut records = TableScan::new(reader, &keys::mark(0), keys::parse_mark_key)?;
+        let mut records = TableScan::new(reader, &keys::nonce(0), keys::parse_nonce_key)?;
         while let Some((index, value)) = records.try_next()? {
             let (&[term, number], []) = value.as_chunks::<8>() else { return Err(invalid()) };
             let term = u64::from_be_bytes(term);
-            recorded.marks.push(Mark { index, term, number: u64::from_be_bytes(number) });
+            recorded.nonces.push(TermNonce { index, term, number: u64::from_be_bytes(number) });
         }
         let mut records = TableScan::new(reader, &keys::disk(MemberId(0)), keys::parse_disk_key)?;
         while let Some((member, value)) = records.try_next()? {
-            let disk = value.try_into().ok().map(u64::from_le_bytes).and_then(DiskId::unless_zero);
+            let disk =
+                value.try_into().ok().map(u64::from_le_bytes).and_then(DirectoryId::unless_zero);
             recorded.disks.insert(member, disk.ok_or_else(invalid)?);
         }
         Ok(recorded)
@@ -177,6 +181,10 @@ impl Recorded {
 }
 
 /// Records in the tables that `member` runs on the data directory with the random id `disk`.
-pub(super) fn record_disk_id(engine: &mut Engine, member: MemberId, disk: DiskId) -> Checked<()> {
+pub(super) fn record_directory_id(
+    engine: &mut Engine,
+    member: MemberId,
+    disk: DirectoryId,
+) -> Checked<()> {
     engine.insert(&keys::disk(member), &disk.0.to_le_bytes())
 }

@@ -14,15 +14,15 @@
 //! | `auth` | `08` | whether authentication is enabled, and the auth revision ([`super::auth`]) |
 //! | `user` | `09`, name | `authpb.User` message |
 //! | `role` | `0A`, name | `authpb.Role` message |
-//! | `mirror` | `0B` | progress of a migration ([`super::mirror`]) |
-//! | `mirror` | `0B`, part (4) | changes of a revision that is not complete yet |
-//! | `mirror` | `0B 00` | the hold on the leases of a finished migration |
-//! | `mirror` | `0B 01` | the history of a migration's source |
+//! | `migration_record` | `0B` | progress of a migration ([`super::migration`]) |
+//! | `migration_record` | `0B`, part (4) | changes of a revision that is not complete yet |
+//! | `migration_record` | `0B 00` | the hold on the leases of a finished migration |
+//! | `migration_record` | `0B 01` | the history of a migration's source |
 //! | `downgrade` | `0C` | the target of an enabled downgrade, such as `3.6.0` |
 //! | `compressed` | `0D` | nothing; it exists if there may be [compressed values](super::compressed) |
 //! | `history` | `0E` | the [history](urd_base::history) of the data |
 //! | `history` | `0E 00` | the [id of the raft log](urd_base::history::LogId) |
-//! | `history` | `0E 01`, index (8) | the [mark](super::history::Mark) at that index: term (8), number (8) |
+//! | `history` | `0E 01`, index (8) | the [mark](super::history::TermNonce) at that index: term (8), number (8) |
 //! | `disk` | `0F`, member (8) | the id of the member's disk (8, little-endian) |
 //! | `v2 expiring` | `10`, expiration (8), created index (8), node's name | nothing |
 //! | `v2 node` | `11`, node's name | [`v2::record`](super::v2) |
@@ -48,7 +48,7 @@ const VERSION: u8 = 0x07;
 const AUTH: u8 = 0x08;
 const USER: u8 = 0x09;
 const ROLE: u8 = 0x0A;
-const MIRROR: u8 = 0x0B;
+const MIGRATION: u8 = 0x0B;
 const DOWNGRADE: u8 = 0x0C;
 const COMPRESSED: u8 = 0x0D;
 const HISTORY: u8 = 0x0E;
@@ -74,15 +74,15 @@ pub(super) const AUTH_KEY: &[u8] = &[AUTH];
 pub(super) const USERS_BEGIN: &[u8] = &[USER];
 pub(super) const USERS_END: &[u8] = &[USER + 1];
 pub(super) const ROLES_END: &[u8] = &[ROLE + 1];
-pub(super) const MIRROR_KEY: &[u8] = &[MIRROR];
-pub(super) const LEASE_HOLD_KEY: &[u8] = &[MIRROR, 0];
-pub(super) const SOURCE_KEY: &[u8] = &[MIRROR, 1];
+pub(super) const MIGRATION_KEY: &[u8] = &[MIGRATION];
+pub(super) const LEASE_HOLD_KEY: &[u8] = &[MIGRATION, 0];
+pub(super) const SOURCE_KEY: &[u8] = &[MIGRATION, 1];
 pub(super) const DOWNGRADE_KEY: &[u8] = &[DOWNGRADE];
 pub(super) const HAS_COMPRESSED_KEY: &[u8] = &[COMPRESSED];
 pub(super) const HISTORY_KEY: &[u8] = &[HISTORY];
 /// `LOG_ID_KEY..DISKS_END` spans the id of the log, the marks and the table `disk`.
 pub(super) const LOG_ID_KEY: &[u8] = &[HISTORY, 0];
-const MARK_PREFIX: &[u8] = &[HISTORY, 1];
+const TERM_NONCE_PREFIX: &[u8] = &[HISTORY, 1];
 pub(super) const DISKS_END: &[u8] = &[DISK + 1];
 pub(super) const V2_NUMBERS_KEY: &[u8] = &[V2_NUMBERS];
 
@@ -123,13 +123,13 @@ pub(super) fn parse_removed_key(key: &[u8]) -> Option<MemberId> {
 }
 
 /// The key of the random number with which a leader began its term at raft index `index`.
-pub(super) fn mark(index: u64) -> Vec<u8> {
-    [MARK_PREFIX, &index.to_be_bytes()].concat()
+pub(super) fn nonce(index: u64) -> Vec<u8> {
+    [TERM_NONCE_PREFIX, &index.to_be_bytes()].concat()
 }
 
 /// The raft index in the key of a mark, the random number with which a leader began its term there. `None` for any other key.
-pub(super) fn parse_mark_key(key: &[u8]) -> Option<u64> {
-    Some(u64::from_be_bytes(key.strip_prefix(MARK_PREFIX)?.try_into().ok()?))
+pub(super) fn parse_nonce_key(key: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(key.strip_prefix(TERM_NONCE_PREFIX)?.try_into().ok()?))
 }
 
 /// The key of the record with the random id of a member's data directory.
@@ -175,7 +175,7 @@ pub(super) fn parse_role_key(key: &[u8]) -> Option<&[u8]> {
 
 /// The key under which a migration stores part number `part` of a revision that spans several raft entries.
 pub(super) fn staged_part(part: u32) -> Vec<u8> {
-    [&[MIRROR][..], &part.to_be_bytes()].concat()
+    [&[MIGRATION][..], &part.to_be_bytes()].concat()
 }
 
 /// Whether a key is of one of v2's tables.
@@ -198,11 +198,13 @@ pub(super) fn is_well_formed(key: &[u8], value: &[u8]) -> bool {
         Some(&VERSION) => key == VERSION_KEY && value.len() == 1,
         // A migration's records: its progress (only the table's byte), the stored parts of a large revision (plus a number of 4
         // bytes), the record that keeps copied leases from expiring, and the description of the copied cluster.
-        Some(&MIRROR) => matches!(key.len(), 1 | 5) || key == LEASE_HOLD_KEY || key == SOURCE_KEY,
+        Some(&MIGRATION) => {
+            matches!(key.len(), 1 | 5) || key == LEASE_HOLD_KEY || key == SOURCE_KEY
+        }
         Some(&DOWNGRADE) => key == DOWNGRADE_KEY,
         Some(&COMPRESSED) => key == HAS_COMPRESSED_KEY,
         // The random ids that identify the data: of their lineage, of the raft log, and of each leader's term (a mark).
-        Some(&HISTORY) => key == HISTORY_KEY || key == LOG_ID_KEY || parse_mark_key(key).is_some(),
+        Some(&HISTORY) => key == HISTORY_KEY || key == LOG_ID_KEY || parse_nonce_key(key).is_some(),
         Some(&ALARM) => parse_alarm_key(key).is_some(),
         _ => false,
     }

@@ -82,7 +82,7 @@ pub enum LeaseChange {
     },
     /// A migration began or ended, so any lease may have changed. During a migration, the source cluster expires the leases.
     Replaced,
-    /// A lease that was [kept alive after a migration](super::mirror::Hold) has expired at etcd, so this cluster may expire it.
+    /// A lease that was [kept alive after a migration](super::migration::Hold) has expired at etcd, so this cluster may expire it.
     Released {
         id: LeaseId,
     },

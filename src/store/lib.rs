@@ -4,7 +4,7 @@
 //! [`View`]: an immutable state that any shard can read.
 //!
 //! - [`command`]: the bytes of an entry. [`validate`]: checks of a request before it is proposed.
-//! - `store`: owns all parts, and lends them to the modules below. `founding`: its changes outside of entries. `state`: the
+//! - `store`: owns all parts, and lends them to the modules below. `bootstrap`: its changes outside of entries. `state`: the
 //!   data that it keeps decoded.
 //! - `application`: applies an entry, in slices of `work` if it is long. `apply`: applies one of its requests. `estimate`: how
 //!   long it may be. `outcome`: its results. `failure`: keeps them apart from damage.
@@ -20,7 +20,7 @@
 //! - [`storage`]: opens the store's directory, receives snapshots into it, and converts it. `tree`: the B+tree in which earlier
 //!   releases kept all data. Only `storage` uses it.
 //! - `prefetch`: reads pages before the log shard needs them. `look_ups`: finds the keys of an entry's puts together.
-//! - [`auth`]: users and roles. [`v2`]: the keyspace of etcd's v2 API. [`mirror`]: a migration from another cluster.
+//! - [`auth`]: users and roles. [`v2`]: the keyspace of etcd's v2 API. [`migration_record`]: a migration from another cluster.
 //!
 //! # What it may know
 //!
@@ -47,7 +47,7 @@ pub mod history;
 pub mod lease;
 pub mod load;
 pub mod members;
-pub mod mirror;
+pub mod migration;
 pub mod storage;
 pub mod v2;
 pub mod validate;
@@ -56,6 +56,7 @@ pub mod watch;
 mod alarm;
 mod application;
 mod apply;
+mod bootstrap;
 mod changes;
 mod check;
 mod compactions;
@@ -69,7 +70,6 @@ mod encoding;
 mod estimate;
 mod failure;
 mod fault;
-mod founding;
 mod hash;
 mod keys;
 mod large;

@@ -167,7 +167,7 @@ impl Members {
     /// Whether a member other than `except_id` has one of these peer URLs.
     pub(super) fn is_peer_url_taken(&self, except_id: u64, peer_urls: &[String]) -> bool {
         let others = self.list.iter().filter(|member| member.id != except_id);
-        others.flat_map(|member| &member.peer_ur_ls).any(|url| peer_urls.contains(url))
+        others.flat_map(|member| &member.peer_urls).any(|url| peer_urls.contains(url))
     }
 
     /// Reports removed members that are still listed, and peer URLs that two members share, for the store's consistency check.
@@ -180,7 +180,7 @@ impl Members {
                 faults.push(format!("member {id} was removed, and is there"));
             }
             // Deduplicate a member's own URLs first: as in etcd, it may name one twice.
-            let member_urls: BTreeSet<&String> = member.peer_ur_ls.iter().collect();
+            let member_urls: BTreeSet<&String> = member.peer_urls.iter().collect();
             for url in member_urls {
                 if !seen_urls.insert(url) {
                     faults.push(format!("member {id} has the peer URL {url} of another one"));
@@ -198,7 +198,7 @@ pub fn is_started(member: &Member) -> bool {
 
 /// Whether `member` has ever published its client URLs. Its name would prove nothing: initial members have one before they start.
 pub fn has_run(member: &Member) -> bool {
-    !member.client_ur_ls.is_empty()
+    !member.client_urls.is_empty()
 }
 
 pub(super) fn write_member(engine: &mut Engine, member: &Member) -> Checked<()> {

@@ -1,7 +1,7 @@
 //! Applies changes of the members, the cluster version and an enabled downgrade.
 
 use urd_base::error::Rejected;
-use urd_base::history::DiskId;
+use urd_base::history::DirectoryId;
 use urd_base::ids::MemberId;
 use urd_base::version::Version;
 use urd_engine::{Checked, Engine};
@@ -12,7 +12,7 @@ use urd_proto::etcdserverpb::{
 
 use super::command::{Command, Downgrade, MemberAdd};
 use super::failure::RequestFailure;
-use super::history::record_disk_id;
+use super::history::record_directory_id;
 use super::keys;
 use super::members::{Member, Members, remove_member, write_member};
 use super::outcome::CommandResponse;
@@ -51,12 +51,12 @@ impl MembershipEditor<'_> {
         if request.replaces != 0 {
             self.remove(request.replaces)?;
         }
-        if let Some(disk) = DiskId::unless_zero(request.disk) {
-            record_disk_id(self.engine, MemberId(id), disk)?;
+        if let Some(disk) = DirectoryId::unless_zero(request.disk) {
+            record_directory_id(self.engine, MemberId(id), disk)?;
         }
         let member = Member {
             id,
-            peer_ur_ls: peer_urls.clone(),
+            peer_urls: peer_urls.clone(),
             is_learner,
             urd_auto_promote: is_learner && auto_promotes,
             ..Member::default()
@@ -88,10 +88,10 @@ impl MembershipEditor<'_> {
 
     fn update_peer_urls(&mut self, request: &MemberUpdateRequest) -> Result<(), RequestFailure> {
         let member = self.find(request.id)?;
-        if self.members.is_peer_url_taken(request.id, &request.peer_ur_ls) {
+        if self.members.is_peer_url_taken(request.id, &request.peer_urls) {
             return Err(Rejected::PeerUrlExists.into());
         }
-        let member = Member { peer_ur_ls: request.peer_ur_ls.clone(), ..member.clone() };
+        let member = Member { peer_urls: request.peer_urls.clone(), ..member.clone() };
         write_member(self.engine, &member)?;
         Ok(())
     }
@@ -121,7 +121,7 @@ impl MembershipEditor<'_> {
         let member = self.find(published.id)?;
         let member = Member {
             name: published.name.clone(),
-            client_ur_ls: published.client_ur_ls.clone(),
+            client_urls: published.client_urls.clone(),
             ..member.clone()
         };
         write_member(self.engine, &member)?;

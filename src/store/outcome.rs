@@ -50,7 +50,7 @@ pub enum CommandResponse {
     /// The number of `expire` events of v2 nodes. Only the proposing member waits for this response.
     V2Expiry(u64),
     /// A migration step was applied. Only the migration waits for this response.
-    Mirror,
+    Migration,
     Downgrade(DowngradeResponse),
 }
 

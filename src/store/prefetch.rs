@@ -171,7 +171,7 @@ impl Prefetch<'_> {
             | Command::Downgrade(_)
             | Command::Auth(_)
             // Migration steps need no prefetch: the leader awaits each one's outcome, so slow disk reads only slow the migration.
-            | Command::Mirror(_) => {}
+            | Command::Migration(_) => {}
             Command::V2(request) => v2::prefetch(self.view, request, self.budget_bytes)?,
             Command::V2Expiry(request) => v2::prefetch_expiry(self.view, request, self.budget_bytes)?,
         }

@@ -11,7 +11,7 @@ use super::fault::{StoreFault, none_if_invalid};
 use super::keys::HAS_COMPRESSED_KEY;
 use super::members::{self, Members};
 use super::meta::StoreMeta;
-use super::mirror::{self, Hold, Mirror, Phase};
+use super::migration::{self, Hold, MigrationRecord, Phase};
 use super::v2::V2Meta;
 
 /// The store's state that is kept decoded in memory: log position, revisions, members, users, alarms and migration.
@@ -22,7 +22,7 @@ pub(super) struct StoreState {
     pub(super) auth: Arc<Auth>,
     pub(super) alarms: RaisedAlarms,
     pub(super) v2: V2Meta,
-    pub(super) mirror: Option<Arc<Mirror>>,
+    pub(super) migration_record: Option<Arc<MigrationRecord>>,
     pub(super) hold: Option<Hold>,
     /// Whether the store may contain [compressed values](super::compressed).
     pub(super) may_have_compressed_values: bool,
@@ -39,7 +39,7 @@ impl StoreState {
             alarms: RaisedAlarms::read(reader)?,
             v2: V2Meta::open(reader)?,
             // The progress of a migration, and the record that keeps its leases from expiring afterwards.
-            mirror: mirror::open(reader)?.map(Arc::new),
+            migration_record: migration::open(reader)?.map(Arc::new),
             hold: Hold::open(reader)?,
             may_have_compressed_values: reader.get(HAS_COMPRESSED_KEY)?.is_some(),
             range_count_cache: Arc::default(),
@@ -67,6 +67,8 @@ impl StoreState {
     /// Whether a migration is copying its source's snapshot. Compaction waits meanwhile: on an incomplete copy it could remove a
     /// tombstone while an older version of the key stays, and the deleted key would reappear.
     pub(super) fn is_copying(&self) -> bool {
-        self.mirror.as_ref().is_some_and(|mirror| mirror.phase() == Phase::Copying)
+        self.migration_record
+            .as_ref()
+            .is_some_and(|migration_record| migration_record.phase() == Phase::Copying)
     }
 }

@@ -22,7 +22,7 @@ use super::lease::LeaseChange;
 use super::look_ups::LookUps;
 use super::members::Members;
 use super::meta::{NOT_COMPACTED, StoreMeta};
-use super::mirror::{Hold, Mirror};
+use super::migration::{Hold, MigrationRecord};
 use super::mvcc::Scratch;
 use super::outcome::CommandOutcome;
 use super::prefetch::LookUp;
@@ -439,8 +439,8 @@ impl Store {
     }
 
     /// Progress of the migration, as of the last applied entry. `None`: this cluster follows no other one.
-    pub fn migration_record(&self) -> Option<&Mirror> {
-        self.state.mirror.as_deref()
+    pub fn migration_record(&self) -> Option<&MigrationRecord> {
+        self.state.migration_record.as_deref()
     }
 
     /// The record that keeps etcd's leases from expiring after a migration, as of the last applied entry. `None`: all may expire.

@@ -10,7 +10,7 @@ mod generator;
 mod load;
 mod long_entries;
 mod members;
-mod mirror;
+mod migration;
 mod model;
 mod oracle;
 mod scripts;

@@ -11,7 +11,7 @@ use super::compactions::Compactions;
 use super::count::RangeCountCache;
 use super::members::Members;
 use super::meta::{Stamp, StoreMeta};
-use super::mirror::{Hold, Mirror};
+use super::migration::{Hold, MigrationRecord};
 use super::state::StoreState;
 use super::v2::meta::V2Meta;
 
@@ -64,8 +64,8 @@ impl View {
     }
 
     /// Progress of a migration. `None`: this cluster follows no other one.
-    pub fn migration_record(&self) -> Option<&Mirror> {
-        self.0.state.mirror.as_deref()
+    pub fn migration_record(&self) -> Option<&MigrationRecord> {
+        self.0.state.migration_record.as_deref()
     }
 
     /// Set after a migration while the leases copied from etcd must not expire here, because etcd may still renew them. It has
@@ -85,10 +85,14 @@ impl View {
     }
 
     /// Whether Urd's first release could read this view: it has no compressed values, users and roles have never changed, no
-    /// migration runs (`mirror`), and none has left leases that must not expire yet (`hold`).
+    /// migration runs (`migration_record`), and none has left leases that must not expire yet (`hold`).
     pub fn fits_first_release(&self) -> bool {
-        let StoreState { may_have_compressed_values, auth, mirror, hold, .. } = &self.0.state;
-        !may_have_compressed_values && !auth.has_changed() && mirror.is_none() && hold.is_none()
+        let StoreState { may_have_compressed_values, auth, migration_record, hold, .. } =
+            &self.0.state;
+        !may_have_compressed_values
+            && !auth.has_changed()
+            && migration_record.is_none()
+            && hold.is_none()
     }
 
     /// Index and term of the last raft entry that this view contains.

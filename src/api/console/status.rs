@@ -113,7 +113,7 @@ fn members_json<N: MaintenanceAccess>(node: &N) -> Value {
         json!({
             "id": id.to_string(),
             "name": member.name,
-            "client_urls": member.client_ur_ls,
+            "client_urls": member.client_urls,
             "learner": member.is_learner,
             "leader": published.leader == Some(id),
             "report": member_report.and_then(|member_report| member_report.report.as_ref().ok()).map(report_json),

@@ -62,7 +62,7 @@ pub(super) fn machines<N: StateAccess>(node: &N, method: &Method) -> Response<By
     let published = node.published();
     let members = published.view.members().iter();
     let mut urls: Vec<&str> =
-        members.flat_map(|member| &member.client_ur_ls).map(String::as_str).collect();
+        members.flat_map(|member| &member.client_urls).map(String::as_str).collect();
     urls.sort_unstable();
     responses::with_type(StatusCode::OK, responses::TEXT, urls.join(", "))
 }
@@ -120,10 +120,10 @@ async fn update<N: LogAccess>(
     admission: &Admission,
 ) -> V2Result {
     let id = parse_member_id(id_text)?;
-    let peer_ur_ls = peer_urls(request)?;
+    let peer_urls = peer_urls(request)?;
     check_permission(&**node, admission)?;
     check_known(&**node, id, id_text)?;
-    let update = MemberUpdateRequest { id: id.0, peer_ur_ls };
+    let update = MemberUpdateRequest { id: id.0, peer_urls };
     let message = update.encode_to_vec().into();
     let updated =
         response_to(|reply| node.propose(CommandKind::MemberUpdate, &message, reply)).await;
@@ -232,8 +232,8 @@ fn member_json(member: &Member) -> String {
         r#"{{"id":"{:x}","name":{},"peerURLs":{},"clientURLs":{}}}"#,
         member.id,
         json::quoted(&member.name),
-        json::strings(&member.peer_ur_ls),
-        json::strings(&member.client_ur_ls)
+        json::strings(&member.peer_urls),
+        json::strings(&member.client_urls)
     )
 }
 

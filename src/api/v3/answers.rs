@@ -49,7 +49,7 @@ pub fn answer<N: StateAccess>(
         // The member has proposed these entries itself, and needs only an empty response.
         Ok(
             CommandResponse::MemberPublish
-            | CommandResponse::Mirror
+            | CommandResponse::Migration
             | CommandResponse::ClusterVersion,
         ) => Encoded::with_capacity(0),
         Ok(

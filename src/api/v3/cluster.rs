@@ -38,7 +38,7 @@ const AUTO_PROMOTE_NEEDS_LEARNER: Status = Status {
 pub fn member_add<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let validated = decode::<MemberAddRequest>(message).and_then(|request| {
         check_size(node, message)?;
-        let mut peer_urls = checked_urls(&request.peer_ur_ls)?;
+        let mut peer_urls = checked_urls(&request.peer_urls)?;
         peer_urls.sort_unstable();
         if request.urd_auto_promote && !request.is_learner {
             return Err(AUTO_PROMOTE_NEEDS_LEARNER);
@@ -88,8 +88,8 @@ fn checked_update(
     request: MemberUpdateRequest,
     members: &Members,
 ) -> Result<MemberUpdateRequest, Status> {
-    match checked_urls(&request.peer_ur_ls) {
-        Ok(peer_ur_ls) => Ok(MemberUpdateRequest { peer_ur_ls, ..request }),
+    match checked_urls(&request.peer_urls) {
+        Ok(peer_urls) => Ok(MemberUpdateRequest { peer_urls, ..request }),
         Err(_) if members.get(MemberId(request.id)).is_none() => {
             Err(Rejected::MemberNotFound.into())
         }
@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn an_unknown_member_can_be_updated() {
         let update = |url: &str| {
-            let request = MemberUpdateRequest { id: 7, peer_ur_ls: vec![url.to_owned()] };
+            let request = MemberUpdateRequest { id: 7, peer_urls: vec![url.to_owned()] };
             checked_update(request, &Members::default())
         };
         assert_eq!(update("http://10.0.0.7:2380").unwrap().id, 7);

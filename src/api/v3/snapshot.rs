@@ -20,7 +20,7 @@ use urd_rpc::fair::Share;
 use urd_rpc::reply::{Cancelled, Reply, ReplyStream};
 use urd_rpc::status::{CANCELLED, Code, Status};
 use urd_store::Checked;
-use urd_store::mirror::Phase;
+use urd_store::migration::Phase;
 
 use super::requests::decode;
 use super::waits::unless_stalled;
@@ -41,7 +41,10 @@ pub(super) fn snapshot<N: MaintenanceAccess>(node: &Rc<N>, message: &Bytes, repl
     }
     let view = node.published().view.clone();
     // Refuse a snapshot while a migration copies etcd's data. The copy may have restarted since this call was admitted.
-    if view.migration_record().is_some_and(|mirror| mirror.phase() == Phase::Copying) {
+    if view
+        .migration_record()
+        .is_some_and(|migration_record| migration_record.phase() == Phase::Copying)
+    {
         let text = "etcdserver: not everything is copied yet from the cluster that is followed";
         return reply.fail(Status::new(Code::Unavailable, text));
     }

@@ -4,7 +4,9 @@ use thiserror::Error;
 use urd_base::history::{ClusterHistory, Origin};
 use urd_base::ids::Revision;
 use urd_store::command::{Batch, BatchBuilder, Command};
-use urd_store::mirror::{self, Finish, Mirror, Phase, Release, SetPhase, Settled, Step};
+use urd_store::migration::{
+    self, Finish, MigrationRecord, Phase, Release, SetPhase, Settled, Step,
+};
 use urd_store::storage::{EngineError, SnapshotImport};
 use urd_store::{Checked, Damage, Store, StoreFault};
 use urd_wal::disk::Disk;
@@ -252,7 +254,7 @@ impl<D: Disk> Restored<D> {
     fn end_migration(&mut self) -> Result<(), RestoreError> {
         // A mirror is the state of a running migration. Its remaining steps are applied below as one more entry.
         let steps = match (self.store.migration_record(), self.store.lease_hold()) {
-            (Some(&Mirror { revision, .. }), _) => vec![
+            (Some(&MigrationRecord { revision, .. }), _) => vec![
                 Step::SetPhase(SetPhase { phase: Phase::Switching.into() }),
                 // Declares that compactions, leases and users are copied completely, which `Finish` requires.
                 Step::Settled(Settled {}),
@@ -264,7 +266,9 @@ impl<D: Disk> Restored<D> {
         };
         let mut builder = BatchBuilder::default();
         for step in steps {
-            builder.append_command(&Command::Mirror(mirror::MirrorRequest { step: Some(step) }));
+            builder.append_command(&Command::Migration(migration::MigrationRequest {
+                step: Some(step),
+            }));
         }
         let batch = Batch::decode(builder.finish()).expect("invariant: it was built here");
         self.store.apply(self.store.applied().next(), self.store.term(), &batch)?;

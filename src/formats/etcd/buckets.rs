@@ -227,10 +227,10 @@ impl From<&etcdserverpb::Member> for EtcdMember {
     fn from(member: &etcdserverpb::Member) -> Self {
         Self {
             id: member.id,
-            peer_urls: member.peer_ur_ls.clone(),
+            peer_urls: member.peer_urls.clone(),
             is_learner: member.is_learner,
             name: member.name.clone(),
-            client_urls: member.client_ur_ls.clone(),
+            client_urls: member.client_urls.clone(),
         }
     }
 }

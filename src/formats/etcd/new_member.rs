@@ -145,8 +145,8 @@ fn membership_nodes(view: &View) -> Vec<EventNode> {
     for member in view.members().iter() {
         nodes.push(directory(&member_path(member.id, "")));
         let attributes =
-            serde_json::json!({ "name": member.name, "clientURLs": member.client_ur_ls });
-        let mut raft_attributes = serde_json::json!({ "peerURLs": member.peer_ur_ls });
+            serde_json::json!({ "name": member.name, "clientURLs": member.client_urls });
+        let mut raft_attributes = serde_json::json!({ "peerURLs": member.peer_urls });
         if member.is_learner {
             raft_attributes["isLearner"] = true.into();
         }

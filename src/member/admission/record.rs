@@ -3,31 +3,33 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use urd_base::history::{DiskId, LogId};
+use urd_base::history::{DirectoryId, LogId};
 use urd_base::ids::MemberId;
 use urd_store::fingerprint::DataFingerprint;
 use urd_store::history::Recorded;
 use urd_store::{Checked, Store};
 
-use super::card::Card;
-use super::founding::{Founding, Vote};
-use super::marks::TermMarks;
+use super::bootstrap::{BootstrapDecision, Vote};
+use super::handshake_identity::HandshakeIdentity;
+use super::nonces::TermNonces;
 use super::sides::Encounters;
 use super::standing::Whereabouts;
 use crate::published::Published;
 
 /// The identity of a data directory. After each change its owner must store it durably, before anything else depends on it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DiskRecord {
-    pub disk: DiskId,
+pub struct DirectoryIdentity {
+    pub disk: DirectoryId,
     /// `None` before the member is admitted, and until a cluster of an earlier release has got its history.
     pub log: Option<LogId>,
     /// The disks of the members that this one has met, or that its store records. Removed members stay.
-    pub disks: BTreeMap<MemberId, DiskId>,
+    pub disks: BTreeMap<MemberId, DirectoryId>,
     /// Describes the restored data in this directory, until its member is admitted.
-    pub seed: Option<DataFingerprint>,
+    #[serde(rename = "seed")]
+    pub restored_from: Option<DataFingerprint>,
     /// How `log` began, if founders have agreed on it.
-    pub founding: Option<Founding>,
+    #[serde(rename = "founding")]
+    pub bootstrap: Option<BootstrapDecision>,
     /// This founder's part in that agreement, until its member first runs.
     pub vote: Option<Vote>,
     /// Earlier releases ignore this field, and do not write it.
@@ -35,39 +37,39 @@ pub struct DiskRecord {
     pub encounters: Encounters,
 }
 
-impl DiskRecord {
+impl DirectoryIdentity {
     /// The identity file of a data directory that knows only its own id, `disk`. It has no raft log id, no ids of peers'
-    /// directories (`disks`), and no restored backup (`seed`). It has neither voted on founding a cluster (`vote`) nor learned
-    /// the result (`founding`).
+    /// directories (`disks`), and no restored backup (`restored_from`). It has neither voted on founding a cluster (`vote`) nor learned
+    /// the result (`bootstrap`).
     #[must_use]
-    pub fn new(disk: DiskId) -> Self {
+    pub fn new(disk: DirectoryId) -> Self {
         Self {
             disk,
             log: None,
             disks: BTreeMap::new(),
-            seed: None,
-            founding: None,
+            restored_from: None,
+            bootstrap: None,
             vote: None,
             encounters: Encounters::default(),
         }
     }
 
     /// The identity of the data directory `disk`, whose store was restored from a backup. Reads the whole store for its
-    /// fingerprint (`seed`), by which the founders of the new cluster check that they have restored the same data.
-    pub fn of_restored(disk: DiskId, store: &Store) -> Checked<Self> {
-        Ok(Self { seed: Some(DataFingerprint::of(&store.view())?), ..Self::new(disk) })
+    /// fingerprint (`restored_from`), by which the founders of the new cluster check that they have restored the same data.
+    pub fn of_restored(disk: DirectoryId, store: &Store) -> Checked<Self> {
+        Ok(Self { restored_from: Some(DataFingerprint::of(&store.view())?), ..Self::new(disk) })
     }
 
     /// Chooses the identity of a data directory that has no data. `stored` is the identity that an earlier start left there.
     #[must_use]
-    pub fn of_first_start(stored: Option<Self>, new_disk_id: DiskId) -> Self {
+    pub fn of_first_start(stored: Option<Self>, new_directory_id: DirectoryId) -> Self {
         match stored {
-            // `seed` is the fingerprint of a backup that was restored into this directory, so those data have been lost since.
-            Some(stored) if stored.seed.is_some() => Self::new(new_disk_id),
+            // `restored_from` is the fingerprint of a backup that was restored into this directory, so those data have been lost since.
+            Some(stored) if stored.restored_from.is_some() => Self::new(new_directory_id),
             // The earlier start was interrupted while a new cluster's members voted on its ids, and that vote must stand.
             Some(stored) if stored.vote.is_some() => stored,
             // The directory is new, or has lost its data. With a new id, peers cannot take it for the one that had them.
-            _ => Self::new(new_disk_id),
+            _ => Self::new(new_directory_id),
         }
     }
 
@@ -77,7 +79,7 @@ impl DiskRecord {
     pub fn of_running(stored: Option<Self>, own_id: MemberId, recorded: &Recorded) -> Self {
         // Without a stored identity, the id comes from the store. A directory of an earlier release or of etcd has none there,
         // and takes the member's id. With a random one, peers would refuse it after an upgrade that was rolled back and repeated.
-        let disk = recorded.disks.get(&own_id).copied().unwrap_or(DiskId(own_id.0));
+        let disk = recorded.disks.get(&own_id).copied().unwrap_or(DirectoryId(own_id.0));
         let mut record = stored.unwrap_or_else(|| Self::new(disk));
         // `vote` is the Paxos state by which a new cluster's members agree on the log's id. That is over before raft runs.
         record.vote = None;
@@ -85,48 +87,48 @@ impl DiskRecord {
         record
     }
 
-    /// Binds the data directory to the raft log with the id `log`, whose members have the directory ids `disks`. `founding` is
+    /// Binds the data directory to the raft log with the id `log`, whose members have the directory ids `disks`. `bootstrap` is
     /// the result of the first members' Paxos agreement on that log. A log of an earlier release has none, and may have no id
     /// yet. This process's own Paxos vote stays, in case this start is interrupted.
     pub(super) fn admit(
         &mut self,
         log: Option<LogId>,
-        disks: BTreeMap<MemberId, DiskId>,
-        founding: Option<Founding>,
+        disks: BTreeMap<MemberId, DirectoryId>,
+        bootstrap: Option<BootstrapDecision>,
     ) {
         self.log = log;
         self.disks = disks;
-        self.founding = founding;
+        self.bootstrap = bootstrap;
         // The fingerprint of a restored backup is needed only until the admission.
-        self.seed = None;
+        self.restored_from = None;
     }
 
     /// The ids that the member `own` sends to its peers in a handshake: that of its raft log, and those of the members' data
-    /// directories (`disks`) as far as it knows them. `marks` are the random numbers that leaders have put into the first entries
+    /// directories (`disks`) as far as it knows them. `nonces` are the random numbers that leaders have put into the first entries
     /// of recent terms. They differ if logs have forked.
     #[must_use]
-    pub fn card(&self, own: MemberId, marks: TermMarks) -> Card {
+    pub fn handshake_identity(&self, own: MemberId, nonces: TermNonces) -> HandshakeIdentity {
         let mut disks = self.disks.clone();
         disks.insert(own, self.disk);
-        Card { log: self.log, disks, marks, standing: None }
+        HandshakeIdentity { log: self.log, disks, nonces, standing: None }
     }
 
     /// The card of the member `own` while its store is open. It must be sent again after a membership change.
     #[must_use]
-    pub fn running_card(
+    pub fn running_identity(
         &self,
         own: MemberId,
         published: &Published,
         whereabouts: Whereabouts,
-    ) -> Card {
+    ) -> HandshakeIdentity {
         let standing = Some(Box::new(self.encounters.standing(own, published, whereabouts)));
-        Card { standing, ..self.card(own, TermMarks::of(published)) }
+        HandshakeIdentity { standing, ..self.handshake_identity(own, TermNonces::of(published)) }
     }
 
-    /// Records the id of the data directory of `peer`, unless one is known. `card` has the ids that the peer has sent in its
-    /// handshake. It must have passed [`Card::check`], which refuses a peer with another raft log or conflicting directory ids.
-    pub fn record_peer_disk(&mut self, peer: MemberId, card: &Card) {
-        if let Some(disk) = card.disks.get(&peer) {
+    /// Records the id of the data directory of `peer`, unless one is known. `handshake_identity` has the ids that the peer has sent in its
+    /// handshake. It must have passed [`HandshakeIdentity::check`], which refuses a peer with another raft log or conflicting directory ids.
+    pub fn record_peer_disk(&mut self, peer: MemberId, handshake_identity: &HandshakeIdentity) {
+        if let Some(disk) = handshake_identity.disks.get(&peer) {
             self.disks.entry(peer).or_insert(*disk);
         }
     }
@@ -135,12 +137,12 @@ impl DiskRecord {
     /// majority has its entries.
     pub fn update_from_store(&mut self, recorded: &Recorded) {
         let Some(log) = recorded.log else { return };
-        // `seed` is the fingerprint of a restored backup. It is cleared when the restored members agree on a new log's id. Only
-        // `--force-new-cluster` skips that agreement, and so gives the store a log id while `seed` is set.
+        // `restored_from` is the fingerprint of a restored backup. It is cleared when the restored members agree on a new log's id. Only
+        // `--force-new-cluster` skips that agreement, and so gives the store a log id while `restored_from` is set.
         let store_has_other_log =
-            self.log.is_some_and(|own_log| own_log != log) || self.seed.is_some();
+            self.log.is_some_and(|own_log| own_log != log) || self.restored_from.is_some();
         // A log without an id gets one either late, from an entry, or by `--force-new-cluster`.
-        if store_has_other_log || (self.log.is_none() && !log.is_late) {
+        if store_has_other_log || (self.log.is_none() && !log.assigned_by_upgrade) {
             self.encounters = std::mem::take(&mut self.encounters).after_forcing();
         }
         if store_has_other_log {
@@ -151,15 +153,15 @@ impl DiskRecord {
         self.disks.extend(&recorded.disks);
     }
 
-    /// Writes the raft log's random id, on which a new cluster's first members have agreed (`founding`), into their initial
+    /// Writes the raft log's random id, on which a new cluster's first members have agreed (`bootstrap`), into their initial
     /// store. Does nothing if there was no such agreement, as in a cluster of an earlier release, if the store has a log id, or
     /// if it has no members because it waits for a snapshot.
-    pub fn write_founding_to(&self, store: &mut Store) -> Checked<()> {
+    pub fn write_bootstrap_to(&self, store: &mut Store) -> Checked<()> {
         let is_initial_store = !store.members().is_empty() && store.members().log().is_none();
-        if let Some(founding) = &self.founding
+        if let Some(bootstrap) = &self.bootstrap
             && is_initial_store
         {
-            store.record_founding(founding.log)?;
+            store.record_bootstrap(bootstrap.log)?;
         }
         Ok(())
     }

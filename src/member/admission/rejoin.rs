@@ -5,7 +5,7 @@
 //!
 //! The request needs no membership. So the leader must have the flag too, and it adds no address that the cluster did not have.
 
-use urd_base::history::DiskId;
+use urd_base::history::DirectoryId;
 use urd_base::identity::added_member_id;
 use urd_base::ids::MemberId;
 use urd_base::url::{self, Url};
@@ -14,7 +14,7 @@ use urd_store::command::MemberAdd;
 use urd_store::history::Identify;
 use urd_store::members::{Member, Members, is_started};
 
-use super::card::Card;
+use super::handshake_identity::HandshakeIdentity;
 
 /// A newcomer's request to the leader. Its first three fields are those of `Member`, which earlier releases send and expect.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -55,7 +55,7 @@ pub struct RejoinLeader<'a> {
     /// Whether this member has `--auto-rejoin`.
     pub rejoins: bool,
     pub members: &'a Members,
-    pub card: &'a Card,
+    pub handshake_identity: &'a HandshakeIdentity,
     /// The other members that this one is connected with.
     pub connected: &'a [MemberId],
     pub unix_seconds: u64,
@@ -95,7 +95,7 @@ impl RejoinLeader<'_> {
             return Ok(RejoinChange::Nothing);
         }
         self.check_replaceable(former, &request.name)?;
-        let mut peer_urls = former.peer_ur_ls.clone();
+        let mut peer_urls = former.peer_urls.clone();
         peer_urls.sort_unstable();
         let add = MemberAdd {
             id: added_member_id(&peer_urls, self.unix_seconds).0,
@@ -118,10 +118,10 @@ impl RejoinLeader<'_> {
     }
 
     /// The change that writes `disk`, the id of a data directory, to the log as the first disk of the member `id`. Fails if this
-    /// leader's `card`, which lists the disk ids that it knows, has one for that member. In the error, "it" is this leader.
+    /// leader's `handshake_identity`, which lists the disk ids that it knows, has one for that member. In the error, "it" is this leader.
     fn record_first_disk(&self, id: MemberId, disk: u64) -> Result<RejoinChange, String> {
-        let disk = DiskId::unless_zero(disk).ok_or("the request names no disk")?;
-        if self.card.disks.contains_key(&id) {
+        let disk = DirectoryId::unless_zero(disk).ok_or("the request names no disk")?;
+        if self.handshake_identity.disks.contains_key(&id) {
             return Err(format!("it knows a disk of member {id}"));
         }
         if !self.members.version().has(Feature::Histories) {
@@ -162,6 +162,5 @@ pub(super) fn find_by_peer_urls<'a>(
         texts.iter().filter_map(|text| Url::parse(text).ok()).collect()
     };
     let urls = parse(urls);
-    members
-        .find(|member| !urls.is_empty() && url::are_equivalent(&parse(&member.peer_ur_ls), &urls))
+    members.find(|member| !urls.is_empty() && url::are_equivalent(&parse(&member.peer_urls), &urls))
 }

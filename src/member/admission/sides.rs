@@ -19,7 +19,7 @@ use urd_base::history::Timeline;
 use urd_base::ids::MemberId;
 use urd_store::members::{Member, is_started};
 
-use super::card::{Card, CardMismatch};
+use super::handshake_identity::{HandshakeIdentity, IdentityMismatch};
 use super::standing::{AddressHash, Seat, Standing, Whereabouts};
 use crate::published::Published;
 use crate::supersession::{Supersession, SupersessionCause};
@@ -70,7 +70,7 @@ impl Encounters {
         let members = published.view.members();
         let seat = |listed: &Member| {
             let id = MemberId(listed.id);
-            let address = AddressHash::of(&listed.peer_ur_ls);
+            let address = AddressHash::of(&listed.peer_urls);
             let sighted = self.sighted(id, address);
             Seat {
                 id,
@@ -103,12 +103,14 @@ impl Encounters {
     /// the sender responds at the address which this member has for `peer_id`.
     pub fn meet(
         &mut self,
-        own_card: &Card,
+        own_identity: &HandshakeIdentity,
         peer_id: MemberId,
-        peer_card: &Card,
+        peer_identity: &HandshakeIdentity,
         is_at_recorded_address: bool,
     ) {
-        let (Some(own), Some(peer)) = (&own_card.standing, &peer_card.standing) else { return };
+        let (Some(own), Some(peer)) = (&own_identity.standing, &peer_identity.standing) else {
+            return;
+        };
         if self.superseded.is_some() || peer.is_superseded || own.member == peer.member {
             return;
         }
@@ -119,12 +121,14 @@ impl Encounters {
         // another network may have the same address.
         let is_verified = |seat: &&Seat| peer.whereabouts.verified == Some(seat.address);
         let peer_seat = dialled_seat.or_else(|| own.seats.iter().find(is_verified));
-        let meeting = Meeting { own, peer, own_card, place };
-        let comparison = own_card.check(own.member, peer.member, peer_card);
-        let is_other_log = matches!(comparison, Err(CardMismatch::History { .. }));
+        let meeting = Meeting { own, peer, own_identity, place };
+        let comparison = own_identity.check(own.member, peer.member, peer_identity);
+        let is_other_log = matches!(comparison, Err(IdentityMismatch::History { .. }));
         let cause = match is_other_log {
             true => meeting.judge_other_log(&self.former_members),
-            false => meeting.judge_same_log(matches!(comparison, Err(CardMismatch::Fork { .. }))),
+            false => {
+                meeting.judge_same_log(matches!(comparison, Err(IdentityMismatch::Fork { .. })))
+            }
         };
         self.superseded = cause.map(|cause| Supersession { by: peer.member, cause });
         let is_rival = cause.is_some() || (is_other_log && place.is_some());
@@ -150,7 +154,7 @@ impl Encounters {
 struct Meeting<'a> {
     own: &'a Standing,
     peer: &'a Standing,
-    own_card: &'a Card,
+    own_identity: &'a HandshakeIdentity,
     /// The entry of this member's list at whose address the peer runs, if the peer is in place.
     place: Option<&'a Seat>,
 }
@@ -230,7 +234,7 @@ impl Meeting<'_> {
             peer.has_leader && rank(peer, own) > rank(own, peer)
         } else {
             // This side was founded without the peer, as by a majority that lost its disks, and the peer was then forced.
-            let has_never_joined = |seat: &Seat| !self.own_card.disks.contains_key(&seat.id);
+            let has_never_joined = |seat: &Seat| !self.own_identity.disks.contains_key(&seat.id);
             peer.has_removed(own) && self.place.is_some_and(has_never_joined)
         };
         if is_recovery { Some(SupersessionCause::Recovery) } else { None }

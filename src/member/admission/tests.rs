@@ -2,40 +2,40 @@
 
 use std::time::Duration;
 
-use urd_base::history::{DiskId, LogId, Origin, Timeline};
+use urd_base::history::{DirectoryId, LogId, Origin, Timeline};
 use urd_base::identity::{InitialMember, MemberIdentity};
 use urd_base::ids::{ClusterId, Index, MemberId};
 use urd_store::Store;
-use urd_store::history::{MARKS_MAX, Mark};
+use urd_store::history::{TERM_NONCES_MAX, TermNonce};
 use urd_store::members::Member;
 
 use super::rejoin::{RejoinChange, RejoinLeader, RejoinRequest};
 use super::*;
 use crate::published::Published;
 
-const LOG: LogId = LogId { origin: Origin(1), timeline: Timeline(2), is_late: false };
+const LOG: LogId = LogId { origin: Origin(1), timeline: Timeline(2), assigned_by_upgrade: false };
 
 fn urls(id: u64) -> Vec<String> {
     vec![format!("http://127.0.0.1:{id}")]
 }
 
-fn card(log: Option<LogId>, disks: &[(u64, u64)]) -> Card {
-    let disks = disks.iter().map(|(member, disk)| (MemberId(*member), DiskId(*disk)));
-    Card { log, disks: disks.collect(), ..Card::default() }
+fn handshake_identity(log: Option<LogId>, disks: &[(u64, u64)]) -> HandshakeIdentity {
+    let disks = disks.iter().map(|(member, disk)| (MemberId(*member), DirectoryId(*disk)));
+    HandshakeIdentity { log, disks: disks.collect(), ..HandshakeIdentity::default() }
 }
 
-fn marks(applied: u64, term: u64, newest: &[(u64, u64, u64)]) -> TermMarks {
-    let newest = newest.iter().map(|&(index, term, number)| Mark { index, term, number });
-    TermMarks { applied, term, newest: newest.collect() }
+fn nonces(applied: u64, term: u64, newest: &[(u64, u64, u64)]) -> TermNonces {
+    let newest = newest.iter().map(|&(index, term, number)| TermNonce { index, term, number });
+    TermNonces { applied, term, newest: newest.collect() }
 }
 
 /// The plan of the founder `id` of three.
 fn plan(id: u64, rejoins: bool) -> NewcomerPlan {
-    let founder = |id| InitialMember { id, name: format!("m{id}"), peer_urls: urls(id) };
+    let bootstrap_peer = |id| InitialMember { id, name: format!("m{id}"), peer_urls: urls(id) };
     NewcomerPlan {
         identity: MemberIdentity { cluster: ClusterId(9), member: MemberId(id) },
-        founders: [1, 2, 3].map(founder).into(),
-        role: NewcomerRole::Founder,
+        bootstrap_peers: [1, 2, 3].map(bootstrap_peer).into(),
+        role: NewcomerRole::BootstrapPeer,
         rejoins,
         patience: Duration::ZERO,
     }
@@ -43,7 +43,7 @@ fn plan(id: u64, rejoins: bool) -> NewcomerPlan {
 
 /// The founder `id` of three, with the disk `disk`.
 fn newcomer(id: u64, disk: u64, rejoins: bool) -> Newcomer {
-    Newcomer::new(plan(id, rejoins), DiskRecord::new(DiskId(disk)), disk)
+    Newcomer::new(plan(id, rejoins), DirectoryIdentity::new(DirectoryId(disk)), disk)
 }
 
 /// Sends the request of `step` to those of `others` that it names. `others` are the founders 2 and 3.
@@ -68,22 +68,22 @@ fn store(learner: Option<u64>) -> Store {
     let member = |id| Member {
         id,
         name: format!("m{id}"),
-        peer_ur_ls: urls(id),
+        peer_urls: urls(id),
         is_learner: learner == Some(id),
         ..Member::default()
     };
     let mut store = Store::new();
     store.bootstrap(&[1, 2, 3].map(member)).unwrap();
-    store.record_founding(LOG).unwrap();
+    store.record_bootstrap(LOG).unwrap();
     store
 }
 
 /// The response of the running member `id`, which knows `disks`.
 fn running(id: u64, disks: &[(u64, u64)]) -> AdmissionReply {
-    let record = DiskRecord {
+    let record = DirectoryIdentity {
         log: Some(LOG),
-        disks: card(None, disks).disks,
-        ..DiskRecord::new(DiskId(id))
+        disks: handshake_identity(None, disks).disks,
+        ..DirectoryIdentity::new(DirectoryId(id))
     };
     let identity = MemberIdentity { cluster: ClusterId(9), member: MemberId(id) };
     Ok(AdmissionResponse::Running(RunningMember::new(
@@ -101,67 +101,82 @@ fn after(rejoins: bool, replies: [AdmissionReply; 2]) -> NewcomerStep {
 
 #[test]
 fn both_members_judge_their_cards_alike() {
-    let late = LogId { is_late: true, ..LOG };
+    let late = LogId { assigned_by_upgrade: true, ..LOG };
     let other = LogId { timeline: Timeline(3), ..LOG };
-    let judge = |one: &Card, two: &Card| {
+    let judge = |one: &HandshakeIdentity, two: &HandshakeIdentity| {
         let verdict = one.check(MemberId(1), MemberId(2), two);
         assert_eq!(verdict.is_ok(), two.check(MemberId(2), MemberId(1), one).is_ok());
         verdict
     };
     assert_eq!(
-        judge(&card(Some(LOG), &[(1, 1), (2, 2)]), &card(Some(LOG), &[(2, 2), (3, 3)])),
+        judge(
+            &handshake_identity(Some(LOG), &[(1, 1), (2, 2)]),
+            &handshake_identity(Some(LOG), &[(2, 2), (3, 3)])
+        ),
         Ok(())
     );
-    assert_eq!(judge(&card(Some(late), &[]), &card(None, &[])), Ok(()));
+    assert_eq!(judge(&handshake_identity(Some(late), &[]), &handshake_identity(None, &[])), Ok(()));
     for log in [None, Some(other)] {
         assert!(matches!(
-            judge(&card(Some(LOG), &[]), &card(log, &[])),
-            Err(CardMismatch::History { .. })
+            judge(&handshake_identity(Some(LOG), &[]), &handshake_identity(log, &[])),
+            Err(IdentityMismatch::History { .. })
         ));
     }
-    let replaced = CardMismatch::Disk { member: MemberId(2), known: DiskId(2), found: DiskId(7) };
-    assert_eq!(judge(&card(None, &[(2, 2)]), &card(None, &[(2, 7)])), Err(replaced));
+    let replaced = IdentityMismatch::Disk {
+        member: MemberId(2),
+        known: DirectoryId(2),
+        found: DirectoryId(7),
+    };
+    assert_eq!(
+        judge(&handshake_identity(None, &[(2, 2)]), &handshake_identity(None, &[(2, 7)])),
+        Err(replaced)
+    );
     assert!(matches!(
-        judge(&card(None, &[(3, 3)]), &card(None, &[(3, 7)])),
-        Err(CardMismatch::Split { .. })
+        judge(&handshake_identity(None, &[(3, 3)]), &handshake_identity(None, &[(3, 7)])),
+        Err(IdentityMismatch::Split { .. })
     ));
 }
 
 #[test]
 fn only_a_whole_card_is_decoded_and_it_always_has_the_own_disk() {
     let mut bytes = Vec::new();
-    let small = Card { marks: marks(9, 3, &[(3, 2, 7)]), ..card(Some(LOG), &[(1, 1), (2, 2)]) };
+    let small = HandshakeIdentity {
+        nonces: nonces(9, 3, &[(3, 2, 7)]),
+        ..handshake_identity(Some(LOG), &[(1, 1), (2, 2)])
+    };
     small.encode(MemberId(2), &mut bytes);
-    assert_eq!(Card::decode(&bytes), Some(small));
-    assert!((0..bytes.len()).all(|length| Card::decode(&bytes[..length]).is_none()));
+    assert_eq!(HandshakeIdentity::decode(&bytes), Some(small));
+    assert!((0..bytes.len()).all(|length| HandshakeIdentity::decode(&bytes[..length]).is_none()));
 
     let many: Vec<(u64, u64)> = (1..5000).map(|id| (id, id)).collect();
     bytes.clear();
-    card(Some(LOG), &many).encode(MemberId(4999), &mut bytes);
-    assert!(bytes.len() <= Card::BYTES_MAX);
-    assert!(Card::decode(&bytes).unwrap().disks.contains_key(&MemberId(4999)));
+    handshake_identity(Some(LOG), &many).encode(MemberId(4999), &mut bytes);
+    assert!(bytes.len() <= HandshakeIdentity::BYTES_MAX);
+    assert!(HandshakeIdentity::decode(&bytes).unwrap().disks.contains_key(&MemberId(4999)));
 }
 
 #[test]
 fn marks_tell_a_fork_from_a_member_that_lags() {
-    let ahead = marks(30, 3, &[(3, 2, 7), (21, 3, 8)]);
-    for lagging in [TermMarks::default(), marks(19, 2, &[(3, 2, 7)]), marks(20, 3, &[(3, 2, 7)])] {
+    let ahead = nonces(30, 3, &[(3, 2, 7), (21, 3, 8)]);
+    for lagging in [TermNonces::default(), nonces(19, 2, &[(3, 2, 7)]), nonces(20, 3, &[(3, 2, 7)])]
+    {
         assert_eq!((ahead.fork(&lagging), lagging.fork(&ahead)), (None, None));
     }
-    let same_term = marks(30, 3, &[(3, 2, 7), (21, 3, 9)]);
-    let unapplied = marks(19, 3, &[(3, 2, 7), (21, 3, 9)]);
-    for forked in [same_term, unapplied, marks(25, 2, &[(3, 2, 7)])] {
+    let same_term = nonces(30, 3, &[(3, 2, 7), (21, 3, 9)]);
+    let unapplied = nonces(19, 3, &[(3, 2, 7), (21, 3, 9)]);
+    for forked in [same_term, unapplied, nonces(25, 2, &[(3, 2, 7)])] {
         assert_eq!((ahead.fork(&forked), forked.fork(&ahead)), (Some(Index(21)), Some(Index(21))));
     }
-    let many: Vec<_> = (100..).take(MARKS_MAX).map(|number| (2 * number, number, 1)).collect();
-    assert_eq!(marks(9999, 999, &many).fork(&ahead), None, "the older marks are forgotten");
+    let many: Vec<_> =
+        (100..).take(TERM_NONCES_MAX).map(|number| (2 * number, number, 1)).collect();
+    assert_eq!(nonces(9999, 999, &many).fork(&ahead), None, "the older marks are forgotten");
 }
 
 #[test]
 fn a_new_leader_that_lacks_applied_entries_is_a_fork_before_it_commits() {
-    let elected = marks(9, 3, &[(3, 2, 7), (11, 3, 8)]);
-    assert_eq!(elected.fork(&marks(24, 2, &[(3, 2, 7)])), Some(Index(11)));
-    let overtaken_by = marks(24, 4, &[(3, 2, 7), (20, 4, 9)]);
+    let elected = nonces(9, 3, &[(3, 2, 7), (11, 3, 8)]);
+    assert_eq!(elected.fork(&nonces(24, 2, &[(3, 2, 7)])), Some(Index(11)));
+    let overtaken_by = nonces(24, 4, &[(3, 2, 7), (20, 4, 9)]);
     assert_eq!(elected.fork(&overtaken_by), None, "a later leader has replaced the entry");
 }
 
@@ -226,7 +241,7 @@ fn a_founder_does_not_join_another_cluster() {
 
 #[test]
 fn a_restored_member_does_not_join_a_log_with_other_data() {
-    let record = DiskRecord::of_restored(DiskId(10), &store(None)).unwrap();
+    let record = DirectoryIdentity::of_restored(DirectoryId(10), &store(None)).unwrap();
     let mut own = Newcomer::new(plan(1, false), record, 10);
     own.begin();
     let step = own.receive(vec![running(2, &[]), running(3, &[])], Duration::ZERO, |_| None);
@@ -253,7 +268,7 @@ fn the_leader_replaces_a_silent_member_in_one_entry_and_keeps_a_learner_one() {
             leads: true,
             rejoins: true,
             members: store.members(),
-            card: &Card::default(),
+            handshake_identity: &HandshakeIdentity::default(),
             connected,
             unix_seconds: 1,
         };

@@ -33,7 +33,7 @@
 //!
 //! # Held leases
 //!
-//! After a migration, etcd may still renew a [held](urd_store::mirror::Hold) lease. Such a lease has no timer: it neither
+//! After a migration, etcd may still renew a [held](urd_store::migration::Hold) lease. Such a lease has no timer: it neither
 //! expires nor gets checkpoints, and it can be renewed after its time has run out.
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use urd_base::ids::Index;
 use urd_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
 use urd_store::Store;
 use urd_store::command::Batch;
-use urd_store::mirror::{self, Step};
+use urd_store::migration::{self, Step};
 
 use super::*;
 
@@ -480,24 +480,24 @@ fn a_leader_waits_for_what_earlier_ones_did() {
 #[test]
 fn a_cluster_that_follows_another_one_decides_about_no_leases() {
     let mut bench = Bench::new();
-    let begin = Step::Begin(mirror::Begin { cluster_id: 1 });
-    bench.command(&Command::Mirror(mirror::MirrorRequest { step: Some(begin) }));
+    let begin = Step::Begin(migration::Begin { cluster_id: 1 });
+    bench.command(&Command::Migration(migration::MigrationRequest { step: Some(begin) }));
     assert!(!bench.lessor.leads());
 }
 
 #[test]
 fn a_held_lease_expires_only_after_its_release() {
     let mut bench = Bench::new();
-    let step = |step| Command::Mirror(mirror::MirrorRequest { step: Some(step) });
-    let release = |leases, ends_hold| step(Step::Release(mirror::Release { leases, ends_hold }));
-    let set = (1..=3).map(|id| mirror::MirroredLease { id, ttl: 20, remaining: 0 }).collect();
+    let step = |step| Command::Migration(migration::MigrationRequest { step: Some(step) });
+    let release = |leases, ends_hold| step(Step::Release(migration::Release { leases, ends_hold }));
+    let set = (1..=3).map(|id| migration::MigratedLease { id, ttl: 20, remaining: 0 }).collect();
     for next in [
-        Step::Begin(mirror::Begin { cluster_id: 1 }),
-        Step::Copied(mirror::Copied {}),
-        Step::Leases(mirror::Leases { set, gone: Vec::new() }),
-        Step::SetPhase(mirror::SetPhase { phase: mirror::Phase::Switching.into() }),
-        Step::Settled(mirror::Settled {}),
-        Step::Finish(mirror::Finish { revision: 0, holds_leases: true }),
+        Step::Begin(migration::Begin { cluster_id: 1 }),
+        Step::Copied(migration::Copied {}),
+        Step::Leases(migration::Leases { set, gone: Vec::new() }),
+        Step::SetPhase(migration::SetPhase { phase: migration::Phase::Switching.into() }),
+        Step::Settled(migration::Settled {}),
+        Step::Finish(migration::Finish { revision: 0, holds_leases: true }),
     ] {
         bench.command(&step(next));
     }

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use raft::eraftpb::Entry;
 use urd_base::ids::Index;
 use urd_base::version::Version;
-use urd_store::command::{mark_of, raised_version};
-use urd_store::history::Mark;
+use urd_store::command::{nonce_of, raised_version};
+use urd_store::history::TermNonce;
 use urd_wal::WriteNumber;
 
 use super::replay;
@@ -22,7 +22,7 @@ pub(super) struct ClusterChanges {
     membership_changes: VecDeque<UnappliedChange>,
     /// Indexes of the entries that raise the cluster version, each with the new version. Applied ones are kept.
     version_raises: Vec<(Index, Version)>,
-    unapplied_marks: Arc<[Mark]>,
+    unapplied_nonces: Arc<[TermNonce]>,
 }
 
 /// A membership change that is in the log, and not applied yet.
@@ -48,29 +48,29 @@ impl ClusterChanges {
         let version_raise =
             |entry: &Entry| Some((Index(entry.index), raised_version(&entry.data)?));
         self.version_raises.extend(entries.iter().filter_map(version_raise));
-        let mut new_marks = entries.iter().filter_map(|entry| mark_of(&entry.data)).peekable();
+        let mut new_nonces = entries.iter().filter_map(|entry| nonce_of(&entry.data)).peekable();
         // Readers share the list of marks, so it is rebuilt only if it changes.
-        if new_marks.peek().is_some()
-            || self.unapplied_marks.last().is_some_and(|last| last.index >= first.index)
+        if new_nonces.peek().is_some()
+            || self.unapplied_nonces.last().is_some_and(|last| last.index >= first.index)
         {
-            let kept = self.unapplied_marks.iter().filter(|mark| mark.index < first.index);
-            self.unapplied_marks = kept.copied().chain(new_marks).collect();
+            let kept = self.unapplied_nonces.iter().filter(|nonce| nonce.index < first.index);
+            self.unapplied_nonces = kept.copied().chain(new_nonces).collect();
         }
     }
 
     /// The marks in the unapplied entries. A mark is the random number in a term's first entry, by which peers notice forked
     /// logs.
-    pub(super) fn marks(&self) -> Arc<[Mark]> {
-        Arc::clone(&self.unapplied_marks)
+    pub(super) fn nonces(&self) -> Arc<[TermNonce]> {
+        Arc::clone(&self.unapplied_nonces)
     }
 
     /// Forgets the marks (the random number that begins a term) up to the index `applied`. The store has them from then on.
-    pub(super) fn forget_applied_marks(&mut self, applied: Index) {
-        if self.unapplied_marks.first().is_some_and(|first| first.index <= applied.0) {
-            self.unapplied_marks = self
-                .unapplied_marks
+    pub(super) fn forget_applied_nonces(&mut self, applied: Index) {
+        if self.unapplied_nonces.first().is_some_and(|first| first.index <= applied.0) {
+            self.unapplied_nonces = self
+                .unapplied_nonces
                 .iter()
-                .filter(|mark| mark.index > applied.0)
+                .filter(|nonce| nonce.index > applied.0)
                 .copied()
                 .collect();
         }

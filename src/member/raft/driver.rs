@@ -6,8 +6,8 @@ mod clock;
 mod elections;
 mod incoming;
 mod leadership;
-mod marking;
 mod node;
+mod nonce_source;
 mod proposals;
 mod removal;
 mod snapshots;
@@ -34,7 +34,7 @@ pub use self::writes::LogWriter;
 
 use urd_base::ids::{Index, MemberId, Term};
 use urd_base::limits::WINDOW_BYTES_MAX;
-use urd_store::history::Mark;
+use urd_store::history::TermNonce;
 use urd_store::members::{Member, Members};
 use urd_store::{EngineStatistics, Store, View};
 
@@ -43,8 +43,8 @@ use self::checkpoints::LogSinceCheckpoint;
 use self::clock::Clock;
 use self::elections::ElectionTimeout;
 use self::leadership::Leadership;
-use self::marking::Marking;
 use self::node::MembershipStage;
+use self::nonce_source::NonceSource;
 use self::removal::Removal;
 use self::snapshots::Retention;
 use self::state::AppliedState;
@@ -76,7 +76,7 @@ pub struct Driver<D: Disk, P, R> {
     cluster_changes: ClusterChanges,
     removal: Removal,
     election_timeout: ElectionTimeout,
-    marking: Marking,
+    nonce_source: NonceSource,
     leadership: Leadership,
     clock: Clock,
 }
@@ -186,7 +186,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             removal: Removal::default(),
             election_timeout: ElectionTimeout::new(options),
             // Draws the random number that a leader puts into its term's first entry, by which peers notice forked logs.
-            marking: Marking::new(options),
+            nonce_source: NonceSource::new(options),
             leadership: Leadership::default(),
             clock: Clock::new(options),
         };
@@ -199,7 +199,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// [`Store::force_new_cluster`].
     pub fn force_new_cluster(&mut self, own: &Member, random: u64) -> Result<(), Fatal> {
         let stored = self.members().get(MemberId(own.id)).unwrap_or(own);
-        let own = Member { peer_ur_ls: stored.peer_ur_ls.clone(), ..own.clone() };
+        let own = Member { peer_urls: stored.peer_urls.clone(), ..own.clone() };
         self.state.store_mut().force_new_cluster(&own, random)?;
         self.node.configure(self.state.store().members())?;
         self.node.stage = MembershipStage::Member;
@@ -223,7 +223,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             self.repeat_late_read_index();
             // The tick may have won an election. A new leader puts a random number, its mark, into its term's first entry, so
             // that peers can notice forked logs.
-            self.write_term_mark();
+            self.write_term_nonce();
             let members = self.state.store().members();
             // A leader transfers leadership if another voter is better suited.
             self.leadership.tick(&mut self.node, &mut self.disks, members, self.clock.now_tick);
@@ -264,7 +264,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         // Step raft-rs, and drop the acknowledgement of an append for which the leader wants none.
         let stepped = unanswered::step(&mut self.node, message);
         // If the message has won an election, put a random number into the term's first entry, by which peers notice forked logs.
-        self.write_term_mark();
+        self.write_term_nonce();
         self.update_election_timeout();
         match stepped {
             // A message of a removed member, or a proposal without a leader, is dropped. The sender's request times out.
@@ -521,7 +521,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let has_changed = self.state.publish();
         // Handshakes with peers compare marks, the random numbers in the terms' first entries, to notice forked logs. They take
         // applied marks from the view, so `cluster_changes` need only keep those of later entries.
-        self.cluster_changes.forget_applied_marks(self.published().applied());
+        self.cluster_changes.forget_applied_nonces(self.published().applied());
         // A follower that lags too far gets the newest view as its snapshot.
         if has_changed && !self.node.is_alone() {
             let snapshot = conf_state::snapshot_metadata(self.published());
@@ -532,8 +532,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// The marks in the entries that readers do not see yet. A mark is the random number that a leader puts into its term's first
     /// entry. Peers compare them to notice forked logs.
-    pub fn unapplied_marks(&self) -> Arc<[Mark]> {
-        self.cluster_changes.marks()
+    pub fn unapplied_nonces(&self) -> Arc<[TermNonce]> {
+        self.cluster_changes.nonces()
     }
 
     /// The newest published view.

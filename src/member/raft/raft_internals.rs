@@ -206,7 +206,7 @@ fn a_follower_without_a_leader_grants_pre_votes_and_keeps_its_term() {
 }
 
 /// Urd's driver writes a random number, by which peers notice forked logs, into a new leader's empty entry and into the queued
-/// appends (`marking`).
+/// appends (`nonce_source`).
 #[test]
 fn the_first_entry_of_a_term_can_be_changed_until_the_next_ready() {
     let raft = &RawMember::elected().node.raft;

@@ -121,13 +121,13 @@ pub fn urls_of_other_members<D: ReadDisk>(
     own: MemberId,
 ) -> Result<BTreeSet<Vec<String>>, Fatal> {
     let others = store.members().iter().filter(|member| member.id != own.0);
-    let mut urls: BTreeSet<_> = others.map(|member| member.peer_ur_ls.clone()).collect();
+    let mut urls: BTreeSet<_> = others.map(|member| member.peer_urls.clone()).collect();
     let first_index = entries.first().max(store.applied().0 + 1);
     for_each_entry(entries, first_index, entries.last(), |entry| {
         for command in decode_batch(entry)?.commands() {
             match command {
                 Command::MemberAdd(it) if it.id != own.0 => urls.insert(it.peer_urls.clone()),
-                Command::MemberUpdate(it) if it.id != own.0 => urls.insert(it.peer_ur_ls.clone()),
+                Command::MemberUpdate(it) if it.id != own.0 => urls.insert(it.peer_urls.clone()),
                 _ => continue,
             };
         }

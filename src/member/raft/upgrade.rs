@@ -43,7 +43,7 @@ impl Upgrade {
             // Assume `PREVIOUS_RELEASE` for a voter that has never started (it has no client URLs), so that a new cluster need
             // not wait for it. New clusters have no learners, so an unconnected learner still prevents the upgrade.
             let assumes_previous_release =
-                has_quorum && !member.is_learner && member.client_ur_ls.is_empty();
+                has_quorum && !member.is_learner && member.client_urls.is_empty();
             match highest_version_of(MemberId(member.id)) {
                 None if assumes_previous_release => Some(PREVIOUS_RELEASE),
                 known => known,
@@ -75,8 +75,8 @@ mod tests {
     use super::*;
 
     fn store() -> Store {
-        let client_ur_ls = vec!["http://127.0.0.1:2379".to_owned()];
-        let started = Member { client_ur_ls, ..Member::default() };
+        let client_urls = vec!["http://127.0.0.1:2379".to_owned()];
+        let started = Member { client_urls, ..Member::default() };
         let member = |id, is_learner| Member { id, is_learner, ..started.clone() };
         let mut store = Store::new();
         store.bootstrap(&[member(1, false), member(2, false), member(3, true)]).unwrap();

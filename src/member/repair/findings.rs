@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     /// Examines a founding member that has no checkpoint yet. Its log has one entry, at `index`.
-    async fn examine_founder(index: u64) -> RepairFindings {
+    async fn examine_bootstrap_peer(index: u64) -> RepairFindings {
         let files = RepairFiles {
             store: MemoryDisk::new(4096),
             log: MemoryDisk::new(4096),
@@ -264,8 +264,8 @@ mod tests {
 
     #[test]
     fn without_a_checkpoint_the_log_of_a_founder_must_begin_after_its_first_store() {
-        assert_eq!(block_on(examine_founder(2)).describe_damage(), None);
-        assert!(matches!(block_on(examine_founder(3)).log, LogState::Partial { .. }));
+        assert_eq!(block_on(examine_bootstrap_peer(2)).describe_damage(), None);
+        assert!(matches!(block_on(examine_bootstrap_peer(3)).log, LogState::Partial { .. }));
     }
 
     #[test]
@@ -273,8 +273,8 @@ mod tests {
         const CLUSTER_VERSION_KEY: &[u8] = &[0x07];
         let disk = MemoryDisk::new(4096);
         let mut store = Store::open(block_on(urd_engine::open(&disk)).unwrap()).unwrap();
-        let founder = urd_proto::etcdserverpb::Member { id: 1, ..Default::default() };
-        store.bootstrap(&[founder]).unwrap();
+        let bootstrap_peer = urd_proto::etcdserverpb::Member { id: 1, ..Default::default() };
+        store.bootstrap(&[bootstrap_peer]).unwrap();
         store.insert_raw(CLUSTER_VERSION_KEY, &[u8::MAX]).unwrap();
         block_on(store.write_checkpoint(&disk)).unwrap();
         let examined = block_on(examine_store(&disk));

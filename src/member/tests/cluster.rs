@@ -66,15 +66,15 @@ impl Node {
         let disk = MemoryDisk::new(4096);
         let options = LogOptions { segment_bytes: SEGMENT_BYTES, salt: 1 };
         let (log, recovered) = block_on(Log::open(disk.clone(), options)).unwrap();
-        let founder = |id| etcdserverpb::Member {
+        let bootstrap_peer = |id| etcdserverpb::Member {
             id,
             name: format!("m{id}"),
-            peer_ur_ls: vec![format!("http://127.0.0.1:{id}")],
+            peer_urls: vec![format!("http://127.0.0.1:{id}")],
             ..etcdserverpb::Member::default()
         };
-        let founders: Vec<_> = (1..=count).map(founder).collect();
+        let bootstrap_peers: Vec<_> = (1..=count).map(bootstrap_peer).collect();
         let mut store = Store::open(block_on(urd_engine::open(&disk)).unwrap()).unwrap();
-        store.bootstrap(&founders).unwrap();
+        store.bootstrap(&bootstrap_peers).unwrap();
         let options = DriverOptions {
             member: own,
             election_ticks: 10,

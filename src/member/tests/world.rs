@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 use raft::eraftpb::Message;
-use urd_base::history::DiskId;
+use urd_base::history::DirectoryId;
 use urd_base::ids::{MemberId, Revision};
 use urd_base::version::Version;
 use urd_store::View;
@@ -162,7 +162,7 @@ impl World for TestWorld {
 
     fn report_condition(&self, _: Condition) {}
 
-    fn disk_of(&self, _: MemberId) -> Option<DiskId> {
+    fn disk_of(&self, _: MemberId) -> Option<DirectoryId> {
         None
     }
 

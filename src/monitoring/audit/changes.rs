@@ -103,14 +103,14 @@ fn add_administration(
     match method {
         Method::MemberAdd => {
             let request = pb::MemberAddRequest::decode(message)?;
-            fields.unquoted("peer_urls", serde_json::Value::from(request.peer_ur_ls));
+            fields.unquoted("peer_urls", serde_json::Value::from(request.peer_urls));
             fields.unquoted("learner", request.is_learner)
         }
         Method::MemberRemove => fields.id("member", pb::MemberRemoveRequest::decode(message)?.id),
         Method::MemberUpdate => {
             let request = pb::MemberUpdateRequest::decode(message)?;
             fields.id("member", request.id);
-            fields.unquoted("peer_urls", serde_json::Value::from(request.peer_ur_ls))
+            fields.unquoted("peer_urls", serde_json::Value::from(request.peer_urls))
         }
         Method::MemberPromote => fields.id("member", pb::MemberPromoteRequest::decode(message)?.id),
         Method::MoveLeader => {

@@ -72,7 +72,7 @@ fn measured_operation(outcome: &CommandOutcome) -> Option<MeasuredOperation> {
             | CommandResponse::Auth(_)
             | CommandResponse::V2(_)
             | CommandResponse::V2Expiry(_)
-            | CommandResponse::Mirror
+            | CommandResponse::Migration
             | CommandResponse::Downgrade(_),
         ) => None,
     }

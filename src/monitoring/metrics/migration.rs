@@ -28,13 +28,13 @@ impl MigrationMetrics {
             let help = "Watchers that are left at etcd after the switch. 0 on followers.";
             page.gauge("urd_migration_source_watchers", help, self.watchers.load(Relaxed));
         }
-        if let Some(mirror) = published.view.migration_record() {
+        if let Some(migration_record) = published.view.migration_record() {
             #[rustfmt::skip] // Keeps the form of a table.
             page.gauges(&[
                 ("urd_migration_phase", "Phase of the migration: 0 copying, 1 following, 2 switching, 3 aborted.",
-                    &mirror.phase),
-                ("urd_migration_revision", "Newest revision that was copied from etcd.", &mirror.revision),
-                ("urd_migration_source_revision", "Newest revision that etcd has reported.", &mirror.source_revision),
+                    &migration_record.phase),
+                ("urd_migration_revision", "Newest revision that was copied from etcd.", &migration_record.revision),
+                ("urd_migration_source_revision", "Newest revision that etcd has reported.", &migration_record.source_revision),
                 ("urd_migration_caught_up_time_seconds",
                     "Unix time up to which all changes of etcd are copied. Only the leader updates it.",
                     &self.caught_up.load(Relaxed)),

@@ -87,7 +87,7 @@ fn parse_registration(value: &[u8]) -> Option<Member> {
     let metadata = value.get("Metadata").and_then(Value::as_str).unwrap_or_default();
     let metadata: Value = serde_json::from_str(metadata).unwrap_or_default();
     let name = metadata.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
-    Some(Member { name, client_ur_ls: vec![address], ..Member::default() })
+    Some(Member { name, client_urls: vec![address], ..Member::default() })
 }
 
 /// Sends a request of the proxy itself to the cluster, without a token and within `--namespace`.
@@ -108,7 +108,7 @@ mod tests {
     fn members_are_read_from_the_values_of_etcds_proxies() {
         let value = br#"{"Op":0,"Addr":"10.0.0.1:23790","Metadata":"{\"name\":\"host\"}"}"#;
         let found = parse_registration(value).unwrap();
-        assert_eq!((&*found.name, &*found.client_ur_ls[0]), ("host", "10.0.0.1:23790"));
+        assert_eq!((&*found.name, &*found.client_urls[0]), ("host", "10.0.0.1:23790"));
         assert_eq!(parse_registration(b"other"), None);
     }
 }

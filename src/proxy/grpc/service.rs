@@ -26,7 +26,7 @@ impl Proxy {
         if members.is_empty() {
             members.push(Member {
                 name: self.host_name.clone(),
-                client_ur_ls: vec![self.settings.advertised_address.clone()],
+                client_urls: vec![self.settings.advertised_address.clone()],
                 ..Member::default()
             });
         }

@@ -15,7 +15,7 @@ use urd_base::ids::Index;
 use urd_base::version::SUPPORTED_VERSIONS;
 use urd_base::{limits, url};
 use urd_formats::archive::ArchiveQueue;
-use urd_member::admission::{AddressHash, DiskRecord};
+use urd_member::admission::{AddressHash, DirectoryIdentity};
 use urd_member::{FailoverSettings, Member, MemberEnd, MemberSettings, Quota, WorkBounds, raft};
 use urd_peer::{PeerTransport, RuntimeHost};
 use urd_proto::etcdserverpb::Member as ProtoMember;
@@ -180,8 +180,8 @@ impl LogExecutor {
         let config = &self.prepared.config;
         let mut data = OpenedData::open(&self.prepared, &self.raft_options, archive).await?;
         if config.force_new_cluster {
-            let peer_ur_ls = url::texts(&config.initial_advertise_peer_urls);
-            let own_member = ProtoMember { peer_ur_ls, ..self.shared.startup.advertised.clone() };
+            let peer_urls = url::texts(&config.initial_advertise_peer_urls);
+            let own_member = ProtoMember { peer_urls, ..self.shared.startup.advertised.clone() };
             data.force_new_cluster(&own_member).await?;
             // If `--survivor-file` has asked for this, a kill from now on must not lead to another forced start.
             if survivor::must_force_new_cluster(config) {
@@ -197,8 +197,8 @@ impl LogExecutor {
     fn open_roster(&self, driver: &ServerDriver) -> Result<Rc<Roster>, RunError> {
         let own_id = self.shared.identity.member;
         let state_dir = self.prepared.config.state_dir();
-        let record = DiskRecord::of_running(
-            self.prepared.claim.disk_record.clone(),
+        let record = DirectoryIdentity::of_running(
+            self.prepared.claim.directory_identity.clone(),
             own_id,
             driver.members().recorded(),
         );

@@ -70,13 +70,13 @@ impl OpenedData {
         // The initial members of a cluster agree on a random id for their raft log (the founding), which each keeps in a file,
         // its disk record. Copy that id into the store. This does nothing if the store has one, or if this member has joined
         // later.
-        if let Some(record) = &claim.disk_record {
-            record.write_founding_to(&mut store)?;
+        if let Some(record) = &claim.directory_identity {
+            record.write_bootstrap_to(&mut store)?;
         }
         // Check before the replay: a forced one also applies entries that are not committed, and passes them to the archive.
         // A `seed` marks restored data, which belong to no running cluster yet.
         if config.force_new_cluster
-            && claim.disk_record.as_ref().is_none_or(|record| record.seed.is_none())
+            && claim.directory_identity.as_ref().is_none_or(|record| record.restored_from.is_none())
         {
             let peer_urls = replay::urls_of_other_members(&log.entries(), &store, options.member)
                 .map_err(RunError::Replay)?;

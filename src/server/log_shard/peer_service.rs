@@ -121,7 +121,7 @@ impl PeerService {
     fn admission_response(&self) -> Bytes {
         let published = self.shared.publication.load();
         let running =
-            RunningMember::new(self.shared.identity, &self.roster.disk_record(), &published);
+            RunningMember::new(self.shared.identity, &self.roster.directory_identity(), &published);
         wire::encode_response(&AdmissionResponse::Running(running))
     }
 

@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 use urd_api::node::{LogAccess, StateAccess, Tasks};
 use urd_base::ids::MemberId;
 use urd_member::admission::rejoin::{RejoinChange, RejoinLeader, RejoinRequest};
-use urd_peer::{DiskRecords, PeerTransport};
+use urd_peer::{DirectoryRecords, PeerTransport};
 use urd_proto::etcdserverpb::MemberRemoveRequest;
 use urd_rpc::reply::response_to;
 use urd_shard::ServerShard;
@@ -95,7 +95,7 @@ impl Rejoins {
             rejoins: self.may_replace_members,
             members,
             // The ids of the members' data directories, which show whether a member has had one before.
-            card: &self.roster.card(),
+            handshake_identity: &self.roster.handshake_identity(),
             connected: &connected,
             unix_seconds: self.shard.unix_seconds(),
         };

@@ -11,7 +11,7 @@ use crate::tasks::publish::lists_name_and_client_urls;
 use crate::tasks::root_password;
 use raft::eraftpb::Message;
 use urd_api::v2;
-use urd_base::history::DiskId;
+use urd_base::history::DirectoryId;
 use urd_base::ids::{MemberId, Revision};
 use urd_base::version::Version;
 use urd_member::condition::Condition;
@@ -38,7 +38,7 @@ use urd_start::member_list;
 use urd_store::View;
 use urd_store::auth::TokenChange;
 use urd_store::command::Batch;
-use urd_store::history::Mark;
+use urd_store::history::TermNonce;
 use urd_store::members::Members;
 use urd_system::clock::unix_nanoseconds;
 
@@ -73,7 +73,7 @@ pub struct LastPublished {
     is_v2_open: bool,
     recorded: RecordedSummary,
     /// The newest mark in the log, applied or not.
-    logged_mark: Option<Mark>,
+    logged_nonce: Option<TermNonce>,
     members_generation: u64,
     is_superseded: bool,
     sheds_clients: bool,
@@ -90,7 +90,7 @@ struct AuthSummary {
 struct RecordedSummary {
     has_log_id: bool,
     disks: usize,
-    newest_mark: Option<Mark>,
+    newest_nonce: Option<TermNonce>,
 }
 
 impl LastPublished {
@@ -104,10 +104,10 @@ impl LastPublished {
             recorded: RecordedSummary {
                 has_log_id: recorded.log.is_some(),
                 disks: recorded.disks.len(),
-                newest_mark: recorded.marks.last().copied(),
+                newest_nonce: recorded.nonces.last().copied(),
             },
-            // Peers must also learn the marks of unapplied entries, which `newest_mark` lacks.
-            logged_mark: published.unapplied_marks.last().or(recorded.marks.last()).copied(),
+            // Peers must also learn the marks of unapplied entries, which `newest_nonce` lacks.
+            logged_nonce: published.unapplied_nonces.last().or(recorded.nonces.last()).copied(),
             // This member cannot keep up, and sends its clients to the others.
             sheds_clients: published.sheds_clients,
             members_generation: view.members().generation(),
@@ -210,11 +210,11 @@ impl World for ServerWorld {
             self.roster.adopt_ids(view.members().recorded());
         }
         // Send these ids (the card) to the peers again, with the marks of unapplied entries. They detect diverged logs by them.
-        let on_card = |it: LastPublished| {
-            (it.recorded, it.logged_mark, it.members_generation, it.is_superseded)
+        let on_identity = |it: LastPublished| {
+            (it.recorded, it.logged_nonce, it.members_generation, it.is_superseded)
         };
-        if on_card(current) != on_card(previous) {
-            self.transport.show_card();
+        if on_identity(current) != on_identity(previous) {
+            self.transport.show_identity();
         }
         if current.is_v2_open && !previous.is_v2_open {
             tracing::warn!(
@@ -317,7 +317,7 @@ impl World for ServerWorld {
     }
 
     /// The random id of the data directory of `member`, if it is known.
-    fn disk_of(&self, member: MemberId) -> Option<DiskId> {
+    fn disk_of(&self, member: MemberId) -> Option<DirectoryId> {
         self.roster.disk_of(member)
     }
 

@@ -1,4 +1,4 @@
-//! Connects [`migrate::follow`](urd_api::migrate::follow) with this member: the thread that copies from etcd reads the published
+//! Connects [`migration::follow`](urd_api::migration::follow) with this member: the thread that copies from etcd reads the published
 //! view, and proposes through the shard on the log shard's executor.
 
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
-use urd_api::migrate::follow::{self, MigratingMember};
+use urd_api::migration::follow::{self, MigratingMember};
 use urd_api::node::{LogAccess, Tasks};
 use urd_base::limits::REQUEST_BYTES_MAX;
 use urd_base::race::after;
@@ -21,7 +21,7 @@ use urd_rpc::reply::callback;
 use urd_shard::{MemberShared, ServerShard};
 use urd_store::View;
 use urd_store::command::CommandKind;
-use urd_store::mirror::{MirrorRequest, Step};
+use urd_store::migration::{MigrationRequest, Step};
 use urd_system::clock::unix_seconds;
 
 type Outcome = Result<(), String>;
@@ -61,7 +61,7 @@ impl MigratingMember for MemberAccess {
     /// Queues a step of the migration from etcd for the log shard to propose. The returned channel gets its outcome.
     fn propose(&self, step: Step) -> oneshot::Receiver<Outcome> {
         let (sender, receiver) = oneshot::channel();
-        let message = Bytes::from(MirrorRequest { step: Some(step) }.encode_to_vec());
+        let message = Bytes::from(MigrationRequest { step: Some(step) }.encode_to_vec());
         if message.len() > REQUEST_BYTES_MAX {
             let bytes = message.len();
             let text = format!("{bytes} bytes in one request; at most {REQUEST_BYTES_MAX} fit");
@@ -120,6 +120,6 @@ pub async fn run(shard: Rc<ServerShard>, client: Client, snapshot_dir: PathBuf) 
             // The outcome is dropped if the thread that copies from etcd no longer waits for it.
             outcome.send(response.map(drop).map_err(|status| status.message.into_owned())).ok();
         });
-        shard.propose(CommandKind::Mirror, &message, reply);
+        shard.propose(CommandKind::Migration, &message, reply);
     }
 }

@@ -8,14 +8,14 @@ use std::fs;
 use std::path::Path;
 use std::rc::Rc;
 
-use urd_api::migrate::{Migration, is_empty};
+use urd_api::migration::{Migration, is_empty};
 use urd_api::v3;
 use urd_base::files::sync_path;
 use urd_runtime as runtime;
 use urd_shard::ServerShard;
 use urd_start::RunError;
 use urd_start::data_dir::MIGRATED;
-use urd_store::mirror::Phase;
+use urd_store::migration::Phase;
 use urd_store::{Checked, View};
 
 use crate::tasks::follower;
@@ -43,8 +43,8 @@ pub fn begin(shard: &Rc<ServerShard>, view: &View, state_dir: &Path) -> Result<(
 /// flag is missing during a migration, or is left after it.
 fn check_and_mark(migration: &Migration, view: &View, state_dir: &Path) -> Result<(), RunError> {
     migration.update_progress(view);
-    if let Some(mirror) = view.migration_record() {
-        match (mirror.phase(), migration.client()) {
+    if let Some(migration_record) = view.migration_record() {
+        match (migration_record.phase(), migration.client()) {
             (Phase::Aborted, _) => tracing::warn!(
                 "the migration from etcd was aborted, so this cluster takes no requests: start another one with empty \
                  data directories"
@@ -54,7 +54,11 @@ fn check_and_mark(migration: &Migration, view: &View, state_dir: &Path) -> Resul
                  writes on"
             ),
             (phase, Some(_)) => {
-                tracing::info!(revision = mirror.revision, ?phase, "continuing the migration");
+                tracing::info!(
+                    revision = migration_record.revision,
+                    ?phase,
+                    "continuing the migration"
+                );
             }
         }
     } else if view.lease_hold().is_some() {

@@ -21,7 +21,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Whether the list of members has the name and the client URLs of `own_member`.
 pub fn lists_name_and_client_urls(view: &View, own_member: &Member) -> bool {
     view.members().get(MemberId(own_member.id)).is_some_and(|member| {
-        member.name == own_member.name && member.client_ur_ls == own_member.client_ur_ls
+        member.name == own_member.name && member.client_urls == own_member.client_urls
     })
 }
 
@@ -42,7 +42,7 @@ pub async fn run(shard: Rc<ServerShard>) {
                 .await
             {
                 Ok(_) => {
-                    tracing::info!(name = own_member.name, clients = ?own_member.client_ur_ls, "published")
+                    tracing::info!(name = own_member.name, clients = ?own_member.client_urls, "published")
                 }
                 Err(status) => {
                     tracing::warn!("cannot publish name and URLs yet: {}", status.message)

@@ -42,7 +42,7 @@ impl Announcer {
         let announcer = Rc::clone(self);
         runtime::spawn_local(async move {
             let kind = PeerRequestKind::Admission;
-            wire::send(&member.peer_ur_ls, kind, status, &announcer.certificate).await.ok();
+            wire::send(&member.peer_urls, kind, status, &announcer.certificate).await.ok();
             announcer.busy.borrow_mut().remove(&member.id);
         })
         .detach();
@@ -67,7 +67,7 @@ impl Announcements {
                 continue;
             };
             let is_sender =
-                |urls: &Vec<String>| urls.iter().any(|url| sender.peer_ur_ls.contains(url));
+                |urls: &Vec<String>| urls.iter().any(|url| sender.peer_urls.contains(url));
             if let Some(position) = peers.iter().position(is_sender)
                 && replies[position].is_err()
             {

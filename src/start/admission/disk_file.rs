@@ -1,4 +1,4 @@
-//! The file `disk`, with the [`DiskRecord`] of a data directory, and its twin `disk.copy`.
+//! The file `disk`, with the [`DirectoryIdentity`] of a data directory, and its twin `disk.copy`.
 //!
 //! The first line is JSON, `{"format":1,"record":{…}}`, and the second one that line's CRC-32. A member that loses the record
 //! counts as another disk, so there are two files. Either is enough.
@@ -9,9 +9,9 @@ use std::{fs, io};
 
 use rustix::fs::{FallocateFlags, fallocate};
 use serde::{Deserialize, Serialize};
-use urd_base::history::DiskId;
+use urd_base::history::DirectoryId;
 use urd_base::random;
-use urd_member::admission::DiskRecord;
+use urd_member::admission::DirectoryIdentity;
 use urd_store::{Damage, Store};
 
 use crate::data_dir::{self, DataDirError, io_error};
@@ -31,7 +31,7 @@ struct Contents<R> {
 ///
 /// # Errors
 /// A file cannot be read, or a newer release has written it.
-pub fn read(state_dir: &Path) -> Result<Option<DiskRecord>, DataDirError> {
+pub fn read(state_dir: &Path) -> Result<Option<DirectoryIdentity>, DataDirError> {
     for name in FILE_NAMES {
         let path = state_dir.join(name);
         let Some(bytes) = data_dir::read_if_exists(&path)? else { continue };
@@ -53,7 +53,7 @@ pub fn read(state_dir: &Path) -> Result<Option<DiskRecord>, DataDirError> {
 ///
 /// # Errors
 /// For example, the disk is full.
-pub fn write(state_dir: &Path, record: &DiskRecord) -> Result<(), DataDirError> {
+pub fn write(state_dir: &Path, record: &DirectoryIdentity) -> Result<(), DataDirError> {
     let bytes = encode(record);
     for name in FILE_NAMES {
         if !fs::read(state_dir.join(name)).is_ok_and(|found| found == bytes) {
@@ -69,7 +69,8 @@ pub fn write(state_dir: &Path, record: &DiskRecord) -> Result<(), DataDirError> 
 /// intact.
 fn overwrite(state_dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     for twin in FILE_NAMES.iter().filter(|twin| **twin != name) {
-        decode::<DiskRecord>(&fs::read(state_dir.join(twin))?).ok_or(io::ErrorKind::InvalidData)?;
+        decode::<DirectoryIdentity>(&fs::read(state_dir.join(twin))?)
+            .ok_or(io::ErrorKind::InvalidData)?;
     }
     let file = fs::OpenOptions::new().write(true).open(state_dir.join(name))?;
     fallocate(&file, FallocateFlags::KEEP_SIZE, 0, bytes.len() as u64)?;
@@ -88,17 +89,17 @@ pub(crate) fn write_restored<E: From<DataDirError> + From<Box<Damage>>>(
     state_dir: &Path,
     store: &Store,
 ) -> Result<(), E> {
-    Ok(write(state_dir, &DiskRecord::of_restored(random_disk_id(state_dir)?, store)?)?)
+    Ok(write(state_dir, &DirectoryIdentity::of_restored(random_directory_id(state_dir)?, store)?)?)
 }
 
 /// A random id for a new disk, that is, a member's data directory. `state_dir` is only for errors.
-pub(crate) fn random_disk_id(state_dir: &Path) -> Result<DiskId, DataDirError> {
-    let drawn = random::unpredictable().map(DiskId::from_random);
+pub(crate) fn random_directory_id(state_dir: &Path) -> Result<DirectoryId, DataDirError> {
+    let drawn = random::unpredictable().map(DirectoryId::from_random);
     drawn.map_err(|source| io_error("get a random number for", state_dir, source))
 }
 
 /// The contents of the file `disk`: a line of JSON with the format number and `record`, and then that line's CRC-32.
-fn encode(record: &DiskRecord) -> Vec<u8> {
+fn encode(record: &DirectoryIdentity) -> Vec<u8> {
     let contents = Contents { format: FORMAT, record };
     let line = serde_json::to_string(&contents).expect("invariant: numbers and maps are JSON");
     data_dir::with_checksum(&line).into_bytes()
@@ -119,9 +120,9 @@ mod tests {
 
     use super::*;
 
-    fn record() -> DiskRecord {
-        let mut record = DiskRecord::new(DiskId(u64::MAX));
-        record.disks.insert(MemberId(u64::MAX - 1), DiskId(3));
+    fn record() -> DirectoryIdentity {
+        let mut record = DirectoryIdentity::new(DirectoryId(u64::MAX));
+        record.disks.insert(MemberId(u64::MAX - 1), DirectoryId(3));
         record
     }
 
@@ -150,7 +151,7 @@ mod tests {
     fn the_record_changes_even_if_no_file_can_be_created() {
         let directory = tempfile::tempdir().unwrap();
         let state = directory.path();
-        let short = DiskRecord::new(DiskId(1));
+        let short = DirectoryIdentity::new(DirectoryId(1));
         write(state, &short).unwrap();
         for name in FILE_NAMES {
             fs::create_dir(state.join(format!("{name}.new"))).unwrap();

@@ -19,7 +19,7 @@ pub async fn check_majority_is_lost(
 ) -> Result<(), RunError> {
     let PreparedMember { claim, peer_certificate, stop, .. } = prepared;
     let own = claim.identity.ids();
-    let mut log_id = claim.disk_record.as_ref().and_then(|record| record.log);
+    let mut log_id = claim.directory_identity.as_ref().and_then(|record| record.log);
     let mut asked_urls = BTreeSet::new();
     let mut running_members = Vec::new();
     while asked_urls != peer_urls {
@@ -27,12 +27,14 @@ pub async fn check_majority_is_lost(
         // Each request has a timeout. One for all of them would discard the replies of the running members if another is slow.
         for reply in wire::ask_all(&new_urls, &AdmissionRequest::Status, peer_certificate).await {
             if let Ok(AdmissionResponse::Running(running)) = reply
-                && log_id.map_or(running.cluster == own.cluster, |id| running.card.log == Some(id))
+                && log_id.map_or(running.cluster == own.cluster, |id| {
+                    running.handshake_identity.log == Some(id)
+                })
             {
                 // A member that does not know the id of its raft log takes that of the first responder with its cluster id.
-                log_id = running.card.log;
+                log_id = running.handshake_identity.log;
                 let others = running.members.iter().filter(|member| member.id != own.member.0);
-                peer_urls.extend(others.map(|member| member.peer_ur_ls.clone()));
+                peer_urls.extend(others.map(|member| member.peer_urls.clone()));
                 running_members.push(running);
             }
         }

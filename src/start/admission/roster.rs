@@ -1,4 +1,4 @@
-//! The [`DiskRecord`] of a running member: gives the transport its card, and stores each new disk before its first message.
+//! The [`DirectoryIdentity`] of a running member: gives the transport its card, and stores each new disk before its first message.
 
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 use urd_api::shard::Publication;
-use urd_base::history::DiskId;
+use urd_base::history::DirectoryId;
 use urd_base::ids::MemberId;
-use urd_member::admission::{AddressHash, Card, DiskRecord, TermMarks, Whereabouts};
+use urd_member::admission::{
+    AddressHash, DirectoryIdentity, HandshakeIdentity, TermNonces, Whereabouts,
+};
 use urd_member::supersession::Supersession;
 use urd_monitoring::metrics::Metrics;
-use urd_peer::{DiskRecorded, DiskRecords, PeerAddress, PeerTransport};
+use urd_peer::{DirectoryRecorded, DirectoryRecords, PeerAddress, PeerTransport};
 use urd_runtime as runtime;
 use urd_store::history::Recorded;
 
@@ -37,9 +39,9 @@ pub struct Roster {
     this: Weak<Self>,
     own_id: MemberId,
     state_dir: PathBuf,
-    record: RefCell<DiskRecord>,
+    record: RefCell<DirectoryIdentity>,
     /// The record as the files have it.
-    durable_record: RefCell<DiskRecord>,
+    durable_record: RefCell<DirectoryIdentity>,
     /// Held while the files are written.
     write_lock: Mutex<()>,
     is_persisting: Cell<bool>,
@@ -54,7 +56,7 @@ impl Roster {
     pub fn new(
         own_id: MemberId,
         state_dir: PathBuf,
-        record: DiskRecord,
+        record: DirectoryIdentity,
         open_member: Option<OpenMember>,
     ) -> Rc<Self> {
         Rc::new_cyclic(|this| Self {
@@ -71,12 +73,12 @@ impl Roster {
     }
 
     /// A copy of the random ids that identify this member's raft log and each member's data directory.
-    pub fn disk_record(&self) -> DiskRecord {
+    pub fn directory_identity(&self) -> DirectoryIdentity {
         self.record.borrow().clone()
     }
 
     /// The random id of the data directory of `member`, if it is known.
-    pub fn disk_of(&self, member: MemberId) -> Option<DiskId> {
+    pub fn disk_of(&self, member: MemberId) -> Option<DirectoryId> {
         let record = self.record.borrow();
         if member == self.own_id { Some(record.disk) } else { record.disks.get(&member).copied() }
     }
@@ -103,7 +105,7 @@ impl Roster {
             let Some(transport) = transport.upgrade() else { return };
             let members = Arc::clone(member.publication.load().view.members());
             let Some(listed) = members.get(self.own_id) else { continue };
-            let address = Some(AddressHash::of(&listed.peer_ur_ls));
+            let address = Some(AddressHash::of(&listed.peer_urls));
             let has_had_peers = members.len() + members.removed().len() > 1;
             if !has_had_peers || reached_address == address {
                 continue;
@@ -114,7 +116,7 @@ impl Roster {
             let has_names = addresses.iter().any(PeerAddress::has_host_name);
             self.verified_address.set(if has_names { None } else { reached_address });
             pause = if is_own { RETRY_PAUSE_MIN } else { RETRY_PAUSE_MAX.min(2 * pause) };
-            transport.show_card();
+            transport.show_identity();
         }
     }
 
@@ -140,7 +142,7 @@ impl Roster {
     /// Makes the record of the members' disks durable, unless the files have it already. One write runs at a time.
     async fn persist_record(&self) -> Result<(), String> {
         let _writing = self.write_lock.lock().await;
-        let record = self.disk_record();
+        let record = self.directory_identity();
         if record == *self.durable_record.borrow() {
             return Ok(());
         }
@@ -153,39 +155,53 @@ impl Roster {
     }
 }
 
-impl DiskRecords for Roster {
+impl DirectoryRecords for Roster {
     /// The random ids that this member sends in handshakes, so that peers detect lost or diverged data: those of its raft log, of
     /// the members' data directories, and of the leaders' terms (marks). During a repair no store is open, so there are no marks.
-    fn card(&self) -> Card {
+    fn handshake_identity(&self) -> HandshakeIdentity {
         let record = self.record.borrow();
         let Some(member) = &self.open_member else {
-            return record.card(self.own_id, TermMarks::default());
+            return record.handshake_identity(self.own_id, TermNonces::default());
         };
         let whereabouts = Whereabouts {
             advertised: Some(member.advertised),
             verified: self.verified_address.get(),
         };
-        record.running_card(self.own_id, &member.publication.load(), whereabouts)
+        record.running_identity(self.own_id, &member.publication.load(), whereabouts)
     }
 
     /// A verdict takes effect in the member's next pass, without waiting for the disk.
-    fn meet(&self, peer: MemberId, card: &Card, is_at_recorded_address: bool) {
-        let own_card = self.card();
-        self.record.borrow_mut().encounters.meet(&own_card, peer, card, is_at_recorded_address);
+    fn meet(
+        &self,
+        peer: MemberId,
+        handshake_identity: &HandshakeIdentity,
+        is_at_recorded_address: bool,
+    ) {
+        let own_identity = self.handshake_identity();
+        self.record.borrow_mut().encounters.meet(
+            &own_identity,
+            peer,
+            handshake_identity,
+            is_at_recorded_address,
+        );
         let is_durable = self.record.borrow().encounters == self.durable_record.borrow().encounters;
         if !is_durable && let Some(roster) = self.this.upgrade() {
             roster.persist_in_background();
         }
     }
 
-    /// Records the random id of the data directory (disk) that `peer` has shown in its handshake (`card`). The future completes
+    /// Records the random id of the data directory (disk) that `peer` has shown in its handshake (`handshake_identity`). The future completes
     /// once that record is durable, which must come before the peer's first message.
-    fn record_peer_disk(self: Rc<Self>, peer: MemberId, card: &Card) -> DiskRecorded {
+    fn record_peer_disk(
+        self: Rc<Self>,
+        peer: MemberId,
+        handshake_identity: &HandshakeIdentity,
+    ) -> DirectoryRecorded {
         // Remove the peer from the metrics' list of refused peers. There is no such list during a repair.
         if let Some(member) = &self.open_member {
             member.metrics.conflicts.end(peer);
         }
-        self.record.borrow_mut().record_peer_disk(peer, card);
+        self.record.borrow_mut().record_peer_disk(peer, handshake_identity);
         let is_durable =
             self.durable_record.borrow().disks.get(&peer).copied() == self.disk_of(peer);
         Box::pin(async move { if is_durable { Ok(()) } else { self.persist_record().await } })

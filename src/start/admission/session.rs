@@ -19,7 +19,7 @@ use urd_client::tls::TlsIdentity;
 use urd_config::Config;
 use urd_member::admission::rejoin::RejoinRequest;
 use urd_member::admission::{
-    AdmissionRequest, AdmissionResponse, Admitted, DiskRecord, Newcomer, NewcomerPlan,
+    AdmissionRequest, AdmissionResponse, Admitted, DirectoryIdentity, Newcomer, NewcomerPlan,
     NewcomerRole, NewcomerStep, RunningMember, Wait,
 };
 use urd_member::peer_request::PeerRequestKind;
@@ -55,7 +55,7 @@ const WARNING_PAUSE: Duration = Duration::from_secs(5);
 /// How a session has ended.
 pub enum Decision {
     /// The caller must store the record before the member runs.
-    Admitted(Admitted, Box<DiskRecord>),
+    Admitted(Admitted, Box<DirectoryIdentity>),
     /// For a member that would restore a backup: whether the cluster runs.
     IsClusterRunning(bool),
 }
@@ -64,7 +64,7 @@ pub enum Decision {
 pub fn newcomer_plan(config: &Config, role: NewcomerRole) -> NewcomerPlan {
     NewcomerPlan {
         identity: config.identity(),
-        founders: config.initial_members(),
+        bootstrap_peers: config.initial_members(),
         role,
         rejoins: config.auto_rejoin,
         // How long a majority of the initial members waits for the others, before it founds the cluster without them.
@@ -79,7 +79,7 @@ pub fn newcomer_plan(config: &Config, role: NewcomerRole) -> NewcomerPlan {
 /// A port fails, or a signal has arrived.
 pub fn is_cluster_running(config: &Config, start: StartContext<'_>) -> Result<bool, RunError> {
     // The protocol needs an id for this data directory. A temporary one will do, since this member only asks.
-    let record = DiskRecord::new(disk_file::random_disk_id(&config.state_dir())?);
+    let record = DirectoryIdentity::new(disk_file::random_directory_id(&config.state_dir())?);
     let decision = run(config, newcomer_plan(config, NewcomerRole::Restorer), record, start)?;
     // A restore beside a running cluster would make a second one, so only an explicit "no" permits it.
     Ok(!matches!(decision, Decision::IsClusterRunning(false)))
@@ -94,11 +94,11 @@ pub fn is_cluster_running(config: &Config, start: StartContext<'_>) -> Result<bo
 pub fn run(
     config: &Config,
     plan: NewcomerPlan,
-    record: DiskRecord,
+    record: DirectoryIdentity,
     start: StartContext<'_>,
 ) -> Result<Decision, RunError> {
     let StartContext { certificates, stop, manager, .. } = start;
-    let is_only_founder = plan.founders.len() == 1;
+    let bootstraps_alone = plan.bootstrap_peers.len() == 1;
     // A member that only joins takes no part in founding, so nobody needs its responses.
     let must_respond = plan.role != NewcomerRole::Joiner;
     // The id of a new raft log is drawn from this seed.
@@ -109,7 +109,7 @@ pub fn run(
         certificate: Arc::clone(&certificates.peer),
         stop: stop.clone(),
     };
-    if is_only_founder {
+    if bootstraps_alone {
         return session.decide_alone(newcomer);
     }
     let listeners = if must_respond { open_peer_listeners(config, start)? } else { Vec::new() };
@@ -379,7 +379,7 @@ impl NewcomerService {
         }
         let response = self.newcomer.borrow_mut().respond(&wire::decode_request(body)?);
         // The response has this founder's vote on the new cluster, which must be durable before it is sent.
-        if let AdmissionResponse::Founder(_) = response {
+        if let AdmissionResponse::BootstrapPeer(_) = response {
             self.persist_record().map_err(|error| error.to_string())?;
         }
         Ok(wire::encode_response(&response))

@@ -32,7 +32,7 @@ pub(super) fn client_endpoints(local: &LocalReport) -> Vec<Url> {
     let own_id = local.identity.member.0;
     let own_member = local.members.iter().filter(|member| member.id == own_id);
     let others = local.members.iter().filter(|member| member.id != own_id);
-    let urls = own_member.chain(others).flat_map(|member| &member.client_ur_ls);
+    let urls = own_member.chain(others).flat_map(|member| &member.client_urls);
     urls.filter_map(|url| Url::parse(url).ok()).collect()
 }
 

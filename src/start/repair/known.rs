@@ -25,7 +25,7 @@ impl KnownMembers {
         let id_name_and_urls = |it: &Member| InitialMember {
             id: it.id,
             name: it.name.clone(),
-            peer_urls: it.peer_ur_ls.clone(),
+            peer_urls: it.peer_urls.clone(),
         };
         Self { identity: identity.clone(), members: members.map(id_name_and_urls).collect() }
     }

@@ -21,7 +21,7 @@ use urd_member::repair::{
 };
 use urd_member::snapshots::{self, ArrivedSnapshot};
 use urd_peer::{
-    self as peer, Anonymous, DiskRecords, Handler, PeerRefusal, PeerTransport, RefusalReason,
+    self as peer, Anonymous, DirectoryRecords, Handler, PeerRefusal, PeerTransport, RefusalReason,
     ResponseFuture, SnapshotReader,
 };
 use urd_proto::etcdserverpb::Member;
@@ -207,7 +207,7 @@ impl Session {
             self.options.clone(),
             Rc::new(peer::RuntimeHost),
             Rc::clone(&service) as _,
-            self.disk_records()?,
+            self.directory_records()?,
         );
         let accept_tasks = peer_port::accept_all(listeners, &transport, None);
         let repair_peers = RepairPeers {
@@ -257,7 +257,7 @@ impl Session {
     }
 
     /// The ids of the log and of the members' disks, for the handshakes with peers. Empty if the directory has no record of them.
-    fn disk_records(&self) -> Result<Rc<dyn DiskRecords>, RunError> {
+    fn directory_records(&self) -> Result<Rc<dyn DirectoryRecords>, RunError> {
         let state_dir = self.config.state_dir();
         Ok(match disk_file::read(&state_dir)? {
             Some(record) => {

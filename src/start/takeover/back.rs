@@ -109,7 +109,7 @@ impl RevertedMember {
         // As at a start, a cluster's first store gets the log id on which its initial members have agreed (the founding), from
         // the file that keeps it. That also sets the cluster version, on which the outcomes of the entries depend.
         if let Some(record) = disk_file::read(&config.state_dir())? {
-            record.write_founding_to(&mut store)?;
+            record.write_bootstrap_to(&mut store)?;
         }
         let commit = replay::hard_state(&entries, log.hard_state(), &store)?.commit;
         replay::replay_all(&entries, Index(commit), MemberId(identity.member_id), &mut store)?;
@@ -258,11 +258,11 @@ impl From<Box<Damage>> for RevertError {
 mod tests {
     use std::collections::BTreeMap;
 
-    use urd_base::history::{DiskId, LogId, Origin, Timeline};
+    use urd_base::history::{DirectoryId, LogId, Origin, Timeline};
     use urd_base::identity::InitialMember;
     use urd_base::version::Feature;
-    use urd_member::admission::DiskRecord;
-    use urd_member::admission::founding::Founding;
+    use urd_member::admission::DirectoryIdentity;
+    use urd_member::admission::bootstrap::BootstrapDecision;
 
     use super::*;
     use crate::data_dir::store_identity;
@@ -274,12 +274,16 @@ mod tests {
         fs::create_dir_all(config.engine_dir()).unwrap();
         fs::create_dir_all(config.log_dir()).unwrap();
         let peer_urls = vec!["http://127.0.0.1:2380".to_owned()];
-        let founder = InitialMember { id: 2, name: "a".to_owned(), peer_urls };
-        store_identity(&config.state_dir(), &StoredIdentity::new(1, 2, vec![founder])).unwrap();
-        let log = LogId { origin: Origin(3), timeline: Timeline(4), is_late: false };
-        let founding = Founding { log, seed: None, disks: BTreeMap::new() };
-        let record =
-            DiskRecord { log: Some(log), founding: Some(founding), ..DiskRecord::new(DiskId(5)) };
+        let bootstrap_peer = InitialMember { id: 2, name: "a".to_owned(), peer_urls };
+        store_identity(&config.state_dir(), &StoredIdentity::new(1, 2, vec![bootstrap_peer]))
+            .unwrap();
+        let log = LogId { origin: Origin(3), timeline: Timeline(4), assigned_by_upgrade: false };
+        let bootstrap = BootstrapDecision { log, restored_from: None, disks: BTreeMap::new() };
+        let record = DirectoryIdentity {
+            log: Some(log),
+            bootstrap: Some(bootstrap),
+            ..DirectoryIdentity::new(DirectoryId(5))
+        };
         disk_file::write(&config.state_dir(), &record).unwrap();
 
         let (_data_dir, member) = RevertedMember::read(&config).unwrap();

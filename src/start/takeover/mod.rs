@@ -60,7 +60,7 @@ use urd_formats::etcd::import::{Continuation, EtcdFiles, ImportError};
 use urd_formats::etcd::wal::EtcdLog;
 use urd_formats::etcd::wal::message::Owner;
 use urd_formats::etcd::{EtcdFileError, restore};
-use urd_member::admission::{DiskRecord, Encounters};
+use urd_member::admission::{DirectoryIdentity, Encounters};
 use urd_member::raft::entry;
 use urd_store::Store;
 use urd_store::history::Recorded;
@@ -222,7 +222,7 @@ impl<'a> LockedEtcdData<'a> {
         record_restored_timeline(&source, &new_member)?;
         // If this member has run Urd before, and etcd has not changed raft's state (`end`) since, it gets back the random ids of
         // its data directory and its log, by which its peers know it.
-        self.restore_disk_ids(&end, &new_member, &mut store)?;
+        self.restore_directory_identity(&end, &new_member, &mut store)?;
         if store.members().get(own_id).is_none() && !store.members().is_removed(own_id) {
             tracing::warn!("etcd had not joined its cluster yet: this member begins without data");
             return Ok(new_member.finish_with(None, &hard_state, &[])?);
@@ -276,18 +276,18 @@ impl<'a> LockedEtcdData<'a> {
 
     /// Gives the member its former ids of disk and log, if it was reverted to etcd and raft's state `end` has not changed since.
     /// The other members may still run Urd, and know it by these ids.
-    fn restore_disk_ids(
+    fn restore_directory_identity(
         &self,
         end: &RaftEnd,
         member: &NewMember,
         store: &mut Store,
     ) -> Result<(), TakeoverError> {
-        let Some(record) = end.former_disk_record(&self.paths.reverted_urd_dir())? else {
+        let Some(record) = end.former_directory_identity(&self.paths.reverted_urd_dir())? else {
             return Ok(());
         };
         if let Some(log_id) = record.log {
             // This records the id of the raft log in the store.
-            store.record_founding(log_id)?;
+            store.record_bootstrap(log_id)?;
         }
         Ok(disk_file::write(&member.state_dir(), &record)?)
     }
@@ -339,9 +339,13 @@ fn record_restored_timeline(source: &EtcdFiles, member: &NewMember) -> Result<()
     let taken = Taken::read(&source.database)
         .map_err(|error| ImportError::database(&source.path, error))?;
     let Some(taken) = taken else { return Ok(()) };
-    let record = DiskRecord {
+    let record = DirectoryIdentity {
         encounters: Encounters::after_restoring(taken.history.timeline),
-        ..DiskRecord::of_running(None, MemberId(source.log.owner.member), &Recorded::default())
+        ..DirectoryIdentity::of_running(
+            None,
+            MemberId(source.log.owner.member),
+            &Recorded::default(),
+        )
     };
     Ok(disk_file::write(&member.state_dir(), &record)?)
 }

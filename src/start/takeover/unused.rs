@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 
 use urd_formats::etcd::wal::message::{Owner, Position};
-use urd_member::admission::DiskRecord;
+use urd_member::admission::DirectoryIdentity;
 
 use crate::admission::disk_file;
 use crate::data_dir::{DataDirError, replace};
@@ -42,10 +42,10 @@ impl RaftEnd {
 
     /// The random ids by which peers knew this member's data directory and raft log before it went back to etcd, from Urd's files
     /// in `reverted`. `None` if its term, vote or last entry has changed since.
-    pub(super) fn former_disk_record(
+    pub(super) fn former_directory_identity(
         &self,
         reverted: &Path,
-    ) -> Result<Option<DiskRecord>, DataDirError> {
+    ) -> Result<Option<DirectoryIdentity>, DataDirError> {
         if !fs::read_to_string(reverted.join(REVERTED_AT_FILE))
             .is_ok_and(|found| found == self.to_line())
         {

@@ -22,7 +22,7 @@ use super::request::{AuthRequest, Authenticate, TokenChange};
 use super::state::{Auth, ROOT, Role, User};
 use crate::failure::RequestFailure;
 use crate::keys;
-use crate::mirror::MirroredUsers;
+use crate::migration::MigratedUsers;
 
 /// Applies a request of the Auth API, such as adding a user. The caller's permission must already be checked. Adds logins and
 /// token invalidations to `token_changes`.
@@ -40,7 +40,7 @@ pub(crate) fn replace(
     engine: &mut Engine,
     auth: &mut Arc<Auth>,
     token_changes: &mut Vec<TokenChange>,
-    request: &MirroredUsers,
+    request: &MigratedUsers,
 ) -> Result<(), RequestFailure> {
     let new_auth = decode_copied(request)?;
     if new_auth == **auth {
@@ -62,22 +62,22 @@ pub(crate) fn replace(
     Ok(())
 }
 
-/// Decodes the users and roles that a migration copies from another cluster. Fails with `MirrorMismatch` if they are invalid, or
+/// Decodes the users and roles that a migration copies from another cluster. Fails with `MigrationMismatch` if they are invalid, or
 /// if the auth revision is 0: it begins at 1.
-fn decode_copied(request: &MirroredUsers) -> Result<Auth, Rejected> {
+fn decode_copied(request: &MigratedUsers) -> Result<Auth, Rejected> {
     let mut auth = Auth::default();
     auth.is_enabled = request.is_enabled;
     auth.revision = request.revision;
     for record in &request.roles {
         let role = Role::decode(&record.name, record.encode_to_vec().into());
-        auth.set_role(role.ok_or(Rejected::MirrorMismatch)?);
+        auth.set_role(role.ok_or(Rejected::MigrationMismatch)?);
     }
     for record in &request.users {
         let user = User::decode(&record.name, record.encode_to_vec().into());
-        auth.set_user(user.ok_or(Rejected::MirrorMismatch)?);
+        auth.set_user(user.ok_or(Rejected::MigrationMismatch)?);
     }
     if request.revision == 0 || !auth.inconsistencies().is_empty() {
-        return Err(Rejected::MirrorMismatch);
+        return Err(Rejected::MigrationMismatch);
     }
     Ok(auth)
 }

@@ -66,7 +66,7 @@ pub(crate) fn permit(
         | Command::MemberPublish(_)
         | Command::V2(_)
         | Command::V2Expiry(_)
-        | Command::Mirror(_)
+        | Command::Migration(_)
         | Command::Identify(_)
         | Command::ClusterVersion(_) => Ok(()),
     }

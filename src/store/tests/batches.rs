@@ -16,7 +16,7 @@ use crate::command::{
     Batch, BatchBuilder, ClusterVersion, Command, CommandKind, DecodeError, Downgrade,
     FORMAT_VERSION, LeaseCheckpoints, LeaseExpiry, MemberAdd, raised_version,
 };
-use crate::{auth, mirror, v2};
+use crate::{auth, migration, v2};
 
 fn commands() -> Vec<Command> {
     vec![
@@ -41,7 +41,7 @@ fn commands() -> Vec<Command> {
         }),
         Command::MemberRemove(MemberRemoveRequest { id: 1 }),
         Command::MemberPromote(MemberPromoteRequest { id: 2 }),
-        Command::MemberUpdate(MemberUpdateRequest { id: 3, peer_ur_ls: vec!["u".to_owned()] }),
+        Command::MemberUpdate(MemberUpdateRequest { id: 3, peer_urls: vec!["u".to_owned()] }),
         Command::MemberPublish(Member { id: 4, name: "n".to_owned(), ..Member::default() }),
         Command::V2(v2::V2Request {
             action: v2::WriteAction::CompareAndSwap.into(),
@@ -66,8 +66,8 @@ fn commands() -> Vec<Command> {
             token: "t".to_owned(),
             revision: 7,
         })),
-        Command::Mirror(mirror::MirrorRequest {
-            step: Some(mirror::Step::Compaction(mirror::MirroredCompaction { revision: 7 })),
+        Command::Migration(migration::MigrationRequest {
+            step: Some(migration::Step::Compaction(migration::MigratedCompaction { revision: 7 })),
         }),
     ]
 }
@@ -140,7 +140,7 @@ fn invalid_entries_are_refused_with_a_reason() {
         DecodeError::Kind { at: 6, found: 26 }
     );
     // A step that a newer release has added.
-    assert_eq!(decode(&[FORMAT_VERSION, 20, 0, 0, 0, 0]), DecodeError::Mirror { at: 1 });
+    assert_eq!(decode(&[FORMAT_VERSION, 20, 0, 0, 0, 0]), DecodeError::Migration { at: 1 });
     // A caller without a request after it.
     let caller = [18, 2, 0, 0, 0, 16, 1];
     let put = [1, 0, 0, 0, 0];

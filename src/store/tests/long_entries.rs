@@ -15,7 +15,7 @@ use super::model::complete;
 use super::{Feed, bytes, delete, ok, put, range, txn_of};
 use crate::command::{Batch, BatchBuilder, Command, LeaseExpiry};
 use crate::work::{COMPARED_KEY_COST, DELETED_KEY_COST, OPERATION_COST};
-use crate::{CommandResponse, LargeRead, StoreHash, mirror, v2};
+use crate::{CommandResponse, LargeRead, StoreHash, migration, v2};
 
 const KEYS: usize = 1000;
 const VALUE: &str = "a value that no outcome may contain";
@@ -168,20 +168,20 @@ fn a_directory_of_v2_is_removed_in_bounded_slices() {
 
 #[test]
 fn a_large_revision_of_a_migration_is_written_in_bounded_slices() {
-    let step = |step| Command::Mirror(mirror::MirrorRequest { step: Some(step) });
-    let change = |number| mirror::Change {
+    let step = |step| Command::Migration(migration::MigrationRequest { step: Some(step) });
+    let change = |number| migration::Change {
         revision: 2,
         sub: number as u32,
         key: key(number).into(),
         create_revision: 2,
         version: 1,
-        ..mirror::Change::default()
+        ..migration::Change::default()
     };
     let mut feed = Feed::upgraded();
-    ok(feed.apply(&step(mirror::Step::Begin(mirror::Begin { cluster_id: 7 }))));
+    ok(feed.apply(&step(migration::Step::Begin(migration::Begin { cluster_id: 7 }))));
     let changes = (0..KEYS).map(change).collect();
-    let changes = mirror::Changes { changes, ..mirror::Changes::default() };
-    let (_, slices) = apply_bounded(&mut feed, &step(mirror::Step::Changes(changes)));
+    let changes = migration::Changes { changes, ..migration::Changes::default() };
+    let (_, slices) = apply_bounded(&mut feed, &step(migration::Step::Changes(changes)));
     assert!(slices >= KEYS * DELETED_KEY_COST / WORK, "{slices}");
     assert_eq!((feed.view().live_keys(), feed.view().revision().0), (KEYS as u64, 2));
     feed.finish();

@@ -1,7 +1,7 @@
 //! The members of a new cluster, their changes, and rejected changes.
 
 use urd_base::error::Rejected;
-use urd_base::history::DiskId;
+use urd_base::history::DirectoryId;
 use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_base::version::{ETCD_CLUSTER_VERSION, FIRST, SUPPORTED_VERSIONS, Version};
 use urd_proto::etcdserverpb::{
@@ -18,7 +18,7 @@ use crate::members::is_started;
 use crate::{CommandResponse, Store, StoreHash};
 
 fn first(id: u64, name: &str) -> Member {
-    Member { id, name: name.to_owned(), peer_ur_ls: vec![url(id)], ..Member::default() }
+    Member { id, name: name.to_owned(), peer_urls: vec![url(id)], ..Member::default() }
 }
 
 fn url(id: u64) -> String {
@@ -57,16 +57,16 @@ fn promote(id: u64) -> Command {
 }
 
 fn update(id: u64, peer_url: String) -> Command {
-    Command::MemberUpdate(MemberUpdateRequest { id, peer_ur_ls: vec![peer_url] })
+    Command::MemberUpdate(MemberUpdateRequest { id, peer_urls: vec![peer_url] })
 }
 
 fn publish(id: u64, name: &str, client_url: &str) -> Command {
     Command::MemberPublish(Member {
         id,
         name: name.to_owned(),
-        client_ur_ls: vec![client_url.to_owned()],
+        client_urls: vec![client_url.to_owned()],
         // Other fields of the message do not count.
-        peer_ur_ls: vec!["http://elsewhere:1".to_owned()],
+        peer_urls: vec!["http://elsewhere:1".to_owned()],
         is_learner: true,
         urd_auto_promote: true,
     })
@@ -131,12 +131,12 @@ fn the_removal_of_compacted_changes_keeps_the_fingerprint() {
 fn only_the_first_disk_of_a_member_is_recorded() {
     let mut feed = feed();
     let identify = |member, disk| {
-        Command::Identify(Identify::default().with_disks([(MemberId(member), DiskId(disk))]))
+        Command::Identify(Identify::default().with_disks([(MemberId(member), DirectoryId(disk))]))
     };
     ok(feed.apply(&identify(1, 7)));
     ok(feed.apply(&identify(1, 8)));
     ok(feed.apply(&identify(2, 9)));
-    let expected = [(MemberId(1), DiskId(7)), (MemberId(2), DiskId(9))];
+    let expected = [(MemberId(1), DirectoryId(7)), (MemberId(2), DirectoryId(9))];
     assert_eq!(feed.view().members().recorded().disks, expected.into());
     feed.finish();
 }
@@ -224,7 +224,7 @@ fn the_hash_of_keys_does_not_cover_members() {
 fn a_member_is_added_promoted_and_removed_for_good() {
     let mut feed = feed();
     let CommandResponse::MemberAdd(response) = ok(feed.apply(&add(4, true))) else { panic!() };
-    let learner = Member { id: 4, peer_ur_ls: vec![url(4)], is_learner: true, ..Member::default() };
+    let learner = Member { id: 4, peer_urls: vec![url(4)], is_learner: true, ..Member::default() };
     assert_eq!(response.member, Some(learner));
     assert_eq!(ids(&response.members), [1, 2, 3, 4]);
     assert_eq!(response.header, None, "no revision");
@@ -301,8 +301,8 @@ fn a_member_publishes_its_name_and_changes_its_url() {
     let expected = Member {
         id: 4,
         name: "d".to_owned(),
-        peer_ur_ls: vec![url(9)],
-        client_ur_ls: vec!["http://c:1".to_owned()],
+        peer_urls: vec![url(9)],
+        client_urls: vec!["http://c:1".to_owned()],
         is_learner: true,
         ..Member::default()
     };

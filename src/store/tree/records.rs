@@ -19,7 +19,7 @@ use super::build::{Build, Piece};
 use super::file::TreeFormat;
 use super::open::Tree;
 use crate::check::{is_valid_record, unreadable_record_message};
-use crate::keys::{META_KEY, MIRROR_KEY};
+use crate::keys::{META_KEY, MIGRATION_KEY};
 use crate::meta::{NOT_COMPACTED, StoreMeta};
 use crate::mvcc::append;
 use crate::record::{KeyRecord, LiveKeyValue, LoadedKeyValue};
@@ -123,7 +123,7 @@ impl TreeConverter {
         })?;
         // Converting the B+tree to engine files drops the key versions that an interrupted compaction has left, except during a
         // migration from etcd, which expects to find all versions that it has copied.
-        let is_migrating = tree.get(MIRROR_KEY).is_some();
+        let is_migrating = tree.get(MIGRATION_KEY).is_some();
         let finishes_compaction = meta.finished_compaction != meta.compacted && !is_migrating;
         let interrupted_compaction =
             if finishes_compaction { meta.compacted } else { NOT_COMPACTED };

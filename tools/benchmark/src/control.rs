@@ -58,7 +58,7 @@ pub(crate) async fn find_leader(
     let urls = member_list
         .iter()
         .flat_map(|member_list| &member_list.members)
-        .flat_map(|member| &member.client_ur_ls);
+        .flat_map(|member| &member.client_urls);
     for endpoint in urls.filter_map(|url| responding.of_member(url, tls)) {
         if all_endpoints.iter().all(|known| known.authority != endpoint.authority) {
             all_endpoints.push(endpoint);

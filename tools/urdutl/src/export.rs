@@ -57,13 +57,13 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let new_members = new_identity.initial_members.iter().map(|initial| members::Member {
         id: initial.id,
         name: initial.name.clone(),
-        peer_ur_ls: initial.peer_urls.clone(),
+        peer_urls: initial.peer_urls.clone(),
         ..members::Member::default()
     });
     let mut new_members: Vec<members::Member> = new_members.collect();
     // If the exported member keeps its id in the new cluster, it also keeps its client URLs.
     if let Some(same_member) = new_members.iter_mut().find(|member| member.id == exported.id) {
-        same_member.client_ur_ls.clone_from(&exported.client_ur_ls);
+        same_member.client_urls.clone_from(&exported.client_urls);
     }
     // Replace the members in the store, in memory only.
     store.begin_cluster(&new_members)?;
@@ -91,7 +91,7 @@ fn new_member_args(
         )));
     }
     let name = name.clone().unwrap_or_else(|| exported.name.clone());
-    let urls = urls.clone().unwrap_or_else(|| exported.peer_ur_ls.join(","));
+    let urls = urls.clone().unwrap_or_else(|| exported.peer_urls.join(","));
     let cluster = initial_cluster.clone().unwrap_or_else(|| cluster_of_one(&name, &urls));
     Ok(NewMemberArgs {
         data_dir: Some(args.to.clone()),

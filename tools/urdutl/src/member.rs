@@ -144,7 +144,7 @@ impl OfflineMember {
     /// been verified.
     pub(crate) fn replay(&self, log: &OfflineLog, store: &mut Store) -> Result<(), Failure> {
         // This sets the cluster version, on which the outcomes of the entries depend.
-        self.apply_founding_state(log, store)?;
+        self.apply_bootstrap_state(log, store)?;
         let entries = log.entries();
         let hard_state = replay::hard_state(&entries, log.hard_state(), store)?;
         let member_id = MemberId(self.identity()?.map_or(0, |identity| identity.member_id));
@@ -154,7 +154,7 @@ impl OfflineMember {
 
     /// Adds to `store` what a server's first start adds without a log entry: the initial members, and the id of the log and the
     /// history on which they have agreed. A store that has these stays as it is.
-    pub(crate) fn apply_founding_state(
+    pub(crate) fn apply_bootstrap_state(
         &self,
         log: &OfflineLog,
         store: &mut Store,
@@ -162,8 +162,8 @@ impl OfflineMember {
         if let Some(identity) = self.identity()? {
             bootstrap::add_initial_members(store, &identity, &log.entries())?;
         }
-        if let Some(disk_record) = disk_file::read(&self.state_dir)? {
-            disk_record.write_founding_to(store)?;
+        if let Some(directory_identity) = disk_file::read(&self.state_dir)? {
+            directory_identity.write_bootstrap_to(store)?;
         }
         Ok(())
     }
@@ -190,10 +190,10 @@ pub(crate) mod tests {
     use std::collections::BTreeMap;
 
     use bytes::Bytes;
-    use urd_base::history::{DiskId, LogId, Origin, Timeline};
+    use urd_base::history::{DirectoryId, LogId, Origin, Timeline};
     use urd_base::identity::InitialMember;
-    use urd_member::admission::DiskRecord;
-    use urd_member::admission::founding::Founding;
+    use urd_member::admission::DirectoryIdentity;
+    use urd_member::admission::bootstrap::BootstrapDecision;
     use urd_member::raft::entry;
     use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget};
     use urd_proto::etcdserverpb::request_op::Request;
@@ -208,14 +208,17 @@ pub(crate) mod tests {
     pub(crate) fn new_cluster_with_a_rejected_txn(path: &Path) -> Directories {
         let data_dir = DataDir::open(path).unwrap();
         let peer_urls = vec!["http://127.0.0.1:2380".to_owned()];
-        let founder = InitialMember { id: 2, name: "a".to_owned(), peer_urls };
-        data_dir.write_first_identity(&StoredIdentity::new(1, 2, vec![founder])).unwrap();
+        let bootstrap_peer = InitialMember { id: 2, name: "a".to_owned(), peer_urls };
+        data_dir.write_first_identity(&StoredIdentity::new(1, 2, vec![bootstrap_peer])).unwrap();
         fs::create_dir(urd_config::engine_dir(&data_dir.state_dir())).unwrap();
 
-        let log = LogId { origin: Origin(3), timeline: Timeline(4), is_late: false };
-        let founding = Founding { log, seed: None, disks: BTreeMap::new() };
-        let record =
-            DiskRecord { log: Some(log), founding: Some(founding), ..DiskRecord::new(DiskId(5)) };
+        let log = LogId { origin: Origin(3), timeline: Timeline(4), assigned_by_upgrade: false };
+        let bootstrap = BootstrapDecision { log, restored_from: None, disks: BTreeMap::new() };
+        let record = DirectoryIdentity {
+            log: Some(log),
+            bootstrap: Some(bootstrap),
+            ..DirectoryIdentity::new(DirectoryId(5))
+        };
         disk_file::write(&data_dir.state_dir(), &record).unwrap();
 
         write_log(&data_dir.log_dir(None), &put_and_txn_with_too_many_compares());

@@ -6,7 +6,7 @@ use urd_proto::etcdserverpb::{
 };
 use urd_store::auth;
 use urd_store::command::Command;
-use urd_store::mirror::{self, Step};
+use urd_store::migration::{self, Step};
 use urd_store::v2;
 
 /// A key in quotes, with escapes.
@@ -54,11 +54,11 @@ pub(crate) fn command_text(request: &Command) -> String {
         Command::MemberRemove(request) => format!("member remove id={:x}", request.id),
         Command::MemberPromote(request) => format!("member promote id={:x}", request.id),
         Command::MemberUpdate(request) => {
-            format!("member update id={:x} peers={:?}", request.id, request.peer_ur_ls)
+            format!("member update id={:x} peers={:?}", request.id, request.peer_urls)
         }
         Command::MemberPublish(published) => format!(
             "member publish id={:x} name={:?} clients={:?}",
-            published.id, published.name, published.client_ur_ls
+            published.id, published.name, published.client_urls
         ),
         Command::V2(request) => v2_text(request),
         Command::V2Expiry(request) => {
@@ -69,18 +69,18 @@ pub(crate) fn command_text(request: &Command) -> String {
         Command::Identify(request) => {
             let history = request.next_history().map(|history| format!(" {history}"));
             let disks = request.disks().map(|(member, disk)| format!(" disk {member}={disk}"));
-            let mark = request.mark.map(|mark| format!(" mark {:016x}", mark.number));
-            format!("identify{}", history.into_iter().chain(mark).chain(disks).collect::<String>())
+            let nonce = request.nonce.map(|nonce| format!(" mark {:016x}", nonce.number));
+            format!("identify{}", history.into_iter().chain(nonce).chain(disks).collect::<String>())
         }
         Command::Downgrade(request) if request.target.is_empty() => "downgrade cancel".to_owned(),
         Command::Downgrade(request) => format!("downgrade to={:?}", request.target),
         Command::Auth(request) => auth_text(request),
-        Command::Mirror(request) => mirror_text(request),
+        Command::Migration(request) => migration_text(request),
     }
 }
 
 /// The text of a step in copying another cluster. It omits the keys, as there are many.
-fn mirror_text(request: &mirror::MirrorRequest) -> String {
+fn migration_text(request: &migration::MigrationRequest) -> String {
     let Some(step) = &request.step else { return "copy nothing".to_owned() };
     match step {
         Step::Begin(request) => format!("copy begin cluster={:x}", request.cluster_id),
@@ -121,7 +121,8 @@ fn mirror_text(request: &mirror::MirrorRequest) -> String {
         }
         Step::TakeOver(request) => {
             // A take-over is a `Finish` or `Failover` step together with a new timeline.
-            let end = mirror_text(&mirror::MirrorRequest { step: request.end.map(Step::from) });
+            let end =
+                migration_text(&migration::MigrationRequest { step: request.end.map(Step::from) });
             format!("{end} timeline={:016x}", request.timeline)
         }
         Step::Release(request) => {

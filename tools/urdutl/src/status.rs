@@ -10,7 +10,7 @@ use urd_member::raft::entry::decode_hard_state;
 use urd_member::raft::replay::for_each_entry;
 use urd_start::data_dir::StoredIdentity;
 use urd_store::command::{Batch, Command, raised_version};
-use urd_store::mirror::Step;
+use urd_store::migration::Step;
 use urd_store::{EngineStatistics, Store, View};
 
 use crate::failure::{Failure, complain};
@@ -34,9 +34,9 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
     let view = store.view();
     let log = member.open_log()?;
     // A cluster's first start sets its history and version without a log entry. Repeat that, in case no checkpoint has them yet.
-    let founding = member.apply_founding_state(&log, &mut store);
+    let bootstrap = member.apply_bootstrap_state(&log, &mut store);
     let history =
-        founding.and_then(|()| newest_history(&member, &store, &log)).unwrap_or_else(|_| {
+        bootstrap.and_then(|()| newest_history(&member, &store, &log)).unwrap_or_else(|_| {
             complain("warning: the history cannot be read: run `urdutl check`");
             None
         });
@@ -107,7 +107,7 @@ fn newest_history(
 fn changes_history(command: &Command) -> bool {
     match command {
         Command::Identify(request) => request.next_history().is_some(),
-        Command::Mirror(request) => matches!(request.step, Some(Step::TakeOver(_))),
+        Command::Migration(request) => matches!(request.step, Some(Step::TakeOver(_))),
         _ => false,
     }
 }

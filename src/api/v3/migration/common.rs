@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use urd_base::error::Unavailable;
 use urd_rpc::status::{Code, Status};
-use urd_store::mirror::Phase;
+use urd_store::migration::Phase;
 
 use crate::node::{StateAccess, Tasks, with_timeout};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use urd_client::Client;
 use urd_rpc::status::Status;
-use urd_store::mirror::Phase;
+use urd_store::migration::Phase;
 
 use super::alarms;
 use super::switch::{SWITCH_TIMEOUT, undo_switch};
@@ -32,7 +32,7 @@ pub async fn guard<N: LogAccess>(node: Rc<N>) {
         if node.published().leader != Some(node.state().identity.member) {
             continue;
         }
-        // Failed calls to etcd are ignored here: `migrate::follow` already reports an unreachable etcd.
+        // Failed calls to etcd are ignored here: `migration::follow` already reports an unreachable etcd.
         match phase {
             None => {
                 // `Ok(false)`: all alarms are disarmed, which is how an operator goes back to etcd. That is only logged.

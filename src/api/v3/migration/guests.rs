@@ -13,7 +13,7 @@ use urd_proto::etcdserverpb::RangeRequest;
 use urd_rpc::call::Call;
 use urd_rpc::method::Method;
 use urd_rpc::status::Status;
-use urd_store::mirror::Phase;
+use urd_store::migration::Phase;
 
 use super::super::access;
 use super::common::within_request_timeout;

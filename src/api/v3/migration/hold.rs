@@ -1,4 +1,4 @@
-//! Requests about the leases that are [held](urd_store::mirror::Hold) after the switch, and `urdctl migrate release`.
+//! Requests about the leases that are [held](urd_store::migration::Hold) after the switch, and `urdctl migrate release`.
 //!
 //! At the switch each lease gets its whole TTL here. So a lease that has more time left at etcd than here was last renewed at
 //! etcd: its holder has not moved.
@@ -16,7 +16,7 @@ use urd_rpc::method::Method;
 use urd_rpc::reply::Reply;
 use urd_rpc::status::Status;
 use urd_store::command::CommandKind;
-use urd_store::mirror::{Release, Step};
+use urd_store::migration::{Release, Step};
 
 use super::common::{ASK_TIMEOUT, within_ask_timeout};
 use super::switch::{newest_etcd_revision, precondition_error, propose_step};

@@ -10,7 +10,7 @@ use urd_base::limits::{LEASE_TTL_MAX, NUMBER_MAX};
 use urd_base::version::Feature;
 use urd_proto::urdpb::{FinishRequest, FinishResponse};
 use urd_rpc::status::{Code, Status, fixed};
-use urd_store::mirror::{End, StandbyFailover};
+use urd_store::migration::{End, StandbyFailover};
 
 use super::common::{ASK_TIMEOUT, NO_CLIENT, why_incomplete, within_ask_timeout};
 use super::switch::{named_check, newest_etcd_revision, precondition_error, take_over};

@@ -34,7 +34,7 @@ use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
 use urd_rpc::reply::Reply;
 use urd_rpc::status::Status;
-use urd_store::mirror::Phase;
+use urd_store::migration::Phase;
 
 pub(super) use self::admission::admit;
 pub(crate) use self::admission::awaits_etcd_users;

@@ -23,7 +23,7 @@ use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
 use urd_rpc::status::{Code, Status};
 use urd_store::command::Command;
-use urd_store::mirror::Phase;
+use urd_store::migration::Phase;
 use urd_store::{self as store, View};
 
 use super::super::lease;

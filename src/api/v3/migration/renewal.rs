@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 use urd_base::error::Unavailable;
 use urd_base::ids::LeaseId;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
-use urd_store::mirror::Phase;
+use urd_store::migration::Phase;
 
 use crate::node::{LeaderAccess, ask_leader, with_timeout};
 

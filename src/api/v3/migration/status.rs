@@ -7,12 +7,12 @@ use urd_proto::etcdserverpb as pb;
 use urd_proto::urdpb::{self, Remains, StatusResponse};
 use urd_rpc::method::Method;
 use urd_rpc::status::Status;
-use urd_store::mirror::Phase;
+use urd_store::migration::Phase;
 
 use super::common::{ASK_TIMEOUT, NO_CLIENT, within_ask_timeout};
 use super::switch::newest_etcd_revision;
 use super::{alarms, hold};
-use crate::migrate::watchers;
+use crate::migration::watchers;
 use crate::node::{LeaderAccess, StateAccess};
 
 /// The progress of the migration, compared with etcd's newest revision. After the switch, while etcd's leases are held (kept from
@@ -56,7 +56,9 @@ pub(super) fn local_status<N: StateAccess>(node: &N) -> StatusResponse {
     };
     let view = &node.published().view;
     // During a migration, report the last copied revision. Unlike the store's revision, it goes back if the copy starts over.
-    let revision = view.migration_record().map_or(view.revision().0, |mirror| mirror.revision);
+    let revision = view
+        .migration_record()
+        .map_or(view.revision().0, |migration_record| migration_record.revision);
     StatusResponse {
         header: Some(node.header(&node.published())),
         phase: phase.into(),

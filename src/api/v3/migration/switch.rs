@@ -4,7 +4,7 @@
 //! 2. Raise [`alarms`] at etcd, which rejects all writes from then on.
 //! 3. Set the phase [`Phase::Switching`]: members do not forward writes any more.
 //! 4. Wait until this cluster has copied the last revision, and leases, users and compactions once more
-//!    ([`MigrationProgress::is_settled`](crate::migrate::MigrationProgress::is_settled)).
+//!    ([`MigrationProgress::is_settled`](crate::migration::MigrationProgress::is_settled)).
 //! 5. Compare `HashKV` at the last revision on both sides. If that takes longer than [`HASH_PAUSE_MAX`], it is done
 //!    after step 6: the checks have found the data equal, and both sides keep that revision.
 //! 6. An entry ends the migration, and all members accept writes. It begins the [`hold`](super::hold) on etcd's leases.
@@ -32,12 +32,12 @@ use urd_rpc::method::Method;
 use urd_rpc::reply::response_to;
 use urd_rpc::status::{Code, Status};
 use urd_store::command::CommandKind;
-use urd_store::mirror::{End, Finish, MirrorRequest, Phase, SetPhase, Step, TakeOver};
+use urd_store::migration::{End, Finish, MigrationRequest, Phase, SetPhase, Step, TakeOver};
 
 use super::super::maintenance;
 use super::alarms;
 use super::common::{NO_CLIENT, why_incomplete};
-use crate::migrate::watchers;
+use crate::migration::watchers;
 use crate::node::{
     LogAccess, MaintenanceAccess, StateAccess, Tasks, fail_if_damaged, with_timeout,
 };
@@ -254,7 +254,12 @@ pub(super) async fn undo_switch<N: LogAccess>(
     attempt_ids: &[u64],
 ) -> Result<UndoOutcome, Status> {
     while let Err(status) = set_phase(node, Phase::Following).await {
-        match node.published().view.migration_record().map(|mirror| mirror.phase()) {
+        match node
+            .published()
+            .view
+            .migration_record()
+            .map(|migration_record| migration_record.phase())
+        {
             None => return Ok(UndoOutcome::MigrationEnded),
             Some(Phase::Aborted) => break,
             Some(_) => tracing::warn!(reason = %status.message, "cannot end the switch yet"),
@@ -294,8 +299,8 @@ pub(super) async fn take_over<N: LogAccess>(node: &Rc<N>, end: End) -> Result<()
 /// Proposes one change of the migration's replicated state, which the store calls its mirror. `Ok` once this member has applied
 /// it.
 pub(super) async fn propose_step<N: LogAccess>(node: &Rc<N>, step: Step) -> Result<(), Status> {
-    let message = Bytes::from(MirrorRequest { step: Some(step) }.encode_to_vec());
-    response_to(|reply| node.propose(CommandKind::Mirror, &message, reply)).await.map(drop)
+    let message = Bytes::from(MigrationRequest { step: Some(step) }.encode_to_vec());
+    response_to(|reply| node.propose(CommandKind::Migration, &message, reply)).await.map(drop)
 }
 
 /// etcd's newest revision, from the header of a cheap linearizable read.

@@ -26,7 +26,7 @@ fn is_store_empty(view: &View) -> Checked<bool> {
         && !has_roles)
 }
 
-/// Whether an entry has a request by which a client changes data. `Mirror` counts, because it copies the writes of another
+/// Whether an entry has a request by which a client changes data. `MigrationRecord` counts, because it copies the writes of another
 /// cluster's clients, in a migration or to a standby.
 fn is_write(record: &ArchivedEntry) -> bool {
     let changes_data = |command: &Command| match command {
@@ -38,7 +38,7 @@ fn is_write(record: &ArchivedEntry) -> bool {
         | Command::LeaseGrant(_)
         | Command::LeaseRevoke(_)
         | Command::V2(_)
-        | Command::Mirror(_) => true,
+        | Command::Migration(_) => true,
         Command::Auth(request) => !matches!(request, AuthRequest::Authenticate(_)),
         _ => false,
     };

@@ -169,9 +169,9 @@ impl Uploader {
     /// last run (`progress`) must have that release's form.
     pub(super) fn wrote_legacy_files(&self, view: &View) -> bool {
         let members = view.members();
-        // Such a release gave its raft log no random id, so there is none, or one from after the upgrade (`is_late`). `history`
+        // Such a release gave its raft log no random id, so there is none, or one from after the upgrade (`assigned_by_upgrade`). `history`
         // records the restores of the data: with a parent, they have been replaced by a backup since.
-        let may_predate_log_ids = members.log().is_none_or(|log| log.is_late)
+        let may_predate_log_ids = members.log().is_none_or(|log| log.assigned_by_upgrade)
             && members.history().is_none_or(|history| history.parent().is_none());
         may_predate_log_ids && self.settings.progress.is_some_and(|progress| progress.is_legacy())
     }
@@ -208,11 +208,11 @@ impl Uploader {
     /// or have an entry with another hash there.
     fn adopt_saved_progress(&mut self, view: &View) {
         let Some(progress) = self.settings.progress else { return };
-        // `log()` has the ids of the raft log. `is_late`: etcd or an earlier release began that log, without ids, so its first
+        // `log()` has the ids of the raft log. `assigned_by_upgrade`: etcd or an earlier release began that log, without ids, so its first
         // archive files have the placeholder timeline `UNNAMED`.
         let is_same_timeline = progress.series.belongs_to(view.members().history())
             || (progress.series.timeline == UNNAMED
-                && view.members().log().is_some_and(|it| it.is_late));
+                && view.members().log().is_some_and(|it| it.assigned_by_upgrade));
         let is_applied = progress.end.index <= view.applied() && progress.term <= view.term();
         let own_hash = self.backlog.entry_hash(progress.end.index);
         if is_same_timeline

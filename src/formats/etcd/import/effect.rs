@@ -161,7 +161,7 @@ impl EntryDecoder {
         let command = match self.members.members.get(&id).cloned() {
             None => Command::MemberRemove(MemberRemoveRequest { id }),
             Some(member) if change.kind == ConfChange::UPDATE => {
-                Command::MemberUpdate(MemberUpdateRequest { id, peer_ur_ls: member.peer_urls })
+                Command::MemberUpdate(MemberUpdateRequest { id, peer_urls: member.peer_urls })
             }
             Some(_) if was_known => Command::MemberPromote(MemberPromoteRequest { id }),
             Some(buckets::EtcdMember { peer_urls, is_learner, .. }) => {
@@ -198,12 +198,5 @@ impl EntryDecoder {
 /// Converts a member in etcd's JSON form to the protobuf message that Urd's store keeps.
 pub fn to_member_message(member: &buckets::EtcdMember) -> Member {
     let buckets::EtcdMember { id, peer_urls, is_learner, name, client_urls } = member.clone();
-    Member {
-        id,
-        name,
-        peer_ur_ls: peer_urls,
-        client_ur_ls: client_urls,
-        is_learner,
-        ..Member::default()
-    }
+    Member { id, name, peer_urls, client_urls, is_learner, ..Member::default() }
 }

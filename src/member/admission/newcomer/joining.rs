@@ -1,6 +1,6 @@
 //! A newcomer has reached running members: decides whether it takes an id, replaces a member, or waits.
 
-use urd_base::history::DiskId;
+use urd_base::history::DirectoryId;
 use urd_base::identity::{InitialMember, MemberIdentity};
 use urd_base::ids::MemberId;
 use urd_base::version::{Feature, Version};
@@ -8,7 +8,7 @@ use urd_store::members::{Member, has_run};
 
 use super::wait::{self, Wait};
 use super::{Admitted, Newcomer, NewcomerRole, NewcomerStep};
-use crate::admission::card::{describe_log, may_be_same_log};
+use crate::admission::handshake_identity::{describe_log, may_be_same_log};
 use crate::admission::messages::RunningMember;
 use crate::admission::rejoin::{RejoinRequest, find_by_peer_urls};
 
@@ -20,17 +20,21 @@ impl Newcomer {
         if self.cluster().is_some_and(|cluster| cluster != member.cluster) {
             return Some(wait::cluster_mismatch_reason(member.cluster));
         }
-        // An empty directory fits any log. One with restored data (`seed`) fits only a log that began with the same data, and in
-        // which this member has had no other data directory. `card.disks` has the directory id that the peer knows for each
+        // An empty directory fits any log. One with restored data (`restored_from`) fits only a log that began with the same data, and in
+        // which this member has had no other data directory. `handshake_identity.disks` has the directory id that the peer knows for each
         // member.
-        let fingerprint = self.record.seed?;
-        let has_same_data = member.founding.as_ref().is_some_and(|it| it.seed == Some(fingerprint));
-        let knows_other_disk =
-            member.card.disks.get(&own_identity.member).is_some_and(|it| *it != self.record.disk);
+        let fingerprint = self.record.restored_from?;
+        let has_same_data =
+            member.bootstrap.as_ref().is_some_and(|it| it.restored_from == Some(fingerprint));
+        let knows_other_disk = member
+            .handshake_identity
+            .disks
+            .get(&own_identity.member)
+            .is_some_and(|it| *it != self.record.disk);
         if has_same_data && !knows_other_disk {
             return None;
         }
-        let log = describe_log(member.card.log);
+        let log = describe_log(member.handshake_identity.log);
         Some(format!(
             "it runs with other data ({log}). Either restore it from the same backup as this member, or move the data directory \
              of this member away and let it join"
@@ -55,8 +59,8 @@ impl Newcomer {
         else {
             return NewcomerStep::Wait(Wait::Snapshot);
         };
-        // A restored backup (`seed`) ties the directory to its member id, and a replacement would get a new one.
-        let may_replace_itself = self.plan.rejoins && self.record.seed.is_none();
+        // A restored backup (`restored_from`) ties the directory to its member id, and a replacement would get a new one.
+        let may_replace_itself = self.plan.rejoins && self.record.restored_from.is_none();
         let Some(own_member) = self.find_own_member(most_advanced, find_own_id) else {
             if may_replace_itself {
                 // An earlier release replaces a member in two entries, and may have only removed this one so far. A request
@@ -67,10 +71,12 @@ impl Newcomer {
             return NewcomerStep::NotInCluster(Box::new(most_advanced.clone()));
         };
         let id = MemberId(own_member.id);
-        // Each member's `card` lists the disk ids that it knows. An earlier release records none, so then `has_run` decides.
-        let known_disks: Vec<DiskId> =
-            members.iter().filter_map(|member| member.card.disks.get(&id).copied()).collect();
-        let is_own_disk = |disk: &DiskId| *disk == self.record.disk;
+        // Each member's `handshake_identity` lists the disk ids that it knows. An earlier release records none, so then `has_run` decides.
+        let known_disks: Vec<DirectoryId> = members
+            .iter()
+            .filter_map(|member| member.handshake_identity.disks.get(&id).copied())
+            .collect();
+        let is_own_disk = |disk: &DirectoryId| *disk == self.record.disk;
         let ran_on_other_disk = if known_disks.is_empty() {
             has_run(own_member)
         } else {
@@ -103,7 +109,10 @@ impl Newcomer {
     }
 
     fn own_initial_member(&self) -> Option<&InitialMember> {
-        self.plan.founders.iter().find(|founder| founder.id == self.plan.identity.member.0)
+        self.plan
+            .bootstrap_peers
+            .iter()
+            .find(|bootstrap_peer| bootstrap_peer.id == self.plan.identity.member.0)
     }
 
     /// Finds this member in the member list that the peer `running` has sent. `find_own_id` matches all of `--initial-cluster`
@@ -114,7 +123,7 @@ impl Newcomer {
         find_own_id: impl FnOnce(&RunningMember) -> Option<MemberId>,
     ) -> Option<&'a Member> {
         let by_id = |id: MemberId| running.members.iter().find(|member| member.id == id.0);
-        let has_restored_data = self.record.seed.is_some();
+        let has_restored_data = self.record.restored_from.is_some();
         if has_restored_data {
             return by_id(self.plan.identity.member);
         }
@@ -128,7 +137,9 @@ impl Newcomer {
         match self.plan.role {
             NewcomerRole::Joiner => by_id(find_own_id(running)?),
             // A restorer is a founder that has yet to restore its backup.
-            NewcomerRole::Founder | NewcomerRole::Restorer => by_id(self.plan.identity.member),
+            NewcomerRole::BootstrapPeer | NewcomerRole::Restorer => {
+                by_id(self.plan.identity.member)
+            }
         }
     }
 
@@ -138,10 +149,10 @@ impl Newcomer {
         let Some(own_member) = self.own_initial_member() else {
             return NewcomerStep::NotInCluster(Box::new(running.clone()));
         };
-        let urls = running.members.iter().map(|member| member.peer_ur_ls.clone());
+        let urls = running.members.iter().map(|member| member.peer_urls.clone());
         let own_in_list = find_by_peer_urls(running.members.iter(), &own_member.peer_urls);
         let peers =
-            urls.filter(|urls| own_in_list.is_none_or(|it| it.peer_ur_ls != *urls)).collect();
+            urls.filter(|urls| own_in_list.is_none_or(|it| it.peer_urls != *urls)).collect();
         let request = RejoinRequest {
             name: own_member.name.clone(),
             peer_urls: own_member.peer_urls.clone(),
@@ -152,7 +163,7 @@ impl Newcomer {
     }
 
     /// Binds this directory to the raft log of the running `members`, as the member `id`, and decides whether it needs a
-    /// snapshot. `most_advanced` has applied the most entries. A member's `card` has the log's id, and the ids of the members'
+    /// snapshot. `most_advanced` has applied the most entries. A member's `handshake_identity` has the log's id, and the ids of the members'
     /// disks.
     fn admit(
         &mut self,
@@ -161,23 +172,24 @@ impl Newcomer {
         members: &[RunningMember],
     ) -> NewcomerStep {
         let identity = MemberIdentity { cluster: most_advanced.cluster, member: id };
-        let log = members.iter().find_map(|member| member.card.log);
-        let founding = members.iter().find_map(|member| member.founding.clone());
-        // `founding` records the data with which the first members (founders) began the log: none, or a restored backup with the
-        // fingerprint `seed`. A founder that has the same data needs no snapshot.
-        let log_began_with_own_data = match &founding {
-            Some(founding) => founding.seed == self.record.seed,
+        let log = members.iter().find_map(|member| member.handshake_identity.log);
+        let bootstrap = members.iter().find_map(|member| member.bootstrap.clone());
+        // `bootstrap` records the data with which the first members (founders) began the log: none, or a restored backup with the
+        // fingerprint `restored_from`. A founder that has the same data needs no snapshot.
+        let log_began_with_own_data = match &bootstrap {
+            Some(bootstrap) => bootstrap.restored_from == self.record.restored_from,
             // A log of an earlier release or of etcd has no id, or got it late, from an entry. Its initial data are assumed to be
             // empty. This directory is empty too: `reason_not_to_join` keeps a restored one from a log without a founding.
-            None => log.is_none_or(|log| log.is_late),
+            None => log.is_none_or(|log| log.assigned_by_upgrade),
         };
-        let is_founder = self.plan.role != NewcomerRole::Joiner && identity == self.plan.identity;
-        let snapshot_sources = if is_founder && log_began_with_own_data {
+        let is_bootstrap_peer =
+            self.plan.role != NewcomerRole::Joiner && identity == self.plan.identity;
+        let snapshot_sources = if is_bootstrap_peer && log_began_with_own_data {
             None
         } else {
             Some(most_advanced.members.clone())
         };
-        self.record.admit(log, most_advanced.card.disks.clone(), founding);
+        self.record.admit(log, most_advanced.handshake_identity.disks.clone(), bootstrap);
         NewcomerStep::Admitted(Admitted { identity, snapshot_sources })
     }
 }
@@ -185,11 +197,11 @@ impl Newcomer {
 /// Selects the members that a new process joins: all of `running` if they share one raft log, or else those of the only log that
 /// has a leader. `None` if the logs differ, and none or several have a leader.
 fn members_of_joinable_log(mut running: Vec<RunningMember>) -> Option<Vec<RunningMember>> {
-    // A member's `card` has its log's random id, and `marks`: a random number for each recent term, which reveals a fork.
+    // A member's `handshake_identity` has its log's random id, and `nonces`: a random number for each recent term, which reveals a fork.
     let have_same_log = |one: &RunningMember, other: &RunningMember| {
         one.cluster == other.cluster
-            && may_be_same_log(one.card.log, other.card.log)
-            && one.card.marks.fork(&other.card.marks).is_none()
+            && may_be_same_log(one.handshake_identity.log, other.handshake_identity.log)
+            && one.handshake_identity.nonces.fork(&other.handshake_identity.nonces).is_none()
     };
     if let Some(with_leader) = running.iter().find(|member| member.has_leader).cloned() {
         running.retain(|member| member.has_leader || have_same_log(member, &with_leader));

@@ -14,7 +14,7 @@ pub enum Wait {
     /// Another founder proposes at the same time, or one is about to run.
     Briefly,
     /// Too few founders take part. Each missing one comes with the reason.
-    Founders { missing: Vec<(InitialMember, String)>, needs_all: bool },
+    BootstrapPeers { missing: Vec<(InitialMember, String)>, needs_all: bool },
     /// The founders were restored from different backups.
     DifferentBackups,
     /// The running members have different logs, and not exactly one of these has a leader.
@@ -36,7 +36,7 @@ impl Wait {
     /// etcd's error text, if this process waits for a member of `--initial-cluster` (a founder) that has another cluster id.
     #[must_use]
     pub fn cluster_mismatch(&self) -> Option<&'static str> {
-        let Self::Founders { missing, .. } = self else { return None };
+        let Self::BootstrapPeers { missing, .. } = self else { return None };
         let is_found = missing.iter().any(|(_, reason)| reason.starts_with(CLUSTER_MISMATCH));
         if is_found { Some(CLUSTER_MISMATCH) } else { None }
     }
@@ -47,7 +47,7 @@ impl fmt::Display for Wait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Briefly => f.write_str("the founders of the cluster have not agreed yet"),
-            Self::Founders { missing, needs_all } => {
+            Self::BootstrapPeers { missing, needs_all } => {
                 f.write_str(match needs_all {
                     true => {
                         "with --auto-rejoin a new cluster needs all members of --initial-cluster, since a silent one may have data"

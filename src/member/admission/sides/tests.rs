@@ -1,10 +1,10 @@
 //! Meetings of two sides. The member with id N has the address N.
 
-use urd_base::history::{DiskId, LogId, Origin};
-use urd_store::history::Mark;
+use urd_base::history::{DirectoryId, LogId, Origin};
+use urd_store::history::TermNonce;
 
 use super::*;
-use crate::admission::TermMarks;
+use crate::admission::TermNonces;
 use crate::supersession::SupersessionCause::{ForeignData, OldCopy, Recovery};
 
 fn address(id: u64) -> AddressHash {
@@ -18,7 +18,7 @@ fn seat(id: u64) -> Seat {
 #[derive(Clone)]
 struct Process {
     standing: Standing,
-    marks: Vec<Mark>,
+    nonces: Vec<TermNonce>,
     encounters: Encounters,
 }
 
@@ -34,26 +34,26 @@ fn member(id: u64, voters: &[u64]) -> Process {
         seats: voters.iter().copied().map(seat).collect(),
         ..Standing::default()
     };
-    let marks = vec![Mark { index: 2, term: 2, number: 1 }];
-    Process { standing, marks, encounters: Encounters::default() }
+    let nonces = vec![TermNonce { index: 2, term: 2, number: 1 }];
+    Process { standing, nonces, encounters: Encounters::default() }
 }
 
 impl Process {
-    fn card(&self) -> Card {
+    fn handshake_identity(&self) -> HandshakeIdentity {
         let mut standing = self.standing.clone();
         standing.is_superseded = self.encounters.superseded.is_some();
         standing.ancestors.extend(&self.encounters.overruled);
         for seat in &mut standing.seats {
             seat.sighted = self.encounters.sighted(seat.id, seat.address);
         }
-        let log = |timeline| LogId { origin: Origin(1), timeline, is_late: false };
-        Card {
+        let log = |timeline| LogId { origin: Origin(1), timeline, assigned_by_upgrade: false };
+        HandshakeIdentity {
             log: standing.timeline.map(log),
-            disks: self.encounters.sightings.keys().map(|id| (*id, DiskId(id.0))).collect(),
-            marks: TermMarks {
-                applied: self.marks.last().unwrap().index,
+            disks: self.encounters.sightings.keys().map(|id| (*id, DirectoryId(id.0))).collect(),
+            nonces: TermNonces {
+                applied: self.nonces.last().unwrap().index,
                 term: 3,
-                newest: self.marks.clone(),
+                newest: self.nonces.clone(),
             },
             standing: Some(Box::new(standing)),
         }
@@ -62,13 +62,18 @@ impl Process {
     /// Receives the card of `peer`, by dialling it if it runs at a listed address.
     fn meet(&mut self, peer: &Self) -> Option<SupersessionCause> {
         let mut bytes = Vec::new();
-        peer.card().encode(peer.standing.member, &mut bytes);
-        let card = Card::decode(&bytes).unwrap();
-        assert_eq!(card, peer.card());
+        peer.handshake_identity().encode(peer.standing.member, &mut bytes);
+        let handshake_identity = HandshakeIdentity::decode(&bytes).unwrap();
+        assert_eq!(handshake_identity, peer.handshake_identity());
         let mut others = self.standing.seats.iter().filter(|it| it.id != self.standing.member);
         let dialled = others.find(|it| Some(it.address) == peer.standing.whereabouts.verified);
         let peer_id = dialled.map_or(peer.standing.member, |it| it.id);
-        self.encounters.meet(&self.card(), peer_id, &card, dialled.is_some());
+        self.encounters.meet(
+            &self.handshake_identity(),
+            peer_id,
+            &handshake_identity,
+            dialled.is_some(),
+        );
         self.encounters.superseded.map(|it| it.cause)
     }
 
@@ -90,7 +95,7 @@ impl Process {
     }
 
     fn elected(mut self, number: u64) -> Self {
-        self.marks.push(Mark { index: 10, term: 3, number });
+        self.nonces.push(TermNonce { index: 10, term: 3, number });
         self
     }
 
@@ -148,7 +153,12 @@ fn a_verdict_does_not_spread_and_can_be_overruled() {
 #[test]
 fn a_drill_with_a_members_address_in_another_network_supersedes_nobody() {
     let mut real = of_three(2);
-    real.encounters.meet(&real.card(), MemberId(1), &of_three(1).restored(2).card(), false);
+    real.encounters.meet(
+        &real.handshake_identity(),
+        MemberId(1),
+        &of_three(1).restored(2).handshake_identity(),
+        false,
+    );
     assert_eq!(real.encounters.superseded, None);
 }
 

@@ -51,7 +51,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if self.node.is_alone() && !self.node.would_campaign_panic() {
             self.node.raw.campaign()?;
             // It wins at once, and puts a random number, its mark, into its term's first entry.
-            self.write_term_mark();
+            self.write_term_nonce();
         }
         Ok(())
     }
@@ -80,7 +80,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             }
             self.node.raw.campaign()?;
             // A sole voter wins at once. It puts a random number into its term's first entry, by which peers notice forked logs.
-            self.write_term_mark();
+            self.write_term_nonce();
             self.update_election_timeout();
         }
         Ok(())

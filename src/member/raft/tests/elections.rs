@@ -490,9 +490,9 @@ fn each_member_records_the_mark_of_a_new_leader() {
     group.crash(1);
     group.settle();
     let term = group.driver(2).node().term();
-    let marks = [2, 3].map(|id| group.driver(id).members().recorded().marks.clone());
-    assert_eq!(marks[0].last().map(|mark| mark.term), Some(term.0));
-    assert_eq!(marks[0], marks[1]);
+    let nonces = [2, 3].map(|id| group.driver(id).members().recorded().nonces.clone());
+    assert_eq!(nonces[0].last().map(|nonce| nonce.term), Some(term.0));
+    assert_eq!(nonces[0], nonces[1]);
 }
 
 #[test]

@@ -87,7 +87,7 @@ fn peer_urls(id: u64) -> Vec<String> {
 }
 
 fn first_member(id: u64) -> Member {
-    Member { id, peer_ur_ls: peer_urls(id), ..Member::default() }
+    Member { id, peer_urls: peer_urls(id), ..Member::default() }
 }
 
 impl Group {

@@ -210,8 +210,7 @@ fn alarms_affect_v2() {
 #[test]
 fn a_new_cluster_has_the_index_of_etcds() {
     use urd_proto::etcdserverpb::Member;
-    let member =
-        |id| Member { id, peer_ur_ls: vec![format!("http://m:{id}")], ..Member::default() };
+    let member = |id| Member { id, peer_urls: vec![format!("http://m:{id}")], ..Member::default() };
     for (members, index) in [(1, 3), (3, 7), (5, 11)] {
         let mut store = Store::new();
         store.bootstrap(&(1..=members).map(member).collect::<Vec<_>>()).unwrap();

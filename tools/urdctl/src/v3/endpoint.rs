@@ -66,7 +66,7 @@ pub(crate) async fn select_endpoints(
         .await?
         .members
         .into_iter()
-        .flat_map(|member| member.client_ur_ls)
+        .flat_map(|member| member.client_urls)
         .collect())
 }
 

@@ -125,9 +125,9 @@ async fn add(
             return Err(Failure::bad_arguments(format!("too many arguments{hints}")));
         }
     };
-    let peer_ur_ls = parse_peer_urls(peer_urls)?;
+    let urls = parse_peer_urls(peer_urls)?;
     let printer = global.printer()?;
-    let request = pb::MemberAddRequest { peer_ur_ls, is_learner, urd_auto_promote };
+    let request = pb::MemberAddRequest { peer_urls: urls, is_learner, urd_auto_promote };
     let response = Client::new(global)?.call(&MEMBER_ADD, &request).await?;
     let added = response.member.clone().unwrap_or_default();
     if urd_auto_promote && !added.urd_auto_promote {
@@ -145,7 +145,7 @@ async fn add(
     let initial_cluster = response.members.iter().flat_map(|listed| {
         // The cluster does not know the new member's name until that member starts.
         let name = if listed.id == added.id { name } else { &listed.name };
-        listed.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
+        listed.peer_urls.iter().map(move |url| format!("{name}={url}"))
     });
     print(format!(
         "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
@@ -167,7 +167,7 @@ async fn remove(global: &Global, arguments: &[String]) -> Result<(), Failure> {
 
 async fn update(global: &Global, arguments: &[String], peer_urls: &str) -> Result<(), Failure> {
     let id = parse_member_id(arguments)?;
-    let request = pb::MemberUpdateRequest { id, peer_ur_ls: parse_peer_urls(peer_urls)? };
+    let request = pb::MemberUpdateRequest { id, peer_urls: parse_peer_urls(peer_urls)? };
     change_and_print(global, &MEMBER_UPDATE, &request, id, "updated in", |response| {
         &response.members
     })

@@ -49,7 +49,7 @@ impl WantedMember {
     }
 
     fn matches(&self, member: &pb::Member) -> bool {
-        member.peer_ur_ls.contains(&self.peer_url)
+        member.peer_urls.contains(&self.peer_url)
     }
 }
 
@@ -69,11 +69,11 @@ impl Args {
             |member: &pb::Member| self.wanted.iter().any(|wanted| wanted.matches(member));
         // `--among` protects members whose peer URLs do not contain its text. The default is empty, and protects none.
         let may_be_removed =
-            |member: &pb::Member| member.peer_ur_ls.iter().any(|url| url.contains(&self.among));
+            |member: &pb::Member| member.peer_urls.iter().any(|url| url.contains(&self.among));
         let surplus = members.iter().filter(|member| !is_wanted(member) && may_be_removed(member));
         // Order of removal: the connected member last, learners before voters, and then the highest peer URL first.
         let next_to_remove = surplus.max_by_key(|member| {
-            (member.id != connected_member_id, member.is_learner, &member.peer_ur_ls)
+            (member.id != connected_member_id, member.is_learner, &member.peer_urls)
         });
         let to_promote = members.iter().find(|member| member.is_learner && is_wanted(member));
         let to_add =
@@ -228,7 +228,7 @@ async fn carry_out(client: &Client, step: &Step<'_>) -> Result<String, Failure> 
         }
         Step::Add(wanted) => {
             let request = pb::MemberAddRequest {
-                peer_ur_ls: vec![wanted.peer_url.clone()],
+                peer_urls: vec![wanted.peer_url.clone()],
                 is_learner: true,
                 urd_auto_promote: true,
             };
@@ -243,7 +243,7 @@ async fn carry_out(client: &Client, step: &Step<'_>) -> Result<String, Failure> 
 
 /// The member's name, or its peer URLs if it has not started yet.
 fn name_or_urls(member: &pb::Member) -> String {
-    if member.name.is_empty() { member.peer_ur_ls.join(",") } else { member.name.clone() }
+    if member.name.is_empty() { member.peer_urls.join(",") } else { member.name.clone() }
 }
 
 #[cfg(test)]
@@ -258,12 +258,12 @@ mod tests {
         let member = |it: char| pb::Member {
             id: it.into(),
             name: it.into(),
-            peer_ur_ls: vec![url(it)],
+            peer_urls: vec![url(it)],
             is_learner: it.is_uppercase(),
             ..Default::default()
         };
         let foreign =
-            pb::Member { peer_ur_ls: vec!["http://far:1".to_owned()], ..Default::default() };
+            pb::Member { peer_urls: vec!["http://far:1".to_owned()], ..Default::default() };
         let members: Vec<pb::Member> = members.chars().map(member).chain([foreign]).collect();
         match (Args { wanted, only_remove, among: ".here".to_owned() })
             .next_step(&members, 'x'.into())

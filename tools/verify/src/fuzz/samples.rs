@@ -34,7 +34,7 @@ pub fn members() -> Vec<Member> {
     let member = |id: u64| Member {
         id,
         name: format!("m{id}"),
-        peer_ur_ls: vec![format!("http://127.0.0.1:{}", 2380 + id)],
+        peer_urls: vec![format!("http://127.0.0.1:{}", 2380 + id)],
         ..Member::default()
     };
     (1..=3).map(member).collect()
@@ -114,7 +114,7 @@ pub fn commands() -> Vec<Command> {
         Command::LeaseRevoke(LeaseRevokeRequest { id: -1 }),
         Command::MemberUpdate(MemberUpdateRequest {
             id: 2,
-            peer_ur_ls: vec!["http://127.0.0.1:9".to_owned()],
+            peer_urls: vec!["http://127.0.0.1:9".to_owned()],
         }),
         Command::MemberPublish(Member { id: 3, name: "third".to_owned(), ..Member::default() }),
         node("/a/b", WriteAction::Set, Some(2_000_000_000_000_000_000)),
@@ -246,11 +246,11 @@ pub fn calls() -> Vec<(Method, Vec<u8>)> {
         (Method::LeaseLeases, Vec::new()),
         (
             Method::MemberAdd,
-            MemberAddRequest { peer_ur_ls: urls(), is_learner: true, urd_auto_promote: true }
+            MemberAddRequest { peer_urls: urls(), is_learner: true, urd_auto_promote: true }
                 .encode_to_vec(),
         ),
         (Method::MemberRemove, MemberRemoveRequest { id: 3 }.encode_to_vec()),
-        (Method::MemberUpdate, MemberUpdateRequest { id: 3, peer_ur_ls: urls() }.encode_to_vec()),
+        (Method::MemberUpdate, MemberUpdateRequest { id: 3, peer_urls: urls() }.encode_to_vec()),
         (Method::MemberPromote, MemberPromoteRequest { id: 3 }.encode_to_vec()),
         (Method::MemberList, MemberListRequest { linearizable: true }.encode_to_vec()),
         (Method::Alarm, AlarmRequest { action: 0, member_id: 0, alarm: 0 }.encode_to_vec()),

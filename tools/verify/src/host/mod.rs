@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use futures_lite::future::yield_now;
 use urd_api::auth::{Authenticator, Tokens};
 use urd_api::limits::{Roles, ServiceLimits};
-use urd_api::migrate::Migration;
+use urd_api::migration::Migration;
 use urd_api::node::StateAccess;
 use urd_api::scrubs::Scrubs;
 use urd_api::shard::{HostUpkeep, Publication, Shard, ShardHost, WatcherProgress};

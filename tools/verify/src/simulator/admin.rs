@@ -15,7 +15,7 @@ use super::settings::Time;
 
 /// A member as the first table of members has it.
 pub(super) fn record(id: u64) -> Record {
-    Record { id, peer_ur_ls: peer_urls(id), ..Record::default() }
+    Record { id, peer_urls: peer_urls(id), ..Record::default() }
 }
 
 /// The URLs of later machines sort after those of earlier ones.
@@ -104,7 +104,7 @@ impl Admin {
             return None;
         }
         // A request without a response may have been applied, too.
-        if let Some(surplus) = known.iter().max_by_key(|member| &member.peer_ur_ls)
+        if let Some(surplus) = known.iter().max_by_key(|member| &member.peer_urls)
             && known.len() > self.size
         {
             return Some(self.remove(surplus.id));

@@ -9,7 +9,7 @@ use urd_base::ids::{LeaseId, Revision};
 use urd_proto::etcdserverpb::AlarmType;
 use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
-use urd_store::mirror::Change;
+use urd_store::migration::Change;
 use urd_store::v2::EventNode;
 use urd_store::{View, for_each_version};
 

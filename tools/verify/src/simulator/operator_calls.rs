@@ -30,8 +30,7 @@ impl OperatorCall {
         is_learner: bool,
         auto_promotes: bool,
     ) -> Self {
-        let request =
-            MemberAddRequest { peer_ur_ls: peer_urls, is_learner, urd_auto_promote: auto_promotes };
+        let request = MemberAddRequest { peer_urls, is_learner, urd_auto_promote: auto_promotes };
         Self::new(Method::MemberAdd, &request)
     }
 

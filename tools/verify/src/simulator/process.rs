@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use raft::eraftpb::Message;
-use urd_base::history::DiskId;
+use urd_base::history::DirectoryId;
 use urd_base::ids::MemberId;
 use urd_base::version::Feature;
 use urd_base::version::{FIRST, Version};
@@ -129,7 +129,7 @@ impl Process {
             is_disk_stalled: false,
             slow_disks: Arc::default(),
             sheds_clients: false,
-            unapplied_marks: driver.unapplied_marks(),
+            unapplied_nonces: driver.unapplied_nonces(),
         };
         let view = published.view.clone();
         let world = SimulatedWorld::new(
@@ -199,7 +199,7 @@ impl Process {
         ids.filter(|id| urd_member::World::connection(self.world(), *id).is_some()).collect()
     }
 
-    pub(super) fn set_disks(&mut self, disks: BTreeMap<MemberId, DiskId>) {
+    pub(super) fn set_disks(&mut self, disks: BTreeMap<MemberId, DirectoryId>) {
         self.world().peers.borrow_mut().disks = disks;
     }
 

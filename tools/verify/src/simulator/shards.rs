@@ -424,7 +424,7 @@ fn arrivals(rng: &mut Rng, messages: usize) -> usize {
 
 /// The name and URLs that a member publishes.
 fn publication(id: u64) -> Command {
-    let client_ur_ls = vec![format!("http://m{id}:2379")];
+    let client_urls = vec![format!("http://m{id}:2379")];
     let name = format!("m{id}");
-    Command::MemberPublish(Record { id, name, client_ur_ls, ..Record::default() })
+    Command::MemberPublish(Record { id, name, client_urls, ..Record::default() })
 }

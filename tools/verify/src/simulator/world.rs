@@ -11,7 +11,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 use raft::eraftpb::{Message, MessageType};
 use urd_api::shard::Publication;
-use urd_base::history::DiskId;
+use urd_base::history::DirectoryId;
 use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_base::version::Version;
 use urd_member::condition::Condition;
@@ -134,7 +134,7 @@ pub(super) struct SimulatedWorld {
 pub(super) struct Peers {
     /// Versions of the members that have sent a message, and when each sent its last.
     versions: BTreeMap<u64, (Version, Instant)>,
-    pub(super) disks: BTreeMap<MemberId, DiskId>,
+    pub(super) disks: BTreeMap<MemberId, DirectoryId>,
     /// When each peer has last responded to a ping. Without pings, as in the disasters, any message counts.
     pub(super) pongs: BTreeMap<u64, Instant>,
     /// The last report of each peer.
@@ -421,7 +421,7 @@ impl World for SimulatedWorld {
         self.peers.borrow().supersession
     }
 
-    fn disk_of(&self, member: MemberId) -> Option<DiskId> {
+    fn disk_of(&self, member: MemberId) -> Option<DirectoryId> {
         self.peers.borrow().disks.get(&member).copied()
     }
 

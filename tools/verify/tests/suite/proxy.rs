@@ -228,7 +228,7 @@ async fn clients_of_a_namespace_see_only_its_keys() {
     let path = "/etcdserverpb.Cluster/MemberList";
     let list: pb::MemberListResponse =
         inside.call(path, pb::MemberListRequest::default()).await.expect("list members");
-    assert_eq!(list.members[0].client_ur_ls, ["proxy.example:1"]);
+    assert_eq!(list.members[0].client_urls, ["proxy.example:1"]);
     let page = http::get(&proxy.endpoint(), "/metrics").expect("the member's metrics");
     assert!(page.body.contains("etcd_server_has_leader 1"), "{}", page.body);
 }

@@ -230,7 +230,7 @@ async fn while_nospace_is_raised(program: Program) -> Vec<String> {
         authpb::Permission { perm_type: 2, key: b"k".to_vec().into(), ..Default::default() };
     let user = || "u".to_owned();
     let learner = pb::MemberAddRequest {
-        peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()],
+        peer_urls: vec!["http://127.0.0.1:1".to_owned()],
         is_learner: true,
         ..Default::default()
     };

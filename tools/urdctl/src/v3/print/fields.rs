@@ -129,8 +129,8 @@ pub(super) fn member_list(printer: Printer, response: &pb::MemberListResponse) -
     for member in &response.members {
         text += &id_line(printer, "ID", member.id);
         text += &quoted_line("Name", member.name.as_bytes());
-        text += &quoted_lines("PeerURL", &member.peer_ur_ls);
-        text += &quoted_lines("ClientURL", &member.client_ur_ls);
+        text += &quoted_lines("PeerURL", &member.peer_urls);
+        text += &quoted_lines("ClientURL", &member.client_urls);
         text += &field_line("IsLearner", member.is_learner);
         if member.urd_auto_promote {
             text += &field_line("AutoPromote", true);

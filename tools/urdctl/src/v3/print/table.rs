@@ -59,8 +59,8 @@ pub(super) fn members(response: &pb::MemberListResponse) -> Table {
             format!("{:x}", member.id),
             status.to_owned(),
             member.name.clone(),
-            member.peer_ur_ls.join(","),
-            member.client_ur_ls.join(","),
+            member.peer_urls.join(","),
+            member.client_urls.join(","),
             is_learner_cell(member),
         ]
     };

@@ -81,14 +81,14 @@ async fn scrub_cluster(global: &Global, cluster: &Client) -> Result<bool, Failur
 
 /// Connects to the first client URL at which `member` itself responds. Reports each URL that fails.
 async fn connect_to_member(cluster: &Client, cluster_id: u64, member: &Member) -> Option<Client> {
-    if member.client_ur_ls.is_empty() {
-        let urls = member.peer_ur_ls.join(",");
+    if member.client_urls.is_empty() {
+        let urls = member.peer_urls.join(",");
         eprintln!(
             "cannot scrub member {:x} ({urls}): it has never started; start it, or remove it",
             member.id
         );
     }
-    for endpoint in &member.client_ur_ls {
+    for endpoint in &member.client_urls {
         match connect_and_verify(cluster, cluster_id, member, endpoint).await {
             Ok(client) => return Some(client),
             Err(failure) => eprintln!("cannot scrub {endpoint}: {failure}"),

@@ -242,7 +242,7 @@ impl Cluster {
             let error = match self.list(by).await {
                 Err(error) => error,
                 Ok(list) => {
-                    let found = list.members.iter().find(|member| member.peer_ur_ls.contains(&url));
+                    let found = list.members.iter().find(|member| member.peer_urls.contains(&url));
                     let Some(member) = found else { return Ok(()) };
                     match members::remove(&self.endpoints[by], member.id, CHANGE_TIMEOUT).await {
                         Ok(_) => return Ok(()),
@@ -263,13 +263,13 @@ impl Cluster {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         loop {
             let request =
-                MemberAddRequest { peer_ur_ls: vec![url.clone()], ..MemberAddRequest::default() };
+                MemberAddRequest { peer_urls: vec![url.clone()], ..MemberAddRequest::default() };
             let path = "/etcdserverpb.Cluster/MemberAdd";
             let added: Result<MemberAddResponse, _> =
                 call(&self.endpoints[by], path, &request, CHANGE_TIMEOUT).await;
             let list = self.list(by).await;
             if let Ok(list) = &list
-                && list.members.iter().any(|member| member.peer_ur_ls.contains(&url))
+                && list.members.iter().any(|member| member.peer_urls.contains(&url))
             {
                 let all = member::initial_cluster(&self.members);
                 self.members[nth].join_existing(all);

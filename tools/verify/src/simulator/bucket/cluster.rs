@@ -97,7 +97,9 @@ fn give_new_timeline(store: &mut Store, rng: &mut Rng) {
     let drawn = Origin::from_random(rng.u64(..));
     let origin = store.members().history().map_or(drawn, |history| history.origin);
     let timeline = Timeline::from_random(rng.u64(..));
-    store.record_founding(LogId { origin, timeline, is_late: false }).expect("the files are sound");
+    store
+        .record_bootstrap(LogId { origin, timeline, assigned_by_upgrade: false })
+        .expect("the files are sound");
 }
 
 impl ArchivedCluster {

@@ -81,7 +81,11 @@ impl SimulatedCluster {
         earlier.restore(&MemoryDisk::new(BLOCK), sizes, rng.u64(1..1_000_000), &changes)?;
         let known = backup.original.members();
         let origin = known.history().map_or(Origin::from_random(rng.u64(..)), |it| it.origin);
-        let log = LogId { origin, timeline: Timeline::from_random(rng.u64(..)), is_late: false };
+        let log = LogId {
+            origin,
+            timeline: Timeline::from_random(rng.u64(..)),
+            assigned_by_upgrade: false,
+        };
         let mut fingerprints = Vec::new();
         for id in self.running() {
             self.lose(id, Loss::Power);
@@ -93,7 +97,7 @@ impl SimulatedCluster {
             let mut store = backup.restore(disk, sizes, 0, &changes)?;
             store.begin_cluster(&known.to_vec())?;
             fingerprints.push(DataFingerprint::of(&store.view())?);
-            store.record_founding(log)?;
+            store.record_bootstrap(log)?;
             let options =
                 LogOptions { segment_bytes: self.settings.segment_bytes, salt: rng.u64(..) };
             drive(disk, write_member(disk, store, options)).expect(POWER)?;

@@ -135,9 +135,12 @@ impl StandbyRun {
                 self.cluster.calm();
             }
             if self.cluster.now > begun + GOAL_MAX {
-                let mirror =
+                let migration_record =
                     self.cluster.newest_view().and_then(|view| view.migration_record().copied());
-                let text = format!("it does not {goal}: {mirror:?}; {}", self.cluster.describe());
+                let text = format!(
+                    "it does not {goal}: {migration_record:?}; {}",
+                    self.cluster.describe()
+                );
                 return Err(ClusterChecker::Recovery.violation(text));
             }
             self.tick()?;

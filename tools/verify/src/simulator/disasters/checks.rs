@@ -29,7 +29,7 @@ pub enum Bug {
     /// Members compare no cards, and one installs a snapshot of another history.
     InstallAnySnapshot,
     /// Members compare no marks, and one follows a leader that has forked from an old copy.
-    IgnoreMarks,
+    IgnoreNonces,
     /// Members record no disks, so an empty disk votes under a former id.
     ForgetDisks,
     /// With `--auto-rejoin`, a majority of empty founders does not wait for the others.
@@ -40,7 +40,7 @@ impl Bug {
     pub const ALL: [Self; 5] = [
         Self::FollowAnyLeader,
         Self::InstallAnySnapshot,
-        Self::IgnoreMarks,
+        Self::IgnoreNonces,
         Self::ForgetDisks,
         Self::TrustSilence,
     ];
@@ -48,7 +48,7 @@ impl Bug {
     #[must_use]
     pub fn check(self) -> Check {
         match self {
-            Self::FollowAnyLeader | Self::IgnoreMarks => Check::Agreement,
+            Self::FollowAnyLeader | Self::IgnoreNonces => Check::Agreement,
             Self::InstallAnySnapshot => Check::LastCopy,
             Self::ForgetDisks | Self::TrustSilence => Check::Durability,
         }

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use raft::eraftpb::HardState;
-use urd_base::history::DiskId;
+use urd_base::history::DirectoryId;
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::{Index, MemberId};
-use urd_member::admission::DiskRecord;
+use urd_member::admission::DirectoryIdentity;
 use urd_member::raft::replay::ApplyObserver;
 use urd_member::raft::{DriverOptions, Flow, entry};
 use urd_store::members::Member;
@@ -26,13 +26,13 @@ pub(in crate::simulator) struct Membership {
     pub(in crate::simulator) identity: MemberIdentity,
     pub(in crate::simulator) members: Vec<Member>,
     /// `members` are the first ones of the cluster, and the store begins with them.
-    pub(in crate::simulator) is_founder: bool,
+    pub(in crate::simulator) is_bootstrap_peer: bool,
 }
 
 pub(in crate::simulator) struct MachineDirectory {
     pub(in crate::simulator) disk: MemoryDisk,
     /// The file `disk`.
-    pub(in crate::simulator) record: Option<DiskRecord>,
+    pub(in crate::simulator) record: Option<DirectoryIdentity>,
     pub(in crate::simulator) membership: Option<Membership>,
     /// For the checks: the keys that this directory has had, and the members that it has met.
     pub(super) hashes: Hashes,
@@ -72,7 +72,7 @@ impl MachineDirectory {
         random: u64,
     ) -> Self {
         store.begin_cluster(&membership.members).expect("the files are sound");
-        let record = DiskRecord::of_restored(DiskId::from_random(random), &store)
+        let record = DirectoryIdentity::of_restored(DirectoryId::from_random(random), &store)
             .expect("the files are sound");
         let applied = store.applied();
         let hard_state =
@@ -111,11 +111,11 @@ impl MachineDirectory {
         let opened =
             Log::open(self.disk.clone(), log_options(settings.segment_bytes, random)).await;
         let (log, recovered) = opened.map_err(|error| text(&error))?;
-        if membership.is_founder && store.applied() == Index(0) {
+        if membership.is_bootstrap_peer && store.applied() == Index(0) {
             store.bootstrap(&membership.members).expect("the files are sound");
         }
         if let Some(record) = &self.record {
-            record.write_founding_to(&mut store).expect("the files are sound");
+            record.write_bootstrap_to(&mut store).expect("the files are sound");
         }
         let own = membership.identity.member;
         let options = DriverOptions {

@@ -56,7 +56,7 @@ pub(super) fn inject(site: &mut DisasterSite) {
         16 | 20 => {
             site.copies = site.machines.iter().map(|it| it.directory.copy()).enumerate().collect()
         }
-        21 | 22 if matches!(site.checks.target, None | Some(Bug::IgnoreMarks)) => {
+        21 | 22 if matches!(site.checks.target, None | Some(Bug::IgnoreNonces)) => {
             roll_back(site, &some)
         }
         17 if site.checks.target.is_none() => force_copy(site),
@@ -102,7 +102,8 @@ fn lose_disk(site: &mut DisasterSite, machine: usize) {
         let is_voter =
             |view: &View| other.id().is_some_and(|id| view.members().conf().0.contains(&id.0));
         let views = site.machines.iter().filter_map(|machine| Some(&machine.process()?.view));
-        let founded = |id| site.manifest.founders.iter().any(|founder| founder.id == id);
+        let founded =
+            |id| site.manifest.bootstrap_peers.iter().any(|bootstrap_peer| bootstrap_peer.id == id);
         other.id().is_some_and(|id| founded(id.0))
             || views.max_by_key(|view| view.applied()).is_some_and(is_voter)
     };
@@ -159,15 +160,19 @@ fn restore(site: &mut DisasterSite, source: usize, targets: Vec<usize>) {
     site.needs_operator = true;
     site.checks.may_begin_anew = true;
     for machine in targets {
-        let members = site.manifest.founders.iter().map(bootstrap::to_member_message).collect();
-        let membership =
-            Membership { identity: site.manifest.identity(machine), members, is_founder: true };
+        let members =
+            site.manifest.bootstrap_peers.iter().map(bootstrap::to_member_message).collect();
+        let membership = Membership {
+            identity: site.manifest.identity(machine),
+            members,
+            is_bootstrap_peer: true,
+        };
         let disk = MachineDirectory::empty().disk;
         let restored =
             MachineDirectory::restored(store_of(&view), disk, membership, site.rng.u64(..));
         let former = exchange(site, machine, restored);
         site.detached.push((machine, former));
-        site.machines[machine].role = NewcomerRole::Founder;
+        site.machines[machine].role = NewcomerRole::BootstrapPeer;
         site.machines[machine].forces = false;
     }
 }

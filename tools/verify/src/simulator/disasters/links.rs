@@ -3,7 +3,7 @@
 use raft::eraftpb::MessageType;
 use urd_base::ids::MemberId;
 use urd_member::PeerEvent;
-use urd_member::admission::{Card, CardMismatch, TermMarks};
+use urd_member::admission::{HandshakeIdentity, IdentityMismatch, TermNonces};
 
 use super::checks::{Bug, Check, Violation};
 use super::network::{Packet, Transit};
@@ -11,20 +11,30 @@ use super::site::{DisasterSite, Machine};
 use crate::simulator::world::{Effects, SentSnapshot};
 
 /// The card of a machine's member, as the planted bug leaves it.
-pub(super) fn card(machine: &Machine, bug: Option<Bug>) -> Option<Card> {
-    let marks = machine.process().map(|process| TermMarks::of(&process.published()));
-    let card = machine.directory.record.as_ref()?.card(machine.id()?, marks.unwrap_or_default());
+pub(super) fn handshake_identity(machine: &Machine, bug: Option<Bug>) -> Option<HandshakeIdentity> {
+    let nonces = machine.process().map(|process| TermNonces::of(&process.published()));
+    let handshake_identity = machine
+        .directory
+        .record
+        .as_ref()?
+        .handshake_identity(machine.id()?, nonces.unwrap_or_default());
     Some(match bug {
-        Some(Bug::FollowAnyLeader | Bug::InstallAnySnapshot) => Card::default(),
-        Some(Bug::ForgetDisks) => Card { log: card.log, ..Card::default() },
-        Some(Bug::IgnoreMarks) => Card { marks: TermMarks::default(), ..card },
-        Some(Bug::TrustSilence) | None => card,
+        Some(Bug::FollowAnyLeader | Bug::InstallAnySnapshot) => HandshakeIdentity::default(),
+        Some(Bug::ForgetDisks) => {
+            HandshakeIdentity { log: handshake_identity.log, ..HandshakeIdentity::default() }
+        }
+        Some(Bug::IgnoreNonces) => {
+            HandshakeIdentity { nonces: TermNonces::default(), ..handshake_identity }
+        }
+        Some(Bug::TrustSilence) | None => handshake_identity,
     })
 }
 
 pub(super) fn send(site: &mut DisasterSite, from: usize, effects: Effects) {
     let Some(sender) = site.machines[from].id() else { return };
-    let Some(card) = card(&site.machines[from], site.bug) else { return };
+    let Some(handshake_identity) = handshake_identity(&site.machines[from], site.bug) else {
+        return;
+    };
     let messages =
         effects.messages.into_iter().map(|it| (it.to, Packet::Message(Box::new(it), None)));
     let snapshots = effects
@@ -38,7 +48,14 @@ pub(super) fn send(site: &mut DisasterSite, from: usize, effects: Effects) {
     let due = site.now + if is_late { 2 } else { 1 };
     for (to, packet) in messages.chain(snapshots).chain(calls).chain(replies) {
         let to = MemberId(to);
-        site.links.transit.push(Transit { due, from, card: card.clone(), sender, to, packet });
+        site.links.transit.push(Transit {
+            due,
+            from,
+            handshake_identity: handshake_identity.clone(),
+            sender,
+            to,
+            packet,
+        });
     }
     for (sent, is_installed) in effects.verdicts {
         site.report_snapshot(sent, sender, is_installed);
@@ -67,23 +84,26 @@ fn connect(site: &mut DisasterSite, transit: &Transit) -> Option<usize> {
     let Transit { from, sender, .. } = *transit;
     let to = *site.links.machines.get(&transit.to)?;
     // A connection ends with the directory that has made it.
-    let disk = |card: &Card| card.disks.get(&sender).copied();
-    let present = card(&site.machines[from], site.bug)?;
-    if site.links.is_cut(from, to, site.now) || disk(&present) != disk(&transit.card) {
+    let disk =
+        |handshake_identity: &HandshakeIdentity| handshake_identity.disks.get(&sender).copied();
+    let present = handshake_identity(&site.machines[from], site.bug)?;
+    if site.links.is_cut(from, to, site.now) || disk(&present) != disk(&transit.handshake_identity)
+    {
         return None;
     }
     let receiver = &site.machines[to];
     let own = receiver.id()?;
     let view = &receiver.process()?.view;
-    let own_card = card(receiver, site.bug)?;
-    let compared = own_card.check(own, sender, &transit.card);
+    let own_identity = handshake_identity(receiver, site.bug)?;
+    let compared = own_identity.check(own, sender, &transit.handshake_identity);
     let is_removed = view.members().is_removed(sender) && !view.members().is_learner(own);
     let is_known = match view.members().is_empty() {
         true => receiver.directory.membership.as_ref()?.members.iter().any(|it| it.id == sender.0),
         false => view.members().get(sender).is_some(),
     };
-    if is_removed && matches!(compared, Ok(()) | Err(CardMismatch::Disk { .. })) {
-        let is_same = site.machines[from].id() == Some(sender) && present.log == transit.card.log;
+    if is_removed && matches!(compared, Ok(()) | Err(IdentityMismatch::Disk { .. })) {
+        let is_same = site.machines[from].id() == Some(sender)
+            && present.log == transit.handshake_identity.log;
         if is_same {
             site.machines[from].process_mut()?.push_peer(PeerEvent::Removed);
         }
@@ -96,23 +116,28 @@ fn connect(site: &mut DisasterSite, transit: &Transit) -> Option<usize> {
     if own != transit.to || !is_known {
         return None;
     }
-    site.machines[to].directory.record.as_mut()?.record_peer_disk(sender, &transit.card);
+    site.machines[to]
+        .directory
+        .record
+        .as_mut()?
+        .record_peer_disk(sender, &transit.handshake_identity);
     site.machines[to].directory.met.insert(sender);
-    if present.check(sender, own, &own_card).is_ok() {
-        site.machines[from].directory.record.as_mut()?.record_peer_disk(own, &own_card);
+    if present.check(sender, own, &own_identity).is_ok() {
+        site.machines[from].directory.record.as_mut()?.record_peer_disk(own, &own_identity);
     }
     Some(to)
 }
 
 fn arrive(site: &mut DisasterSite, to: usize, transit: Transit) -> Result<(), Violation> {
-    let Transit { from, sender, card, .. } = transit;
+    let Transit { from, sender, handshake_identity, .. } = transit;
     if let Packet::Message(message, _) = &transit.packet
         && message.get_msg_type() == MessageType::MsgHeartbeat
         && let (Some(leader), Some(follower)) =
             (site.machines[from].process(), site.machines[to].process())
         && leader.leads()
         && follower.leader() == Some(sender)
-        && self::card(&site.machines[from], site.bug).is_some_and(|present| present.log == card.log)
+        && self::handshake_identity(&site.machines[from], site.bug)
+            .is_some_and(|present| present.log == handshake_identity.log)
     {
         site.checks.compare(&leader.view, &follower.view)?;
     }
@@ -122,7 +147,7 @@ fn arrive(site: &mut DisasterSite, to: usize, transit: Transit) -> Result<(), Vi
         .record
         .as_ref()
         .zip(receiver.id())
-        .map(|(it, own)| it.card(own, TermMarks::default()).disks);
+        .map(|(it, own)| it.handshake_identity(own, TermNonces::default()).disks);
     let Some(process) = receiver.process_mut() else { return Ok(()) };
     process.set_disks(disks.unwrap_or_default());
     match transit.packet {

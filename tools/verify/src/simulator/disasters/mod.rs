@@ -101,7 +101,7 @@ mod tests {
             let first = match bug {
                 Bug::FollowAnyLeader => 13,
                 Bug::InstallAnySnapshot => 12,
-                Bug::IgnoreMarks => 70,
+                Bug::IgnoreNonces => 70,
                 Bug::ForgetDisks => 9,
                 Bug::TrustSilence => 22,
             };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft::eraftpb::Message;
 use urd_base::history::Timeline;
 use urd_base::ids::MemberId;
-use urd_member::admission::Card;
+use urd_member::admission::HandshakeIdentity;
 
 use crate::simulator::world::{OutgoingSnapshot, PeerCall, PeerReply};
 
@@ -19,7 +19,7 @@ pub(super) struct Transit {
     pub(super) due: u64,
     pub(super) from: usize,
     /// The card and the id of the sender when it connected.
-    pub(super) card: Card,
+    pub(super) handshake_identity: HandshakeIdentity,
     pub(super) sender: MemberId,
     pub(super) to: MemberId,
     pub(super) packet: Packet,

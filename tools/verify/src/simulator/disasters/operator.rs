@@ -20,11 +20,11 @@ pub(super) fn act(site: &mut DisasterSite) {
     let leaders: Vec<usize> = leaders(site).collect();
     let Some(leader) = site.rng.choice(leaders) else { return };
     let machine = site.rng.usize(..site.machines.len());
-    let peer_urls = site.manifest.founders[machine].peer_urls.clone();
+    let peer_urls = site.manifest.bootstrap_peers[machine].peer_urls.clone();
     let Some(view) = site.machines[leader].process().map(|process| process.view.clone()) else {
         return;
     };
-    let change = match view.members().iter().find(|member| member.peer_ur_ls == peer_urls) {
+    let change = match view.members().iter().find(|member| member.peer_urls == peer_urls) {
         Some(member) if site.machines[machine].refused_as.is_some_and(|id| id.0 == member.id) => {
             OperatorCall::remove_member(member.id)
         }
@@ -79,7 +79,7 @@ pub(super) fn recover(site: &mut DisasterSite) -> Result<(), Violation> {
     let survivor = survivor.max_by_key(newest);
     for machine in 0..site.machines.len() {
         site.machines[machine].role =
-            if survivor.is_some() { NewcomerRole::Joiner } else { NewcomerRole::Founder };
+            if survivor.is_some() { NewcomerRole::Joiner } else { NewcomerRole::BootstrapPeer };
         if Some(machine) == survivor {
             site.kill(machine, TICK);
             site.machines[machine].forces = true;

@@ -116,7 +116,7 @@ impl Machine {
 /// The flags that all machines share.
 pub(super) struct CommonFlags {
     /// In the order of the machines.
-    pub(super) founders: Vec<InitialMember>,
+    pub(super) bootstrap_peers: Vec<InitialMember>,
     pub(super) rejoins: bool,
     pub(super) settings: Rc<Settings>,
     pub(super) sites: Rc<Sites>,
@@ -124,12 +124,13 @@ pub(super) struct CommonFlags {
 
 impl CommonFlags {
     pub(super) fn identity(&self, machine: usize) -> MemberIdentity {
-        let ids: Vec<MemberId> = self.founders.iter().map(|founder| MemberId(founder.id)).collect();
+        let ids: Vec<MemberId> =
+            self.bootstrap_peers.iter().map(|bootstrap_peer| MemberId(bootstrap_peer.id)).collect();
         MemberIdentity { member: ids[machine], cluster: cluster_id(&ids) }
     }
 
     pub(super) fn machine_at(&self, urls: &[String]) -> Option<usize> {
-        self.founders.iter().position(|founder| founder.peer_urls == urls)
+        self.bootstrap_peers.iter().position(|bootstrap_peer| bootstrap_peer.peer_urls == urls)
     }
 }
 
@@ -173,7 +174,7 @@ impl DisasterSite {
             ..Settings::of(seed, None)
         };
         let count = if bug.is_some() { 3 } else { [1, 2, 3, 3, 3, 3, 5, 5][rng.usize(..8)] };
-        let founder = |machine: usize| {
+        let bootstrap_peer = |machine: usize| {
             let peer_urls = vec![format!("http://127.0.0.1:{}", 2380 + machine)];
             InitialMember { id: member_id(&peer_urls, "token").0, name: String::new(), peer_urls }
         };
@@ -182,7 +183,7 @@ impl DisasterSite {
             Some(bug) => bug == Bug::TrustSilence,
         };
         let manifest = CommonFlags {
-            founders: (0..count).map(founder).collect(),
+            bootstrap_peers: (0..count).map(bootstrap_peer).collect(),
             rejoins,
             settings: Rc::new(settings),
             sites: Rc::new(Sites::new(&Odds::new(), seed)),
@@ -191,7 +192,7 @@ impl DisasterSite {
         let machine = |_| Machine {
             directory: MachineDirectory::empty(),
             state: MachineState::Down(rng.u64(..spread)),
-            role: NewcomerRole::Founder,
+            role: NewcomerRole::BootstrapPeer,
             forces: false,
             refused_as: None,
         };

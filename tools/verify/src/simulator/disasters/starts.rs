@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use urd_base::history::DiskId;
+use urd_base::history::DirectoryId;
 use urd_base::ids::MemberId;
 use urd_base::version::SUPPORTED_VERSIONS;
 use urd_member::admission::rejoin::{RejoinChange, RejoinLeader, RejoinRequest};
 use urd_member::admission::{
-    AdmissionRequest, AdmissionResponse, Admitted, DiskRecord, Newcomer, NewcomerPlan,
-    NewcomerRole, NewcomerStep, RunningMember, TermMarks,
+    AdmissionRequest, AdmissionResponse, Admitted, DirectoryIdentity, Newcomer, NewcomerPlan,
+    NewcomerRole, NewcomerStep, RunningMember, TermNonces,
 };
 use urd_member::repair::RestartFacts;
 use urd_start::admission::wire;
@@ -33,15 +33,17 @@ pub(super) fn begin(site: &mut DisasterSite, machine: usize) -> Result<(), Viola
     let own = &site.machines[machine];
     let stored = own.directory.record.clone();
     let (record, role) = match stored {
-        Some(restored) if restored.seed.is_some() && !own.forces => {
-            (restored, NewcomerRole::Founder)
+        Some(restored) if restored.restored_from.is_some() && !own.forces => {
+            (restored, NewcomerRole::BootstrapPeer)
         }
         _ if own.directory.has_data() => return open(site, machine),
-        stored => (DiskRecord::of_first_start(stored, DiskId::from_random(random)), own.role),
+        stored => {
+            (DirectoryIdentity::of_first_start(stored, DirectoryId::from_random(random)), own.role)
+        }
     };
     let plan = NewcomerPlan {
         identity: site.manifest.identity(machine),
-        founders: site.manifest.founders.clone(),
+        bootstrap_peers: site.manifest.bootstrap_peers.clone(),
         role,
         rejoins: site.manifest.rejoins && site.bug != Some(Bug::TrustSilence),
         patience: Duration::from_micros(3 * site.manifest.settings.tick),
@@ -141,9 +143,9 @@ fn ask(
     }
     if starting.replies.len() == peers.len() {
         let replies = std::mem::take(&mut starting.replies).into_values().collect();
-        let urls = &site.manifest.founders[machine].peer_urls;
+        let urls = &site.manifest.bootstrap_peers[machine].peer_urls;
         let find_own = |running: &RunningMember| {
-            let own = running.members.iter().find(|member| member.peer_ur_ls == *urls);
+            let own = running.members.iter().find(|member| member.peer_urls == *urls);
             own.map(|member| MemberId(member.id))
         };
         starting.step = starting.newcomer.receive(replies, site.elapsed(), find_own);
@@ -162,7 +164,7 @@ fn respond(
             return None;
         }
         let response = starting.newcomer.respond(request);
-        if let AdmissionResponse::Founder(_) = response {
+        if let AdmissionResponse::BootstrapPeer(_) = response {
             machine.directory.record = Some(starting.newcomer.record().clone());
         }
         return Some(response);
@@ -172,8 +174,8 @@ fn respond(
     let record = machine.directory.record.as_ref()?;
     let mut running = RunningMember::new(identity, record, &process.published());
     if site.bug == Some(Bug::ForgetDisks) {
-        running.card.disks.clear();
-        running.members.iter_mut().for_each(|member| member.client_ur_ls.clear());
+        running.handshake_identity.disks.clear();
+        running.members.iter_mut().for_each(|member| member.client_urls.clear());
     }
     Some(AdmissionResponse::Running(running))
 }
@@ -181,7 +183,7 @@ fn respond(
 fn ask_leader(site: &mut DisasterSite, from: usize, peer: usize, request: &RejoinRequest) {
     let machine = &site.machines[peer];
     let (Some(process), Some(own)) = (machine.process(), machine.id()) else { return };
-    let Some(card) = links::card(machine, site.bug) else { return };
+    let Some(handshake_identity) = links::handshake_identity(machine, site.bug) else { return };
     if site.links.is_cut(from, peer, site.now) {
         return;
     }
@@ -190,7 +192,7 @@ fn ask_leader(site: &mut DisasterSite, from: usize, peer: usize, request: &Rejoi
         leads: process.leads(),
         rejoins: site.manifest.rejoins,
         members: process.view.members(),
-        card: &card,
+        handshake_identity: &handshake_identity,
         connected: &process.connected(),
         unix_seconds: site.elapsed().as_secs(),
     };
@@ -226,7 +228,7 @@ fn admit(
         site.count("disks that nobody could know");
         site.checks.excuse(timeline);
     }
-    if record.founding.as_ref().is_some_and(|founding| founding.seed.is_some()) {
+    if record.bootstrap.as_ref().is_some_and(|bootstrap| bootstrap.restored_from.is_some()) {
         site.count("restored clusters");
     }
     let listed = admitted.snapshot_sources.iter().flatten().find(|member| member.id == own.0);
@@ -237,10 +239,10 @@ fn admit(
     if is_killed(site, machine) {
         return Ok(());
     }
-    let is_founder = admitted.snapshot_sources.is_none();
-    let first = || site.manifest.founders.iter().map(bootstrap::to_member_message).collect();
+    let is_bootstrap_peer = admitted.snapshot_sources.is_none();
+    let first = || site.manifest.bootstrap_peers.iter().map(bootstrap::to_member_message).collect();
     let members = admitted.snapshot_sources.unwrap_or_else(first);
-    let membership = Membership { identity: admitted.identity, members, is_founder };
+    let membership = Membership { identity: admitted.identity, members, is_bootstrap_peer };
     site.machines[machine].directory.membership.get_or_insert(membership);
     if is_killed(site, machine) {
         return Ok(());
@@ -272,7 +274,7 @@ fn open(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
     let directory = &mut site.machines[machine].directory;
     let (driver, entries) = opened;
     let recorded = driver.members().recorded();
-    let record = DiskRecord::of_running(directory.record.take(), own, recorded);
+    let record = DirectoryIdentity::of_running(directory.record.take(), own, recorded);
     // A forced copy has a new timeline, of which it is the original.
     if std::mem::take(&mut directory.is_copy) && !forces {
         if let Some(log) = record.log {
@@ -282,7 +284,7 @@ fn open(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
     }
     site.links.machines.insert(own, machine);
     site.links.used.extend(record.log.map(|log| (log.timeline, own)));
-    let disks = record.card(own, TermMarks::default()).disks;
+    let disks = record.handshake_identity(own, TermNonces::default()).disks;
     directory.record = Some(record);
     let facts = RestartFacts::default();
     let start = ProcessStart {
@@ -321,7 +323,7 @@ fn update_joiner(site: &mut DisasterSite, machine: usize) {
     let listing = views.filter(|view| own.is_some_and(|own| view.members().get(own).is_some()));
     let list = listing.max_by_key(|view| view.applied()).map(|view| view.members().to_vec());
     if let (Some(membership), Some(list)) = (&mut site.machines[machine].directory.membership, list)
-        && !membership.is_founder
+        && !membership.is_bootstrap_peer
     {
         membership.members = list;
     }

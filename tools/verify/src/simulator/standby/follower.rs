@@ -19,9 +19,9 @@ use urd_base::version::SUPPORTED_VERSIONS;
 use urd_rpc::reply::callback;
 use urd_store::View;
 use urd_store::command::CommandKind;
-use urd_store::mirror::{
-    Begin, Change, Changes, Clear, Copied, End, Finish, Leases, Mirror, MirrorRequest,
-    MirroredCompaction, MirroredLease, Phase, Release, SetPhase, Settled, Source, SourceSnapshot,
+use urd_store::migration::{
+    Begin, Change, Changes, Clear, Copied, End, Finish, Leases, MigratedCompaction, MigratedLease,
+    MigrationRecord, MigrationRequest, Phase, Release, SetPhase, Settled, Source, SourceSnapshot,
     StandbyFailover, Step, TakeOver,
 };
 
@@ -74,7 +74,7 @@ impl Follower {
         self.shard.published().view.clone()
     }
 
-    fn migration_record(&self) -> Result<Mirror, Interrupted> {
+    fn migration_record(&self) -> Result<MigrationRecord, Interrupted> {
         self.view().migration_record().copied().ok_or(Interrupted)
     }
 
@@ -90,28 +90,30 @@ impl Follower {
         if view.members().version() < SUPPORTED_VERSIONS.highest {
             return Ok(());
         }
-        let Some(mirror) = view.migration_record().copied() else {
+        let Some(migration_record) = view.migration_record().copied() else {
             if view.revision() == Revision(1) {
                 return self.propose_all([Step::Begin(Begin { cluster_id: 1 })]).await;
             }
             return self.release_leases(&view).await;
         };
         let stage = self.source.borrow().stage;
-        if mirror.phase() == Phase::Copying {
+        if migration_record.phase() == Phase::Copying {
             return self.copy_snapshot().await;
         }
         if stage == SourceStage::Lost {
-            let failover =
-                StandbyFailover { revision: mirror.revision, raised: mirror.revision + BUMP };
+            let failover = StandbyFailover {
+                revision: migration_record.revision,
+                raised: migration_record.revision + BUMP,
+            };
             return self.take_over(End::Failover(failover)).await;
         }
-        if mirror.revision < self.source.borrow().compacted {
+        if migration_record.revision < self.source.borrow().compacted {
             self.clear().await?;
             return self.copy_snapshot().await;
         }
-        self.copy_news(mirror.revision).await?;
+        self.copy_news(migration_record.revision).await?;
         if stage == SourceStage::Stopped {
-            self.switch(mirror).await?;
+            self.switch(migration_record).await?;
         }
         Ok(())
     }
@@ -151,7 +153,7 @@ impl Follower {
             .await?;
         let view = self.view();
         if compacted > view.compacted().0 {
-            self.propose_all([Step::Compaction(MirroredCompaction { revision: compacted })])
+            self.propose_all([Step::Compaction(MigratedCompaction { revision: compacted })])
                 .await?;
         }
         let known = contents::leases(&view);
@@ -164,15 +166,15 @@ impl Follower {
         self.propose_all([Step::Leases(Leases { set, gone })]).await
     }
 
-    /// The next step of a switch. `mirror` is the progress before the last comparison with the stopped source.
-    async fn switch(&mut self, mirror: Mirror) -> Result<(), Interrupted> {
+    /// The next step of a switch. `migration_record` is the progress before the last comparison with the stopped source.
+    async fn switch(&mut self, migration_record: MigrationRecord) -> Result<(), Interrupted> {
         let set_phase = |phase: Phase| Step::SetPhase(SetPhase { phase: phase.into() });
         let revision = self.source.borrow().revision;
-        let step = match mirror.phase() {
+        let step = match migration_record.phase() {
             Phase::Following => set_phase(Phase::Switching),
             // The switch fails, and the operator tries again.
             _ if self.rng.u32(0..4) == 0 => set_phase(Phase::Following),
-            _ if !mirror.is_settled => Step::Settled(Settled {}),
+            _ if !migration_record.is_settled => Step::Settled(Settled {}),
             _ => return self.take_over(End::Finish(Finish { revision, holds_leases: true })).await,
         };
         self.propose_all([step]).await
@@ -257,12 +259,12 @@ impl Follower {
             if let Step::Changes(request) = &mut step {
                 request.changes.iter_mut().for_each(Change::compress);
             }
-            let message = Bytes::from(MirrorRequest { step: Some(step) }.encode_to_vec());
+            let message = Bytes::from(MigrationRequest { step: Some(step) }.encode_to_vec());
             let (sender, receiver) = oneshot::channel();
             let reply = callback(|outcome| {
                 sender.send(outcome.is_ok()).ok();
             });
-            self.shard.propose(CommandKind::Mirror, &message, reply);
+            self.shard.propose(CommandKind::Migration, &message, reply);
             self.under_way.push_back(receiver);
         }
         self.wait_for_outcomes(0).await
@@ -281,6 +283,6 @@ impl Follower {
     }
 }
 
-fn lease(id: i64) -> MirroredLease {
-    MirroredLease { id, ttl: ttl(id), remaining: 0 }
+fn lease(id: i64) -> MigratedLease {
+    MigratedLease { id, ttl: ttl(id), remaining: 0 }
 }

@@ -9,7 +9,7 @@ use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::{EtcdFileError, buckets, export, restore};
 use urd_store::View;
 use urd_store::lease::LeaseChange;
-use urd_store::mirror::{MirroredUsers, Phase};
+use urd_store::migration::{MigratedUsers, Phase};
 
 use super::super::contents::{self, KeyChanges, SOUND, same};
 use super::super::settings::{SECOND, Time};
@@ -37,7 +37,7 @@ pub(in crate::simulator) struct SourceCluster {
     pub(super) changes: KeyChanges,
     /// The data after the run.
     pub(super) last: View,
-    pub(super) users: MirroredUsers,
+    pub(super) users: MigratedUsers,
     pub(super) revision: i64,
     pub(super) compacted: i64,
     pub(super) stage: SourceStage,
@@ -61,7 +61,7 @@ impl SourceCluster {
     ) -> Result<Self, EtcdFileError> {
         let database = Database::from_bytes(export::to_bytes(last.clone())?)?;
         let (is_enabled, revision) = restore::auth(&database)?;
-        let users = MirroredUsers {
+        let users = MigratedUsers {
             is_enabled,
             revision: revision.max(1),
             users: restore::messages(&database, buckets::AUTH_USERS)?,
@@ -152,7 +152,7 @@ impl SourceCluster {
     /// A complete copy has the source's history up to its revision. Later revisions are the standby's own.
     fn check_view(&mut self, member: u64, view: &View) -> Result<(), String> {
         let copied = match view.migration_record() {
-            Some(mirror) if mirror.phase() == Phase::Copying => return Ok(()),
+            Some(migration_record) if migration_record.phase() == Phase::Copying => return Ok(()),
             Some(_) => view.revision().0,
             None if view.revision() == Revision(1) => return Ok(()),
             None => self.taken_over_at(view),

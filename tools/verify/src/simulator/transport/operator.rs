@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-use urd_base::history::{DiskId, LogId, Origin, Timeline};
+use urd_base::history::{DirectoryId, LogId, Origin, Timeline};
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::{ClusterId, MemberId};
-use urd_member::admission::DiskRecord;
-use urd_member::admission::founding::Founding;
+use urd_member::admission::DirectoryIdentity;
+use urd_member::admission::bootstrap::BootstrapDecision;
 use urd_proto::etcdserverpb::MemberUpdateRequest;
 use urd_rpc::Method;
 use urd_store::members::{Member, Members};
@@ -26,45 +26,48 @@ const RETRY: Duration = Duration::from_secs(1);
 const MEMBERS_MAX: usize = 6;
 
 pub(super) fn found_cluster(site: &mut NetworkSite, size: usize) -> Checked {
-    let log = LogId { origin: Origin(1), timeline: Timeline(1), is_late: false };
+    let log = LogId { origin: Origin(1), timeline: Timeline(1), assigned_by_upgrade: false };
     let mut members = Vec::new();
     for _ in 0..size {
         let machine = site.add_machine(MachineDirectory::empty());
-        let peer_ur_ls = vec![site.address(machine).peer_url()];
-        members.push(Member { id: site.rng.u64(1..), peer_ur_ls, ..Member::default() });
+        let peer_urls = vec![site.address(machine).peer_url()];
+        members.push(Member { id: site.rng.u64(1..), peer_urls, ..Member::default() });
     }
-    let disks = members.iter().map(|it| (MemberId(it.id), DiskId(!it.id))).collect();
-    let founding = Founding { log, seed: None, disks };
+    let disks = members.iter().map(|it| (MemberId(it.id), DirectoryId(!it.id))).collect();
+    let bootstrap = BootstrapDecision { log, restored_from: None, disks };
     for (machine, member) in members.iter().enumerate() {
-        let record = DiskRecord {
+        let record = DirectoryIdentity {
             log: Some(log),
-            disks: founding.disks.clone(),
-            founding: Some(founding.clone()),
-            ..DiskRecord::new(DiskId(!member.id))
+            disks: bootstrap.disks.clone(),
+            bootstrap: Some(bootstrap.clone()),
+            ..DirectoryIdentity::new(DirectoryId(!member.id))
         };
         admit(site, machine, member, record, members.clone())?;
     }
     site.run_until(RETRY, |site| !site.members().is_empty()).map(drop)
 }
 
-/// `founders` is empty for a member that joins.
+/// `bootstrap_peers` is empty for a member that joins.
 fn admit(
     site: &mut NetworkSite,
     machine: usize,
     member: &Member,
-    record: DiskRecord,
-    founders: Vec<Member>,
+    record: DirectoryIdentity,
+    bootstrap_peers: Vec<Member>,
 ) -> Checked {
     let identity = MemberIdentity { cluster: ClusterId(1), member: MemberId(member.id) };
     let directory = &mut site.machines[machine].directory;
     directory.record = Some(record);
-    directory.membership =
-        Some(Membership { identity, is_founder: !founders.is_empty(), members: founders });
+    directory.membership = Some(Membership {
+        identity,
+        is_bootstrap_peer: !bootstrap_peers.is_empty(),
+        members: bootstrap_peers,
+    });
     site.start(machine, false)
 }
 
 fn member_at(members: &Members, address: HostAddress) -> Option<&Member> {
-    members.iter().find(|it| it.peer_ur_ls == [address.peer_url()])
+    members.iter().find(|it| it.peer_urls == [address.peer_url()])
 }
 
 /// Starts the machines that were added to the cluster, and have no data yet.
@@ -75,8 +78,11 @@ fn start_joiners(site: &mut NetworkSite) -> Checked {
             && !site.machines[machine].directory.has_data()
         {
             let disks = members.recorded().disks.clone();
-            let record =
-                DiskRecord { log: members.log(), disks, ..DiskRecord::new(DiskId(!member.id)) };
+            let record = DirectoryIdentity {
+                log: members.log(),
+                disks,
+                ..DirectoryIdentity::new(DirectoryId(!member.id))
+            };
             site.note("added members", machine);
             admit(site, machine, member, record, Vec::new())?;
         }
@@ -149,7 +155,7 @@ pub(super) fn record_address(
     address: HostAddress,
 ) -> Checked {
     let request =
-        MemberUpdateRequest { id: site.id(machine).0, peer_ur_ls: vec![address.peer_url()] };
+        MemberUpdateRequest { id: site.id(machine).0, peer_urls: vec![address.peer_url()] };
     let call = OperatorCall::new(Method::MemberUpdate, &request);
     let is_applied = |members: &Members| {
         member_at(members, address).is_some() || members.is_removed(MemberId(request.id))

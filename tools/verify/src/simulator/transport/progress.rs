@@ -33,7 +33,7 @@ pub(super) fn patience(site: &NetworkSite) -> Duration {
 pub(super) fn can_dial(site: &NetworkSite, from: usize, to: usize) -> bool {
     let (Some(server), Some(_)) = (site.server(from), site.server(to)) else { return false };
     let is_target = |member: &Member| {
-        member.id == site.id(to).0 && member.peer_ur_ls == [site.address(to).peer_url()]
+        member.id == site.id(to).0 && member.peer_urls == [site.address(to).peer_url()]
     };
     let members = server.process.view.members();
     let is_listed = match &site.machines[from].directory.membership {

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use urd_base::version::SUPPORTED_VERSIONS;
-use urd_member::admission::DiskRecord;
+use urd_member::admission::DirectoryIdentity;
 use urd_member::repair::RestartFacts;
 use urd_peer::{PeerTransport, TransportOptions};
 use urd_start::member_list;
-use urd_store::history::Mark;
+use urd_store::history::TermNonce;
 
 use super::checks::NetworkBug;
 use super::host::MachineHost;
@@ -51,14 +51,14 @@ pub(super) struct SimulatedServer {
     next_pass: Instant,
     /// When the server has to run again, unless its sockets have news before.
     pub(super) due: Instant,
-    shown_card: CardSummary,
+    shown_identity: IdentitySummary,
 }
 
 /// The parts of a card whose change makes the server show it again.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-struct CardSummary {
+struct IdentitySummary {
     disks: usize,
-    marks: [Option<Mark>; 2],
+    nonces: [Option<TermNonce>; 2],
     generation: u64,
     is_superseded: bool,
 }
@@ -73,8 +73,11 @@ impl SimulatedServer {
         let start_id = rng.u64(..);
         let (driver, entries) =
             drive(disk, directory.open(settings, forces, start_id)).expect("the disk has power")?;
-        let record =
-            DiskRecord::of_running(directory.record.clone(), own, driver.members().recorded());
+        let record = DirectoryIdentity::of_running(
+            directory.record.clone(),
+            own,
+            driver.members().recorded(),
+        );
         let peers = match driver.members().is_empty() {
             true => member_list::peers(membership.members.iter(), own),
             false => member_list::peers(driver.members().iter(), own),
@@ -101,7 +104,7 @@ impl SimulatedServer {
         transport.require_version(process.driver().required_version());
         process.world().peers.borrow_mut().transport = Some((own, Rc::clone(&transport)));
         Ok(Self {
-            shown_card: CardSummary::default(),
+            shown_identity: IdentitySummary::default(),
             next_tick: now + Duration::from_millis(rng.u64(1..100)),
             next_pass: now,
             due: now,
@@ -172,24 +175,24 @@ impl SimulatedServer {
         process.take_entries();
         let (effects, results) = process.take_effects();
         self.service.carry_out(effects, &self.transport);
-        self.update_card();
+        self.update_identity();
         Ok(results.replies)
     }
 
     /// Copies the store's ids to the record, and shows the card again if it has changed.
-    fn update_card(&mut self) {
+    fn update_identity(&mut self) {
         let published = self.process.published();
         let members = published.view.members();
         let recorded = members.recorded();
-        let summary = CardSummary {
+        let summary = IdentitySummary {
             disks: recorded.disks.len(),
-            marks: [recorded.marks.last().copied(), published.unapplied_marks.last().copied()],
+            nonces: [recorded.nonces.last().copied(), published.unapplied_nonces.last().copied()],
             generation: members.generation(),
             is_superseded: published.serving.is_superseded(),
         };
-        if std::mem::replace(&mut self.shown_card, summary) != summary {
+        if std::mem::replace(&mut self.shown_identity, summary) != summary {
             self.service.record.borrow_mut().update_from_store(recorded);
-            self.transport.show_card();
+            self.transport.show_identity();
         }
     }
 }

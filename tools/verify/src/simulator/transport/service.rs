@@ -15,13 +15,13 @@ use tokio::sync::{Mutex, oneshot};
 use urd_api::shard::Publication;
 use urd_base::ids::MemberId;
 use urd_base::version::SUPPORTED_VERSIONS;
-use urd_member::admission::{AddressHash, Card, DiskRecord, Whereabouts};
+use urd_member::admission::{AddressHash, DirectoryIdentity, HandshakeIdentity, Whereabouts};
 use urd_member::peer_request::PeerRequestKind;
 use urd_member::raft::message::snapshot_message;
 use urd_member::{MemberEvent, PeerEvent, snapshots};
 use urd_peer::{
-    DiskRecorded, DiskRecords, Handler, PeerRefusal, PeerTransport, RefusalReason, ResponseFuture,
-    SnapshotReader,
+    DirectoryRecorded, DirectoryRecords, Handler, PeerRefusal, PeerTransport, RefusalReason,
+    ResponseFuture, SnapshotReader,
 };
 use urd_store::storage::SnapshotExport;
 use urd_wal::disk::memory::MemoryDisk;
@@ -52,7 +52,7 @@ pub(super) struct MemberService {
     bug: Option<NetworkBug>,
     publication: Arc<Publication>,
     disk: MemoryDisk,
-    pub(super) record: RefCell<DiskRecord>,
+    pub(super) record: RefCell<DirectoryIdentity>,
     /// All peer URLs have names here, and the server shows no such address as verified.
     whereabouts: Whereabouts,
     /// When each peer's card has last disagreed.
@@ -75,7 +75,7 @@ impl MemberService {
         bug: Option<NetworkBug>,
         process: &Process,
         disk: MemoryDisk,
-        record: DiskRecord,
+        record: DirectoryIdentity,
     ) -> Rc<Self> {
         let advertised =
             Some(AddressHash::of(&[host.network.interface(host.machine).address.peer_url()]));
@@ -103,7 +103,7 @@ impl MemberService {
         let mut conflicts = self.conflicts.borrow_mut();
         conflicts.retain(|_, at| self.host.executor.now() < *at + CONFLICT_TIME);
         peers.conflicts = conflicts.keys().copied().collect();
-        peers.disks = self.record.borrow().card(self.own, Default::default()).disks;
+        peers.disks = self.record.borrow().handshake_identity(self.own, Default::default()).disks;
     }
 
     fn push(&self, input: impl FnOnce(&mut Process) + 'static) {
@@ -253,20 +253,36 @@ impl Handler for MemberService {
     }
 }
 
-impl DiskRecords for MemberService {
-    fn card(&self) -> Card {
-        self.record.borrow().running_card(self.own, &self.publication.load(), self.whereabouts)
+impl DirectoryRecords for MemberService {
+    fn handshake_identity(&self) -> HandshakeIdentity {
+        self.record.borrow().running_identity(self.own, &self.publication.load(), self.whereabouts)
     }
 
-    fn meet(&self, peer: MemberId, card: &Card, is_at_recorded_address: bool) {
-        let own_card = self.card();
-        if self.bug != Some(NetworkBug::IgnoreRecovery) || own_card.log == card.log {
-            self.record.borrow_mut().encounters.meet(&own_card, peer, card, is_at_recorded_address);
+    fn meet(
+        &self,
+        peer: MemberId,
+        handshake_identity: &HandshakeIdentity,
+        is_at_recorded_address: bool,
+    ) {
+        let own_identity = self.handshake_identity();
+        if self.bug != Some(NetworkBug::IgnoreRecovery)
+            || own_identity.log == handshake_identity.log
+        {
+            self.record.borrow_mut().encounters.meet(
+                &own_identity,
+                peer,
+                handshake_identity,
+                is_at_recorded_address,
+            );
         }
     }
 
-    fn record_peer_disk(self: Rc<Self>, peer: MemberId, card: &Card) -> DiskRecorded {
-        self.record.borrow_mut().record_peer_disk(peer, card);
+    fn record_peer_disk(
+        self: Rc<Self>,
+        peer: MemberId,
+        handshake_identity: &HandshakeIdentity,
+    ) -> DirectoryRecorded {
+        self.record.borrow_mut().record_peer_disk(peer, handshake_identity);
         self.conflicts.borrow_mut().remove(&peer);
         Box::pin(ready(Ok(())))
     }

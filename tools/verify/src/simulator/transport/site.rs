@@ -178,7 +178,7 @@ impl NetworkSite {
         }
         // A member that has joined asks for the list of members at each start, in case it has no snapshot yet.
         if let Some(joined) =
-            own.directory.membership.as_mut().filter(|it| !it.is_founder && own.is_sound)
+            own.directory.membership.as_mut().filter(|it| !it.is_bootstrap_peer && own.is_sound)
         {
             joined.members = self.ledger.members.to_vec();
         }

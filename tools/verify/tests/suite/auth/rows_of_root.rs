@@ -27,8 +27,8 @@ pub(super) fn member_remove() -> Vec<DescribedRequest> {
 }
 
 pub(super) fn member_update() -> Vec<DescribedRequest> {
-    let peer_ur_ls = vec!["http://127.0.0.1:1".to_owned()];
-    vec![("an unknown member", Raw::new(&pb::MemberUpdateRequest { id: STRANGER, peer_ur_ls }))]
+    let peer_urls = vec!["http://127.0.0.1:1".to_owned()];
+    vec![("an unknown member", Raw::new(&pb::MemberUpdateRequest { id: STRANGER, peer_urls }))]
 }
 
 pub(super) fn member_promote() -> Vec<DescribedRequest> {

@@ -74,7 +74,7 @@ async fn ask(client: &mut Client, row: &RequestRow, peer: &str) -> String {
         _ if row.path == Method::MemberAdd.path() => {
             // The member's own address is in use, so nothing changes.
             let request = pb::MemberAddRequest {
-                peer_ur_ls: vec![format!("http://{peer}")],
+                peer_urls: vec![format!("http://{peer}")],
                 ..Default::default()
             };
             client.call(row.path, Raw::new(&request)).await.map(ok)

@@ -46,7 +46,7 @@ impl Lab {
     async fn set_url(&self, name: &str, url: &str) {
         let status = self.cluster.status(name).await.expect("it answers");
         let id = status.header.expect("every answer has a header").member_id;
-        let request = pb::MemberUpdateRequest { id, peer_ur_ls: vec![url.to_owned()] };
+        let request = pb::MemberUpdateRequest { id, peer_urls: vec![url.to_owned()] };
         let path = "/etcdserverpb.Cluster/MemberUpdate";
         let _: pb::MemberUpdateResponse = self.cluster.change(name, path, request).await;
     }

@@ -78,7 +78,7 @@ async fn requests_without_a_majority_get_an_error() {
     assert_eq!((refused.code(), refused.message()), (Code::Unavailable, "etcdserver: no leader"));
     // Adding a member fails at once too, as only a leader can check whether it is allowed.
     let request = pb::MemberAddRequest {
-        peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()],
+        peer_urls: vec!["http://127.0.0.1:1".to_owned()],
         ..Default::default()
     };
     let path = "/etcdserverpb.Cluster/MemberAdd";
@@ -146,6 +146,6 @@ async fn a_removed_member_ends_again_unless_it_is_forced_to_continue() {
     let path = "/etcdserverpb.Cluster/MemberList";
     let members: pb::MemberListResponse =
         client.call(path, pb::MemberListRequest::default()).await.expect("members");
-    let urls: Vec<_> = members.members.iter().map(|member| member.peer_ur_ls.len()).collect();
+    let urls: Vec<_> = members.members.iter().map(|member| member.peer_urls.len()).collect();
     assert_eq!(urls, [1]);
 }

@@ -91,7 +91,7 @@ fn unpack(archive: &str, name: &str, directory: &Path) {
 /// learners that promote themselves.
 async fn expect_no_auto_promotion(client: &mut Client) {
     let request = pb::MemberAddRequest {
-        peer_ur_ls: vec!["http://127.0.0.1:45109".to_owned()],
+        peer_urls: vec!["http://127.0.0.1:45109".to_owned()],
         is_learner: true,
         urd_auto_promote: true,
     };
@@ -193,8 +193,8 @@ async fn cluster(client: &mut Client, lines: &mut String) -> std::fmt::Result {
         .await
         .expect("list the members");
     for member in list.members {
-        let pb::Member { id, name, peer_ur_ls, is_learner, .. } = member;
-        writeln!(lines, "member {id:x} {name:?} {peer_ur_ls:?} learner {is_learner}")?;
+        let pb::Member { id, name, peer_urls, is_learner, .. } = member;
+        writeln!(lines, "member {id:x} {name:?} {peer_urls:?} learner {is_learner}")?;
     }
     for alarm in client.alarm(pb::AlarmRequest::default()).await.expect("list alarms").alarms {
         writeln!(lines, "alarm {:?} of {:x}", alarm.alarm(), alarm.member_id)?;

@@ -100,7 +100,7 @@ async fn members() -> Vec<String> {
     let list: pb::MemberListResponse = client.call(path, request).await.expect("list the members");
     let members = list.members.iter();
     let mut members: Vec<String> =
-        members.map(|member| format!("{}={}", member.name, member.peer_ur_ls.join(","))).collect();
+        members.map(|member| format!("{}={}", member.name, member.peer_urls.join(","))).collect();
     members.sort_unstable();
     members
 }

@@ -385,14 +385,14 @@ impl Cluster {
         let name = member.name.clone();
         let peer = member.peer_url();
         let request =
-            pb::MemberAddRequest { peer_ur_ls: vec![peer.clone()], is_learner, urd_auto_promote };
+            pb::MemberAddRequest { peer_urls: vec![peer.clone()], is_learner, urd_auto_promote };
         let answer: pb::MemberAddResponse =
             self.change(by, "/etcdserverpb.Cluster/MemberAdd", request).await;
         let new = answer.member.expect("the new member is in the answer");
         assert_eq!(new.urd_auto_promote, urd_auto_promote);
         let initial = answer.members.iter().flat_map(|member| {
             let name = if member.id == new.id { &name } else { &member.name };
-            member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
+            member.peer_urls.iter().map(move |url| format!("{name}={url}"))
         });
         let initial = initial.collect::<Vec<_>>().join(",");
         let place = self.place(&name);

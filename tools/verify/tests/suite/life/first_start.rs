@@ -113,7 +113,7 @@ async fn a_start_that_cannot_listen_stores_nothing() {
     let mut client = Client::connect(&server.endpoint()).await;
     let members: pb::MemberListResponse =
         client.call(MEMBER_LIST, pb::MemberListRequest::default()).await.expect("member list");
-    assert_eq!(members.members[0].peer_ur_ls, [format!("http://{}", server.peer_endpoint())]);
+    assert_eq!(members.members[0].peer_urls, [format!("http://{}", server.peer_endpoint())]);
 }
 
 /// After `kill -9` the old process may hold its files for a while.

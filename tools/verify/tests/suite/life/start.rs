@@ -30,8 +30,8 @@ async fn settings_are_accepted_in_every_form() {
             client.call(MEMBER_LIST, pb::MemberListRequest::default()).await.expect("member list");
         let member = members.members.first().expect("one member");
         assert_eq!(member.name, "member", "{form:?}");
-        assert_eq!(member.client_ur_ls, [format!("http://{}", server.endpoint())], "{form:?}");
-        assert_eq!(member.peer_ur_ls, [format!("http://{}", server.peer_endpoint())], "{form:?}");
+        assert_eq!(member.client_urls, [format!("http://{}", server.endpoint())], "{form:?}");
+        assert_eq!(member.peer_urls, [format!("http://{}", server.peer_endpoint())], "{form:?}");
         assert!(
             server.data_directory().is_dir(),
             "{form:?}: the data directory is where it was asked for"

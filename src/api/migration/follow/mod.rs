@@ -2,12 +2,12 @@
 //!
 //! ```text
 //! etcd ── Snapshot ──> temporary file ──> `copy`  ──┐
-//! etcd ── Watch ────────────────────────> `watch` ──┼─> `entries` ──> raft log ──> `store::mirror`
+//! etcd ── Watch ────────────────────────> `watch` ──┼─> `entries` ──> raft log ──> `store::migration`
 //! etcd ── leases, users, compactions ───> `rest`  ──┘
 //! ```
 //!
 //! [`run`] has a thread on each member, and works only on the leader. The progress is replicated
-//! ([`Mirror`](urd_store::mirror::Mirror)), so that a new leader continues where the log ends. After an error the copying
+//! ([`MigrationRecord`](urd_store::migration::MigrationRecord)), so that a new leader continues where the log ends. After an error the copying
 //! continues from the newest view.
 //!
 //! The copy starts again only if etcd has compacted revisions that are not copied yet. The store applies all changes of a
@@ -39,7 +39,7 @@ use urd_client::Client;
 use urd_formats::etcd::EtcdFileError;
 use urd_proto::etcdserverpb as pb;
 use urd_rpc::method::Method;
-use urd_store::mirror::{Begin, Change, Phase, Step};
+use urd_store::migration::{Begin, Change, Phase, Step};
 use urd_store::{Checked, Damage, View};
 
 use super::is_empty;
@@ -220,7 +220,8 @@ impl<M: MigratingMember> Follower<M> {
     /// After `Ok`, the caller calls again for the next phase.
     async fn run_phase(&self) -> Result<(), Interruption> {
         let view = self.member.view();
-        let Some(phase) = view.migration_record().map(|mirror| mirror.phase()) else {
+        let Some(phase) = view.migration_record().map(|migration_record| migration_record.phase())
+        else {
             return if is_finished(&view) { Ok(()) } else { self.begin_migration(&view).await };
         };
         // A view pins memory and files, and this cluster may follow its source for an unlimited time.
@@ -378,7 +379,7 @@ mod tests {
     use urd_proto::authpb::User;
     use urd_store::Store;
     use urd_store::command::{Batch, BatchBuilder, Command};
-    use urd_store::mirror::{Changes, Copied, MirrorRequest, MirroredUsers};
+    use urd_store::migration::{Changes, Copied, MigratedUsers, MigrationRequest};
 
     use super::*;
 
@@ -429,11 +430,11 @@ mod tests {
             options: Some(Default::default()),
             ..User::default()
         };
-        let users = MirroredUsers { revision: 2, users: vec![ann], ..MirroredUsers::default() };
+        let users = MigratedUsers { revision: 2, users: vec![ann], ..MigratedUsers::default() };
         let mut store = Store::new();
         for step in [Step::Begin(Begin { cluster_id: 7 }), Step::Users(users)] {
             let mut batch = BatchBuilder::default();
-            batch.append_command(&Command::Mirror(MirrorRequest { step: Some(step) }));
+            batch.append_command(&Command::Migration(MigrationRequest { step: Some(step) }));
             let batch = Batch::decode(batch.finish()).unwrap();
             let index = Index(store.applied().0 + 1);
             store.apply(index, Term(1), &batch).unwrap().remove(0).unwrap();

@@ -7,7 +7,7 @@ use urd_base::error::Rejected;
 use urd_base::ids::Revision;
 use urd_engine::{ChangeId, Checked, Engine};
 
-use super::{Change, Changes, Mirror, checked_revision};
+use super::{Change, Changes, MigrationRecord, checked_revision};
 use crate::failure::RequestFailure;
 use crate::keys;
 use crate::meta::StoreMeta;
@@ -18,41 +18,41 @@ use crate::value::ValueForm;
 pub(super) fn accept_changes(
     engine: &mut Engine,
     meta: &mut StoreMeta,
-    mirror: &mut Mirror,
+    migration_record: &mut MigrationRecord,
     request: &Changes,
 ) -> Result<Vec<Change>, RequestFailure> {
     // The changes must directly follow the last copied revision. That rejects a request that was proposed twice, or after a lost
     // one.
-    if request.after != mirror.revision
+    if request.after != migration_record.revision
         || !are_valid_changes(Revision(request.after), &request.changes)
     {
-        return Err(Rejected::MirrorMismatch.into());
+        return Err(Rejected::MigrationMismatch.into());
     }
     // A first part begins the revision anew, so drop the parts that an interrupted attempt has stored.
     if request.part == 0 {
-        drop_staged_parts(engine, mirror)?;
+        drop_staged_parts(engine, migration_record)?;
     }
     // `staged` counts the stored parts of the current revision, so it is the number of the part that must come next.
-    if request.part != mirror.staged {
-        return Err(Rejected::MirrorMismatch.into());
+    if request.part != migration_record.staged {
+        return Err(Rejected::MigrationMismatch.into());
     }
     if request.has_more {
-        let key = keys::staged_part(mirror.staged);
+        let key = keys::staged_part(migration_record.staged);
         engine.insert(&key, &request.encode_to_vec())?;
-        mirror.staged += 1;
+        migration_record.staged += 1;
         return Ok(Vec::new());
     }
-    let changes = match mirror.staged {
+    let changes = match migration_record.staged {
         0 => request.changes.clone(),
-        _ => join_staged_parts(engine, mirror, request)?,
+        _ => join_staged_parts(engine, migration_record, request)?,
     };
-    drop_staged_parts(engine, mirror)?;
+    drop_staged_parts(engine, migration_record)?;
     if let Some(last) = changes.last() {
-        mirror.revision = last.revision;
+        migration_record.revision = last.revision;
         meta.revision = meta.revision.max(Revision(last.revision));
     }
-    // The source's newest known revision. The last copied one, `mirror.revision`, may lag behind it.
-    mirror.source_revision = request.source_revision.max(mirror.revision);
+    // The source's newest known revision. The last copied one, `migration_record.revision`, may lag behind it.
+    migration_record.source_revision = request.source_revision.max(migration_record.revision);
     Ok(changes)
 }
 
@@ -61,12 +61,12 @@ pub(super) fn accept_changes(
 /// completely copied before.
 fn join_staged_parts(
     engine: &Engine,
-    mirror: &Mirror,
+    migration_record: &MigrationRecord,
     last_part: &Changes,
 ) -> Result<Vec<Change>, RequestFailure> {
     let mut changes = Vec::new();
     let mut pieces = Vec::new();
-    for part_number in 0..mirror.staged {
+    for part_number in 0..migration_record.staged {
         let record = engine.get(&keys::staged_part(part_number))?.map(Bytes::copy_from_slice);
         let record = record.expect("invariant: each staged part has its record");
         let part = Changes::decode(record).expect("invariant: it was written here");
@@ -79,19 +79,22 @@ fn join_staged_parts(
         let large_changes = Changes::decode(Bytes::from(pieces)).ok().map(|it| it.changes);
         let is_plain = |change: &Change| change.form == ValueForm::Plain as u32;
         let large_changes = large_changes.filter(|it| it.iter().all(is_plain));
-        changes.extend(large_changes.ok_or(Rejected::MirrorMismatch)?);
+        changes.extend(large_changes.ok_or(Rejected::MigrationMismatch)?);
         changes.sort_by_key(Change::id);
     }
     if are_valid_changes(Revision(last_part.after), &changes) {
         Ok(changes)
     } else {
-        Err(Rejected::MirrorMismatch.into())
+        Err(Rejected::MigrationMismatch.into())
     }
 }
 
-/// Removes the stored parts of a copied revision that spans several raft entries, and resets their count in `mirror`.
-pub(super) fn drop_staged_parts(engine: &mut Engine, mirror: &mut Mirror) -> Checked<()> {
-    for part in 0..std::mem::take(&mut mirror.staged) {
+/// Removes the stored parts of a copied revision that spans several raft entries, and resets their count in `migration_record`.
+pub(super) fn drop_staged_parts(
+    engine: &mut Engine,
+    migration_record: &mut MigrationRecord,
+) -> Checked<()> {
+    for part in 0..std::mem::take(&mut migration_record.staged) {
         engine.remove(&keys::staged_part(part))?;
     }
     Ok(())

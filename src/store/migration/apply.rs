@@ -15,15 +15,15 @@ use urd_engine::{Checked, Engine};
 
 use super::staging::{accept_changes, drop_staged_parts};
 use super::{
-    Begin, Change, Clear, End, Finish, Hold, Leases, Mirror, MirrorRequest, MirroredCompaction,
-    Phase, Release, SetPhase, Source, SourceSnapshot, StandbyFailover, Step, TakeOver,
-    UnwrittenChanges, checked_revision,
+    Begin, Change, Clear, End, Finish, Hold, Leases, MigratedCompaction, MigrationRecord,
+    MigrationRequest, Phase, Release, SetPhase, Source, SourceSnapshot, StandbyFailover, Step,
+    TakeOver, UnwrittenChanges, checked_revision,
 };
 use crate::auth;
 use crate::compactions::Compactions;
 use crate::failure::RequestFailure;
 use crate::history::Identify;
-use crate::keys::{self, LEASE_HOLD_KEY, MIRROR_KEY, SOURCE_KEY};
+use crate::keys::{self, LEASE_HOLD_KEY, MIGRATION_KEY, SOURCE_KEY};
 use crate::lease::{self, Lease, LeaseChange};
 use crate::meta::{NOT_COMPACTED, StoreMeta};
 use crate::mvcc::{KeyWriter, Scratch};
@@ -52,7 +52,7 @@ impl Migrator<'_> {
     /// Applies a migration step until `work` is spent. `unwritten` keeps the key changes that are left for the next call.
     pub(crate) fn apply(
         &mut self,
-        request: &MirrorRequest,
+        request: &MigrationRequest,
         unwritten: &mut UnwrittenChanges,
         work: &mut usize,
     ) -> Poll<Result<(), RequestFailure>> {
@@ -64,55 +64,63 @@ impl Migrator<'_> {
         self.write_changes(unwritten, work).map_err(RequestFailure::from)
     }
 
-    /// Applies a migration step, except for its key changes: it leaves those in `unwritten`, for the caller to write. `mirror` is
+    /// Applies a migration step, except for its key changes: it leaves those in `unwritten`, for the caller to write. `migration_record` is
     /// a copy of the migration's progress record, which is stored at the end. Three steps end the migration instead: `Finish`
     /// with a complete copy, `Failover` if the source is lost, and `TakeOver`, which does either and also records in the data's
     /// lineage that they have left the source.
     fn apply_step(
         &mut self,
-        request: &MirrorRequest,
+        request: &MigrationRequest,
         unwritten: &mut UnwrittenChanges,
     ) -> Result<(), RequestFailure> {
-        let step = request.step.as_ref().ok_or(Rejected::MirrorMismatch)?;
-        let mut mirror = match (step, self.migration_record()) {
+        let step = request.step.as_ref().ok_or(Rejected::MigrationMismatch)?;
+        let mut migration_record = match (step, self.migration_record()) {
             // `Release` allows copied leases to expire. It comes after the migration's end, when there is no progress record.
             (Step::Release(request), _) => return self.release_leases(request),
             (Step::Begin(request), _) => self.begin_or_resume(*request)?,
-            (_, Some(mirror)) if mirror.phase() != Phase::Aborted => *mirror,
+            (_, Some(migration_record)) if migration_record.phase() != Phase::Aborted => {
+                *migration_record
+            }
             _ => return Err(Rejected::NotMigrating.into()),
         };
         match step {
             Step::Begin(_) | Step::Release(_) => {}
-            Step::Snapshot(request) => self.begin_snapshot(&mut mirror, *request)?,
+            Step::Snapshot(request) => self.begin_snapshot(&mut migration_record, *request)?,
             Step::Changes(request) => {
-                let changes =
-                    accept_changes(self.engine, &mut self.state.meta, &mut mirror, request)?;
+                let changes = accept_changes(
+                    self.engine,
+                    &mut self.state.meta,
+                    &mut migration_record,
+                    request,
+                )?;
                 *unwritten = changes.into_iter();
             }
-            Step::Copied(_) => self.end_copying(&mut mirror)?,
+            Step::Copied(_) => self.end_copying(&mut migration_record)?,
             Step::Leases(request) => copy_leases(self.engine, self.index, request)?,
             Step::Users(request) => {
                 auth::replace(self.engine, &mut self.state.auth, self.auth_changes, request)?;
                 // `is_marked` asks to record that the source's users are copied.
-                mirror.has_users |= request.is_marked;
+                migration_record.has_users |= request.is_marked;
             }
-            Step::Compaction(request) => self.copy_compaction(&mirror, *request)?,
-            Step::Clear(request) => self.clear_copy(&mut mirror, *request)?,
-            Step::SetPhase(request) => set_phase(&mut mirror, *request)?,
+            Step::Compaction(request) => self.copy_compaction(&migration_record, *request)?,
+            Step::Clear(request) => self.clear_copy(&mut migration_record, *request)?,
+            Step::SetPhase(request) => set_phase(&mut migration_record, *request)?,
             // Settled: the copied compactions, leases and users match those of the source, which takes no more writes.
-            Step::Settled(_) if mirror.phase() == Phase::Switching => mirror.is_settled = true,
-            Step::Settled(_) => return Err(Rejected::MirrorMismatch.into()),
+            Step::Settled(_) if migration_record.phase() == Phase::Switching => {
+                migration_record.is_settled = true
+            }
+            Step::Settled(_) => return Err(Rejected::MigrationMismatch.into()),
             Step::Source(request) => record_source(self.engine, request)?,
-            Step::TakeOver(request) => return self.take_over(&mut mirror, *request),
-            Step::Finish(request) => return self.finish_migration(&mirror, *request),
-            Step::Failover(request) => return self.fail_over(&mut mirror, *request),
+            Step::TakeOver(request) => return self.take_over(&mut migration_record, *request),
+            Step::Finish(request) => return self.finish_migration(&migration_record, *request),
+            Step::Failover(request) => return self.fail_over(&mut migration_record, *request),
         }
-        self.store_progress(mirror)?;
+        self.store_progress(migration_record)?;
         Ok(())
     }
 
-    fn migration_record(&self) -> Option<&Mirror> {
-        self.state.mirror.as_deref()
+    fn migration_record(&self) -> Option<&MigrationRecord> {
+        self.state.migration_record.as_deref()
     }
 
     /// Keeps all leases that exist now from expiring, since the etcd cluster `cluster_id` may still renew them.
@@ -145,15 +153,20 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// Ends the migration whose progress is `mirror`: with a complete copy (finish), or because the source is lost (failover).
+    /// Ends the migration whose progress is `migration_record`: with a complete copy (finish), or because the source is lost (failover).
     /// From here on, this cluster's changes are not the source's. So it adds a new id (timeline) to the history, the list of
     /// clusters that have had the data, unless neither cluster has such a list.
-    fn take_over(&mut self, mirror: &mut Mirror, request: TakeOver) -> Result<(), RequestFailure> {
-        let timeline = Timeline::unless_zero(request.timeline).ok_or(Rejected::MirrorMismatch)?;
-        let next_history = self.branched_history(timeline, Revision(mirror.revision))?;
-        match request.end.ok_or(Rejected::MirrorMismatch)? {
-            End::Finish(request) => self.finish_migration(mirror, request)?,
-            End::Failover(request) => self.fail_over(mirror, request)?,
+    fn take_over(
+        &mut self,
+        migration_record: &mut MigrationRecord,
+        request: TakeOver,
+    ) -> Result<(), RequestFailure> {
+        let timeline =
+            Timeline::unless_zero(request.timeline).ok_or(Rejected::MigrationMismatch)?;
+        let next_history = self.branched_history(timeline, Revision(migration_record.revision))?;
+        match request.end.ok_or(Rejected::MigrationMismatch)? {
+            End::Finish(request) => self.finish_migration(migration_record, request)?,
+            End::Failover(request) => self.fail_over(migration_record, request)?,
         }
         if let Some(next_history) = next_history {
             // `Identify` is a compare-and-swap of the history. Here it expects the stored history, so it always matches.
@@ -185,13 +198,17 @@ impl Migrator<'_> {
     }
 
     /// Ends a migration whose copy is complete. On request, keeps the copied leases from expiring while etcd may renew them.
-    fn finish_migration(&mut self, mirror: &Mirror, request: Finish) -> Result<(), RequestFailure> {
+    fn finish_migration(
+        &mut self,
+        migration_record: &MigrationRecord,
+        request: Finish,
+    ) -> Result<(), RequestFailure> {
         // A settled copy has the source's leases, users and compactions. It also needs the source's final revision.
-        if !mirror.is_settled || mirror.revision != request.revision {
-            return Err(Rejected::MirrorMismatch.into());
+        if !migration_record.is_settled || migration_record.revision != request.revision {
+            return Err(Rejected::MigrationMismatch.into());
         }
         if request.holds_leases {
-            self.begin_hold(mirror.cluster_id)?;
+            self.begin_hold(migration_record.cluster_id)?;
         }
         self.remove_progress()?;
         Ok(())
@@ -201,8 +218,8 @@ impl Migrator<'_> {
     /// that any lease may have changed.
     fn remove_progress(&mut self) -> Checked<()> {
         self.engine.remove(SOURCE_KEY)?;
-        self.engine.remove(MIRROR_KEY)?;
-        self.state.mirror = None;
+        self.engine.remove(MIGRATION_KEY)?;
+        self.state.migration_record = None;
         self.lease_changes.push(LeaseChange::Replaced);
         Ok(())
     }
@@ -211,28 +228,29 @@ impl Migrator<'_> {
     /// earlier ones, so that each watch fails and no client keeps a lost change in its cache.
     fn fail_over(
         &mut self,
-        mirror: &mut Mirror,
+        migration_record: &mut MigrationRecord,
         request: StandbyFailover,
     ) -> Result<(), RequestFailure> {
-        let is_complete = mirror.phase() != Phase::Copying && mirror.revision == request.revision;
+        let is_complete = migration_record.phase() != Phase::Copying
+            && migration_record.revision == request.revision;
         if !is_complete {
-            return Err(Rejected::MirrorMismatch.into());
+            return Err(Rejected::MigrationMismatch.into());
         }
         let raised_revision =
             checked_revision(request.raised).filter(|it| *it > self.state.meta.revision);
-        let raised_revision = raised_revision.ok_or(Rejected::MirrorMismatch)?;
+        let raised_revision = raised_revision.ok_or(Rejected::MigrationMismatch)?;
         self.state.meta.revision = raised_revision;
         // Drop the stored parts of a revision that spans several raft entries: its last part will never arrive.
-        drop_staged_parts(self.engine, mirror)?;
+        drop_staged_parts(self.engine, migration_record)?;
         self.remove_progress()?;
         Ok(self.compact_and_cut_off_watchers(raised_revision)?)
     }
 
     /// Stores the migration's progress record, if it has changed.
-    fn store_progress(&mut self, mirror: Mirror) -> Checked<()> {
-        if self.migration_record() != Some(&mirror) {
-            self.engine.insert(MIRROR_KEY, &mirror.encode_to_vec())?;
-            self.state.mirror = Some(Arc::new(mirror));
+    fn store_progress(&mut self, migration_record: MigrationRecord) -> Checked<()> {
+        if self.migration_record() != Some(&migration_record) {
+            self.engine.insert(MIGRATION_KEY, &migration_record.encode_to_vec())?;
+            self.state.migration_record = Some(Arc::new(migration_record));
         }
         Ok(())
     }
@@ -240,11 +258,15 @@ impl Migrator<'_> {
     /// Returns the progress record of a new migration, or that of the running one if it copies the same cluster. A new one needs
     /// a store without keys, leases and users. It has seen no snapshot of the source yet, and so knows no compacted revision of
     /// one.
-    fn begin_or_resume(&mut self, request: Begin) -> Result<Mirror, RequestFailure> {
-        if let Some(mirror) = self.migration_record() {
-            let is_same_migration =
-                mirror.cluster_id == request.cluster_id && mirror.phase() != Phase::Aborted;
-            return if is_same_migration { Ok(*mirror) } else { Err(Rejected::NotEmpty.into()) };
+    fn begin_or_resume(&mut self, request: Begin) -> Result<MigrationRecord, RequestFailure> {
+        if let Some(migration_record) = self.migration_record() {
+            let is_same_migration = migration_record.cluster_id == request.cluster_id
+                && migration_record.phase() != Phase::Aborted;
+            return if is_same_migration {
+                Ok(*migration_record)
+            } else {
+                Err(Rejected::NotEmpty.into())
+            };
         }
         let mut leases = TableScan::new(self.engine, keys::LEASES_BEGIN, keys::parse_lease_key)?;
         let has_leases = leases.try_next()?.is_some();
@@ -258,10 +280,10 @@ impl Migrator<'_> {
         self.remove_all_keys()?;
         // From now on the source expires the leases, so the leader must reset its timers.
         self.lease_changes.push(LeaseChange::Replaced);
-        Ok(Mirror {
+        Ok(MigrationRecord {
             cluster_id: request.cluster_id,
             snapshot_compacted: NOT_COMPACTED.0,
-            ..Mirror::default()
+            ..MigrationRecord::default()
         })
     }
 
@@ -269,24 +291,24 @@ impl Migrator<'_> {
     /// far.
     fn begin_snapshot(
         &mut self,
-        mirror: &mut Mirror,
+        migration_record: &mut MigrationRecord,
         request: SourceSnapshot,
     ) -> Result<(), Rejected> {
         let SourceSnapshot { revision, compacted } = request;
         let is_valid = super::checked_revision(revision).is_some() && compacted <= revision;
-        let is_copying = mirror.phase() == Phase::Copying;
-        if !is_copying || !is_valid || !mirror.can_continue_from(request) {
-            return Err(Rejected::MirrorMismatch);
+        let is_copying = migration_record.phase() == Phase::Copying;
+        if !is_copying || !is_valid || !migration_record.can_continue_from(request) {
+            return Err(Rejected::MigrationMismatch);
         }
-        // `mirror.revision` is the last revision copied so far, or 0. Copying ends at `snapshot_revision`, which must not go back
+        // `migration_record.revision` is the last revision copied so far, or 0. Copying ends at `snapshot_revision`, which must not go back
         // if a resumed copy gets an older snapshot, as from a lagging member of the source.
-        mirror.snapshot_revision = revision.max(mirror.revision);
-        mirror.snapshot_compacted = compacted;
+        migration_record.snapshot_revision = revision.max(migration_record.revision);
+        migration_record.snapshot_compacted = compacted;
         // The newest revision that the source is known to have.
-        mirror.source_revision = mirror.source_revision.max(revision);
+        migration_record.source_revision = migration_record.source_revision.max(revision);
         // An empty store has revision 1.
-        if self.state.meta.revision > Revision(mirror.revision.max(1)) {
-            // The store is ahead only if copied keys were deleted to start over, which resets just `mirror.revision`. Advance to
+        if self.state.meta.revision > Revision(migration_record.revision.max(1)) {
+            // The store is ahead only if copied keys were deleted to start over, which resets just `migration_record.revision`. Advance to
             // the snapshot's revisions, so that watchers that missed changes get a compaction error.
             self.state.meta.revision = self.state.meta.revision.max(Revision(revision));
             self.compact_and_cut_off_watchers(Revision(compacted))?;
@@ -337,18 +359,20 @@ impl Migrator<'_> {
     }
 
     /// Moves the migration from copying the source's snapshot to following its changes.
-    fn end_copying(&mut self, mirror: &mut Mirror) -> Result<(), Rejected> {
-        // `mirror.revision` is the last copied revision. It is negative while the copied data are being deleted to start over.
-        let is_copying = mirror.phase() == Phase::Copying && mirror.revision >= 0;
-        if !is_copying || mirror.revision > mirror.snapshot_revision {
-            return Err(Rejected::MirrorMismatch);
+    fn end_copying(&mut self, migration_record: &mut MigrationRecord) -> Result<(), Rejected> {
+        // `migration_record.revision` is the last copied revision. It is negative while the copied data are being deleted to start over.
+        let is_copying =
+            migration_record.phase() == Phase::Copying && migration_record.revision >= 0;
+        if !is_copying || migration_record.revision > migration_record.snapshot_revision {
+            return Err(Rejected::MigrationMismatch);
         }
         // Advance to the revision of the source's snapshot. The last copied change may be older, if later ones were compacted.
-        mirror.revision = mirror.snapshot_revision;
-        self.state.meta.revision = self.state.meta.revision.max(Revision(mirror.revision));
-        mirror.set_phase(Phase::Following);
+        migration_record.revision = migration_record.snapshot_revision;
+        self.state.meta.revision =
+            self.state.meta.revision.max(Revision(migration_record.revision));
+        migration_record.set_phase(Phase::Following);
         // The copy lacks the changes that the source had compacted when it made its snapshot.
-        self.compact_and_cut_off_watchers(Revision(mirror.snapshot_compacted))
+        self.compact_and_cut_off_watchers(Revision(migration_record.snapshot_compacted))
     }
 
     /// Compacts to `revision`, and at once keeps lagging watchers from reading earlier changes, since some may be missing. A
@@ -361,11 +385,13 @@ impl Migrator<'_> {
     /// Repeats a compaction of the source. Fails while its snapshot is being copied, or if that revision is not copied yet.
     fn copy_compaction(
         &mut self,
-        mirror: &Mirror,
-        request: MirroredCompaction,
+        migration_record: &MigrationRecord,
+        request: MigratedCompaction,
     ) -> Result<(), Rejected> {
-        if mirror.phase() == Phase::Copying || request.revision > mirror.revision {
-            return Err(Rejected::MirrorMismatch);
+        if migration_record.phase() == Phase::Copying
+            || request.revision > migration_record.revision
+        {
+            return Err(Rejected::MigrationMismatch);
         }
         self.compact_to(Revision(request.revision))
     }
@@ -380,24 +406,28 @@ impl Migrator<'_> {
 
     /// Removes the data that a migration has copied. The leader proposes this as a series of `Clear` requests. The first may
     /// already remove all keys, since clients cannot read during the series. The last also removes the leases.
-    fn clear_copy(&mut self, mirror: &mut Mirror, request: Clear) -> Result<(), RequestFailure> {
-        if !matches!(mirror.phase(), Phase::Copying | Phase::Following) {
-            return Err(Rejected::MirrorMismatch.into());
+    fn clear_copy(
+        &mut self,
+        migration_record: &mut MigrationRecord,
+        request: Clear,
+    ) -> Result<(), RequestFailure> {
+        if !matches!(migration_record.phase(), Phase::Copying | Phase::Following) {
+            return Err(Rejected::MigrationMismatch.into());
         }
         // `up_to` is only validated: earlier releases clear up to that revision in each step.
         if !request.is_last && checked_revision(request.up_to).is_none() {
-            return Err(Rejected::MirrorMismatch.into());
+            return Err(Rejected::MigrationMismatch.into());
         }
         // A revision that spans several raft entries is stored in parts until it is whole.
-        drop_staged_parts(self.engine, mirror)?;
+        drop_staged_parts(self.engine, migration_record)?;
         // This also removes the attachments of keys to leases.
         self.remove_all_keys()?;
         if request.is_last {
             self.engine.remove_range(keys::LEASES_BEGIN, keys::LEASES_END)?;
         }
-        mirror.set_phase(Phase::Copying);
+        migration_record.set_phase(Phase::Copying);
         // The copied revision is negative until the series ends, so that no copied change is accepted meanwhile.
-        mirror.revision = if request.is_last { 0 } else { -1 };
+        migration_record.revision = if request.is_last { 0 } else { -1 };
         Ok(())
     }
 
@@ -412,8 +442,8 @@ impl Migrator<'_> {
 /// Aborts a migration, or moves it between following the source and switching over from it. A switch has to compare leases, users
 /// and compactions with the source again, so `is_settled` is reset. Other steps begin and end the copying phase. An abort is
 /// final: `apply_step` refuses an aborted migration before it calls this function.
-fn set_phase(mirror: &mut Mirror, request: SetPhase) -> Result<(), Rejected> {
-    let is_allowed = match (mirror.phase(), request.phase()) {
+fn set_phase(migration_record: &mut MigrationRecord, request: SetPhase) -> Result<(), Rejected> {
+    let is_allowed = match (migration_record.phase(), request.phase()) {
         (_, Phase::Aborted) => true,
         (from, Phase::Following | Phase::Switching) => {
             matches!(from, Phase::Following | Phase::Switching)
@@ -421,12 +451,12 @@ fn set_phase(mirror: &mut Mirror, request: SetPhase) -> Result<(), Rejected> {
         (_, Phase::Copying) => false,
     };
     if !is_allowed {
-        return Err(Rejected::MirrorMismatch);
+        return Err(Rejected::MigrationMismatch);
     }
-    mirror.phase = request.phase;
-    mirror.is_settled = false;
-    if mirror.phase() == Phase::Switching {
-        mirror.switches += 1;
+    migration_record.phase = request.phase;
+    migration_record.is_settled = false;
+    if migration_record.phase() == Phase::Switching {
+        migration_record.switches += 1;
     }
     Ok(())
 }
@@ -435,10 +465,10 @@ fn set_phase(mirror: &mut Mirror, request: SetPhase) -> Result<(), Rejected> {
 /// data's lineage, with a random timeline id for each founding, restore or take-over. This cluster will continue it when the
 /// migration ends.
 fn record_source(engine: &mut Engine, source: &Source) -> Result<(), RequestFailure> {
-    let history = source.history().ok_or(Rejected::MirrorMismatch)?;
+    let history = source.history().ok_or(Rejected::MigrationMismatch)?;
     // `PENDING` is the placeholder timeline of restored data whose cluster is not formed yet.
     if history.timeline == Timeline::PENDING || source.index().0 > NUMBER_MAX {
-        return Err(Rejected::MirrorMismatch.into());
+        return Err(Rejected::MigrationMismatch.into());
     }
     engine.insert(SOURCE_KEY, &source.encode_to_vec())?;
     Ok(())
@@ -447,15 +477,15 @@ fn record_source(engine: &mut Engine, source: &Source) -> Result<(), RequestFail
 /// Creates, updates and removes leases as a migration's source has them. New ones count as granted at raft index `index`. A lease
 /// that still has keys here stays, until a later request lists it again.
 fn copy_leases(engine: &mut Engine, index: Index, request: &Leases) -> Result<(), RequestFailure> {
-    let is_valid = |lease: &super::MirroredLease| {
+    let is_valid = |lease: &super::MigratedLease| {
         lease.id != Lease::NONE.0
             && (1..=LEASE_TTL_MAX).contains(&lease.ttl)
             && (0..=lease.ttl).contains(&lease.remaining)
     };
     if !request.set.iter().all(is_valid) {
-        return Err(Rejected::MirrorMismatch.into());
+        return Err(Rejected::MigrationMismatch.into());
     }
-    for &super::MirroredLease { id, ttl, remaining } in &request.set {
+    for &super::MigratedLease { id, ttl, remaining } in &request.set {
         let id = LeaseId(id);
         let granted = lease::find(engine, id)?.map_or(index, |lease| lease.granted);
         lease::insert(engine, id, &Lease { ttl, remaining, granted })?;

@@ -12,12 +12,12 @@ use std::collections::BTreeMap;
 
 use bytes::BufMut;
 use serde::{Deserialize, Serialize};
-use urd_base::history::{DiskId, LogId};
+use urd_base::history::{DirectoryId, LogId};
 use urd_base::ids::{Index, MemberId};
 use urd_base::numbers::{ByteReader, put_numbers};
-use urd_store::history::{MARKS_MAX, Mark};
+use urd_store::history::{TERM_NONCES_MAX, TermNonce};
 
-use super::marks::TermMarks;
+use super::nonces::TermNonces;
 use super::standing::Standing;
 
 /// Most disks on an encoded card. A cluster has one for each member that it has ever had.
@@ -25,10 +25,11 @@ const DISKS_MAX: usize = 2048;
 
 /// A member's log, and the disks that it knows, its own among them. A member of an earlier release has an empty card.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Card {
+pub struct HandshakeIdentity {
     pub log: Option<LogId>,
-    pub disks: BTreeMap<MemberId, DiskId>,
-    pub marks: TermMarks,
+    pub disks: BTreeMap<MemberId, DirectoryId>,
+    #[serde(rename = "marks")]
+    pub nonces: TermNonces,
     /// `None` before version 13, and while the member repairs its files.
     #[serde(skip)]
     pub standing: Option<Box<Standing>>,
@@ -36,24 +37,24 @@ pub struct Card {
 
 /// Why two members must not exchange messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CardMismatch {
+pub enum IdentityMismatch {
     /// They have different logs. `None` is a log that has no id yet.
     History { own: Option<LogId>, other: Option<LogId> },
     /// They have one log, and different entries at `index`, or before it.
     Fork { index: Index },
     /// They know different disks of `member`, which is a third one. So each may have committed entries that the other lacks.
-    Split { member: MemberId, own: DiskId, other: DiskId },
+    Split { member: MemberId, own: DirectoryId, other: DirectoryId },
     /// `member`, which is one of the two, has another disk than the other one knows.
-    Disk { member: MemberId, known: DiskId, found: DiskId },
+    Disk { member: MemberId, known: DirectoryId, found: DirectoryId },
 }
 
-impl Card {
+impl HandshakeIdentity {
     /// Most bytes of an encoded card.
     pub const BYTES_MAX: usize =
-        1 + LogId::BYTES + 4 + 16 * DISKS_MAX + 20 + 24 * MARKS_MAX + Standing::BYTES_MAX;
+        1 + LogId::BYTES + 4 + 16 * DISKS_MAX + 20 + 24 * TERM_NONCES_MAX + Standing::BYTES_MAX;
 
     /// Decides in a handshake whether the members `own_id` and `peer_id` may exchange messages. Their cards, `self` and
-    /// `peer_card`, must have the same id of the raft log, and the same disk id (the random id of a data directory) for each
+    /// `peer_identity`, must have the same id of the raft log, and the same disk id (the random id of a data directory) for each
     /// member that both know. Both get the same verdict.
     ///
     /// # Errors
@@ -62,28 +63,30 @@ impl Card {
         &self,
         own_id: MemberId,
         peer_id: MemberId,
-        peer_card: &Self,
-    ) -> Result<(), CardMismatch> {
-        if !may_be_same_log(self.log, peer_card.log) {
-            return Err(CardMismatch::History { own: self.log, other: peer_card.log });
+        peer_identity: &Self,
+    ) -> Result<(), IdentityMismatch> {
+        if !may_be_same_log(self.log, peer_identity.log) {
+            return Err(IdentityMismatch::History { own: self.log, other: peer_identity.log });
         }
         // A mark is a random number in a term's first entry. Different marks show that the logs have forked.
-        if let Some(index) = self.marks.fork(&peer_card.marks) {
-            return Err(CardMismatch::Fork { index });
+        if let Some(index) = self.nonces.fork(&peer_identity.nonces) {
+            return Err(IdentityMismatch::Fork { index });
         }
         // A mismatch in the disk of one of the two is only remembered, since a `Split` over a third member takes precedence.
         let mut verdict = Ok(());
-        for (&member, &peer_knows) in &peer_card.disks {
+        for (&member, &peer_knows) in &peer_identity.disks {
             let Some(&self_knows) = self.disks.get(&member) else { continue };
             if self_knows == peer_knows {
                 continue;
             }
             if member == own_id {
-                verdict = Err(CardMismatch::Disk { member, known: peer_knows, found: self_knows });
+                verdict =
+                    Err(IdentityMismatch::Disk { member, known: peer_knows, found: self_knows });
             } else if member == peer_id {
-                verdict = Err(CardMismatch::Disk { member, known: self_knows, found: peer_knows });
+                verdict =
+                    Err(IdentityMismatch::Disk { member, known: self_knows, found: peer_knows });
             } else {
-                return Err(CardMismatch::Split { member, own: self_knows, other: peer_knows });
+                return Err(IdentityMismatch::Split { member, own: self_knows, other: peer_knows });
             }
         }
         verdict
@@ -103,11 +106,14 @@ impl Card {
         for (member, disk) in disks {
             put_numbers(out, &[member.0, disk.0]);
         }
-        put_numbers(out, &[self.marks.applied, self.marks.term]);
-        let marks = &self.marks.newest[self.marks.newest.len().saturating_sub(MARKS_MAX)..];
-        out.put_u32_le(u32::try_from(marks.len()).expect("invariant: there are MARKS_MAX at most"));
-        for mark in marks {
-            put_numbers(out, &[mark.index, mark.term, mark.number]);
+        put_numbers(out, &[self.nonces.applied, self.nonces.term]);
+        let nonces =
+            &self.nonces.newest[self.nonces.newest.len().saturating_sub(TERM_NONCES_MAX)..];
+        out.put_u32_le(
+            u32::try_from(nonces.len()).expect("invariant: there are MARKS_MAX at most"),
+        );
+        for nonce in nonces {
+            put_numbers(out, &[nonce.index, nonce.term, nonce.number]);
         }
         if let Some(standing) = &self.standing {
             standing.encode(out);
@@ -127,13 +133,13 @@ impl Card {
         let mut disks = BTreeMap::new();
         for _ in 0..reader.u32()? {
             let [member, disk] = reader.numbers()?;
-            disks.insert(MemberId(member), DiskId::unless_zero(disk)?);
+            disks.insert(MemberId(member), DirectoryId::unless_zero(disk)?);
         }
         let [applied, term] = reader.numbers()?;
-        let mut newest_marks = Vec::new();
+        let mut newest_nonces = Vec::new();
         for _ in 0..reader.u32()? {
             let [index, term, number] = reader.numbers()?;
-            newest_marks.push(Mark { index, term, number });
+            newest_nonces.push(TermNonce { index, term, number });
         }
         let standing = match reader.unread {
             [] => None,
@@ -142,18 +148,18 @@ impl Card {
         Some(Self {
             log,
             disks,
-            marks: TermMarks { applied, term, newest: newest_marks },
+            nonces: TermNonces { applied, term, newest: newest_nonces },
             standing,
         })
     }
 }
 
 /// Whether two members can have the same log, judging by their ids of it. A member without an id matches only a log that got its
-/// id from an entry (`is_late`), since that member may not have the entry yet.
+/// id from an entry (`assigned_by_upgrade`), since that member may not have the entry yet.
 pub(super) fn may_be_same_log(one: Option<LogId>, other: Option<LogId>) -> bool {
     match (one, other) {
         (Some(one), Some(other)) => one == other,
-        (Some(log), None) | (None, Some(log)) => log.is_late,
+        (Some(log), None) | (None, Some(log)) => log.assigned_by_upgrade,
         (None, None) => true,
     }
 }
@@ -164,7 +170,7 @@ pub(super) fn describe_log(log: Option<LogId>) -> String {
     log.map_or_else(|| "data without an origin".to_owned(), |log| log.to_string())
 }
 
-impl CardMismatch {
+impl IdentityMismatch {
     /// Explains to an operator why this member, `own`, and `peer` exchange no messages, and how to go on. A disk is the id of a
     /// data directory.
     #[must_use]

@@ -6,7 +6,7 @@
 use urd_base::history::ClusterHistory;
 use urd_base::ids::{Index, Revision};
 use urd_base::version::Feature;
-use urd_store::mirror::{Source, Step};
+use urd_store::migration::{Source, Step};
 
 use super::{Follower, Interruption, MigratingMember, Position};
 

@@ -1,4 +1,4 @@
-//! After the switch, releases the [held](urd_store::mirror::Hold) leases that have expired at etcd, and reports the clients
+//! After the switch, releases the [held](urd_store::migration::Hold) leases that have expired at etcd, and reports the clients
 //! that are still connected to etcd.
 //!
 //! etcd cannot revoke an expired lease while its writes are stopped, but it does not renew it either. While etcd does not
@@ -11,10 +11,10 @@ use futures_lite::future::or;
 use tokio::time::{Instant, sleep};
 use urd_base::ids::LeaseId;
 use urd_base::throttle::Throttle;
-use urd_store::mirror::{Release, Step};
+use urd_store::migration::{Release, Step};
 
 use super::{Follower, Interruption, LEADER_CHECK_INTERVAL, MigratingMember, NEWEST};
-use crate::migrate::watchers;
+use crate::migration::watchers;
 
 /// Shortest pause between two checks whether the leases copied from etcd have expired there.
 const EXPIRY_POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -11,26 +11,27 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use urd_base::history::{DiskId, LogId};
+use urd_base::history::{DirectoryId, LogId};
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::MemberId;
 use urd_store::fingerprint::DataFingerprint;
 
 /// The beginning of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Founding {
+pub struct BootstrapDecision {
     pub log: LogId,
     /// The restored data with which the log begins. `None` if it begins without data.
-    pub seed: Option<DataFingerprint>,
+    #[serde(rename = "seed")]
+    pub restored_from: Option<DataFingerprint>,
     /// The disks of the founders that took part.
-    pub disks: BTreeMap<MemberId, DiskId>,
+    pub disks: BTreeMap<MemberId, DirectoryId>,
 }
 
 /// Orders the attempts of all proposers. No two proposers have the same disk, so no two attempts have the same ballot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
     pub round: u64,
-    pub proposer: DiskId,
+    pub proposer: DirectoryId,
 }
 
 /// A founder's promise and accepted founding. They must be durable before a response shows them.
@@ -39,7 +40,7 @@ pub struct Vote {
     /// The ids that the flags gave. A start with other flags founds another cluster, in which this vote does not count.
     pub identity: MemberIdentity,
     pub promised: Option<Ballot>,
-    pub accepted: Option<(Ballot, Founding)>,
+    pub accepted: Option<(Ballot, BootstrapDecision)>,
 }
 
 impl Vote {
@@ -53,12 +54,12 @@ impl Vote {
         self.promised = self.promised.max(Some(ballot));
     }
 
-    /// The second phase of a Paxos acceptor: accepts `founding`, the proposed beginning of the cluster's log, unless this founder
+    /// The second phase of a Paxos acceptor: accepts `bootstrap`, the proposed beginning of the cluster's log, unless this founder
     /// has promised a higher ballot.
-    pub(super) fn accept(&mut self, ballot: Ballot, founding: &Founding) {
+    pub(super) fn accept(&mut self, ballot: Ballot, bootstrap: &BootstrapDecision) {
         self.promise(ballot);
         if self.promised == Some(ballot) {
-            self.accepted = Some((ballot, founding.clone()));
+            self.accepted = Some((ballot, bootstrap.clone()));
         }
     }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 use urd_base::ids::Revision;
 use urd_base::limits::REQUEST_BYTES_MAX;
-use urd_store::mirror::{Change, Changes, Leases, MirroredLease, Step};
+use urd_store::migration::{Change, Changes, Leases, MigratedLease, Step};
 
 /// Most bytes of copied changes in one raft entry, unless a single revision is larger.
 const ENTRY_BYTES: usize = 1 << 20;
@@ -153,7 +153,7 @@ impl Iterator for ChangeEntries {
 
 /// The steps that create or update the leases `updated`, and remove those with the ids `removed_ids`.
 pub(super) fn lease_steps(
-    updated: &[MirroredLease],
+    updated: &[MigratedLease],
     removed_ids: &[i64],
 ) -> impl Iterator<Item = Step> {
     let updates = updated

@@ -1,29 +1,29 @@
-//! Writes a leader's [mark](crate::admission::TermMarks) into the first entry of its term.
+//! Writes a leader's [mark](crate::admission::TermNonces) into the first entry of its term.
 
 use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType};
 use urd_base::random::SplitMix64;
 use urd_base::version::Feature;
 use urd_store::command::{BatchBuilder, Command};
-use urd_store::history::{Identify, Mark};
+use urd_store::history::{Identify, TermNonce};
 use urd_wal::disk::Disk;
 
 use super::super::options::DriverOptions;
 use super::Driver;
 
-pub(super) struct Marking {
+pub(super) struct NonceSource {
     random: SplitMix64,
     /// The last term that this member has marked.
-    last_marked_term: u64,
+    last_term_with_nonce: u64,
 }
 
-impl Marking {
+impl NonceSource {
     /// Creates the source of marks: the random number that a leader puts into its term's first entry, by which peers notice
     /// forked logs.
     pub(super) fn new(options: &DriverOptions) -> Self {
         // `start_id` differs at each start of the process. Hash it first: a plain XOR could give two members the same seed.
         let seed = SplitMix64::new(options.start_id).draw() ^ options.member.0;
-        Self { random: SplitMix64::new(seed), last_marked_term: 0 }
+        Self { random: SplitMix64::new(seed), last_term_with_nonce: 0 }
     }
 }
 
@@ -33,11 +33,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     ///
     /// raft-rs begins a term with an empty entry, and has queued the appends for it. The mark becomes the data of that entry, so
     /// no log has an entry of the term without the mark.
-    pub(super) fn write_term_mark(&mut self) {
+    pub(super) fn write_term_nonce(&mut self) {
         let raft = &self.node.raw.raft;
         let term = raft.term;
         if raft.state != StateRole::Leader
-            || self.marking.last_marked_term == term
+            || self.nonce_source.last_term_with_nonce == term
             || !self.members().version().has(Feature::Histories)
         {
             return;
@@ -55,8 +55,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             return;
         }
         let index = self.node.last_index().0;
-        let mark = Mark { index, term, number: self.marking.random.draw() };
-        let data = BatchBuilder::of_command(&Command::Identify(Identify::of_mark(mark))).finish();
+        let nonce = TermNonce { index, term, number: self.nonce_source.random.draw() };
+        let data = BatchBuilder::of_command(&Command::Identify(Identify::of_nonce(nonce))).finish();
         let raft = &mut self.node.raw.raft;
         let unstable = &mut raft.r.raft_log.unstable;
         // The entry is changed in place, so raft-rs' count of its unstable bytes must follow.
@@ -68,6 +68,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
                 entry.data = data.clone();
             }
         }
-        self.marking.last_marked_term = term;
+        self.nonce_source.last_term_with_nonce = term;
     }
 }

@@ -13,9 +13,9 @@ use super::generator::{Generator, text};
 use super::{Feed, assert_sound, bytes, compact, delete, ok, put, range, txn_of};
 use crate::command::{Batch, BatchBuilder, Command, DecodeError};
 use crate::history::Identify;
-use crate::mirror::{
-    Begin, Change, Changes, Clear, Copied, End, Finish, Leases, MirrorRequest, MirroredCompaction,
-    MirroredLease, MirroredUsers, Phase, Release, SetPhase, Settled, Source, SourceSnapshot,
+use crate::migration::{
+    Begin, Change, Changes, Clear, Copied, End, Finish, Leases, MigratedCompaction, MigratedLease,
+    MigratedUsers, MigrationRequest, Phase, Release, SetPhase, Settled, Source, SourceSnapshot,
     StandbyFailover, Step, TakeOver,
 };
 use crate::record::LiveKeyValue;
@@ -25,7 +25,7 @@ use crate::{CommandOutcome, CommandResponse, View, auth, validate};
 const CLUSTER: u64 = 0xcdf8_181e_3277_30f3;
 
 fn step(step: Step) -> Command {
-    Command::Mirror(MirrorRequest { step: Some(step) })
+    Command::Migration(MigrationRequest { step: Some(step) })
 }
 
 fn begin() -> Command {
@@ -98,10 +98,10 @@ fn copy_changes(source: &View, copy: &mut Feed) {
     ok(copy.apply(&step(Step::Changes(changes))));
     let now = ttls(source);
     let before = ttls(&copy.view());
-    let set = now.iter().map(|(&id, &ttl)| MirroredLease { id, ttl, remaining: 0 }).collect();
+    let set = now.iter().map(|(&id, &ttl)| MigratedLease { id, ttl, remaining: 0 }).collect();
     let gone = before.into_keys().filter(|id| !now.contains_key(id)).collect();
     ok(copy.apply(&step(Step::Leases(Leases { set, gone }))));
-    let compaction = MirroredCompaction { revision: source.compacted().0 };
+    let compaction = MigratedCompaction { revision: source.compacted().0 };
     ok(copy.apply(&step(Step::Compaction(compaction))));
 }
 
@@ -111,7 +111,10 @@ fn follower() -> Feed {
     ok(copy.apply(&begin()));
     ok(copy.apply(&step(Step::Snapshot(SourceSnapshot { revision: 1, compacted: -1 }))));
     ok(copy.apply(&step(Step::Copied(Copied {}))));
-    assert_eq!(copy.store.migration_record().map(|mirror| mirror.phase()), Some(Phase::Following));
+    assert_eq!(
+        copy.store.migration_record().map(|migration_record| migration_record.phase()),
+        Some(Phase::Following)
+    );
     copy
 }
 
@@ -168,7 +171,7 @@ fn copy_until(source: &View, copy: &mut Feed, until: i64, rng: &mut fastrand::Rn
 
 fn leases_of(source: &View) -> Command {
     let set =
-        ttls(source).into_iter().map(|(id, ttl)| MirroredLease { id, ttl, remaining: 0 }).collect();
+        ttls(source).into_iter().map(|(id, ttl)| MigratedLease { id, ttl, remaining: 0 }).collect();
     step(Step::Leases(Leases { set, gone: Vec::new() }))
 }
 
@@ -195,7 +198,7 @@ fn a_copied_snapshot_gives_the_data_that_requests_give() {
             let snapshot = SourceSnapshot { revision, compacted };
             if !copy.store.migration_record().expect("it copies").can_continue_from(snapshot) {
                 let refused = copy.apply(&step(Step::Snapshot(snapshot)));
-                assert_eq!(refused, Err(Rejected::MirrorMismatch));
+                assert_eq!(refused, Err(Rejected::MigrationMismatch));
                 for (up_to, is_last) in [(revision / 2, false), (0, true)] {
                     ok(copy.apply(&step(Step::Clear(Clear { up_to, is_last }))));
                     assert_sound(&copy.view());
@@ -291,7 +294,7 @@ fn changes_that_do_not_follow_the_last_one_are_refused() {
     let mut apply = |message: Changes| copy.apply(&step(Step::Changes(message))).map(|_| ());
     let first = changes(1, vec![version(2, 0, "a"), version(3, 0, "b")]);
     assert_eq!(apply(first.clone()), Ok(()));
-    let refused = Err(Rejected::MirrorMismatch);
+    let refused = Err(Rejected::MigrationMismatch);
     assert_eq!(apply(first), refused, "twice");
     assert_eq!(apply(changes(4, vec![version(5, 0, "a")])), refused, "revision 4 is missing");
     assert_eq!(apply(changes(3, vec![version(3, 1, "a")])), refused);
@@ -316,12 +319,12 @@ fn a_revision_in_several_entries_appears_at_once() {
     ok(copy.apply(&part(0, true, version(2, 0, "lost"))));
     // The next leader does not know the last one's progress.
     ok(copy.apply(&part(0, true, version(2, 0, "a"))));
-    assert_eq!(copy.apply(&part(2, true, version(2, 2, "c"))), Err(Rejected::MirrorMismatch));
+    assert_eq!(copy.apply(&part(2, true, version(2, 2, "c"))), Err(Rejected::MigrationMismatch));
     ok(copy.apply(&part(1, true, version(2, 1, "b"))));
     let before = copy.view();
     assert_eq!((before.revision(), before.live_keys()), (Revision(1), 0));
     assert_sound(&before);
-    assert_eq!(copy.apply(&part(2, false, version(2, 1, "c"))), Err(Rejected::MirrorMismatch));
+    assert_eq!(copy.apply(&part(2, false, version(2, 1, "c"))), Err(Rejected::MigrationMismatch));
     ok(copy.apply(&part(2, false, version(2, 2, "c"))));
     let after = copy.view();
     assert_eq!((after.revision(), after.live_keys()), (Revision(2), 3));
@@ -347,7 +350,7 @@ fn a_change_in_pieces_takes_its_place_in_the_revision() {
     ok(copy.apply(&part(0, true, vec![version(2, 0, "a")], bytes(""))));
     ok(copy.apply(&part(1, true, Vec::new(), first)));
     let too_early = copy.apply(&part(2, false, Vec::new(), bytes("")));
-    assert_eq!(too_early, Err(Rejected::MirrorMismatch), "a piece is missing");
+    assert_eq!(too_early, Err(Rejected::MigrationMismatch), "a piece is missing");
     ok(copy.apply(&part(2, true, Vec::new(), second)));
     ok(copy.apply(&part(3, false, vec![version(2, 2, "c")], bytes(""))));
     let expected = [version(2, 0, "a"), version(2, 1, "b"), version(2, 2, "c")];
@@ -377,12 +380,15 @@ fn clients_write_only_before_and_after_a_migration() {
 
     ok(copy.apply(&step(Step::Changes(changes(1, vec![version(2, 0, "a")])))));
     let finish = |revision| step(Step::Finish(Finish { revision, holds_leases: false }));
-    assert_eq!(copy.apply(&finish(2)), Err(Rejected::MirrorMismatch), "etcd takes writes");
+    assert_eq!(copy.apply(&finish(2)), Err(Rejected::MigrationMismatch), "etcd takes writes");
     ok(copy.apply(&set_phase(Phase::Switching)));
-    assert_eq!(copy.apply(&finish(2)), Err(Rejected::MirrorMismatch), "leases may be missing");
-    assert_eq!(copy.store.migration_record().map(|mirror| mirror.switches), Some(1));
+    assert_eq!(copy.apply(&finish(2)), Err(Rejected::MigrationMismatch), "leases may be missing");
+    assert_eq!(
+        copy.store.migration_record().map(|migration_record| migration_record.switches),
+        Some(1)
+    );
     ok(copy.apply(&step(Step::Settled(Settled {}))));
-    assert_eq!(copy.apply(&finish(3)), Err(Rejected::MirrorMismatch), "a change is missing");
+    assert_eq!(copy.apply(&finish(3)), Err(Rejected::MigrationMismatch), "a change is missing");
     ok(copy.apply(&finish(2)));
     assert_eq!(copy.view().migration_record(), None);
     assert_eq!(copy.apply(&finish(2)), Err(Rejected::NotMigrating));
@@ -395,7 +401,7 @@ fn clients_write_only_before_and_after_a_migration() {
 #[test]
 fn copied_leases_are_held_until_they_are_released() {
     let mut copy = follower();
-    let set = [7, 8].map(|id| MirroredLease { id, ttl: 60, remaining: 0 }).to_vec();
+    let set = [7, 8].map(|id| MigratedLease { id, ttl: 60, remaining: 0 }).to_vec();
     ok(copy.apply(&step(Step::Leases(Leases { set, gone: Vec::new() }))));
     ok(copy.apply(&set_phase(Phase::Switching)));
     ok(copy.apply(&step(Step::Settled(Settled {}))));
@@ -428,15 +434,18 @@ fn a_take_over_branches_from_the_source_or_changes_nothing() {
     let source = ClusterHistory::new(Origin(3), Timeline(4));
     let mut copy = standby(&own);
     let log = copy.view().members().log();
-    assert_eq!(copy.apply(&step(Step::Source(Source::default()))), Err(Rejected::MirrorMismatch));
+    assert_eq!(
+        copy.apply(&step(Step::Source(Source::default()))),
+        Err(Rejected::MigrationMismatch)
+    );
     let pending = ClusterHistory::new(Origin(3), Timeline::PENDING);
     for invalid in [Source::new(&pending, Index(50)), Source::new(&source, Index(u64::MAX))] {
-        assert_eq!(copy.apply(&step(Step::Source(invalid))), Err(Rejected::MirrorMismatch));
+        assert_eq!(copy.apply(&step(Step::Source(invalid))), Err(Rejected::MigrationMismatch));
     }
     ok(copy.apply(&step(Step::Source(Source::new(&source, Index(50))))));
     assert_sound(&copy.view());
     let lost = |revision| take_over(End::Failover(StandbyFailover { revision, raised: 100 }));
-    assert_eq!(copy.apply(&lost(1)), Err(Rejected::MirrorMismatch));
+    assert_eq!(copy.apply(&lost(1)), Err(Rejected::MigrationMismatch));
     assert_eq!(copy.view().members().history(), Some(&own));
 
     ok(copy.apply(&lost(2)));
@@ -480,7 +489,7 @@ fn a_lease_stays_until_its_keys_are_deleted() {
     let leased = Change { lease: 7, ..version(2, 0, "a") };
     ok(copy.apply(&step(Step::Changes(changes(1, vec![leased])))));
     assert_eq!(ttls(&copy.view())[&7], urd_base::limits::LEASE_TTL_MAX, "not known yet");
-    let set = vec![MirroredLease { id: 7, ttl: 60, remaining: 5 }];
+    let set = vec![MigratedLease { id: 7, ttl: 60, remaining: 5 }];
     ok(copy.apply(&step(Step::Leases(Leases { set, gone: Vec::new() }))));
     assert_eq!(
         copy.view().lease(LeaseId(7)).unwrap().map(|it| (it.ttl, it.remaining)),
@@ -508,7 +517,7 @@ fn users_and_roles_are_replaced_as_a_whole() {
     let reader = authpb::Role { name: bytes("reader"), key_permission };
     let users = |users: Vec<authpb::User>, revision, is_enabled| {
         let roles = vec![reader.clone()];
-        step(Step::Users(MirroredUsers { is_enabled, revision, users, roles, is_marked: true }))
+        step(Step::Users(MigratedUsers { is_enabled, revision, users, roles, is_marked: true }))
     };
     let mut copy = follower();
     let root = user("root", "1", "root");
@@ -519,7 +528,7 @@ fn users_and_roles_are_replaced_as_a_whole() {
     assert_sound(&view);
 
     let refused = users(vec![user("ann", "2", "reader")], 10, true);
-    assert_eq!(copy.apply(&refused), Err(Rejected::MirrorMismatch), "enabled without root");
+    assert_eq!(copy.apply(&refused), Err(Rejected::MigrationMismatch), "enabled without root");
     ok(copy.apply(&users(vec![root, user("bob", "3", "reader")], 11, true)));
     assert_eq!(copy.store.auth_changes(), [auth::TokenChange::Logout { user: "ann".into() }]);
     assert!(copy.view().auth().user("ann").is_none());
@@ -534,5 +543,5 @@ fn the_first_release_does_not_open_a_checkpoint_of_a_migration() {
     let mut copy = follower();
     copy.view();
     assert_eq!(TreeFormat::of(&copy.store.publish()), TreeFormat::V2);
-    assert_eq!(ok(copy.apply(&begin())), CommandResponse::Mirror);
+    assert_eq!(ok(copy.apply(&begin())), CommandResponse::Migration);
 }

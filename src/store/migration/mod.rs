@@ -1,6 +1,6 @@
 //! A migration: the copy of another cluster's keys, leases and users, while this cluster follows that one.
 //!
-//! The leader reads from an etcd and proposes the data as [`MirrorRequest`]s. The store writes each change with the revision,
+//! The leader reads from an etcd and proposes the data as [`MigrationRequest`]s. The store writes each change with the revision,
 //! sub-revision, version and lease that etcd gave it, so both have the same `HashKV`. `apply` applies the requests.
 //!
 //! ```text
@@ -15,7 +15,7 @@
 //! TakeOver -> Finish or Failover, and a new timeline begins.
 //! ```
 //!
-//! **Progress** is a record in the tables ([`Mirror`]), so it always matches the data. [`Changes`] name the revision that they
+//! **Progress** is a record in the tables ([`MigrationRecord`]), so it always matches the data. [`Changes`] name the revision that they
 //! follow. A request that was proposed twice, or after a lost one, is rejected and changes nothing.
 //!
 //! **Clients' writes** are rejected with [`Rejected::Migrating`](urd_base::error::Rejected::Migrating) until the migration ends.
@@ -38,12 +38,12 @@ pub use self::source::Source;
 
 use super::compressed::compress_if_worthwhile;
 use super::fault::StoreFault;
-use super::keys::MIRROR_KEY;
+use super::keys::MIGRATION_KEY;
 use super::value::{StoredValue, ValueForm};
 
 /// Progress of a migration.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Mirror {
+pub struct MigrationRecord {
     /// The id of the copied cluster.
     #[prost(uint64, tag = "1")]
     pub cluster_id: u64,
@@ -66,7 +66,7 @@ pub struct Mirror {
     /// Counts the attempts to switch over from etcd: how often the phase became [`Phase::Switching`].
     #[prost(uint32, tag = "9")]
     pub switches: u32,
-    /// Whether the source's users are copied, so that it is known if authentication is enabled. See [`MirroredUsers::is_marked`].
+    /// Whether the source's users are copied, so that it is known if authentication is enabled. See [`MigratedUsers::is_marked`].
     #[prost(bool, tag = "10")]
     pub has_users: bool,
     /// Number of stored parts of a revision that spans several entries. They are applied when the last part arrives.
@@ -89,7 +89,7 @@ pub enum Phase {
 
 /// A step of the migration, proposed by the leader.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct MirrorRequest {
+pub struct MigrationRequest {
     /// The migration step to apply. `None` if this release does not know it.
     #[prost(oneof = "Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
     pub step: Option<Step>,
@@ -112,10 +112,10 @@ pub enum Step {
     Leases(Leases),
     /// Replaces all users and roles.
     #[prost(message, tag = "6")]
-    Users(MirroredUsers),
+    Users(MigratedUsers),
     /// Compacts the copy to the revision to which the source has compacted.
     #[prost(message, tag = "7")]
-    Compaction(MirroredCompaction),
+    Compaction(MigratedCompaction),
     /// Removes the data copied from the source cluster, so that copying can start over.
     #[prost(message, tag = "8")]
     Clear(Clear),
@@ -141,7 +141,7 @@ pub enum Step {
     TakeOver(TakeOver),
 }
 
-impl MirrorRequest {
+impl MigrationRequest {
     /// Whether the values of all key changes in this migration step have a known form and satisfy `is_valid`.
     pub(super) fn all_values_satisfy(&self, is_valid: impl Fn(StoredValue<'_>) -> bool) -> bool {
         let Some(Step::Changes(request)) = &self.step else { return true };
@@ -189,7 +189,7 @@ pub struct SourceSnapshot {
     pub compacted: i64,
 }
 
-impl Mirror {
+impl MigrationRecord {
     /// Whether copying can resume from the source's new `snapshot`: true unless the source has compacted changes that are not
     /// copied yet. If false, the copied data must be [cleared](Step::Clear) first.
     pub fn can_continue_from(&self, snapshot: SourceSnapshot) -> bool {
@@ -205,7 +205,7 @@ impl Mirror {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Changes {
-    /// The revision up to which the source must already be copied ([`Mirror::revision`]) for these key changes to apply.
+    /// The revision up to which the source must already be copied ([`MigrationRecord::revision`]) for these key changes to apply.
     #[prost(int64, tag = "1")]
     pub after: i64,
     /// Key changes from the source cluster, in the order of revisions and sub-revisions.
@@ -296,7 +296,7 @@ pub struct Copied {}
 pub struct Leases {
     /// The source cluster's leases to create or update in the copy.
     #[prost(message, repeated, tag = "1")]
-    pub set: Vec<MirroredLease>,
+    pub set: Vec<MigratedLease>,
     /// Ids of leases that the source no longer has. A lease that still has keys in the copy stays until a later step lists it
     /// again.
     #[prost(int64, repeated, tag = "2")]
@@ -304,7 +304,7 @@ pub struct Leases {
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct MirroredLease {
+pub struct MigratedLease {
     #[prost(int64, tag = "1")]
     pub id: i64,
     /// The granted TTL, in seconds.
@@ -317,7 +317,7 @@ pub struct MirroredLease {
 
 #[derive(Clone, PartialEq, prost::Message)]
 #[prost(skip_debug)]
-pub struct MirroredUsers {
+pub struct MigratedUsers {
     #[prost(bool, tag = "1")]
     pub is_enabled: bool,
     #[prost(uint64, tag = "2")]
@@ -327,15 +327,15 @@ pub struct MirroredUsers {
     pub users: Vec<authpb::User>,
     #[prost(message, repeated, tag = "4")]
     pub roles: Vec<authpb::Role>,
-    /// Whether to record in [`Mirror::has_users`] that the source's users are copied. Needs `Feature::MigrationHold`.
+    /// Whether to record in [`MigrationRecord::has_users`] that the source's users are copied. Needs `Feature::MigrationHold`.
     #[prost(bool, tag = "5")]
     pub is_marked: bool,
 }
 
 /// Prints a summary of the copied users, without their password hashes.
-impl std::fmt::Debug for MirroredUsers {
+impl std::fmt::Debug for MigratedUsers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("MirroredUsers")
+        f.debug_struct("MigratedUsers")
             .field("is_enabled", &self.is_enabled)
             .field("revision", &self.revision)
             .field("users", &self.users.len())
@@ -346,7 +346,7 @@ impl std::fmt::Debug for MirroredUsers {
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct MirroredCompaction {
+pub struct MigratedCompaction {
     #[prost(int64, tag = "1")]
     pub revision: i64,
 }
@@ -384,7 +384,7 @@ pub struct Finish {
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct StandbyFailover {
-    /// The last revision copied from the source cluster before the failover. Must equal [`Mirror::revision`].
+    /// The last revision copied from the source cluster before the failover. Must equal [`MigrationRecord::revision`].
     #[prost(int64, tag = "1")]
     pub revision: i64,
     /// The revision to which a failover raises the store. All revisions before it are compacted.
@@ -422,7 +422,7 @@ impl From<End> for Step {
 }
 
 /// Reads the migration's record, if there is one. Fails if it is damaged.
-pub(super) fn open(reader: &EngineReader) -> Result<Option<Mirror>, StoreFault> {
+pub(super) fn open(reader: &EngineReader) -> Result<Option<MigrationRecord>, StoreFault> {
     read(reader)?.map_err(|error| {
         StoreFault::new(&format!("the record of the migration is not readable: {error}"))
     })
@@ -430,8 +430,10 @@ pub(super) fn open(reader: &EngineReader) -> Result<Option<Mirror>, StoreFault> 
 
 /// Reads the progress record of a migration from another cluster. `None` if there is no migration. The outer error is a damaged
 /// file, the inner one an invalid record.
-pub(super) fn read(reader: &EngineReader) -> Checked<Result<Option<Mirror>, prost::DecodeError>> {
-    Ok(reader.get(MIRROR_KEY)?.map(Mirror::decode).transpose())
+pub(super) fn read(
+    reader: &EngineReader,
+) -> Checked<Result<Option<MigrationRecord>, prost::DecodeError>> {
+    Ok(reader.get(MIGRATION_KEY)?.map(MigrationRecord::decode).transpose())
 }
 
 /// Converts a number from a migration step to a revision. `None` if it is negative or above `NUMBER_MAX`.

@@ -9,7 +9,7 @@ use urd_base::ids::Revision;
 use urd_base::limits::FORWARDED_BYTES_MAX;
 use urd_client::Client;
 use urd_store::View;
-use urd_store::mirror::Phase;
+use urd_store::migration::Phase;
 
 /// Bytes that a request forwarded to etcd counts against the limit on forwarded bytes, besides its message.
 const FORWARDED_REQUEST_OVERHEAD_BYTES: usize = 4096;
@@ -158,12 +158,12 @@ impl Migration {
     }
 
     /// Updates this member's state of the migration from a published view, and wakes the waiting calls. Only needed if the view
-    /// has a [`Mirror`](urd_store::mirror::Mirror), the replicated progress of a migration, or while [`Migration::is_on`].
+    /// has a [`MigrationRecord`](urd_store::migration::MigrationRecord), the replicated progress of a migration, or while [`Migration::is_on`].
     pub fn update_progress(&self, view: &View) {
-        let mirror = view.migration_record();
+        let migration_record = view.migration_record();
         // After the migration, the hold on etcd's leases still names that cluster, which is asked when they expire.
-        let cluster_id = mirror
-            .map(|mirror| mirror.cluster_id)
+        let cluster_id = migration_record
+            .map(|migration_record| migration_record.cluster_id)
             .or(view.lease_hold().map(|hold| hold.cluster_id));
         if let (Some(cluster_id), Some(client)) = (cluster_id, &self.client)
             && self.source_cluster_id.swap(cluster_id, Relaxed) != cluster_id
@@ -171,20 +171,23 @@ impl Migration {
             // Accept only the etcd cluster with which the migration began: `--migrate-from` may name another one by now.
             client.stay_with(cluster_id);
         }
-        let phase = match mirror {
-            Some(mirror) => Some(mirror.phase()),
+        let phase = match migration_record {
+            Some(migration_record) => Some(migration_record.phase()),
             // With `--migrate-from`, an empty store counts as copying before the first entry, so that no client writes to it.
             None if self.client.is_some() && is_empty(view) => Some(Phase::Copying),
             None => None,
         };
         // The copy is settled once its compactions, leases and users match those of an etcd whose writes are stopped.
-        let is_settled = mirror.is_some_and(|mirror| mirror.is_settled);
+        let is_settled =
+            migration_record.is_some_and(|migration_record| migration_record.is_settled);
         let new_progress = MigrationProgress { phase, revision: view.revision(), is_settled };
         if matches!(phase, Some(Phase::Following | Phase::Switching)) {
             self.has_copied_data.store(true, Relaxed);
         }
         // etcd's users are copied before its keys, so a complete copy includes them.
-        if self.has_copied_data() || mirror.is_some_and(|mirror| mirror.has_users) {
+        if self.has_copied_data()
+            || migration_record.is_some_and(|migration_record| migration_record.has_users)
+        {
             self.has_users.store(true, Release);
         }
         if phase == Some(Phase::Aborted) {

@@ -15,8 +15,8 @@ use urd_formats::etcd::{EtcdFileError, restore, snapshot};
 use urd_proto::etcdserverpb as pb;
 use urd_rpc::method::Method;
 use urd_store::KeyRecord;
-use urd_store::mirror::{
-    Change, Clear, Copied, Mirror, MirroredLease, MirroredUsers, SourceSnapshot, Step,
+use urd_store::migration::{
+    Change, Clear, Copied, MigratedLease, MigratedUsers, MigrationRecord, SourceSnapshot, Step,
 };
 use urd_store::watch::{CHANGE_COST_BYTES, for_each_change};
 
@@ -127,7 +127,7 @@ impl<M: MigratingMember> Follower<M> {
     /// Replaces this cluster's users and roles by those in a snapshot of etcd.
     pub(super) async fn copy_users(&self, database: &Database) -> Result<(), Interruption> {
         let (is_enabled, revision) = restore::auth(database)?;
-        let users = MirroredUsers {
+        let users = MigratedUsers {
             is_enabled,
             // Auth revisions begin at 1. The store rejects 0, which means a snapshot without one.
             revision: revision.max(1),
@@ -141,7 +141,7 @@ impl<M: MigratingMember> Follower<M> {
     }
 
     /// The replicated progress of the migration. Fails if there is no migration.
-    pub(super) fn migration_record(&self) -> Result<Mirror, Interruption> {
+    pub(super) fn migration_record(&self) -> Result<MigrationRecord, Interruption> {
         self.member.view().migration_record().copied().ok_or(Interruption::PhaseChanged)
     }
 
@@ -186,9 +186,9 @@ fn decode_change(key: &[u8], value: &[u8]) -> Result<Option<Change>, EtcdFileErr
 }
 
 /// The leases in a snapshot of etcd, each with its whole TTL left (`remaining` is 0). The store rejects a TTL below 1.
-fn read_leases(database: &Database) -> Result<Vec<MirroredLease>, EtcdFileError> {
+fn read_leases(database: &Database) -> Result<Vec<MigratedLease>, EtcdFileError> {
     let leases = restore::messages::<buckets::EtcdLease>(database, buckets::LEASE)?;
-    let to_copied_lease = |lease: buckets::EtcdLease| MirroredLease {
+    let to_copied_lease = |lease: buckets::EtcdLease| MigratedLease {
         id: lease.id,
         ttl: lease.ttl.max(1),
         remaining: 0,

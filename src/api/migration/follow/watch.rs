@@ -16,7 +16,7 @@ use urd_proto::etcdserverpb::{
 use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
 use urd_rpc::method::Method;
-use urd_store::mirror::{Change, Changes, Mirror, Phase, Step};
+use urd_store::migration::{Change, Changes, MigrationRecord, Phase, Step};
 
 use super::entries::ChangeEntries;
 use super::{
@@ -95,13 +95,13 @@ impl<M: MigratingMember> Follower<M> {
     }
 
     /// The replicated progress of the migration. Fails unless this member leads, and is following etcd or switching.
-    pub(super) fn progress_while_following(&self) -> Result<Mirror, Interruption> {
+    pub(super) fn progress_while_following(&self) -> Result<MigrationRecord, Interruption> {
         if !self.member.leads() {
             return Err(Interruption::NotLeading);
         }
-        let mirror = self.migration_record()?;
-        match mirror.phase() {
-            Phase::Following | Phase::Switching => Ok(mirror),
+        let migration_record = self.migration_record()?;
+        match migration_record.phase() {
+            Phase::Following | Phase::Switching => Ok(migration_record),
             Phase::Copying | Phase::Aborted => Err(Interruption::PhaseChanged),
         }
     }

@@ -13,7 +13,7 @@ use super::v2::V2Meta;
 
 /// The cluster version with which a new or restored cluster begins: the last one that changed the store's records. It is not the
 /// highest one, because the founders must agree on it even if some run the previous release. The leader raises it later.
-const FOUNDING_VERSION: Version = Feature::Histories.needs();
+const BOOTSTRAP_VERSION: Version = Feature::Histories.needs();
 
 impl Store {
     /// Gives an empty store the initial members of a new cluster, at index 1 and term 1.
@@ -31,11 +31,11 @@ impl Store {
     }
 
     /// Replaces all members, and forgets the removed ones, to begin a new cluster with this store. Readers see the change at
-    /// once. Sets the cluster version to `FOUNDING_VERSION`, which all new members must understand. Records that the data
+    /// once. Sets the cluster version to `BOOTSTRAP_VERSION`, which all new members must understand. Records that the data
     /// [branch off](Store::branch_off) from the log of the cluster that they came from.
     pub fn begin_cluster(&mut self, members: &[Member]) -> Checked<()> {
         self.engine.remove_range(keys::MEMBERS_BEGIN, keys::MEMBERS_END)?;
-        self.engine.insert(keys::VERSION_KEY, &[FOUNDING_VERSION.0])?;
+        self.engine.insert(keys::VERSION_KEY, &[BOOTSTRAP_VERSION.0])?;
         self.engine.remove(keys::DOWNGRADE_KEY)?;
         // Data without v2 changes get the v2 index of a new etcd cluster with these members.
         if self.state.v2 == V2Meta::default() {
@@ -84,17 +84,17 @@ impl Store {
         self.engine.remove(&keys::removed_member(MemberId(member.id)))?;
         let member = Member { is_learner: false, urd_auto_promote: false, ..member.clone() };
         write_member(&mut self.engine, &member)?;
-        // Record where the data leave the old timeline. `record_founding` below names the new one.
+        // Record where the data leave the old timeline. `record_bootstrap` below names the new one.
         self.branch_off()?;
         let mut random = SplitMix64::new(seed);
         // All copies of the data share one origin, while each cluster has a new timeline. So keep the origin, if there is one.
         let new_origin = Origin::from_random(random.draw());
         let origin = self.members().history().map_or(new_origin, |history| history.origin);
-        // `is_late` is for an id that a raft entry sets, which lagging members lack. Here the only member has it from the start.
-        self.record_founding(LogId {
+        // `assigned_by_upgrade` is for an id that a raft entry sets, which lagging members lack. Here the only member has it from the start.
+        self.record_bootstrap(LogId {
             origin,
             timeline: Timeline::from_random(random.draw()),
-            is_late: false,
+            assigned_by_upgrade: false,
         })
     }
 
@@ -107,7 +107,7 @@ impl Store {
 
     /// Records that restored data leave their old cluster after their last entry, and forgets the ids of its raft log and disks.
     /// The data's history has a random id (timeline) for each cluster that has had them. The next id is
-    /// [pending](Timeline::PENDING) until [`Store::record_founding`]; further calls before that add no branch.
+    /// [pending](Timeline::PENDING) until [`Store::record_bootstrap`]; further calls before that add no branch.
     pub fn branch_off(&mut self) -> Checked<()> {
         // Data from etcd or an earlier release have no history to branch from.
         if let Some(history) = self.members().history()
@@ -124,12 +124,12 @@ impl Store {
     /// Founds a cluster: records the id of its new raft log, on which its initial members have agreed. That id has two random
     /// numbers: `origin` names the data since their creation, and `timeline` names this cluster. Restored data keep their
     /// `branches`: the points at which they left earlier clusters. No raft entry records this change: each initial member makes
-    /// it. Raises the cluster version to `FOUNDING_VERSION`.
-    pub fn record_founding(&mut self, log: LogId) -> Checked<()> {
+    /// it. Raises the cluster version to `BOOTSTRAP_VERSION`.
+    pub fn record_bootstrap(&mut self, log: LogId) -> Checked<()> {
         assert!(self.members().log().is_none(), "invariant: a log is founded once");
         let branches = self.members().history().map(|it| it.branches.clone()).unwrap_or_default();
         let history = ClusterHistory { origin: log.origin, timeline: log.timeline, branches };
-        let version = self.members().version().max(FOUNDING_VERSION);
+        let version = self.members().version().max(BOOTSTRAP_VERSION);
         self.engine.insert(keys::VERSION_KEY, &[version.0])?;
         self.engine.insert(keys::HISTORY_KEY, &history.encode())?;
         self.engine.insert(keys::LOG_ID_KEY, &log.encode())?;

@@ -19,7 +19,7 @@ use urd_base::limits::LEASE_TTL_MAX;
 use urd_proto::etcdserverpb as pb;
 use urd_rpc::method::Method;
 use urd_store::auth::ROOT;
-use urd_store::mirror::{MirroredCompaction, MirroredLease, Phase, Settled, Step};
+use urd_store::migration::{MigratedCompaction, MigratedLease, Phase, Settled, Step};
 use urd_store::{Checked, View};
 
 use super::entries::lease_steps;
@@ -52,15 +52,16 @@ impl<M: MigratingMember> Follower<M> {
         // Samples of (etcd's newest revision, time). Once a sample's revision is copied, report "caught up as of" its time.
         let mut uncopied_samples: VecDeque<(Revision, SystemTime)> = VecDeque::new();
         loop {
-            let mirror = self.progress_while_following()?;
-            while let Some((_, time)) =
-                uncopied_samples.pop_front_if(|(revision, _)| revision.0 <= mirror.revision)
+            let migration_record = self.progress_while_following()?;
+            while let Some((_, time)) = uncopied_samples
+                .pop_front_if(|(revision, _)| revision.0 <= migration_record.revision)
             {
                 self.member.record_caught_up(time);
             }
             // Clients' writes wait for the last comparison, so it repeats without a pause until it succeeds. It also checks more
             // TTLs, and the passwords of etcd 3.4.
-            let is_last_comparison = mirror.phase() == Phase::Switching && !mirror.is_settled;
+            let is_last_comparison =
+                migration_record.phase() == Phase::Switching && !migration_record.is_settled;
             if Instant::now() < next_comparison && !is_last_comparison {
                 sleep(SWITCH_POLL_INTERVAL).await;
                 continue;
@@ -90,7 +91,7 @@ impl<M: MigratingMember> Follower<M> {
                 Instant::now() + COMPARISON_INTERVAL + Duration::from_secs(extra_seconds);
             // The whole comparison must lie within one attempt to switch to this cluster. `switches` numbers the attempts.
             let is_same_attempt =
-                is_last_comparison && self.unsettled_switch() == Some(mirror.switches);
+                is_last_comparison && self.unsettled_switch() == Some(migration_record.switches);
             if is_same_attempt && are_leases_equal && copied_revision >= etcd_revision {
                 self.propose_all([Step::Settled(Settled {})]).await?;
             }
@@ -100,7 +101,9 @@ impl<M: MigratingMember> Follower<M> {
     /// Sequence number of the latest attempt to switch from etcd to this cluster. `None` once the copy is confirmed complete.
     fn unsettled_switch(&self) -> Option<u32> {
         let view = self.member.view();
-        view.migration_record().filter(|mirror| !mirror.is_settled).map(|mirror| mirror.switches)
+        view.migration_record()
+            .filter(|migration_record| !migration_record.is_settled)
+            .map(|migration_record| migration_record.switches)
     }
 
     /// Compacts this cluster at etcd's compacted revision, unless that is after `copied_revision`. etcd does not
@@ -124,7 +127,7 @@ impl<M: MigratingMember> Follower<M> {
                 false => unreadable = middle,
             }
         }
-        self.propose_all([Step::Compaction(MirroredCompaction { revision: readable.0 })]).await
+        self.propose_all([Step::Compaction(MigratedCompaction { revision: readable.0 })]).await
     }
 
     /// Compares this cluster's leases with etcd's, and copies the differences. The last comparison before this cluster takes over
@@ -145,7 +148,7 @@ impl<M: MigratingMember> Follower<M> {
             let ttl = times.granted_ttl;
             if ttl > 0 && local_ttls.get(&id) != Some(&ttl) {
                 // `remaining: 0` gives the lease its whole TTL.
-                updated.push(MirroredLease { id: id.0, ttl, remaining: 0 });
+                updated.push(MigratedLease { id: id.0, ttl, remaining: 0 });
             } else if ttl <= 0 && local_ttls.contains_key(&id) {
                 removed_ids.push(id.0);
             }
