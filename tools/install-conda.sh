@@ -10,5 +10,5 @@ if command -v helm && command -v weed && command -v cargo-deny; then
 elif command -v micromamba > /dev/null; then
     micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge kubernetes-helm seaweedfs cargo-deny
 else
-    echo 'micromamba is not installed: the tests that need a missing program will be ignored'
+    echo 'micromamba is not installed: the tests that need a missing program will be skipped'
 fi

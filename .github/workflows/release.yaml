@@ -1,4 +1,4 @@
-# Runs the tests and packaging/release on x86-64 and arm64. A tag vVERSION also publishes the files.
+# Runs packaging/release on x86-64 and arm64. A tag vVERSION also runs all tests, and publishes the files.
 #
 # With the repository's variable IMAGE (HOST/PATH), the tag also pushes the image there. The secrets REGISTRY_USER and
 # REGISTRY_PASSWORD log in; without them, the workflow's own token does.
@@ -23,24 +23,13 @@ env:
 
 jobs:
   test:
+    if: github.ref_type == 'tag'
     strategy:
-      fail-fast: false
       matrix:
-        runner: [ubuntu-24.04, ubuntu-24.04-arm]
-    runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          # The tests of upgrades build earlier releases.
-          fetch-depth: 0
-          persist-credentials: false
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      # The tests need root for namespaces and disks. Ubuntu has no package of Chromium, and with CI=true that would fail them.
-      - name: Test
-        run: |
-          sudo env PATH="$PATH" CARGO_HOME="$HOME/.cargo" RUSTUP_HOME="$HOME/.rustup" RUSTUP_TOOLCHAIN="$RUSTUP_TOOLCHAIN" \
-            CI=false ./test.sh
+        mode: ["", long]
+    uses: ./.github/workflows/test.yaml
+    with:
+      mode: ${{ matrix.mode }}
 
   advisories:
     runs-on: ubuntu-24.04

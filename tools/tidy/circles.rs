@@ -1,13 +1,16 @@
 //! Finds the files of a crate that need each other.
 //!
-//! A file needs the files that define the items which it names, through any imports and re-exports. A re-export alone is no
-//! need: a module may present the items of its children, and also have items that they use.
+//! A file needs the files that define the items which it names, through any imports and re-exports.
+//! A re-export alone is no need: a module may present the items of its children, and also have
+//! items that they use.
 //!
-//! A file may add methods to the type of another file, the *owner*. It then needs the owner, and the callers of these methods
-//! need it. An owner and the files that add methods to its types are one *unit*, and a circle within a unit is allowed.
+//! A file may add methods to the type of another file, the *owner*. It then needs the owner, and
+//! the callers of these methods need it. An owner and the files that add methods to its types are
+//! one *unit*, and a circle within a unit is allowed.
 //!
-//! The types of expressions are unknown here, so a call is recognized by its name and its number of arguments. It counts if the
-//! caller needs the owner. If only one method of the workspace fits, the caller may also need the owner through other files.
+//! The types of expressions are unknown here, so a call is recognized by its name and its number of
+//! arguments. It counts if the caller needs the owner. If only one method of the workspace fits,
+//! the caller may also need the owner through other files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,8 +23,8 @@ type Modules<'a> = BTreeMap<&'a str, &'a Module>;
 /// More imports than this in a row are a loop, as in `use bytes::bytes`.
 const IMPORTS_MAX: usize = 8;
 
-/// The file that defines what `path` names in the module `folder`. `None` for modules, and for items of other crates.
-/// `depth` counts the imports that have led here.
+/// The file that defines what `path` names in the module `folder`. `None` for modules, and for
+/// items of other crates. `depth` counts the imports that have led here.
 fn definer<'a>(
     modules: &Modules<'a>,
     folder: &str,
@@ -33,7 +36,8 @@ fn definer<'a>(
     let is_root = module.file.ends_with("/lib.rs") || module.file.ends_with("/main.rs");
     let child = format!("{folder}/{name}");
     let is_child = modules.contains_key(&*child);
-    // A function and a module may have the same name. Only modules and types have names within them.
+    // A function and a module may have the same name. Only modules and types have names within
+    // them.
     let may_be_item = rest.is_empty() || name.starts_with(char::is_uppercase);
     match name.as_str() {
         _ if depth > IMPORTS_MAX => return None,
@@ -170,7 +174,8 @@ pub fn circles(outlines: &[Outline]) -> Vec<String> {
     complaints
 }
 
-/// Whether a module and its children `a` and `b` have a circle. Their crate is in the folder of another.
+/// Whether a module and its children `a` and `b` have a circle. Their crate is in the folder of
+/// another.
 fn has_circle(parent: &str, a: &str, b: &str) -> bool {
     let files = [
         ("x/main.rs", "fn main() {}"),

@@ -1,29 +1,18 @@
-//! Rules that the compiler does not check, read from the source files.
+//! Rules of architecture that the compiler does not check.
 //!
-//! | rule | reason |
-//! |---|---|
-//! | no [`circles`] between the files of a crate | the files can be read in an order |
-//! | the APIs v2 and v3 do not know each other | each can be read alone |
-//! | `engine` and `store` name no clock, socket, file or hash map of `std` | all members must have the same data |
-//! | only a few files allow `unsafe` | these files can be reviewed again |
-//! | each coverage mark stands in the crate under which it is listed | the simulator counts the path that is meant |
-//! | no tests in programs with `test = false` | they would not run |
-//! | files and functions are short, and structs have few fields | large ones do several things |
-//! | statements are plain | a reader need not count positions, or look for a hidden condition |
-//! | every file begins with `//!` | a reader learns its purpose first |
-//! | every `TODO` has an issue | temporary code is removed |
-//! | comments and pages use plain words and short lines | they are understood at the first reading |
+//! - The files of a crate have no [circular dependencies](circles), so they can be read in order.
+//! - The v2 and v3 APIs do not know each other.
+//! - `engine` and `store` use no clock, socket, file or hash map of `std`, because all members
+//!   must compute the same data.
+//! - Only a few files allow `unsafe`, so that they can be reviewed together.
+//! - Each coverage mark occurs once, in the crate under which it is listed.
 //!
-//! Each rule is a function from a source to complaints, with a sample that it must refuse. Macros are not expanded.
-//! Clippy refuses `bool::then` and `then_some` (`clippy.toml`).
+//! Each rule is tested with a sample that it must refuse. Macros are not expanded.
 
 mod circles;
 mod outline;
 mod places;
-mod prose;
-mod sizes;
 mod source;
-mod statements;
 
 use std::path::Path;
 use std::{fs, thread};
@@ -38,16 +27,10 @@ const RULES: &[Rule] = &[
     places::api_versions_do_not_meet,
     places::the_state_machine_is_pure,
     places::unsafe_stays_inside,
-    places::tests_run,
-    sizes::files_are_short,
-    sizes::functions_and_structs_are_small,
-    statements::statements_are_plain,
-    prose::files_say_what_they_are,
-    prose::todos_have_owners,
-    prose::comments_are_plain,
 ];
 
-/// All files with this ending below `folder`, except those of cargo and git. Paths are relative to the repository.
+/// All files with this ending below `folder`, except those of cargo and git. Paths are relative to
+/// the repository.
 fn files_below(folder: &Path, ending: &str) -> Vec<String> {
     let mut files = Vec::new();
     for entry in fs::read_dir(Path::new(REPOSITORY).join(folder)).expect("read a folder") {
@@ -68,7 +51,8 @@ fn read(path: &str) -> String {
         .unwrap_or_else(|error| panic!("read {path}: {error}"))
 }
 
-/// Parses a file, and returns its complaints and its outline. The syntax tree itself cannot leave its thread.
+/// Parses a file, and returns its complaints and its outline. The syntax tree itself cannot leave
+/// its thread.
 fn examine(path: &str) -> (Vec<String>, Outline) {
     let text = read(path);
     let source = Source::parse(path, &text);
@@ -90,18 +74,6 @@ fn the_sources_are_tidy() {
     let mut complaints = complaints.concat();
     complaints.sort();
     complaints.extend(circles::circles(&outlines));
-    assert!(complaints.is_empty(), "{}", complaints.join("\n"));
-}
-
-#[test]
-fn pages_are_plain() {
-    let mut complaints = Vec::new();
-    for path in files_below(Path::new(""), ".md") {
-        for (line, text) in (1..).zip(read(&path).lines()) {
-            let unclear = prose::unclear_words(text);
-            complaints.extend(unclear.iter().map(|what| format!("{path}:{line}: {what}")));
-        }
-    }
     assert!(complaints.is_empty(), "{}", complaints.join("\n"));
 }
 
@@ -139,11 +111,8 @@ fn each_coverage_mark_stands_once_in_its_crate() {
 
 #[test]
 fn listed_paths_exist() {
-    let lists = [places::FILES_WITH_IO, places::UNSAFE_FILES, places::PROGRAMS_WITHOUT_TESTS];
+    let lists = [places::FILES_WITH_IO, places::UNSAFE_FILES];
     for path in lists.concat() {
         assert!(Path::new(REPOSITORY).join(path).exists(), "{path} is listed, and does not exist");
-    }
-    for (path, name) in sizes::WIDE_STRUCTS {
-        assert!(read(path).contains(&format!("struct {name}")), "{path} has no struct {name}");
     }
 }

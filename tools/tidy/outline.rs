@@ -23,13 +23,15 @@ pub struct Module {
     pub needs: BTreeSet<Path>,
     /// The methods that it calls, as `.method(_, _)` or `Type::method`.
     pub calls: BTreeSet<String>,
-    /// Its `impl` blocks without a trait: the type, and the ways in which other modules can call the methods.
+    /// Its `impl` blocks without a trait: the type, and the ways in which other modules can call
+    /// the methods.
     pub blocks: Vec<(Path, Vec<String>)>,
 }
 
 /// The modules of a file's product code.
 pub struct Outline {
-    /// By their folders: that of `src/a/b.rs` is `src/a/b`, and that of a module `c` within that file is `src/a/b/c`.
+    /// By their folders: that of `src/a/b.rs` is `src/a/b`, and that of a module `c` within that
+    /// file is `src/a/b/c`.
     pub modules: BTreeMap<String, Module>,
     file: String,
     /// The module that is visited.

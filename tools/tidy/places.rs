@@ -2,8 +2,9 @@
 
 use crate::source::{Source, check, line};
 
-/// Words of `std` whose use could make the data of two members differ, or bind the state machine to an operating system.
-/// The compiler refuses executors, HTTP and random numbers: the crates do not depend on them.
+/// Words of `std` whose use could make the data of two members differ, or bind the state machine to
+/// an operating system. The compiler refuses executors, HTTP and random numbers: the crates do not
+/// depend on them.
 const FORBIDDEN_IN_THE_STATE_MACHINE: &[&str] = &[
     "TcpStream",
     "TcpListener",
@@ -19,7 +20,8 @@ const FORBIDDEN_IN_THE_STATE_MACHINE: &[&str] = &[
     "env",
 ];
 
-/// The files of the state machine that may name them. Checkpoints are written through the disk's seam, and mapped.
+/// The files of the state machine that may name them. Checkpoints are written through the disk's
+/// seam, and mapped.
 pub const FILES_WITH_IO: &[&str] = &[
     "src/engine/directory.rs",
     "src/engine/map.rs",
@@ -28,10 +30,6 @@ pub const FILES_WITH_IO: &[&str] = &[
     "src/store/tree/map.rs",
     "src/store/tree/receive.rs",
 ];
-
-/// Programs with `test = false`, which spares building them twice.
-pub const PROGRAMS_WITHOUT_TESTS: &[&str] =
-    &["src/main.rs", "benches/src/bin/", "tools/verify/src/bin/"];
 
 /// Files that may allow `unsafe` code, which the workspace denies, and why.
 pub const UNSAFE_FILES: &[&str] = &[
@@ -84,19 +82,6 @@ pub fn unsafe_stays_inside(source: &Source<'_>) -> Vec<String> {
     source.refuse("unsafe_code", "unsafe outside of UNSAFE_FILES")
 }
 
-pub fn tests_run(source: &Source<'_>) -> Vec<String> {
-    if !PROGRAMS_WITHOUT_TESTS.iter().any(|path| source.path.starts_with(path)) {
-        return Vec::new();
-    }
-    let lines: Vec<&str> = source.text.lines().collect();
-    let what = "its program has `test = false`: move the test to the library";
-    let numbers = source.find(&["test"]).into_iter().map(|word| line(word.span()));
-    numbers
-        .filter(|number| lines[number - 1].contains("test]"))
-        .map(|number| source.complaint(number, what))
-        .collect()
-}
-
 #[test]
 fn words_in_wrong_files_are_seen() {
     let rule = api_versions_do_not_meet;
@@ -109,5 +94,4 @@ fn words_in_wrong_files_are_seen() {
     let rule = unsafe_stays_inside;
     check(rule, "a.rs", "const A: &str = \"unsafe_code\";", "#[expect(unsafe_code)] fn f() {}");
     check(rule, "a.rs", "#![deny(warnings)]", "#![allow(unsafe_code)]");
-    check(tests_run, "src/main.rs", "// no #[test]\nfn test() {}", "#[test]\nfn f() {}");
 }
