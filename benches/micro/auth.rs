@@ -1,4 +1,5 @@
-//! Permission checks, which every request pays while authentication is enabled, and changes of a user.
+//! Permission checks, which every request pays while authentication is enabled, and changes of a
+//! user.
 
 use bytes::Bytes;
 use urd_base::ids::{Index, Term};
@@ -14,7 +15,6 @@ use urd_store::{Store, View};
 
 const ROLES: u64 = 100;
 const RANGES_OF_A_ROLE: u64 = 100;
-/// Roles of each user.
 const ROLES_OF_A_USER: u64 = 3;
 
 fn main() {
@@ -104,7 +104,8 @@ fn apply(store: &mut Store, requests: Vec<AuthRequest>) {
     assert!(outcomes.iter().all(Result::is_ok), "each request is right");
 }
 
-/// Revokes and grants a role again and again. Readers hold the snapshot from before each change, as shards do.
+/// Revokes and grants a role again and again. Readers hold the snapshot from before each change, as
+/// shards do.
 fn changes(mut store: Store, operations: u64) -> u64 {
     for nth in 0..operations {
         let name = user(nth / 2 % 1000);

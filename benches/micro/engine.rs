@@ -1,4 +1,5 @@
-//! The engine without a server, on files: puts, gets and lists of random keys of 32 bytes with values of 64.
+//! The engine without a server, on files: puts, gets and lists of random keys of 32 bytes with
+//! values of 64.
 //!
 //! Checkpoints, compactions and merges run on the same thread, so the time of a put includes them.
 

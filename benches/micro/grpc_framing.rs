@@ -8,7 +8,8 @@ use urd_proto::etcdserverpb::{PutResponse, RangeResponse, ResponseHeader};
 use urd_proto::mvccpb::KeyValue;
 use urd_rpc::Encoded;
 
-/// Bytes at both ends of a frame that go into the hash. Hashing all would cost more than the framing.
+/// Bytes at both ends of a frame that go into the hash. Hashing all would cost more than the
+/// framing.
 const HEAD_HASHED_BYTES: usize = 16;
 
 fn main() {

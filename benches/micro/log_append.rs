@@ -1,5 +1,5 @@
-//! Durable appends to the log, one at a time and several in flight, on the file system of the build directory. Most of
-//! the time is the disk's: compare with the durable write that `compare` prints.
+//! Durable appends to the log, one at a time and several in flight, on the file system of the build
+//! directory. Most of the time is the disk's: compare with the durable write that `compare` prints.
 
 use std::collections::VecDeque;
 use std::path::Path;

@@ -8,16 +8,13 @@ use std::time::Duration;
 use urd_tools::process::Child;
 use urd_tools::server;
 
-/// Limit of a release build.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The repository of this program.
 pub fn repository() -> PathBuf {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     package.parent().unwrap_or(package).to_path_buf()
 }
 
-/// Cargo's target directory.
 pub fn target_directory() -> PathBuf {
     match std::env::var_os("CARGO_TARGET_DIR") {
         Some(directory) => directory.into(),

@@ -1,4 +1,5 @@
-//! Clusters under measurement: one member or several, with fresh data and free ports, all on this machine.
+//! Clusters under measurement: one member or several, with fresh data and free ports, all on this
+//! machine.
 
 use std::fs;
 use std::io;
@@ -15,7 +16,7 @@ use urd_tools::member::{self, MemberProcess};
 use urd_tools::runtime::Executor;
 use urd_tools::{members, process};
 
-/// etcd reads all its keys at a start.
+/// Generous, because etcd reads all its keys at startup.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,7 +44,8 @@ impl Program {
         Program { name: name.into(), path, flags: Vec::new(), command: None }
     }
 
-    /// Reads `NAME=COMMAND`. A command that uses `$PORT` is one server with other flags. Any other gets etcd's flags.
+    /// Reads `NAME=COMMAND`. A command that uses `$PORT` is one server with other flags. Any other
+    /// gets etcd's flags.
     pub fn peer(text: &str) -> Result<Program, String> {
         let parts = text.split_once('=').filter(|(name, it)| !name.is_empty() && !it.is_empty());
         let (name, command) = parts.ok_or("write NAME=COMMAND, such as other=/opt/other/etcd")?;
@@ -55,7 +57,6 @@ impl Program {
         self.command.as_ref().is_some_and(|it| it.contains("$PORT") || it.contains("${PORT}"))
     }
 
-    /// See [`MemberProcess::wrapper_command`].
     fn wrapper_command(&self, member: &MemberProcess) -> Vec<String> {
         let Some(command) = &self.command else { return Vec::new() };
         let port = member.client.rsplit(':').next().unwrap_or_default();
@@ -86,8 +87,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts `count` members with fresh data under `root`, each with `flags`. Waits until all are healthy and one
-    /// leads.
+    /// Starts `count` members with fresh data under `root`, each with `flags`. Waits until all are
+    /// healthy and one leads.
     pub fn start(
         program: &Program,
         root: &Path,
@@ -198,7 +199,8 @@ impl Cluster {
         self.each(process::cpu_time)
     }
 
-    /// Finer than [`Cluster::cpu_time`], which counts ticks of 10 ms, but without threads that have ended.
+    /// Finer than [`Cluster::cpu_time`], which counts ticks of 10 ms, but without threads that have
+    /// ended.
     pub fn exact_cpu_time(&self) -> io::Result<Duration> {
         self.each(|pid| {
             let tasks = fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero()))?.flatten();
@@ -297,8 +299,8 @@ impl Cluster {
         })
     }
 
-    /// Requests the removal of member `nth` from another member until it succeeds: members refuse it until they have
-    /// been connected for a while. Returns the time of the successful request.
+    /// Requests the removal of member `nth` from another member until it succeeds: members refuse
+    /// it until they have been connected for a while. Returns the time of the successful request.
     pub fn remove(&self, nth: usize) -> io::Result<Instant> {
         let id = self.wait(LEADER_TIMEOUT, nth, "its id is unknown", |statuses| {
             Some(statuses[nth].as_ref()?.header.as_ref()?.member_id)
@@ -322,8 +324,8 @@ impl Cluster {
         (0..self.members.len()).try_for_each(|nth| self.terminate(nth).map(drop))
     }
 
-    /// Requests the members' status until `found` returns something. After `timeout` the error is `what`, with the log
-    /// of member `blamed`.
+    /// Requests the members' status until `found` returns something. After `timeout` the error is
+    /// `what`, with the log of member `blamed`.
     fn wait<T>(
         &self,
         timeout: Duration,

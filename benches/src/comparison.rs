@@ -1,4 +1,5 @@
-//! Runs one load on several programs, in rounds that alternate their order. So slow changes of the machine affect all alike.
+//! Runs one load on several programs, in rounds that alternate their order. So slow changes of the
+//! machine affect all alike.
 
 use std::io;
 use std::path::Path;

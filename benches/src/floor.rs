@@ -1,9 +1,11 @@
 //! The floor of a load of puts: bare members that only move its bytes, and look at none of them.
 //!
-//! Each member is a thread that sleeps while it waits. The leader sends the requests that have arrived on to its followers,
-//! writes them, and responds when enough followers for a majority have written too. It has one write at a time, so it shows the
-//! least CPU, but the least latency only for one client. A write is the fastest one for a log: `O_DIRECT | O_DSYNC`, over zeros.
-//! Each member also copies the requests to the page cache, where a reader would find the values. That copy is never flushed.
+//! Each member is a thread that sleeps while it waits. The leader sends the requests that have
+//! arrived on to its followers, writes them, and responds when enough followers for a majority have
+//! written too. It has one write at a time, so it shows the least CPU, but the least latency only
+//! for one client. A write is the fastest one for a log: `O_DIRECT | O_DSYNC`, over zeros. Each
+//! member also copies the requests to the page cache, where a reader would find the values. That
+//! copy is never flushed.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Read, Seek, Write};
@@ -29,7 +31,8 @@ const RESPONSE_BYTES: usize = 60;
 /// The duration of a load that is given as a number of requests.
 const BURST_TIME: Duration = Duration::from_secs(1);
 
-/// Runs the puts of `workload` on bare members. `directory` is on the file system of the servers' data.
+/// Runs the puts of `workload` on bare members. `directory` is on the file system of the servers'
+/// data.
 pub fn measure(directory: &Path, members: usize, workload: &Workload) -> io::Result<Trial> {
     let time = match workload.extent {
         Extent::Burst(_) => BURST_TIME,
@@ -62,8 +65,8 @@ pub fn measure(directory: &Path, members: usize, workload: &Workload) -> io::Res
     })
 }
 
-/// Sends one request at a time on each socket, `rate` a second in all, or without pauses if that is 0. Returns the latencies in
-/// microseconds.
+/// Sends one request at a time on each socket, `rate` a second in all, or without pauses if that
+/// is 0. Returns the latencies in microseconds.
 fn put_all(
     sockets: Vec<TcpStream>,
     request_bytes: usize,
@@ -131,7 +134,8 @@ impl Member {
         }
     }
 
-    /// Reads whole requests of `clients` into `buffer`, and returns their bytes. `None` if a client has closed its socket.
+    /// Reads whole requests of `clients` into `buffer`, and returns their bytes. `None` if a client
+    /// has closed its socket.
     fn receive(&mut self, clients: &[usize], buffer: &mut [u8]) -> io::Result<Option<usize>> {
         let share = buffer.len() / clients.len() / self.request_bytes * self.request_bytes;
         let mut filled = 0;

@@ -1,7 +1,7 @@
 //! The rule by which `regress` judges a metric. Lower is better for all of them.
 //!
-//! The ratio of head to base is the Hodges-Lehmann estimate, with the interval of the Wilcoxon tests. They use ranks, so a few
-//! disturbed rounds change little, and no distribution is assumed.
+//! The ratio of head to base is the Hodges-Lehmann estimate, with the interval of the Wilcoxon
+//! tests. They use ranks, so a few disturbed rounds change little, and no distribution is assumed.
 
 use serde::Serialize;
 
@@ -34,7 +34,8 @@ pub struct Ratio {
 }
 
 impl Ratio {
-    /// For rounds that measured both at the same time, so that a disturbance of the machine affects both.
+    /// For rounds that measured both at the same time, so that a disturbance of the machine affects
+    /// both.
     pub fn of_pairs(base: &[f64], head: &[f64]) -> Ratio {
         let logs: Vec<f64> = base.iter().zip(head).map(|(base, head)| log(*base, *head)).collect();
         let means = logs.iter().enumerate().flat_map(|(first, one)| {

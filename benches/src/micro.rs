@@ -1,8 +1,9 @@
 //! The runner of the micro benches.
 //!
-//! Each bench is a closure that does a number of operations and returns a hash of the results. The printed hash
-//! prevents the compiler from removing the work, and shows whether two builds computed the same. `cargo bench` runs
-//! each several times at full size and prints the median. `cargo test` runs each once at a small size.
+//! Each bench is a closure that does a number of operations and returns a hash of the results. The
+//! printed hash prevents the compiler from removing the work, and shows whether two builds computed
+//! the same. `cargo bench` runs each several times at full size and prints the median. `cargo test`
+//! runs each once at a small size.
 //!
 //! To find out whether a build is slower, use `regress` with whole servers.
 
@@ -27,8 +28,8 @@ impl Micro {
         Micro { full_size: std::env::args().any(|argument| argument == "--bench") }
     }
 
-    /// Runs and prints one bench. `prepare` is not measured. `body` does `operations` operations on its result and
-    /// returns their hash.
+    /// Runs and prints one bench. `prepare` is not measured. `body` does `operations` operations on
+    /// its result and returns their hash.
     pub fn run<S>(
         &self,
         name: &str,

@@ -14,7 +14,8 @@ pub fn first_table(text: &str) -> String {
     lines.take_while(|line| is_row(line)).collect()
 }
 
-/// The cell of `table` in the first row that is named `row`, and in the column with the heading `column`.
+/// The cell of `table` in the first row that is named `row`, and in the column with the heading
+/// `column`.
 pub fn cell<'a>(table: &'a str, row: &str, column: &str) -> Option<&'a str> {
     let cells = |line: &'a str| line.split('|').skip(1).map(str::trim);
     let column = cells(table.lines().next()?).position(|heading| heading == column)?;

@@ -21,9 +21,11 @@ use urd_tools::grpc::unary::framed;
 use urd_tools::process::Child;
 use urd_tools::runtime::{self, Executor, Timer};
 
-/// Interval of requests of one kind to the same member. It is also the shortest pause that can be measured.
+/// Interval of requests of one kind to the same member. It is also the shortest pause that can be
+/// measured.
 const PACE: Duration = Duration::from_millis(6);
-/// Most open requests of one kind at a member: as many as etcd has in the 7 s until it ends a request.
+/// Limits the requests of one kind in flight at a member. This many accumulate within etcd's
+/// request timeout of 7 s.
 const UNDER_WAY_MAX: usize = 1500;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const VALUE_BYTES: usize = 256;
@@ -39,9 +41,11 @@ pub enum ProbeKind {
 /// When a client sends its next request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pacing {
-    /// At a fixed rate, whether or not earlier requests have a response. This shows how soon the cluster serves again.
+    /// At a fixed rate, whether or not earlier requests have a response. This shows how soon the
+    /// cluster serves again.
     FixedRate,
-    /// After the response to its last request of that kind. This shows lost requests, which a later one would hide or rescue.
+    /// After the response to its last request of that kind. This shows lost requests, which a later
+    /// one would hide or rescue.
     OneAtATime,
 }
 
@@ -79,7 +83,8 @@ pub struct Prober {
 }
 
 impl Prober {
-    /// Starts a client at each member. Another thread keeps `load` further puts under way at each, which are not recorded.
+    /// Starts a client at each member. Another thread keeps `load` further puts under way at each,
+    /// which are not recorded.
     pub fn start(endpoints: &[String], load: usize, pacing: Pacing) -> io::Result<Prober> {
         let dials = endpoints.iter().map(|it| dial(it)).collect::<io::Result<Vec<Dial>>>()?;
         let mut prober = Prober { shared: Arc::default(), program: None, threads: Vec::new() };
@@ -92,7 +97,8 @@ impl Prober {
         Ok(prober)
     }
 
-    /// Starts `program`, which is built from `benches/clientv3`, with all endpoints. It is client 0.
+    /// Starts `program`, which is built from `benches/clientv3`, with all endpoints. It is
+    /// client 0.
     pub fn of_program(program: &Path, endpoints: &[String]) -> io::Result<Prober> {
         let mut command = Command::new(program);
         command.args(endpoints).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -113,7 +119,8 @@ impl Prober {
         Ok(Prober { shared, program: Some(program), threads: vec![thread] })
     }
 
-    /// Starts a thread that runs `client` on a connection to each member, and connects again whenever that returns.
+    /// Starts a thread that runs `client` on a connection to each member, and connects again
+    /// whenever that returns.
     fn spawn<F: Future<Output = ()>>(
         &mut self,
         dials: Vec<Dial>,
@@ -155,7 +162,8 @@ impl Prober {
             .all(|client| is_served(*client, ProbeKind::Put) && is_served(*client, ProbeKind::Get))
     }
 
-    /// The longest time from `begin` to now in which one of `clients` had no successful request of this kind.
+    /// The longest time from `begin` to now in which one of `clients` had no successful request of
+    /// this kind.
     pub fn longest_pause(&self, clients: &[usize], kind: ProbeKind, begin: Instant) -> Duration {
         let outcomes = self.shared.outcomes();
         let pause = |client: &usize| {
@@ -219,7 +227,8 @@ fn request(kind: ProbeKind, key: String) -> Vec<u8> {
     }
 }
 
-/// Starts a put and a get at each [`PACE`] if `pacing` allows, until the connection or the prober ends.
+/// Starts a put and a get at each [`PACE`] if `pacing` allows, until the connection or the prober
+/// ends.
 async fn probe(channel: Rc<Channel>, client: usize, pacing: Pacing, shared: Arc<Shared>) {
     let under_way_max = if pacing == Pacing::OneAtATime { 1 } else { UNDER_WAY_MAX };
     let kinds = [ProbeKind::Put, ProbeKind::Get].map(|kind| (kind, Rc::new(Cell::new(0))));

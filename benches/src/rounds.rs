@@ -83,7 +83,8 @@ pub fn judge(load: &str, base: &[Round], head: &[Round], is_paired: bool) -> Vec
         let head = figure(median(&head).unwrap_or_default());
         let Ratio { estimate, low, high } = ratio;
         let verdict = match ratio.verdict(tolerance) {
-            // A run has a dozen tails with wide intervals, and one of them is often above 1 by chance.
+            // A run has a dozen tails with wide intervals, and one of them is often above 1 by
+            // chance.
             Verdict::Slower if is_tail && low <= 1.0 + tolerance => Verdict::TooNoisy,
             verdict => verdict,
         };

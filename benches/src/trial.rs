@@ -12,17 +12,16 @@ use std::time::{Duration, Instant};
 use urd_tools::process::{Child, proc_number};
 use urd_tools::report::BenchmarkReport;
 
-/// Without it, lasting loads would use up the default quota.
+/// Sustained loads would exceed the default quota.
 pub const QUOTA: &str = "--quota-backend-bytes=107374182400";
 /// Limit of a load, beyond the time that it should last.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(1200);
-/// The warm-up before the measurement is one of so many parts of the load.
+/// The warm-up is the load divided by this number.
 const WARM_UP_PARTS: u32 = 20;
 /// Time for the background work of a start to end, before a server counts as idle.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
 const CONNECTIONS_PER_SECOND: u32 = 500;
 
-/// The result of a trial.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Trial {
     /// Only the requests that have succeeded count here, and in the latencies.
@@ -81,8 +80,9 @@ impl TrialArgs {
 pub struct LoadGenerator(pub PathBuf);
 
 impl LoadGenerator {
-    /// Starts a cluster of `program` with fresh data under `root`, fills it, loads it, and stops it. CPU and memory are the
-    /// members' sums. An overloaded etcd refuses some requests, so that is a figure, and not an error.
+    /// Starts a cluster of `program` with fresh data under `root`, fills it, loads it, and stops
+    /// it. CPU and memory are the members' sums. An overloaded etcd refuses some requests, so that
+    /// is a figure, and not an error.
     pub fn trial(
         &self,
         program: &Program,
@@ -102,7 +102,7 @@ impl LoadGenerator {
             Operation::PutAtHalfRate => workload.at_rate(warm_up.requests_per_second as u64 / 2),
             _ => *workload,
         };
-        // Dropping it ends it.
+        // Dropping this stops the load of new connections.
         let _connections = match workload.operation {
             Operation::PutBesideConnections => Some(self.connections(&server, workload)?),
             _ => None,

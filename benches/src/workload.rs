@@ -8,7 +8,7 @@ pub const VALUE_BYTES: u64 = 256;
 /// Bounds of a transaction of the load that creates the keys.
 const FILL_PUTS: u64 = 100;
 const FILL_BYTES: u64 = 1 << 20;
-/// A lasting load of puts compacts so many times.
+/// The number of compactions during a sustained load of puts.
 const COMPACTIONS: u32 = 4;
 const FLOOR_CLIENTS_MAX: u32 = 100;
 
@@ -54,7 +54,7 @@ pub struct Workload {
     pub target: ConnectTo,
     pub conns: u32,
     pub clients: u32,
-    /// Requests a second. 0: as many as the server takes.
+    /// Requests per second, or 0 for no limit.
     pub rate: u64,
     pub extent: Extent,
     /// The store has this number of keys before the load. Each request has a random one.
@@ -93,7 +93,8 @@ impl Workload {
         self.clients == 1 && self.rate == 0
     }
 
-    /// Whether [bare members](crate::floor) can run it: puts with few enough clients to give each a connection.
+    /// Whether [bare members](crate::floor) can run it: puts with few enough clients to give each a
+    /// connection.
     pub fn has_floor(&self) -> bool {
         self.operation == Operation::Put && self.clients <= FLOOR_CLIENTS_MAX
     }
@@ -155,7 +156,8 @@ impl Workload {
         ))
     }
 
-    /// The load that creates the keys. Transactions do that much faster, but not every server has them.
+    /// The load that creates the keys. Transactions do that much faster, but not every server has
+    /// them.
     pub fn fill(&self, has_transactions: bool) -> Vec<String> {
         let Workload { keys, value_bytes, .. } = *self;
         let puts = keys.min(FILL_PUTS).min(FILL_BYTES / value_bytes);

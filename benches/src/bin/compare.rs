@@ -1,15 +1,17 @@
-//! `benches/compare`: etcd and Urd under the same load on this machine, as single servers or as clusters (`--members`).
+//! `benches/compare`: etcd and Urd under the same load on this machine, as single servers or as
+//! clusters (`--members`).
 //!
-//! Only one kind of server runs at a time. Each trial has a new server on the same file system, which first gets its keys. Rounds
-//! alternate the order (A B, B A, ...), so that slow changes of the machine affect all alike. Figures are medians over the
-//! rounds, with minimum and maximum.
+//! Only one kind of server runs at a time. Each trial has a new server on the same file system,
+//! which first gets its keys. Rounds alternate the order (A B, B A, ...), so that slow changes of
+//! the machine affect all alike. Figures are medians over the rounds, with minimum and maximum.
 //!
-//! With `--tls` both use TLS 1.3 for clients and peers, with certificates of the same kind (ECDSA on P-256), and there
-//! are loads of new connections.
+//! With `--tls` both use TLS 1.3 for clients and peers, with certificates of the same kind (ECDSA
+//! on P-256), and there are loads of new connections.
 //!
 //! With `--epoll` the two servers are Urd on io_uring and Urd on epoll.
 //!
-//! The load generator shares the cores with the servers. Its CPU time is printed, to show whether it limits the result.
+//! The load generator shares the cores with the servers. Its CPU time is printed, to show whether
+//! it limits the result.
 
 #[macro_use]
 extern crate urd_tools;
@@ -32,10 +34,11 @@ use urd_benches::workload::{Extent, Workload};
 
 /// Runs the same load on etcd and on Urd, and prints the ratios.
 ///
-/// Each load lasts a minute, on a million keys with values of 256 bytes, or fewer larger ones. Requests have random keys, and
-/// puts are compacted meanwhile. The load generator and all members run on this machine and share its cores and disk. So the
-/// figures compare the costs of both servers. They do not show the speed of a cluster on several machines. CPU and memory are
-/// sums over the members.
+/// Each load lasts a minute, on a million keys with values of 256 bytes, or fewer larger ones.
+/// Requests have random keys, and puts are compacted meanwhile. The load generator and all members
+/// run on this machine and share its cores and disk. So the figures compare the costs of both
+/// servers. They do not show the speed of a cluster on several machines. CPU and memory are sums
+/// over the members.
 #[derive(Debug, Parser)]
 #[command(name = "compare")]
 struct Cli {
@@ -45,8 +48,8 @@ struct Cli {
     /// A built Urd [default: built from the working tree in release mode]
     #[arg(long)]
     urd: Option<PathBuf>,
-    /// Add another server with etcd's API. The shell runs COMMAND with etcd's flags after it. A command that uses $PORT gets no
-    /// flags: it must listen there, and keep its data in $DATA_DIR
+    /// Add another server with etcd's API. The shell runs COMMAND with etcd's flags after it. A
+    /// command that uses $PORT gets no flags: it must listen there, and keep its data in $DATA_DIR
     #[arg(long, value_name = "NAME=COMMAND", value_parser = Program::peer)]
     peer: Vec<Program>,
     /// Number of rounds
@@ -55,7 +58,8 @@ struct Cli {
     /// Seconds of each load; a tenth of that, and of the keys, with --quick
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
-    /// Measure bursts: at most 200,000 requests to 100,000 keys, without compactions. They flatter every server
+    /// Measure bursts: at most 200,000 requests to 100,000 keys, without compactions. They flatter
+    /// every server
     #[arg(long, conflicts_with = "seconds")]
     burst: bool,
     /// Numbers of members, each with a table; more than one member has the loads for clusters
@@ -79,10 +83,9 @@ enum Output {
     Json,
 }
 
-/// A lasting load has so many times the keys of a burst.
+/// A sustained load has this many times the keys of a burst.
 const LASTING_KEYS: u64 = 10;
 
-/// A metric's name and value.
 type Metric = (&'static str, fn(&Trial) -> f64);
 
 /// In the order of the output.
@@ -108,7 +111,7 @@ struct Results {
     tls: bool,
     programs: Vec<String>,
     rows: Vec<Row>,
-    /// The time of each load. `None` for bursts.
+    /// The duration of each load. `None` for bursts.
     seconds: Option<f64>,
     /// The p50 of bare members, if a load with one client ran.
     floor_us: Option<Sample>,

@@ -1,7 +1,9 @@
-//! `benches/regress BASE`: compares the latencies of the working tree with those of a commit, or with a stored baseline.
+//! `benches/regress BASE`: compares the latencies of the working tree with those of a commit, or
+//! with a stored baseline.
 //!
-//! Each round starts a new server of both, and loads them in turn for short slices. So a slow moment of the
-//! machine affects both, and no single process decides. `urd_benches::judge` has the rule, and `--help` states it.
+//! Each round starts a new server of both, and loads them in turn for short slices. So a slow
+//! moment of the machine affects both, and no single process decides. `urd_benches::judge` has the
+//! rule, and `--help` states it.
 
 #[macro_use]
 extern crate urd_tools;
@@ -30,7 +32,8 @@ A load that is slower, or whose p50 or CPU is too noisy, runs as many rounds aga
 Exit codes: 0, the same; 1, something is slower; 2, it could not be measured; 3, a p50 or the CPU is
 too noisy. Noisy tails alone are only reported: a shared machine rarely has quiet ones.";
 
-/// Compares the latency and the CPU per request of the working tree with those of a commit, at fixed rates and under full load.
+/// Compares the latency and the CPU per request of the working tree with those of a commit, at
+/// fixed rates and under full load.
 #[derive(Debug, Parser)]
 #[command(name = "regress", after_help = RULE)]
 struct Cli {
@@ -58,7 +61,8 @@ struct Cli {
 
 /// Each slice takes some 60 ms: the speed of a shared machine changes within a second.
 ///
-/// At a fixed rate, a slower server makes larger batches, which hides most of its cost. The loads without a rate show that cost.
+/// At a fixed rate, a slower server makes larger batches, which hides most of its cost. The loads
+/// without a rate show that cost.
 const WORKLOADS: [Workload; 6] = [
     Workload::new("put-1", Operation::Put, [1, 1], 30).at_rate(500),
     Workload::new("put-1000", Operation::Put, [20, 1000], 1_200).at_rate(20_000),
@@ -68,11 +72,12 @@ const WORKLOADS: [Workload; 6] = [
     Workload::new("get-full", Operation::LinearizableRange, [4, 1000], 25_000),
 ];
 const KEYS: u64 = 20_000;
-/// After so many puts the log uses its segments again. Before, it also fills new ones with zeros, which a lasting load does not.
+/// After this many puts the log reuses its segments. Until then it also zero-fills new ones, which
+/// does not happen under a sustained load.
 const WARM_UP_PUTS: u64 = 500_000;
 /// Slices of each server in a round.
 const SLICES: usize = 6;
-/// The load of a page with plots is so many slices long.
+/// The length of the load for a page with plots, in slices.
 const PAGE_SLICES: u64 = 50;
 const HISTOGRAMS: &str = "head.json";
 
@@ -171,7 +176,8 @@ impl Bench {
         Ok(server)
     }
 
-    /// Adds a round to each side. The slices are A B B A A B and so on, and B begins the next round.
+    /// Adds a round to each side. The slices are A B B A A B and so on, and B begins the next
+    /// round.
     fn round(&self, workload: &Workload, sides: &mut [Vec<Round>]) -> io::Result<()> {
         let mut order: Vec<usize> = (0..sides.len()).collect();
         order.rotate_left(sides[0].len() % sides.len());

@@ -1,7 +1,8 @@
-//! `benches/sustain`: minutes of random puts on a full store, for Urd, etcd or an earlier release, one after the other.
+//! `benches/sustain`: minutes of random puts on a full store, for Urd, etcd or an earlier release,
+//! one after the other.
 //!
-//! Each server first gets all keys. Each minute then begins with a compaction that keeps the minute before. At the end the server
-//! is killed under load, and started again.
+//! Each server first gets all keys. Each minute then begins with a compaction that keeps the minute
+//! before. At the end the server is killed under load, and started again.
 
 #[macro_use]
 extern crate urd_tools;
@@ -35,7 +36,8 @@ const LAST_LOAD: Duration = Duration::from_secs(7);
 const FILL_PUTS: u64 = 100;
 const MEGABYTE: f64 = 1e6;
 
-/// Runs random puts of 32 + 64 bytes by 1,000 clients, and prints each minute's figures and the restart after a kill.
+/// Runs random puts of 32 + 64 bytes by 1,000 clients, and prints each minute's figures and the
+/// restart after a kill.
 #[derive(Debug, Parser)]
 #[command(name = "sustain")]
 struct Cli {
@@ -159,8 +161,9 @@ impl Run<'_> {
         Ok(rate)
     }
 
-    /// Memory is the highest of all samples. The store's size is that of `Status` at the end, so it leaves out the log. The load
-    /// generator does the same work in each minute, so its CPU hints at the machine's speed.
+    /// Memory is the highest of all samples. The store's size is that of `Status` at the end, so it
+    /// leaves out the log. The load generator does the same work in each minute, so its CPU hints
+    /// at the machine's speed.
     fn minute(&self, minute: u64) -> io::Result<(f64, [String; 10])> {
         let arguments = self.arguments(&["--duration=1m".into(), format!("--seed={minute}")])?;
         let written = || self.cluster.each(|pid| process::proc_number(pid, "io", "write_bytes:"));
@@ -210,7 +213,8 @@ impl Run<'_> {
         Ok(begin.elapsed())
     }
 
-    /// The arguments that create all keys. Transactions do that much faster, but `txn-put` has no leases.
+    /// The arguments that create all keys. Transactions do that much faster, but `txn-put` has no
+    /// leases.
     fn fill(&self) -> io::Result<Vec<String>> {
         let keys = self.cli.keys;
         if self.cli.leases {

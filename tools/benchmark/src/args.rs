@@ -31,12 +31,14 @@ pub(crate) struct CommonArgs {
     /// Print the latencies and the throughput of every second, as comma-separated values
     #[arg(long, global = true)]
     pub(crate) sample: bool,
-    /// Connect only to the leader. It is looked up in the member list, so --endpoints may name any member
+    /// Connect only to the leader. It is looked up in the member list, so --endpoints may name any
+    /// member
     #[arg(long, global = true)]
     pub(crate) target_leader: bool,
-    /// Continue when members fail. After a transient error, such as a lost connection, a request is sent again on a new
-    /// connection to the next endpoint. With --target-leader, it goes to the new leader instead. These errors are
-    /// counted separately. Endpoints may also be down at the start. Only for put, range and kubernetes
+    /// Continue when members fail. After a transient error, such as a lost connection, a request is
+    /// sent again on a new connection to the next endpoint. With --target-leader, it goes to the
+    /// new leader instead. These errors are counted separately. Endpoints may also be down at the
+    /// start. Only for put, range and kubernetes
     #[arg(long, global = true)]
     pub(crate) survive_failover: bool,
     /// Timeout for connecting or reconnecting to an endpoint; 0 means 5s
@@ -107,7 +109,8 @@ pub(crate) struct PutArgs {
     pub(crate) check_hashkv: bool,
 }
 
-// Flags for the keys and values of puts. No doc comment: clap would make it the help text of every command.
+// Flags for the keys and values of puts. No doc comment: clap would make it the help text of every
+// command.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Pairs {
     /// Bytes of a key
@@ -122,7 +125,6 @@ pub(crate) struct Pairs {
 }
 
 impl Pairs {
-    /// Fails if `--key-size` is too small for `--key-space-size` different keys.
     pub(crate) fn check_key_size(&self) -> Result<(), String> {
         check_key_size(self.key_size, self.key_space_size)
     }
@@ -145,7 +147,8 @@ pub(crate) struct RangeArgs {
     /// End of the range, exclusive
     #[arg(value_name = "END")]
     pub(crate) end: Option<String>,
-    /// Get random keys of those that `put` and `txn-put` make with the same --key-space-size and --key-size
+    /// Get random keys of those that `put` and `txn-put` make with the same --key-space-size and
+    /// --key-size
     #[arg(long, conflicts_with_all = ["range-key", "paginate", "stream"], value_parser = clap::value_parser!(u64).range(1..=i64::MAX as u64))]
     pub(crate) key_space_size: Option<u64>,
     /// Bytes of a random key, with --key-space-size
@@ -183,7 +186,8 @@ pub(crate) enum Consistency {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Amount {
-    /// Requests per second on a fixed schedule; 0 starts each when the previous one has its response
+    /// Requests per second on a fixed schedule; 0 starts each when the previous one has its
+    /// response
     #[arg(long, default_value_t = 0)]
     pub(crate) rate: u64,
     /// Total number of requests; 10000 unless --duration ends the run
@@ -194,7 +198,6 @@ pub(crate) struct Amount {
 impl Amount {
     const TOTAL_DEFAULT: u64 = 10_000;
 
-    /// The limits that `--rate` and `--total` set.
     pub(crate) fn limits(&self) -> LoadLimits {
         LoadLimits {
             rate: self.rate,
@@ -209,12 +212,14 @@ impl Amount {
 pub(crate) struct LoadLimits {
     pub(crate) rate: u64,
     pub(crate) total: Option<u64>,
-    /// The number of requests if the command line limits neither their number nor the duration. `None`: no limit.
+    /// The number of requests if the command line limits neither their number nor the duration.
+    /// `None`: no limit.
     pub(crate) total_default: Option<u64>,
 }
 
 impl CommonArgs {
-    /// Loads the certificates that the TLS flags name. `alpn_protocol` is the HTTP version to offer in the handshake.
+    /// Loads the certificates that the TLS flags name. `alpn_protocol` is the HTTP version to offer
+    /// in the handshake.
     pub(crate) fn tls(&self, alpn_protocol: &'static [u8]) -> Result<ClientTls, String> {
         let settings = tls::Settings {
             trusted_ca_file: self.cacert.clone(),
@@ -226,14 +231,16 @@ impl CommonArgs {
         ClientTls::load(&settings, alpn_protocol).map_err(|error| error.to_string())
     }
 
-    /// The credentials of `--user` and `--password`. Prompts for the password if only a name is given.
+    /// The credentials of `--user` and `--password`. Prompts for the password if only a name is
+    /// given.
     pub(crate) fn credentials(&self) -> Result<ClientCredentials, String> {
         let or_empty = |secret: &Option<Secret>| secret.clone().unwrap_or_default();
         let credentials =
             ClientCredentials::of_user(&or_empty(&self.user), &or_empty(&self.password), || {
                 ask_password("Password: ")
             });
-        // `if_complete` turns an empty name or password into no credentials, so that the benchmark does not log in.
+        // `if_complete` turns an empty name or password into no credentials, so that the benchmark
+        // does not log in.
         Ok(credentials.map_err(|error| format!("--user: {error}"))?.if_complete())
     }
 
@@ -245,8 +252,8 @@ impl CommonArgs {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PageArgs {
-    /// Also write the result as an HTML page with plots over time and by percentile, and with the servers' CPU and
-    /// memory. It opens without a network
+    /// Also write the result as an HTML page with plots over time and by percentile, and with the
+    /// servers' CPU and memory. It opens without a network
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) report: Option<PathBuf>,
     /// Show the run of an earlier --report beside this one

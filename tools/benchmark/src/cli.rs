@@ -15,9 +15,9 @@ use urd_tools::tls::HTTP_2;
 
 /// Measures an etcd-compatible server.
 ///
-/// Without --rate, a latency is the time from sending a request to its response, and there are as many open requests as
-/// clients. With --rate, it is the time since the request was due. So a delay of the server counts for all requests
-/// that were due meanwhile.
+/// Without --rate, a latency is the time from sending a request to its response, and there are as
+/// many open requests as clients. With --rate, it is the time since the request was due. So a delay
+/// of the server counts for all requests that were due meanwhile.
 #[derive(Debug, Parser)]
 #[command(name = "benchmark", version, args_override_self = true)]
 pub(crate) struct Cli {
@@ -35,13 +35,15 @@ pub(crate) enum WorkloadArgs {
     Range(RangeArgs),
     /// Benchmark watch: creates watchers, then puts the watched keys
     ///
-    /// The report has the creations, one after the other on each stream; the puts; the events, with the delay from the
-    /// put's response to the event's arrival (0 if the event came first); and the events' delay from the time the put was due
-    /// (event-from-put). Every watcher must get every event once, in order.
+    /// The report has the creations, one after the other on each stream; the puts; the events, with
+    /// the delay from the put's response to the event's arrival (0 if the event came first); and
+    /// the events' delay from the time the put was due (event-from-put). Every watcher must get
+    /// every event once, in order.
     Watch(watch::WatchArgs),
     /// Benchmark watch latency: one put at a time, until all watchers have its event
     ///
-    /// The report has the latencies of watch creations, puts and events, and from each put to its last event (all-events).
+    /// The report has the latencies of watch creations, puts and events, and from each put to its
+    /// last event (all-events).
     WatchLatency(watch_latency::WatchLatencyArgs),
     /// Benchmark serializable gets while watchers catch up from an old revision
     WatchGet(watch_get::WatchGetArgs),
@@ -55,21 +57,23 @@ pub(crate) enum WorkloadArgs {
     ///
     /// An attempt whose check fails is retried. The latency includes all attempts.
     Stm(stm::StmArgs),
-    /// Benchmark new connections: each request makes and closes one, with TLS if the endpoint uses it
+    /// Benchmark new connections: each request makes and closes one, with TLS if the endpoint uses
+    /// it
     Connect(connect::ConnectArgs),
     /// Benchmark puts beside clients that list everything
     ///
-    /// Puts at a fixed rate run alone at first, and then beside clients that list 100 MB in a loop. The report has the puts
-    /// of both halves. Their latency counts from the time when they were due.
+    /// Puts at a fixed rate run alone at first, and then beside clients that list 100 MB in a loop.
+    /// The report has the puts of both halves. Their latency counts from the time when they were
+    /// due.
     Fairness(fairness::FairnessArgs),
     /// Benchmark puts or ranges as JSON over HTTP/1.1
     Gateway(gateway::GatewayArgs),
     /// Benchmark a mix of the calls of Kubernetes' API servers
     ///
-    /// Objects are created, updated and deleted by transactions that compare one mod revision, and read the object if
-    /// that revision differs. A list reads all its pages at the revision of its first page. Watchers with previous values
-    /// and progress notifications watch --prefix. They must get every event once, in order. Event objects share leases
-    /// of an hour.
+    /// Objects are created, updated and deleted by transactions that compare one mod revision, and
+    /// read the object if that revision differs. A list reads all its pages at the revision of its
+    /// first page. Watchers with previous values and progress notifications watch --prefix. They
+    /// must get every event once, in order. Event objects share leases of an hour.
     Kubernetes(kubernetes::KubernetesArgs),
 }
 
@@ -92,7 +96,8 @@ impl WorkloadArgs {
         }
     }
 
-    /// Whether all requests of the workload are independent unary calls of one kind: puts, or ranges without pages or streaming.
+    /// Whether all requests of the workload are independent unary calls of one kind: puts, or
+    /// ranges without pages or streaming.
     pub(crate) fn is_unary(&self) -> bool {
         match self {
             WorkloadArgs::Put(_) => true,
@@ -101,7 +106,6 @@ impl WorkloadArgs {
         }
     }
 
-    /// The request rate and the number of requests that the workload's flags set.
     fn limits(&self) -> LoadLimits {
         match self {
             WorkloadArgs::Put(put) => put.amount.limits(),

@@ -25,14 +25,14 @@ pub(crate) async fn log_in(
 ) -> Result<SharedLogin, String> {
     let mut error_lines = String::new();
     for endpoint in endpoints {
-        // `dial` resolves the address. Its list of gRPC methods is empty, as no load uses this connection.
         let login = match endpoint.dial(&[], timeout) {
             Ok(dial) => SharedLogin::new(&dial, credentials.clone()).await,
             Err(error) => Err(error.into()),
         };
         match login {
             Ok(login) => return Ok(login),
-            // The call itself has failed, for example for a wrong password. Do not try further endpoints.
+            // The call itself has failed, for example for a wrong password. Do not try further
+            // endpoints.
             Err(error @ UnaryError::Call(_)) => return Err(format!("--user: {error}")),
             Err(error) => error_lines += &format!("\n{error}"),
         }
@@ -40,8 +40,8 @@ pub(crate) async fn log_in(
     Err(format!("--user: no endpoint responds{error_lines}"))
 }
 
-/// Returns the leader's endpoint, and the endpoints of all members. Endpoints in `given` come first, because the client URLs from
-/// MemberList may be unreachable from here.
+/// Returns the leader's endpoint, and the endpoints of all members. Endpoints in `given` come
+/// first, because the client URLs from MemberList may be unreachable from here.
 pub(crate) async fn find_leader(
     given: &[Endpoint],
     tls: &ClientTls,
@@ -66,7 +66,8 @@ pub(crate) async fn find_leader(
     }
     let leader_index =
         |responses: &[Result<_, _>]| members::leader(responses.iter().map(|it| it.as_ref().ok()));
-    // If no given endpoint is the leader, query the other members too. `responses` keeps the order of `all_endpoints`.
+    // If no given endpoint is the leader, query the other members too. `responses` keeps the order
+    // of `all_endpoints`.
     if leader_index(&responses).is_none() {
         responses.extend(members::statuses(&all_endpoints[given.len()..], STATUS_TIMEOUT).await);
     }
@@ -94,7 +95,6 @@ fn no_status_error<T>(flag: &str, responses: &[Result<T, UnaryError>]) -> String
     format!("{flag}: {reason}{}", error_lines(responses))
 }
 
-/// Joins the errors in `responses` to a text with one line for each.
 fn error_lines<T>(responses: &[Result<T, UnaryError>]) -> String {
     let errors = responses.iter().filter_map(|response| response.as_ref().err());
     errors.map(|error| format!("\n{error}")).collect()

@@ -1,10 +1,12 @@
-//! `--survive-failover`: which member replaces a failed one, and the longest time without responses.
+//! `--survive-failover`: which member replaces a failed one, and the longest time without
+//! responses.
 //!
-//! A request with a transient error is sent again on a new connection: with `--target-leader` to the new leader, otherwise
-//! to the next endpoint. Its latency begins when it was first due, so it includes the outage. A put may be applied
-//! twice, as with every client that repeats requests.
+//! A request with a transient error is sent again on a new connection: with `--target-leader` to
+//! the new leader, otherwise to the next endpoint. Its latency begins when it was first due, so it
+//! includes the outage. A put may be applied twice, as with every client that repeats requests.
 //!
-//! Connections do not return to an endpoint that works again. They stay where they are until they are lost there.
+//! Connections do not return to an endpoint that works again. They stay where they are until they
+//! are lost there.
 
 use crate::record::LoadMeasurements;
 use crate::schedule::Schedule;
@@ -21,10 +23,11 @@ use urd_tools::members;
 use urd_tools::runtime::Timer;
 
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
-/// A connection with open calls counts as failed after receiving nothing for this long. It exceeds etcd's request timeout of 7 s,
-/// so that etcd's more precise error arrives first.
+/// A connection with open calls counts as failed after receiving nothing for this long. It exceeds
+/// etcd's request timeout of 7 s, so that etcd's more precise error arrives first.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(8);
-/// Timeout of a request on a connection that still receives data. Kubernetes' API servers have the same timeout.
+/// Timeout of a request on a connection that still receives data. Kubernetes' API servers have the
+/// same timeout.
 pub(crate) const REQUEST_MAX: Duration = Duration::from_secs(60);
 /// Reconnecting stops after this time without a successful response on any connection.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
@@ -37,7 +40,6 @@ pub(crate) struct ResponseGaps {
 }
 
 impl ResponseGaps {
-    /// Records a successful response that arrived `now_ns` nanoseconds after the start of the benchmark run.
     pub(crate) fn record_response(&self, now_ns: u64) {
         let last_ns = self.last_ns.fetch_max(now_ns, Ordering::Relaxed);
         self.longest_gap_ns.fetch_max(now_ns.saturating_sub(last_ns), Ordering::Relaxed);
@@ -48,7 +50,6 @@ impl ResponseGaps {
         self.longest_gap_ns.load(Ordering::Relaxed).max(self.since_last_ns(end_ns))
     }
 
-    /// Whether there was no successful response for [`OUTAGE_MAX`].
     pub(crate) fn is_outage_too_long(&self, now_ns: u64) -> bool {
         Duration::from_nanos(self.since_last_ns(now_ns)) >= OUTAGE_MAX
     }
@@ -61,12 +62,13 @@ impl ResponseGaps {
 /// The endpoints and settings with which `--survive-failover` reconnects after a member has failed.
 #[derive(Clone, Debug)]
 pub(crate) struct FailoverPlan {
-    /// All endpoints to which a connection may fail over, including those that have no connection at the start.
+    /// All endpoints to which a connection may fail over, including those that have no connection
+    /// at the start.
     pub(crate) endpoints: Vec<Endpoint>,
-    /// The address and connection settings of each endpoint.
     pub(crate) dials: Vec<Dial>,
     pub(crate) target_leader: bool,
-    /// Whether `--duration` ends the attempts to reconnect. False for a workload that checks the store after its load.
+    /// Whether `--duration` ends the attempts to reconnect. False for a workload that checks the
+    /// store after its load.
     pub(crate) ends_with_duration: bool,
     pub(crate) response_gaps: Arc<ResponseGaps>,
 }
@@ -77,9 +79,9 @@ pub(crate) struct MemberChooser {
     schedule: Arc<Schedule>,
     /// The thread's measurements, which count the failed attempts to connect.
     measurements: Rc<RefCell<LoadMeasurements>>,
-    /// When the last search for the leader began, and its result: the leader's index in the list of endpoints.
+    /// When the last search for the leader began, and its result: the leader's index in the list of
+    /// endpoints.
     last_search: RefCell<Option<(Instant, Result<usize, String>)>>,
-    /// Whether a task is querying the members for the leader. Other tasks wait meanwhile.
     is_searching: Cell<bool>,
 }
 
@@ -94,7 +96,8 @@ impl Failover for MemberChooser {
         })
     }
 
-    /// Tolerates errors until the outage is too long. Counts those that occur during the measured load.
+    /// Tolerates errors until the outage is too long. Counts those that occur during the measured
+    /// load.
     fn tolerate(&self, error: &str, tried_for: Duration) -> bool {
         let Some(now_ns) = self.schedule.elapsed_ns() else { return tried_for < OUTAGE_MAX };
         if self.plan.response_gaps.is_outage_too_long(now_ns) {
@@ -104,7 +107,6 @@ impl Failover for MemberChooser {
         true
     }
 
-    /// Whether `--duration` is over, for a workload that ends with it.
     fn has_ended(&self) -> bool {
         let now_ns = self.schedule.elapsed_ns().unwrap_or(0);
         self.plan.ends_with_duration && self.schedule.is_duration_over(now_ns)
@@ -126,11 +128,13 @@ impl MemberChooser {
         }
     }
 
-    /// Finds the leader's index in the list of endpoints. One task queries the members for all connections of the thread.
+    /// Finds the leader's index in the list of endpoints. One task queries the members for all
+    /// connections of the thread.
     async fn leader_index(&self) -> Result<usize, String> {
         let called_at = Instant::now();
         loop {
-            // Use only a search that began after this call: an earlier one may have found the leader that has just failed.
+            // Use only a search that began after this call: an earlier one may have found the
+            // leader that has just failed.
             if let Some((searched_at, search_result)) = &*self.last_search.borrow()
                 && *searched_at >= called_at
             {
@@ -151,8 +155,8 @@ impl MemberChooser {
     }
 }
 
-/// Moves `channel` to another member whenever it has awaited a response and received nothing for [`SILENCE_MAX`]. Returns after
-/// the channel is dropped.
+/// Moves `channel` to another member whenever it has awaited a response and received nothing for
+/// [`SILENCE_MAX`]. Returns after the channel is dropped.
 pub(crate) async fn leave_silent_members(channel: Weak<Channel>) {
     let mut received_bytes_before = 0;
     let mut silent_since = None;

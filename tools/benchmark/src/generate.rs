@@ -16,7 +16,8 @@ pub(crate) fn check_key_size(key_size: u32, key_space_size: u64) -> Result<(), S
     Ok(())
 }
 
-/// Builds a key: `number` as a varint, padded with zeros to `size` bytes. Check the size with [`check_key_size`].
+/// Builds a key: `number` as a varint, padded with zeros to `size` bytes. Check the size with
+/// [`check_key_size`].
 pub(crate) fn numbered_key(number: u64, size: u32) -> Bytes {
     let (bytes, length) = varint(number);
     let mut key = vec![0; size as usize];
@@ -29,7 +30,8 @@ pub(crate) fn random_letters(seed: u64, size: u32) -> Bytes {
     (0..size).map(|nth| printable(seeded_random(seed, u64::from(nth)))).collect()
 }
 
-/// Encodes `value`, which must fit in an `i64`, as a zigzag varint. Returns the zero-padded bytes and the varint's length.
+/// Encodes `value`, which must fit in an `i64`, as a zigzag varint. Returns the zero-padded bytes
+/// and the varint's length.
 pub(crate) fn varint(value: u64) -> ([u8; VARINT_BYTES_MAX], usize) {
     let mut bytes = [0; VARINT_BYTES_MAX];
     // Zigzag encoding doubles a number that is not negative.

@@ -1,8 +1,9 @@
 //! `benchmark`: a load generator for etcd-compatible servers.
 //!
-//! It has the flags of etcd's benchmark tool, and measures differently. That tool waits for its rate limiter *before*
-//! it takes the start time, and has a fixed number of open calls. So the load stops while a server stalls, and the
-//! stall counts once per client. Here `--rate` schedules requests in advance and measures from the scheduled time.
+//! It has the flags of etcd's benchmark tool, and measures differently. That tool waits for its
+//! rate limiter *before* it takes the start time, and has a fixed number of open calls. So the load
+//! stops while a server stalls, and the stall counts once per client. Here `--rate` schedules
+//! requests in advance and measures from the scheduled time.
 //!
 //! | module | content |
 //! |---|---|
@@ -15,8 +16,9 @@
 //! | [`scenarios`] | the workloads, with one task per client |
 //! | [`failover`] | the choice of another member after a failure |
 //!
-//! Exit codes: 0, all requests were successful (after the errors that `--survive-failover` tolerates) and all events
-//! arrived; 1, some did not, or the load could not be prepared; 2, the command line is wrong.
+//! Exit codes: 0, all requests were successful (after the errors that `--survive-failover`
+//! tolerates) and all events arrived; 1, some did not, or the load could not be prepared; 2, the
+//! command line is wrong.
 
 mod args;
 mod cli;
@@ -57,7 +59,6 @@ fn main() -> ExitCode {
         Ok(prepared) => prepared,
         Err(error) => {
             complain(&error);
-            // Exit code 2 means a wrong command line.
             return ExitCode::from(2);
         }
     };
@@ -78,7 +79,8 @@ fn benchmark(
     html_report: Option<HtmlReport>,
 ) -> Result<(), String> {
     let endpoints = log_in(cli, endpoints)?;
-    // Choose the endpoints to connect to at the start, and those to which lost connections may move.
+    // Choose the endpoints to connect to at the start, and those to which lost connections may
+    // move.
     let (endpoints, failover_endpoints) =
         match (cli.common.target_leader, cli.common.survive_failover) {
             (true, _) => {
@@ -127,7 +129,6 @@ fn log_in(cli: &Cli, endpoints: Vec<Endpoint>) -> Result<Vec<Endpoint>, String> 
     Ok(endpoints.into_iter().map(|endpoint| endpoint.with_login(login.clone())).collect())
 }
 
-/// `--check-hashkv`: requests the server's hash over its keys, and prints it with the time that hashing took.
 fn print_hash_kv(cli: &Cli, endpoint: &Endpoint) -> Result<(), String> {
     let summary = start::executor()?.run(control::hash_kv(endpoint));
     let summary = summary.map_err(|error| format!("--check-hashkv: {error}"))?;
@@ -145,8 +146,6 @@ fn print(text: &str) -> Result<(), String> {
     urd_tools::output::print(text).map_err(|error| format!("cannot write the report: {error}"))
 }
 
-/// Prints an error or a warning to stderr.
 fn complain(text: &str) {
-    // A failed write to stderr is ignored: the exit code still reports any error.
     urd_tools::output::complain(format_args!("benchmark: {text}"));
 }

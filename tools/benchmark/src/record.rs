@@ -1,4 +1,4 @@
-//! The results of a thread's requests.
+//! One thread's measurements. Points in time are nanoseconds since the start of the run.
 
 use crate::report::timeline::{Latencies, add_counts};
 use hdrhistogram::Histogram;
@@ -8,20 +8,18 @@ use urd_tools::report::{self, Latency, Second, histogram_pairs, latency_histogra
 
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// One benchmark thread's results: latencies, throughput over time, and error counts.
 pub(crate) struct LoadMeasurements {
     pub(crate) histogram: Histogram<u64>,
     sums_by_second: Vec<SecondSums>,
     pub(crate) error_counts: BTreeMap<String, u64>,
     /// How often each error occurred that `--survive-failover` tolerates, by its text.
     pub(crate) tolerated_error_counts: BTreeMap<String, u64>,
-    /// Bytes of the received gRPC messages. `bytes_sent` and `bytes_received` are the connections' whole traffic.
+    /// Bytes of the received gRPC messages. `bytes_sent` and `bytes_received` are the connections'
+    /// whole traffic.
     pub(crate) message_bytes: u64,
     pub(crate) bytes_sent: u64,
     pub(crate) bytes_received: u64,
-    /// When the last request ended, in nanoseconds since the start of the run.
     pub(crate) end_ns: u64,
-    /// The latencies and errors of each kind of operation, by its name in the report.
     kinds: BTreeMap<&'static str, KindMeasurements>,
     pub(crate) counters: BTreeMap<&'static str, u64>,
     /// Latencies over time. `None` without `--report`.
@@ -70,13 +68,13 @@ impl LoadMeasurements {
         *self.counters.entry(counter).or_default() += amount;
     }
 
-    /// Keeps the highest `value` in a counter. Only one thread may do that, as the counters of all threads are summed up.
+    /// Keeps the highest `value` in a counter. Only one thread may do that, as the counters of all
+    /// threads are summed up.
     pub(crate) fn raise_counter_to(&mut self, counter: &'static str, value: u64) {
         let peak = self.counters.entry(counter).or_default();
         *peak = value.max(*peak);
     }
 
-    /// Records a successful response at `now_ns` to a request that was due at `due_ns`. Both count from the start of the run.
     pub(crate) fn record_response(&mut self, now_ns: u64, due_ns: u64, message_bytes: u64) {
         let latency_ns = now_ns.saturating_sub(due_ns);
         self.histogram.saturating_record(latency_ns);
@@ -93,7 +91,6 @@ impl LoadMeasurements {
         }
     }
 
-    /// Records an error at `now_ns`.
     pub(crate) fn record_error(&mut self, now_ns: u64, error: String) {
         self.second_sums_mut(now_ns).errors += 1;
         *self.error_counts.entry(error).or_default() += 1;
@@ -105,7 +102,7 @@ impl LoadMeasurements {
         *self.tolerated_error_counts.entry(error).or_default() += 1;
     }
 
-    /// The sums of the second that contains `now_ns`, a time since the start of the run. Also extends the run's end to `now_ns`.
+    /// Also extends the run's end to `now_ns`.
     fn second_sums_mut(&mut self, now_ns: u64) -> &mut SecondSums {
         self.end_ns = self.end_ns.max(now_ns);
         let second = (now_ns / SECOND_NS) as usize;
@@ -115,7 +112,6 @@ impl LoadMeasurements {
         &mut self.sums_by_second[second]
     }
 
-    /// Adds the latencies, errors and counters that another thread has measured.
     pub(crate) fn merge(&mut self, other: LoadMeasurements) {
         self.histogram
             .add(&other.histogram)
@@ -136,7 +132,6 @@ impl LoadMeasurements {
             self.kind_mut(name).merge(&kind);
         }
         add_counts(&mut self.counters, &other.counters);
-        // Only threads of a run with `--report` have latencies over time. If one side has none, keep the other's.
         match (&mut self.latencies_over_time, other.latencies_over_time) {
             (Some(latencies), Some(other)) => latencies.merge(other),
             (latencies, other) => *latencies = latencies.take().or(other),
@@ -147,7 +142,6 @@ impl LoadMeasurements {
         self.kinds.iter().map(|(name, kind)| kind.report(name)).collect()
     }
 
-    /// One row of the report for each second of the run, with its requests, errors and latencies.
     pub(crate) fn over_time(&self) -> Vec<Second> {
         let row = |(nth, sums): (usize, &SecondSums)| Second {
             second: nth as u64,
@@ -166,7 +160,6 @@ impl KindMeasurements {
         KindMeasurements { histogram: latency_histogram(), errors: 0, active_period: None }
     }
 
-    /// Records one successful operation that lasted from `begin` to `end`.
     pub(crate) fn record_latency(&mut self, begin: Instant, end: Instant) {
         let latency_ns = end.saturating_duration_since(begin).as_nanos();
         self.histogram.saturating_record(u64::try_from(latency_ns).unwrap_or(u64::MAX));
@@ -182,7 +175,6 @@ impl KindMeasurements {
         self.active_period = Some((first.min(begin), last.max(end)));
     }
 
-    /// Adds another thread's measurements of the same kind of operation.
     fn merge(&mut self, other: &KindMeasurements) {
         self.histogram
             .add(&other.histogram)
@@ -193,8 +185,7 @@ impl KindMeasurements {
         }
     }
 
-    /// The report's section for this kind of operation. Its rate covers the time from the first one's start to the last one's
-    /// end.
+    /// The rate is computed over the active period, rather than over the whole run.
     fn report(&self, name: &str) -> report::RequestKindReport {
         let count = self.histogram.len();
         let active_duration =
@@ -213,7 +204,6 @@ impl KindMeasurements {
 }
 
 impl SecondSums {
-    /// Adds another thread's sums of the same second.
     fn merge(&mut self, other: SecondSums) {
         // Without requests, `fastest_ns` is 0 and not a latency.
         if other.requests > 0 && (self.requests == 0 || other.fastest_ns < self.fastest_ns) {

@@ -1,7 +1,7 @@
 //! A run: plans the connections, makes them all, starts all threads at once, and adds up.
 //!
-//! The clock starts when all connections are open and all preparations of a scenario are done, so no latency includes
-//! these.
+//! The clock starts when all connections are open and all preparations of a scenario are done, so
+//! no latency includes these.
 
 use crate::cli::Cli;
 use crate::failover::FailoverPlan;
@@ -19,7 +19,6 @@ use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::progress::ProgressLine;
 use urd_tools::report::{BenchmarkReport, FailoverReport, Latency, histogram_pairs};
 
-/// The results of a run.
 pub(crate) struct FinishedRun {
     pub(crate) report: BenchmarkReport,
     /// Latencies over time. `None` without `--report`.
@@ -27,7 +26,8 @@ pub(crate) struct FinishedRun {
     pub(crate) started_at: Instant,
 }
 
-/// Runs the workload against `endpoints`. With `--survive-failover`, lost connections move to one of `failover_endpoints`.
+/// Runs the workload against `endpoints`. With `--survive-failover`, lost connections move to one
+/// of `failover_endpoints`.
 pub(crate) fn run(
     cli: &Cli,
     endpoints: &[Endpoint],
@@ -82,7 +82,8 @@ pub(crate) fn run(
     Ok(FinishedRun { report, latencies, started_at: schedule.start_time() })
 }
 
-/// Runs the scenario on a thread for each of `plans`. Returns their merged measurements and the start of the run.
+/// Runs the scenario on a thread for each of `plans`. Returns their merged measurements and the
+/// start of the run.
 fn run_on_threads(
     plans: Vec<ThreadPlan>,
     scenario: &Arc<dyn Scenario>,
@@ -106,7 +107,8 @@ fn run_on_threads(
     Ok((measurements, *run_start))
 }
 
-/// The servers of each thread's connections. Connections are distributed round-robin over the endpoints and over the threads.
+/// The servers of each thread's connections. Connections are distributed round-robin over the
+/// endpoints and over the threads.
 fn plan_connections(cli: &Cli, endpoints: &[Endpoint]) -> Result<Vec<Vec<Dial>>, String> {
     let conns = cli.common.conns as usize;
     let threads = conns.min(cli.common.threads as usize);
@@ -120,14 +122,13 @@ fn plan_connections(cli: &Cli, endpoints: &[Endpoint]) -> Result<Vec<Vec<Dial>>,
     Ok(dials_by_thread)
 }
 
-/// Resolves the address of `endpoint`, and returns it with the settings for connecting to it.
 fn resolve_dial(cli: &Cli, endpoint: &Endpoint) -> Result<Dial, String> {
     endpoint.dial(&Method::PATHS, cli.common.dial_timeout()).map_err(|error| error.to_string())
 }
 
-/// Resolves the endpoints to which lost connections may move with `--survive-failover`.
 fn plan_failover(cli: &Cli, endpoints: &[Endpoint]) -> Result<FailoverPlan, String> {
-    // Skip endpoints whose host name does not resolve: a stopped member may have no DNS record. Fail only if none resolves.
+    // Skip endpoints whose host name does not resolve: a stopped member may have no DNS record.
+    // Fail only if none resolves.
     let mut resolved = Vec::new();
     let mut first_error = None;
     for endpoint in endpoints {
@@ -149,7 +150,8 @@ fn plan_failover(cli: &Cli, endpoints: &[Endpoint]) -> Result<FailoverPlan, Stri
     }
 }
 
-/// Runs one thread's part of a scenario. The measurements are empty if another thread could not start.
+/// Runs one thread's part of a scenario. The measurements are empty if another thread could not
+/// start.
 async fn run_scenario(
     plan: ThreadPlan,
     scenario: Arc<dyn Scenario>,
@@ -158,11 +160,10 @@ async fn run_scenario(
 ) -> Result<LoadMeasurements, String> {
     let thread = ScenarioThread::open(plan, schedule, start_barrier.clone());
     let thread = thread.await.inspect_err(|_| start_barrier.cancel_run())?;
-    // The scenario's future runs inside `run_and_measure`, which handles a failed start and collects the results.
     thread.run_and_measure(scenario.run(thread.clone())).await
 }
 
-/// Builds the report from the merged measurements of all threads. The CPU times are those of this load generator's process.
+/// The CPU times are the load generator's own.
 fn build_report(
     cli: &Cli,
     endpoints: &[Endpoint],

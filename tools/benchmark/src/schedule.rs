@@ -1,37 +1,33 @@
-//! The schedule of requests.
+//! Decides when each request is due. Points in time are nanoseconds since the start of the run.
 //!
-//! All threads share one counter. Closed loop: a client takes the next request as soon as it has its response. Open
-//! loop (`--rate`): request *n* is due *n* / rate seconds after the start, whether or not the server keeps up. Its
-//! latency begins at that time.
+//! All threads share one counter. In a closed loop, a client takes the next request as soon as it
+//! has its response. In an open loop (`--rate`), request *n* is due *n* / rate seconds after the
+//! start, whether or not the server keeps up, and its latency is measured from that time.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// One request of a benchmark run, assigned to the client that will send it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ScheduledRequest {
     /// The request's number in the run, from 0.
     pub(crate) number: u64,
-    /// When the request was due to be sent, in nanoseconds since the benchmark run began.
     pub(crate) due_ns: u64,
 }
 
-/// The schedule that decides when each request of a benchmark run is due. All threads share it.
 #[derive(Debug)]
 pub(crate) struct Schedule {
     start: OnceLock<Instant>,
-    /// The number of the next request that a client claims.
     next_number: AtomicU64,
     total_requests: u64,
-    /// 0 means a closed loop: each client sends its next request when it has a response.
+    /// 0 for a closed loop.
     requests_per_second: u64,
     duration_ns: u64,
 }
 
 impl Schedule {
-    /// The schedule of a run that ends at `total_requests` or after `duration`. `None` and a zero duration are no limit. With
-    /// `requests_per_second` 0, each client sends its next request when it has a response.
+    /// The run ends at `total_requests` or after `duration`. `None` and a zero duration mean no
+    /// limit.
     pub(crate) fn new(
         total_requests: Option<u64>,
         requests_per_second: u64,
@@ -53,22 +49,20 @@ impl Schedule {
         *self.start.get_or_init(Instant::now)
     }
 
-    /// When a request was due.
     pub(crate) fn due_at(&self, request: &ScheduledRequest) -> Instant {
         self.start_time() + Duration::from_nanos(request.due_ns)
     }
 
-    /// Converts `at` to nanoseconds since the benchmark run began.
     pub(crate) fn ns_since_start(&self, at: Instant) -> u64 {
         nanoseconds(at.saturating_duration_since(self.start_time()))
     }
 
-    /// Nanoseconds since the benchmark run began.
     pub(crate) fn now_ns(&self) -> u64 {
         nanoseconds(self.start_time().elapsed())
     }
 
-    /// Nanoseconds since the benchmark run began. `None` before that: unlike [`now_ns`](Self::now_ns), this starts no clock.
+    /// `None` before the run begins. Unlike [`now_ns`](Self::now_ns), this does not start the
+    /// clock.
     pub(crate) fn elapsed_ns(&self) -> Option<u64> {
         self.start.get().map(|start| nanoseconds(start.elapsed()))
     }
@@ -77,7 +71,6 @@ impl Schedule {
         self.requests_per_second > 0
     }
 
-    /// Whether the run's `--duration` is over at `now_ns`.
     pub(crate) fn is_duration_over(&self, now_ns: u64) -> bool {
         now_ns >= self.duration_ns
     }
@@ -92,17 +85,18 @@ impl Schedule {
         claimed.min((seconds * self.requests_per_second as f64).ceil() as u64)
     }
 
-    /// The finished fraction of the benchmark run, from 0 to 1. Calling it before the run begins does not set the start time.
+    /// The finished fraction of the run, from 0 to 1. Does not start the clock.
     pub(crate) fn progress(&self) -> f64 {
         let elapsed_ns = self.elapsed_ns().unwrap_or(0);
         let request_fraction = self.started_requests() as f64 / self.total_requests as f64;
         let time_fraction = elapsed_ns as f64 / self.duration_ns as f64;
-        // The run ends at the limit that it reaches first. A missing limit is `u64::MAX`, so its fraction is about 0.
+        // The run ends at the limit that it reaches first. A missing limit is `u64::MAX`, so its
+        // fraction is about 0.
         request_fraction.max(time_fraction).min(1.0)
     }
 
-    /// Assigns the run's next request to a client that is idle since `idle_since_ns`. Without `--rate` the request is due at that
-    /// time. With it, the request may be due in the future. `None` once the run has reached its total or its duration.
+    /// Assigns the next request to an idle client. In an open loop it may be due in the future.
+    /// `None` once the run has reached its total or its duration.
     pub(crate) fn claim(&self, idle_since_ns: u64) -> Option<ScheduledRequest> {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let due_ns = if self.is_open_loop() { self.due_ns(number) } else { idle_since_ns };
@@ -112,7 +106,7 @@ impl Schedule {
         Some(ScheduledRequest { number, due_ns })
     }
 
-    /// When request `number` is due with `--rate`, in nanoseconds since the start of the run. The rate must not be 0.
+    /// Only for an open loop.
     fn due_ns(&self, number: u64) -> u64 {
         const SECOND_NS: u128 = 1_000_000_000;
         let due_ns = u128::from(number) * SECOND_NS / u128::from(self.requests_per_second);

@@ -10,13 +10,15 @@ use urd_tools::runtime::{self, Executor};
 
 use crate::schedule::Schedule;
 
-/// Maximum number of connections that a thread opens at the same time, so that the server's listen backlog does not overflow.
+/// Maximum number of connections that a thread opens at the same time, so that the server's listen
+/// backlog does not overflow.
 const CONNECTING_MAX: usize = 64;
 
 /// A barrier at which the load threads wait, so that all start at the same time.
 pub(crate) struct StartBarrier {
     barrier: Barrier,
-    /// Whether a load thread could not connect or prepare its scenario. If so, no thread starts the run.
+    /// Whether a load thread could not connect or prepare its scenario. If so, no thread starts the
+    /// run.
     has_failed: AtomicBool,
     pub(crate) run_start: OnceLock<RunStart>,
 }
@@ -37,13 +39,15 @@ impl StartBarrier {
         }
     }
 
-    /// Passes the barrier as a thread that cannot start, which cancels the run. Blocks until all threads have arrived.
+    /// Passes the barrier as a thread that cannot start, which cancels the run. Blocks until all
+    /// threads have arrived.
     pub(crate) fn cancel_run(&self) {
         self.has_failed.store(true, Ordering::SeqCst);
         self.barrier.wait();
     }
 
-    /// Blocks until all load threads are at the start barrier, and starts the run. False if a thread has failed.
+    /// Blocks until all load threads are at the start barrier, and starts the run. False if a
+    /// thread has failed.
     pub(crate) fn wait_and_start(&self, schedule: &Schedule) -> bool {
         self.barrier.wait();
         if self.has_failed.load(Ordering::SeqCst) {
@@ -59,12 +63,10 @@ impl StartBarrier {
     }
 }
 
-/// Creates an async executor for the calling thread.
 pub(crate) fn executor() -> Result<Executor, String> {
     Executor::new().map_err(|error| error.to_string())
 }
 
-/// Opens a connection to a server for each of `dials`, up to `CONNECTING_MAX` at a time.
 pub(crate) async fn connect_all<T: 'static, F>(
     dials: &[Dial],
     connect: impl Fn(Dial) -> F,
@@ -85,7 +87,8 @@ pub(crate) async fn try_join<T: 'static, E: 'static>(
     tasks: impl IntoIterator<Item = runtime::Task<Result<T, E>>>,
 ) -> Result<Vec<T>, E> {
     let mut results = Vec::new();
-    // Collect first: the iterator spawns each task only when it is advanced. Dropping a task cancels it.
+    // Collect first: the iterator spawns each task only when it is advanced. Dropping a task
+    // cancels it.
     for task in Vec::from_iter(tasks) {
         results.push(task.await?);
     }

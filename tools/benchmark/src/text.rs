@@ -10,7 +10,6 @@ const BAR_WIDTH: u64 = 40;
 const SECOND_NS: f64 = 1e9;
 const MILLISECOND_NS: f64 = 1e6;
 
-/// Formats a benchmark's report as text, in the layout of etcd's benchmark tool.
 pub(crate) struct TextReport<'a> {
     pub(crate) report: &'a BenchmarkReport,
     /// `--precise`: print full floating point precision.
@@ -20,7 +19,6 @@ pub(crate) struct TextReport<'a> {
 }
 
 impl Display for TextReport<'_> {
-    /// Prints the report in the layout of etcd's benchmark tool. Sections without content are left out.
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         if self.report.requests > 0 {
             self.write_summary(f)?;
@@ -113,7 +111,6 @@ impl TextReport<'_> {
         Ok(())
     }
 
-    /// `--sample`: writes the latencies and the throughput of each second of the run as comma-separated values.
     fn write_seconds_as_csv(&self, f: &mut Formatter<'_>) -> fmt::Result {
         writeln!(f, "\nSample in one second (unix latency throughput):")?;
         writeln!(f, "UNIX-SECOND,MIN-LATENCY-MS,AVG-LATENCY-MS,MAX-LATENCY-MS,AVG-THROUGHPUT")?;
@@ -132,7 +129,6 @@ impl TextReport<'_> {
         Ok(())
     }
 
-    /// Writes the count, the rate and the latencies of each kind of operation in a scenario, such as `txn-put` or `lease-grant`.
     fn write_request_kinds(&self, f: &mut Formatter<'_>) -> fmt::Result {
         for kind in &self.report.kinds {
             writeln!(f, "\nOf kind {}:", kind.name)?;
@@ -156,7 +152,6 @@ impl TextReport<'_> {
         Ok(())
     }
 
-    /// Writes the scenario's named counters, such as `retries`.
     fn write_counters(&self, f: &mut Formatter<'_>) -> fmt::Result {
         if self.report.counters.is_empty() {
             return Ok(());
@@ -168,7 +163,6 @@ impl TextReport<'_> {
         Ok(())
     }
 
-    /// Writes the errors that `--survive-failover` has tolerated, and the longest outage.
     fn write_failover(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let Some(failover) = &self.report.failover else { return Ok(()) };
         writeln!(f, "\nSurvived:")?;

@@ -1,8 +1,9 @@
 //! The requests. Each is encoded once, then only its key changes.
 //!
-//! Keys are made as in etcd's benchmark tool: a number in the key space as a signed varint, then zeros. That tool does
-//! not clear its buffer between keys, so a short varint may be followed by the end of a longer one, and there are more
-//! keys than `--key-space-size`. This tool stays within the key space.
+//! Keys are made as in etcd's benchmark tool: a number in the key space as a signed varint, then
+//! zeros. That tool does not clear its buffer between keys, so a short varint may be followed by
+//! the end of a longer one, and there are more keys than `--key-space-size`. This tool stays within
+//! the key space.
 
 use bytes::Bytes;
 use urd_proto::etcdserverpb::{PutRequest, RangeRequest};
@@ -23,7 +24,8 @@ pub(crate) struct Workload {
 /// How the keys of the requests are chosen.
 #[derive(Clone, Debug)]
 struct Keys {
-    /// Offset of the key in the encoded request. For each request, a number from the key space is written there as a varint.
+    /// Offset of the key in the encoded request. For each request, a number from the key space is
+    /// written there as a varint.
     offset_in_message: usize,
     /// The length of the longest such varint.
     varint_bytes_max: usize,
@@ -32,10 +34,11 @@ struct Keys {
 }
 
 impl Keys {
-    /// How to write a key from `key_space_size` different ones into an encoded put or range. Fails if `key_size` is too small.
+    /// Fails if `key_size` is too small for the key space.
     fn new(key_size: u32, key_space_size: u64, order: Order) -> Result<Keys, String> {
         check_key_size(key_size, key_space_size)?;
-        // The key is the first protobuf field, so it follows gRPC's prefix, a 1-byte tag and the key's length.
+        // The key is the first protobuf field, so it follows gRPC's prefix, a 1-byte tag and the
+        // key's length.
         let offset_in_message =
             MESSAGE_HEAD_BYTES + 1 + prost::length_delimiter_len(key_size as usize);
         let (_, varint_bytes_max) = varint(key_space_size - 1);
@@ -50,7 +53,6 @@ enum Order {
 }
 
 impl Workload {
-    /// The requests of `benchmark put`. One request is encoded here with a key of zeros, which `message` overwrites for each put.
     pub(crate) fn put(args: &PutArgs, seed: u64) -> Result<Workload, String> {
         let pairs = &args.pairs;
         let request = PutRequest {
@@ -69,7 +71,8 @@ impl Workload {
         })
     }
 
-    /// The requests of `benchmark range`: all the same, or with `--key-space-size` each for a random key.
+    /// The requests of `benchmark range`: all the same, or with `--key-space-size` each for a
+    /// random key.
     pub(crate) fn range(args: &RangeArgs, seed: u64) -> Result<Workload, String> {
         let random_keys =
             |key_space_size| Keys::new(args.key_size, key_space_size, Order::Random { seed });
@@ -81,7 +84,8 @@ impl Workload {
 }
 
 impl RequestTemplate for Workload {
-    /// The message of request `number`. It does not depend on timing or on the number of threads, so runs are repeatable.
+    /// The message of request `number`. It does not depend on timing or on the number of threads,
+    /// so runs are repeatable.
     fn message(&mut self, number: u64) -> &[u8] {
         if let Some(keys) = &self.keys {
             let key_number = match keys.order {
@@ -91,7 +95,8 @@ impl RequestTemplate for Workload {
                 }
             };
             let (bytes, _) = varint(key_number);
-            // Write as many bytes as the longest key has, so that zeros replace the rest of the previous request's key.
+            // Write as many bytes as the longest key has, so that zeros replace the rest of the
+            // previous request's key.
             let length = keys.varint_bytes_max;
             self.message[keys.offset_in_message..keys.offset_in_message + length]
                 .copy_from_slice(&bytes[..length]);
@@ -100,10 +105,10 @@ impl RequestTemplate for Workload {
     }
 }
 
-/// Builds the request from the flags of `benchmark range`.
 pub(crate) fn range_request(args: &RangeArgs) -> RangeRequest {
     RangeRequest {
-        // Without a key argument, `--key-space-size` is set, and each request overwrites this placeholder.
+        // Without a key argument, `--key-space-size` is set, and each request overwrites this
+        // placeholder.
         key: args.key.clone().map_or_else(|| numbered_key(0, args.key_size), Bytes::from),
         range_end: Bytes::from(args.end.clone().unwrap_or_default()),
         limit: args.limit,

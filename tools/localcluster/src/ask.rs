@@ -9,13 +9,12 @@ use urd_proto::etcdserverpb::StatusResponse;
 use urd_tools::runtime::Executor;
 use urd_tools::{member, members};
 
-/// Timeout of a status request.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A running member's status, or an error.
 pub(crate) type StatusResult = Result<StatusResponse, String>;
 
-/// Requests the status of all running members at the same time. `None` for stopped and paused members.
+/// Requests the status of all running members at the same time. `None` for stopped and paused
+/// members.
 pub(crate) fn all(cluster: &Cluster) -> Result<Vec<Option<StatusResult>>, Failure> {
     let members = &cluster.settings.members;
     let failed = |error: io::Error| Failure::Failed(error.to_string());

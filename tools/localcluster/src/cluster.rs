@@ -1,7 +1,7 @@
 //! The cluster's directory. Its `cluster.json` has the members and their processes.
 //!
-//! Each command locks the directory, so commands run one after the other. `cluster.json` is replaced as a
-//! whole, at once after the start of each process.
+//! Each command locks the directory, so commands run one after the other. `cluster.json` is
+//! replaced as a whole, at once after the start of each process.
 
 use crate::failure::Failure;
 use crate::process::{Process, ProcessState};
@@ -14,7 +14,6 @@ use urd_tools::member;
 
 pub(crate) const STATE_FILE: &str = "cluster.json";
 pub(crate) const LOCK_FILE: &str = "lock";
-/// The subdirectory of a local cluster's directory that has the cluster's TLS certificates.
 pub(crate) const TLS_DIR: &str = "tls";
 
 /// The content of `cluster.json`.
@@ -31,14 +30,16 @@ pub(crate) struct ClusterFileMember {
     pub(crate) name: String,
     pub(crate) client_port: u16,
     pub(crate) peer_port: u16,
-    /// Whether clients and peers connect with TLS. A `cluster.json` from an older release lacks this field.
+    /// Whether clients and peers connect with TLS. A `cluster.json` from an older release lacks
+    /// this field.
     #[serde(default)]
     pub(crate) tls: bool,
     /// The process that was last started for this member. It may have exited since.
     pub(crate) process: Option<Process>,
 }
 
-/// A local cluster with the lock on its directory. Other commands wait until the `Cluster` is dropped.
+/// A local cluster with the lock on its directory. Other commands wait until the `Cluster` is
+/// dropped.
 pub(crate) struct Cluster {
     pub(crate) dir: PathBuf,
     pub(crate) settings: ClusterFile,
@@ -57,7 +58,6 @@ impl ClusterFileMember {
 }
 
 impl Cluster {
-    /// Opens the existing cluster in `dir`.
     pub(crate) fn open(dir: &Path) -> Result<Cluster, Failure> {
         let none =
             || Failure::Refused(format!("{}: no cluster there; start makes one", dir.display()));
@@ -65,7 +65,8 @@ impl Cluster {
             return Err(none());
         }
         let lock = lock(dir)?;
-        // `cluster.json` can still be missing: another command may have removed it while this command waited for the lock.
+        // `cluster.json` can still be missing: another command may have removed it while this
+        // command waited for the lock.
         let settings = read(dir)?.ok_or_else(none)?;
         Ok(Cluster { dir: absolute(dir)?, settings, _lock: lock })
     }
@@ -108,7 +109,6 @@ impl Cluster {
         write().map_err(Failure::at(&path))
     }
 
-    /// The index of the member `name` in `settings.members`. For an unknown name, the error lists the valid ones.
     pub(crate) fn find(&self, name: &str) -> Result<usize, Failure> {
         let members = &self.settings.members;
         members.iter().position(|member| member.name == name).ok_or_else(|| {
@@ -146,7 +146,6 @@ impl Cluster {
         self.launchers().swap_remove(nth).log
     }
 
-    /// The cluster's certificates if it uses TLS.
     pub(crate) fn certificates(&self) -> Option<Certificates> {
         if !self.settings.members.iter().any(|member| member.tls) {
             return None;

@@ -36,7 +36,8 @@ impl Display for Failure {
 }
 
 impl From<io::Error> for Failure {
-    /// Converts an error of writing to standard output. Other I/O errors use [`Failure::at`], which adds the path.
+    /// Converts an error of writing to standard output. Other I/O errors use [`Failure::at`], which
+    /// adds the path.
     fn from(error: io::Error) -> Failure {
         Failure::Failed(format!("cannot write the result: {error}"))
     }

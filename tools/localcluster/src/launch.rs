@@ -13,14 +13,13 @@ use urd_tools::{members, server};
 
 /// How many of the last lines of a member's log are shown when it fails to start.
 const LOG_LINES_SHOWN: usize = 15;
-/// How long to wait for a member's ports to become free: they stay in use for a moment after its previous process has exited.
+/// How long to wait for a member's ports to become free: they stay in use for a moment after its
+/// previous process has exited.
 const PORTS_TIMEOUT: Duration = Duration::from_secs(2);
-/// The polling interval while waiting for a member's ports to become free, or for started members to become ready.
 const ASK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Cluster {
-    /// Fails if another program listens on one of the member's ports. The kernel closes the sockets of a member a
-    /// moment after its process has ended, so a port may be in use for as long as [`PORTS_TIMEOUT`].
+    /// Fails if one of the member's ports is still in use after [`PORTS_TIMEOUT`].
     pub(crate) fn check_ports(&self, nth: usize) -> Result<(), Failure> {
         let deadline = Instant::now() + PORTS_TIMEOUT;
         let member = &self.settings.members[nth];
@@ -41,7 +40,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts the stopped member with the index `nth`. Its process outlives this program.
+    /// Starts a stopped member. Its process outlives this program.
     pub(crate) fn launch(&mut self, nth: usize) -> Result<(), Failure> {
         let program = self.settings.server.clone();
         let member = &self.launchers()[nth];
@@ -83,7 +82,7 @@ impl Cluster {
         }
     }
 
-    /// The index of a member that is not ready, and the reason. `None` if all members with these `indexes` are ready.
+    /// Finds a member among `indexes` that is not ready, and says why.
     fn not_ready(&self, indexes: &[usize]) -> Result<Option<(usize, String)>, Failure> {
         let answers = ask::all(self)?;
         for &nth in indexes {
@@ -97,7 +96,8 @@ impl Cluster {
             }
         }
         let leads = members::leader(answers.iter().map(|answer| answer.as_ref()?.as_ref().ok()));
-        // The cluster is ready only if a running member says that it leads: the leader that followers report may have ended.
+        // The cluster is ready only if a running member says that it leads: the leader that
+        // followers report may have ended.
         if leads.is_some() {
             return Ok(None);
         }

@@ -22,7 +22,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(dir: &Path, args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let log = {
-        // `Cluster::open` takes a lock. Hold it only in this block, so that other commands can run while the log is printed.
+        // Release the lock before printing, so that other commands can run meanwhile.
         let cluster = Cluster::open(dir)?;
         cluster.log(cluster.find(&args.name)?)
     };

@@ -1,12 +1,12 @@
 //! `localcluster`: a cluster on this machine, to try out and to break.
 //!
-//! Members run in the background. `start` ends when the cluster is ready. Later commands find the members in the files
-//! of the cluster's directory ([`cluster`]). [`process`] identifies a process by its id and start time, so that no
-//! other process gets a signal after the id was reused. [`launch`] starts members, [`ask`] requests their status. Each
-//! command has its own file.
+//! Members run in the background. `start` ends when the cluster is ready. Later commands find the
+//! members in the files of the cluster's directory ([`cluster`]). [`process`] identifies a process
+//! by its id and start time, so that no other process gets a signal after the id was reused.
+//! [`launch`] starts members, [`ask`] requests their status. Each command has its own file.
 //!
-//! Exit codes: 0, success; 1, failure; 2, the command line is wrong, or the command is invalid in the current state of
-//! the cluster.
+//! Exit codes: 0, success; 1, failure; 2, the command line is wrong, or the command is invalid in
+//! the current state of the cluster.
 //!
 //! To add and remove members, use `urdctl member` or `etcdctl member`.
 
@@ -32,8 +32,8 @@ use std::process::ExitCode;
 
 /// Runs a cluster of several members on this machine.
 ///
-/// Members are named infra1, infra2 and so on. Each has a data directory and a log file under --dir, and keeps running
-/// when this program ends.
+/// Members are named infra1, infra2 and so on. Each has a data directory and a log file under
+/// --dir, and keeps running when this program ends.
 #[derive(Debug, Parser)]
 #[command(name = "localcluster", version)]
 struct Cli {

@@ -1,8 +1,9 @@
 //! A process that outlives the program that started it.
 //!
-//! After the end of a process the kernel may give its id to another one. So a process is identified by its id, its
-//! start time and its program's file. To send a signal, `signal` opens a descriptor of the process, then checks its
-//! identity, then uses the descriptor. A process that gets the id after the check does not get the signal.
+//! After the end of a process the kernel may give its id to another one. So a process is identified
+//! by its id, its start time and its program's file. To send a signal, `signal` opens a descriptor
+//! of the process, then checks its identity, then uses the descriptor. A process that gets the id
+//! after the check does not get the signal.
 
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
@@ -15,7 +16,6 @@ use urd_tools::process::Stat;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Identifies a process by its id, start time and program, because the kernel reuses process ids.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Process {
     pub(crate) pid: i32,
@@ -33,7 +33,6 @@ pub(crate) enum ProcessState {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SignalAction {
-    /// Asks the process to exit, with SIGTERM.
     Terminate,
     Kill,
     Pause,
@@ -41,7 +40,8 @@ pub(crate) enum SignalAction {
 }
 
 impl Process {
-    /// The identity of a child that was just started from `program`. `None` if `/proc` has no process `pid`.
+    /// The identity of a child that was just started from `program`. `None` if `/proc` has no
+    /// process `pid`.
     pub(crate) fn of_child(pid: u32, program: &Path) -> Option<Process> {
         let pid = i32::try_from(pid).ok()?;
         Some(Process { pid, start_ticks: Stat::of(pid)?.start_ticks, program: program.into() })
@@ -61,7 +61,7 @@ impl Process {
         }
     }
 
-    /// Sends this process the Unix signals that carry out `action`. Returns false if the process has already ended.
+    /// Returns false if the process has already exited.
     pub(crate) fn signal(&self, action: SignalAction) -> Result<bool, String> {
         let failed = |errno: Errno| format!("process {}: {errno}", self.pid);
         let Some(pid) = Pid::from_raw(self.pid) else { return Ok(false) };
@@ -90,7 +90,7 @@ impl Process {
         Ok(true)
     }
 
-    /// Waits until the process is in `state`, for at most `timeout`. Returns whether it is.
+    /// Returns false on timeout.
     pub(crate) fn wait_for(&self, state: ProcessState, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;
         while self.state() != state {
@@ -109,7 +109,8 @@ impl Process {
                 let text = file.to_string_lossy();
                 Path::new(text.strip_suffix(" (deleted)").unwrap_or(&text)) == self.program
             }
-            // `/proc/PID/exe` of another user's process is unreadable, so its id and start time must suffice to identify it.
+            // `/proc/PID/exe` of another user's process is unreadable, so its id and start time
+            // must suffice to identify it.
             Err(error) => error.kind() == std::io::ErrorKind::PermissionDenied,
         }
     }

@@ -12,8 +12,8 @@ use urd_tools::certificates::Certificates;
 use urd_tools::flags::seconds;
 use urd_tools::{member, server};
 
-/// Client port of infra1. infra2 has 22379, infra3 32379, and so on. A member's peer port is its client port plus 1.
-/// So infra1 to infra3 have the ports of etcd's Procfile.
+/// Client port of infra1. infra2 has 22379, infra3 32379, and so on. A member's peer port is its
+/// client port plus 1. So infra1 to infra3 have the ports of etcd's Procfile.
 const PORT_WELL_KNOWN: u16 = 2379;
 const PORT_STEP_WELL_KNOWN: u16 = 10_000;
 /// Maximum number of members without `--base-port`. More would need ports above 65535.
@@ -33,10 +33,12 @@ pub(crate) struct Args {
     /// The server's binary: Urd or etcd [default: urd in the directory of this binary]
     #[arg(long, value_name = "PATH")]
     server: Option<PathBuf>,
-    /// Member N listens on PORT + 2 (N - 1) for clients and on the next port for its peers [default: 2379, 22379, 32379, ...]
+    /// Member N listens on PORT + 2 (N - 1) for clients and on the next port for its peers
+    /// [default: 2379, 22379, 32379, ...]
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..=65_000))]
     base_port: Option<u16>,
-    /// Encrypt all connections. Creates the certificates; members require one from each client and peer
+    /// Encrypt all connections. Creates the certificates; members require one from each client and
+    /// peer
     #[arg(long)]
     tls: bool,
     /// How long the start may take
@@ -154,7 +156,8 @@ fn server_beside_us() -> Result<PathBuf, Failure> {
     server.map_err(|error| Failure::Refused(format!("{error}, or name a server with --server")))
 }
 
-/// Finds a program by its path, or by its name in `PATH`. Resolves symlinks, so that the result matches `/proc/PID/exe`.
+/// Finds a program by its path, or by its name in `PATH`. Resolves symlinks, so that the result
+/// matches `/proc/PID/exe`.
 fn find_server(program: &Path) -> Result<PathBuf, Failure> {
     // A name that is not in `PATH` may be that of a file in the working directory.
     let file = server::find(program).unwrap_or_else(|| program.to_owned());

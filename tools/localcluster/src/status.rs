@@ -27,7 +27,7 @@ enum Format {
     Json,
 }
 
-/// One member's row in the output of `localcluster status`. Fields that the member reports are `None` if it does not respond.
+/// The fields that the member reports are `None` if it does not respond.
 #[derive(Debug, Serialize)]
 struct Row {
     name: String,

@@ -28,7 +28,8 @@ pub(crate) fn run(dir: &Path, args: &Args, out: &mut impl Write) -> Result<(), F
 }
 
 impl Cluster {
-    /// Sends SIGTERM to the members with these `indexes`, and waits for their exit. Returns the indexes of those that ran.
+    /// Sends SIGTERM and waits for the members to exit. Returns the indexes of those that were
+    /// running.
     pub(crate) fn stop(&self, indexes: &[usize], timeout: Duration) -> Result<Vec<usize>, Failure> {
         let mut signalled = Vec::new();
         for &nth in indexes {

@@ -51,8 +51,8 @@ impl Fault {
         }
     }
 
-    /// Whether the fault is also measured with clients that make one request at a time. These need rounds of their own, because
-    /// any other read at their member would rescue a lost one.
+    /// Whether the fault is also measured with clients that make one request at a time. These need
+    /// rounds of their own, because any other read at their member would rescue a lost one.
     pub fn has_sequential_rounds(self) -> bool {
         matches!(self, Self::Kill | Self::Freeze | Self::Stop | Self::Removal)
     }
@@ -69,7 +69,8 @@ impl Fault {
         matches!(self, Self::LeaderDisk | Self::FollowerDisk)
     }
 
-    /// The clients to measure. Each member has one, with its number. `follower` is the one that a fault of a follower hits.
+    /// The clients to measure. Each member has one, with its number. `follower` is the one that a
+    /// fault of a follower hits.
     pub fn clients(self, members: usize, leader: usize, follower: usize) -> Vec<usize> {
         match self {
             Self::LeaderDisk | Self::FollowerDisk => vec![0],

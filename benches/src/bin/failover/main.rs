@@ -1,8 +1,10 @@
-//! `benches/failover`: how long puts and linearizable gets pause after a fault, for etcd and for Urd.
+//! `benches/failover`: how long puts and linearizable gets pause after a fault, for etcd and for
+//! Urd.
 //!
-//! Each round has a new cluster on this machine, with the default timeouts unless flags set them. Each member has a client. The
-//! pause of a round is the longest time without a successful request at the worst of the measured clients. Unless the fault's
-//! description names others, these are the clients of all members but the leader.
+//! Each round has a new cluster on this machine, with the default timeouts unless flags set them.
+//! Each member has a client. The pause of a round is the longest time without a successful request
+//! at the worst of the measured clients. Unless the fault's description names others, these are the
+//! clients of all members but the leader.
 
 #[macro_use]
 extern crate urd_tools;
@@ -28,7 +30,8 @@ use self::round::{FAULT_MAX, Pauses, RoundSetup};
 
 /// Injects faults into clusters, and prints how long no request succeeded.
 ///
-/// All members and the clients run on this machine and share its cores. Faults of disks and of the network need root.
+/// All members and the clients run on this machine and share its cores. Faults of disks and of the
+/// network need root.
 #[derive(Debug, Parser)]
 #[command(name = "failover")]
 struct Cli {

@@ -14,11 +14,12 @@ use urd_tools::member::MemberProcess;
 
 use crate::fault::Fault;
 
-/// Time for which the clients run before the fault. The members also have exchanged pings by then.
+/// How long the clients run before the fault. By then the members have also exchanged pings.
 const BEFORE: Duration = Duration::from_millis(1000);
 /// A fault is observed at least this long, since leadership may move a while after its beginning.
 const FAULT_MIN: Duration = Duration::from_millis(1500);
-/// A fault is observed at most this long. So a pause of this length has lasted as long as the fault.
+/// A fault is observed at most this long. So a pause of this length has lasted as long as the
+/// fault.
 pub const FAULT_MAX: Duration = Duration::from_secs(4);
 /// The pause is over once all measured clients have been served within this time.
 const RECENT: Duration = Duration::from_millis(50);
@@ -90,7 +91,8 @@ pub fn terms_of_a_restart(setup: &RoundSetup<'_>, program: &Program) -> io::Resu
     Ok(site.cluster.term()? - before)
 }
 
-/// A cluster, with the disks and the network that its fault needs. The fields are dropped in this order.
+/// A cluster, with the disks and the network that its fault needs. The fields are dropped in this
+/// order.
 struct Site {
     cluster: Cluster,
     disks: Vec<LoopDisk>,

@@ -1,4 +1,5 @@
-//! `benches/figures`: measures all tables of `docs/performance.md` and of the README in one run, and writes them there.
+//! `benches/figures`: measures all tables of `docs/performance.md` and of the README in one run,
+//! and writes them there.
 
 #[macro_use]
 extern crate urd_tools;
@@ -22,7 +23,8 @@ use self::setup::FiguresSetup;
 
 /// Measures the tables of docs/performance.md and of the README, and writes them there.
 ///
-/// It takes about an hour, and needs root for faults and cgroups. Nothing else should run on the machine meanwhile.
+/// It takes about an hour, and needs root for faults and cgroups. Nothing else should run on the
+/// machine meanwhile.
 #[derive(Debug, Parser)]
 #[command(name = "figures")]
 struct Cli {

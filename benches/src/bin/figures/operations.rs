@@ -1,4 +1,4 @@
-//! The tables of long loads, of faults, and of the tasks of an operator.
+//! The tables for sustained loads, faults and maintenance operations.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,7 +14,7 @@ const MEMORY_LIMIT_BYTES: u64 = 560_000_000;
 /// A million values of 1,000 bytes.
 const GIGABYTE_FILL: &str = "--conns=4 --clients=16 txn-put --txn-ops=50 --total=20000 --key-size=16 --val-size=1000 \
                              --key-space-size=1000000";
-/// Puts beside a snapshot or a repair.
+/// The load during a snapshot or a repair.
 const STEADY_PUTS: &str =
     "--conns=4 --clients=64 put --rate=1000 --key-size=16 --val-size=256 --key-space-size=1000";
 
@@ -68,7 +68,8 @@ pub fn beyond_memory(setup: &FiguresSetup) -> io::Result<String> {
     })
 }
 
-/// A cgroup with [`MEMORY_LIMIT_BYTES`], which counts the page cache too. It is removed when this is dropped.
+/// A cgroup with [`MEMORY_LIMIT_BYTES`], which counts the page cache too. It is removed when this
+/// is dropped.
 struct MemoryGroup(PathBuf);
 
 impl MemoryGroup {
@@ -152,7 +153,7 @@ pub fn repair(setup: &FiguresSetup) -> io::Result<String> {
     })
 }
 
-/// Cuts the oldest file of the history in a data directory short.
+/// Truncates the oldest history segment.
 fn cut_history(data_dir: &Path) -> io::Result<()> {
     let directory = data_dir.join("member/snap/urd/tree");
     let paths = fs::read_dir(&directory)?.flatten().map(|entry| entry.path());

@@ -9,8 +9,8 @@ use urd_tools::report::BenchmarkReport;
 
 use crate::setup::{FiguresSetup, MEGABYTE, columns, counter, kind, milliseconds};
 
-/// etcd takes gigabytes of memory for the lists. After its end, a virtual machine may return them to its host, which stalls the
-/// disk repeatedly for about 20 s.
+/// etcd uses gigabytes of memory for the lists. When it exits, a virtual machine may return them to
+/// its host, which stalls the disk repeatedly for about 20 s.
 const SETTLING_TIME: Duration = Duration::from_secs(40);
 
 pub fn fairness(setup: &FiguresSetup) -> io::Result<String> {
@@ -120,7 +120,7 @@ pub fn objects(setup: &FiguresSetup) -> io::Result<String> {
     })
 }
 
-/// Megabytes a second.
+/// In megabytes per second.
 fn received(report: &BenchmarkReport) -> f64 {
     report.message_bytes_received as f64 / MEGABYTE / report.seconds
 }

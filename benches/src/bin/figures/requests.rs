@@ -15,7 +15,6 @@ use crate::setup::{FiguresSetup, columns};
 const TIME: Duration = Duration::from_secs(10);
 const ROUNDS: u32 = 2;
 
-/// The name of a figure, and its value.
 type Metric = (&'static str, fn(&Trial) -> f64);
 
 const RATE: Metric = ("requests a second", |it| it.requests_per_second);

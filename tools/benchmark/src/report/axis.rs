@@ -8,7 +8,7 @@ const TICK_INTERVALS_MAX: f64 = 5.0;
 /// The lowest latency that a logarithmic axis shows, in nanoseconds: 10 µs.
 const LATENCY_NS_MIN: f64 = 1e4;
 
-/// The vertical axis of a chart in the benchmark's report.
+/// A vertical axis.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Axis {
     pub(super) unit: Unit,
@@ -30,8 +30,8 @@ impl Axis {
         Axis { unit, scale: Scale::Linear { top, step } }
     }
 
-    /// A logarithmic axis with round bounds around `values`. Values below `LATENCY_NS_MIN`, such as zero, are drawn at the
-    /// bottom.
+    /// A logarithmic axis with round bounds around `values`. Values below `LATENCY_NS_MIN`, such as
+    /// zero, are drawn at the bottom.
     pub(super) fn logarithmic(unit: Unit, values: impl Iterator<Item = f64> + Clone) -> Axis {
         let lowest = values.clone().fold(f64::INFINITY, f64::min).max(LATENCY_NS_MIN);
         let highest = values.fold(lowest, f64::max);
@@ -61,7 +61,8 @@ impl Axis {
                 (0..=(top / step).round() as usize).map(|nth| nth as f64 * step).collect()
             }
             Scale::Logarithmic { bottom, top } => {
-                // Each of `digits` times each power of ten, as far as the axis reaches. The margins absorb rounding errors.
+                // Each of `digits` times each power of ten, as far as the axis reaches. The margins
+                // absorb rounding errors.
                 let ticks_with_digits = |digits: &[f64]| -> Vec<f64> {
                     let powers = (0..=14).map(|exponent| 10_f64.powi(exponent));
                     let values =
@@ -71,7 +72,6 @@ impl Axis {
                         .collect()
                 };
                 let fine_ticks = ticks_with_digits(&[1.0, 2.0, 5.0]);
-                // If that makes too many ticks, keep only the powers of ten.
                 if fine_ticks.len() <= 8 { fine_ticks } else { ticks_with_digits(&[1.0]) }
             }
         };
@@ -104,7 +104,8 @@ fn round_above(value: f64) -> f64 {
     above.unwrap_or(power * 10.0)
 }
 
-/// The smallest tick spacing (1, 2, 2.5 or 5 times a power of ten) that reaches `highest` within `TICK_INTERVALS_MAX`.
+/// The smallest tick spacing (1, 2, 2.5 or 5 times a power of ten) that reaches `highest` within
+/// `TICK_INTERVALS_MAX`.
 fn round_step(highest: f64) -> f64 {
     if highest <= 0.0 {
         return 1.0;
@@ -116,7 +117,6 @@ fn round_step(highest: f64) -> f64 {
     round_steps.into_iter().find(|&round| round >= exact_step * 0.999).unwrap_or(power * 10.0)
 }
 
-/// The horizontal axis of a chart in the benchmark's report: time or percentiles.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum HorizontalAxis {
     /// A time axis from the start of the run to the given number of seconds.
@@ -130,7 +130,8 @@ impl HorizontalAxis {
     pub(super) fn ticks(self) -> Vec<(f64, String)> {
         match self {
             HorizontalAxis::Seconds(end_seconds) => {
-                // Prefer steps that are round on a clock. Very short and very long runs get a round decimal step.
+                // Prefer steps that are round on a clock. Very short and very long runs get a round
+                // decimal step.
                 const STEP_SECONDS: [f64; 13] = [
                     1.0, 2.0, 5.0, 10.0, 15.0, 30.0, 60.0, 120.0, 300.0, 600.0, 900.0, 1800.0,
                     3600.0,
@@ -153,8 +154,8 @@ impl HorizontalAxis {
                     .collect()
             }
             HorizontalAxis::Nines(nines) => {
-                // The axis is logarithmic: each further nine (90, 99, 99.9) takes the same width. The median lies at log10(2)
-                // nines.
+                // The axis is logarithmic: each further nine (90, 99, 99.9) takes the same width.
+                // The median lies at log10(2) nines.
                 let median_tick = (2_f64.log10() / nines as f64, "50".to_owned());
                 let label = |nth| match nth {
                     1 => "90".to_owned(),

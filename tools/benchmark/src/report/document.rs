@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use urd_tools::report::{BenchmarkReport, histogram_of_pairs};
 
-/// The opening tag of the benchmark results that an HTML report embeds as JSON. `JSON_CLOSING_TAG` ends them.
 pub(super) const JSON_OPENING_TAG: &str = "<script type=\"application/json\" id=\"runs\">";
 pub(super) const JSON_CLOSING_TAG: &str = "</script>";
 
@@ -17,20 +16,22 @@ pub(super) const POINTS_PER_NINE: usize = 40;
 /// Most nines in the highest percentile of a latency curve: 5 means p99.999.
 const NINES_MAX: usize = 5;
 
-/// Maximum number of different error texts in an HTML report. The other errors are counted together.
+/// Maximum number of different error texts in an HTML report. The other errors are counted
+/// together.
 const ERRORS_MAX: usize = 20;
 const ERROR_CHARACTERS_MAX: usize = 300;
 
-/// Latencies in nanoseconds on a logarithmic percentile axis: element `n` is the quantile `1 - 10^(-n / POINTS_PER_NINE)`.
+/// Latencies in nanoseconds on a logarithmic percentile axis: element `n` is the quantile
+/// `1 - 10^(-n / POINTS_PER_NINE)`.
 pub(super) type Curve = Vec<u64>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ReportedRun {
-    /// The run's name: the file name of its HTML report, without the extension.
+    /// The report's file name, without the extension.
     pub(super) name: String,
     pub(super) setup: RunSetup,
-    /// The benchmark run's results, with the histograms and the field `over_time` left out.
+    /// Without the histograms and `over_time`.
     pub(super) report: BenchmarkReport,
     pub(super) curve: Curve,
     /// The latency curve of each kind of request, in the order of `report.kinds`.
@@ -40,8 +41,8 @@ pub(super) struct ReportedRun {
 }
 
 impl ReportedRun {
-    /// The data that an HTML report shows and embeds for one run. To keep the page small, percentile curves replace the
-    /// histograms, `timeline` replaces the rows per second, and only the most frequent error texts stay.
+    /// To keep the page small, percentile curves replace the histograms, `timeline` replaces the
+    /// per-second rows, and only the most frequent errors are kept.
     pub(super) fn new(
         name: String,
         mut report: BenchmarkReport,
@@ -73,7 +74,8 @@ impl ReportedRun {
         runs.into_iter().next().ok_or_else(|| "it has no run".into())
     }
 
-    /// CPU time of all servers per successful request, in microseconds. `None` if a server has no figures.
+    /// CPU time of all servers per successful request, in microseconds. `None` if a server has no
+    /// figures.
     pub(super) fn server_cpu_us_per_request(&self) -> Option<f64> {
         if self.report.requests == 0 || self.members.is_empty() {
             return None;
@@ -82,7 +84,8 @@ impl ReportedRun {
         Some(seconds * 1e6 / self.report.requests as f64)
     }
 
-    /// The peak during the run of all servers' summed memory use, in bytes. `None` if it was not measured.
+    /// The peak during the run of all servers' summed memory use, in bytes. `None` if it was not
+    /// measured.
     pub(super) fn server_memory_peak_bytes(&self) -> Option<u64> {
         let intervals = 0..self.timeline.rate.len();
         let total_bytes_in = |interval: usize| {
@@ -94,25 +97,25 @@ impl ReportedRun {
     }
 }
 
-/// The runs as JSON for a `<script>` element. Each `<` is escaped, so that no text can end the element.
+/// The runs as JSON for a `<script>` element. Each `<` is escaped, so that no text can end the
+/// element.
 pub(super) fn embedded_json(runs: &[&ReportedRun]) -> Result<String, String> {
     let json = serde_json::to_string(runs).map_err(|error| error.to_string())?;
     Ok(json.replace('<', "\\u003c"))
 }
 
-/// The latencies at `POINTS_PER_NINE` percentiles for each nine: from 0 to 90 %, from there to 99 %, and so on.
 fn percentile_curve(histogram: &Histogram<u64>) -> Curve {
     if histogram.is_empty() {
         return Curve::new();
     }
-    // End the curve at the highest percentile that the sample resolves: n nines for 10^n requests, such as 99.9 for 1000.
+    // End the curve at the highest percentile that the sample resolves: n nines for 10^n requests,
+    // such as 99.9 for 1000.
     let nines = (histogram.len() as f64).log10().ceil().clamp(1.0, NINES_MAX as f64) as usize;
     let quantile = |nth: usize| 1.0 - 10_f64.powf(-(nth as f64) / POINTS_PER_NINE as f64);
     let points = 0..=nines * POINTS_PER_NINE;
     points.map(|nth| histogram.value_at_quantile(quantile(nth))).collect()
 }
 
-/// Keeps the `ERRORS_MAX` most frequent error texts with their counts, shortens long ones, and sums up the rest.
 fn most_frequent_errors(errors: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
     let mut sorted: Vec<(&String, u64)> =
         errors.iter().map(|(text, &count)| (text, count)).collect();

@@ -1,4 +1,5 @@
-//! CPU and memory use of the servers. One thread per server reads them from `/metrics` every second.
+//! CPU and memory use of the servers. One thread per server reads them from `/metrics` every
+//! second.
 
 use crate::args::CommonArgs;
 use crate::report::timeline::Timeline;
@@ -14,7 +15,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUTS: Timeouts =
     Timeouts { connect: Duration::from_secs(1), response: Duration::from_secs(2) };
 
-/// CPU and memory use of one server during a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ServerUsage {
@@ -23,21 +23,21 @@ pub(crate) struct ServerUsage {
     pub(crate) program: String,
     /// The first error of reading the server's `/metrics`, if no read succeeded.
     pub(crate) error: Option<String>,
-    /// CPU time that the server used during the benchmark run. `None` if a sample is missing, or a restart lowered the counter.
+    /// `None` if a sample is missing, or if a restart reset the counter.
     pub(crate) cpu_seconds: Option<f64>,
     /// CPU cores in use in each interval of the timeline. `None` while the server does not respond.
     pub(crate) cpu: Vec<Option<f64>>,
-    /// The server's resident memory at the end of each interval of the run's timeline. `None` where it is unknown.
+    /// The server's resident memory at the end of each interval of the run's timeline. `None` where
+    /// it is unknown.
     pub(crate) memory_bytes: Vec<Option<u64>>,
 }
 
-/// The CPU and memory readings collected from one server's `/metrics`.
 #[derive(Debug, Default)]
 struct Samples {
     program: String,
     /// The first error of reading the server's `/metrics`.
     error: Option<String>,
-    /// The server's CPU and memory readings with their times, oldest first. `None` where reading `/metrics` failed.
+    /// Oldest first. `None` where reading `/metrics` failed.
     samples: Vec<(Instant, Option<Sample>)>,
 }
 
@@ -47,15 +47,17 @@ struct Sample {
     memory_bytes: f64,
 }
 
-/// The threads that sample the servers' metrics. They end when the `UsageSampler` is finished or dropped.
+/// The threads that sample the servers' metrics. They end when the `UsageSampler` is finished or
+/// dropped.
 pub(crate) struct UsageSampler {
-    /// Dropping a sender ends its thread. Nothing is sent.
+    /// Dropping a sender makes its thread take a last sample and exit. Nothing is ever sent.
     stop_senders: Vec<mpsc::Sender<()>>,
     threads: Vec<(String, JoinHandle<Samples>)>,
 }
 
 impl UsageSampler {
-    /// Starts a sampling thread for each server. Returns once each has its first sample, or has failed to get it.
+    /// Starts a sampling thread for each server. Returns once each has its first sample, or has
+    /// failed to get it.
     pub(crate) fn start(
         common: &CommonArgs,
         endpoints: &[Endpoint],
@@ -72,7 +74,6 @@ impl UsageSampler {
                 let mut samples = Samples::default();
                 samples.fetch_sample(&url, &tls);
                 drop(ready);
-                // Sample at every `INTERVAL` until the sender `stop` is dropped, and then once more for the end of the run.
                 while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
                     samples.fetch_sample(&url, &tls);
                 }
@@ -83,14 +84,15 @@ impl UsageSampler {
             sampler.threads.push((endpoint.authority.clone(), thread::spawn(sample_until_stopped)));
         }
         drop(ready);
-        // Wait for the first sample of every server: each sampling thread drops its sender after that sample.
+        // Wait for the first sample of every server: each sampling thread drops its sender after
+        // that sample.
         while all_ready.recv().is_ok() {}
         Ok(sampler)
     }
 
-    /// Stops sampling. Returns each server's CPU and memory use in the intervals of `timeline`, which starts at `begin`.
+    /// Stops sampling. Returns each server's CPU and memory use in the intervals of `timeline`,
+    /// which starts at `begin`.
     pub(crate) fn finish(self, begin: Instant, timeline: &Timeline) -> Vec<ServerUsage> {
-        // Each thread takes a last sample and ends once its sender is dropped.
         drop(self.stop_senders);
         let join_thread = |(endpoint, thread): (String, JoinHandle<Samples>)| {
             let samples = thread.join().unwrap_or_default();
@@ -100,8 +102,8 @@ impl UsageSampler {
     }
 }
 
-/// The address for an endpoint's `/metrics`: the scheme of `endpoint_flag` (its value in `--endpoints`), if any, then `authority`
-/// (`host:port`). Unix sockets stay as given.
+/// The address for an endpoint's `/metrics`: the scheme of `endpoint_flag` (its value in
+/// `--endpoints`), if any, then `authority` (`host:port`). Unix sockets stay as given.
 fn metrics_url(endpoint_flag: &str, authority: &str) -> String {
     match endpoint_flag.split_once("://") {
         _ if endpoint_flag.starts_with("unix:") || endpoint_flag.starts_with("unixs:") => {
@@ -113,8 +115,6 @@ fn metrics_url(endpoint_flag: &str, authority: &str) -> String {
 }
 
 impl Samples {
-    /// Reads the server's CPU time and memory from `/metrics`, and appends them. A failure appends `None`; the first error is
-    /// kept.
     fn fetch_sample(&mut self, url: &str, tls: &ClientTls) {
         let fetched = match http::send(url, tls, HttpRequest::new("GET", "/metrics"), TIMEOUTS) {
             Ok(answer) if answer.status == 200 => {
@@ -128,19 +128,19 @@ impl Samples {
             Ok(answer) => Err(format!("/metrics: HTTP status {}", answer.status)),
             Err(error) => Err(format!("/metrics: {error}")),
         };
-        // Timestamp the sample after the response of `/metrics`: the server measures shortly before it responds.
+        // Timestamp the sample after the response of `/metrics`: the server measures shortly before
+        // it responds.
         self.samples.push((Instant::now(), fetched.as_ref().ok().copied()));
         if let Err(error) = fetched {
             self.error.get_or_insert(error);
         }
     }
 
-    /// Computes the server's CPU and memory use for each interval of `timeline`, which starts at `run_start`.
     fn into_usage(self, endpoint: String, run_start: Instant, timeline: &Timeline) -> ServerUsage {
         let sample_at = |seconds| self.interpolate(run_start + Duration::from_secs_f64(seconds));
         let cpu_seconds_between = |begin: f64, end: f64| {
             let used_seconds = sample_at(end)?.cpu_seconds - sample_at(begin)?.cpu_seconds;
-            // Report no CPU time if the difference is negative: the server was restarted, and its counter began at 0 again.
+            // The difference is negative if a restart reset the counter.
             if used_seconds >= 0.0 { Some(used_seconds) } else { None }
         };
         let cpu = timeline.interval_bounds().map(|(begin, end)| {
@@ -160,7 +160,7 @@ impl Samples {
         }
     }
 
-    /// The server's CPU time and memory at time `at`, interpolated between the samples around it. `None` if either has failed.
+    /// `None` if either of the samples around `at` failed.
     fn interpolate(&self, at: Instant) -> Option<Sample> {
         let next_index = self.samples.partition_point(|(time, _)| *time < at);
         let (after_time, after) = *self.samples.get(next_index).or(self.samples.last())?;
@@ -179,7 +179,6 @@ impl Samples {
     }
 }
 
-/// Reads a process's CPU time and resident memory from `metrics`, in Prometheus' text format. `None` if one is missing.
 fn parse_sample(metrics: &str) -> Option<Sample> {
     let metric = |name: &str| {
         let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok();
@@ -191,7 +190,8 @@ fn parse_sample(metrics: &str) -> Option<Sample> {
     })
 }
 
-/// The server's name and version, from its metrics. Urd has `etcd_server_version` too, with the version of etcd's API.
+/// The server's name and version, from its metrics. Urd has `etcd_server_version` too, with the
+/// version of etcd's API.
 fn parse_program(metrics: &str) -> String {
     let version = metrics.lines().find_map(|line| line.strip_prefix("etcd_server_version{"));
     let version = version.and_then(|labels| labels.split('"').nth(1)).unwrap_or_default();

@@ -1,7 +1,8 @@
 //! `--report`: the result as an HTML page that opens without a network.
 //!
-//! [`timeline`] and [`members`] collect what the other reports do not have: latencies over time, and CPU and memory of
-//! the servers. [`document`] has all data of a page, [`page`] composes it of [`plot`]s.
+//! [`timeline`] and [`members`] collect what the other reports do not have: latencies over time,
+//! and CPU and memory of the servers. [`document`] has all data of a page, [`page`] composes it of
+//! [`plot`]s.
 
 mod axis;
 mod document;
@@ -30,8 +31,8 @@ pub(crate) struct HtmlReport {
 }
 
 impl HtmlReport {
-    /// Prepares the HTML report, and starts sampling the servers. `None` without `--report`. Fails if its file is not writable,
-    /// or if `--report-compare` is unusable.
+    /// Prepares the HTML report, and starts sampling the servers. `None` without `--report`. Fails
+    /// if its file is not writable, or if `--report-compare` is unusable.
     pub(crate) fn prepare(
         common: &CommonArgs,
         endpoints: &[Endpoint],
@@ -57,7 +58,6 @@ impl HtmlReport {
         }))
     }
 
-    /// Stops sampling the servers, and writes the HTML report of the finished run, beside the earlier run if there is one.
     pub(crate) fn write(mut self, finished: FinishedRun) -> Result<(), String> {
         let FinishedRun { report, latencies, started_at } = finished;
         let latencies = latencies.unwrap_or_else(Latencies::new);

@@ -11,8 +11,7 @@ use std::collections::BTreeSet;
 const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
 
-/// Renders the HTML report. `runs` has the new run first, then the run from `--report-compare`, if any. The page embeds the runs
-/// as JSON, for its script and for a later `--report-compare`.
+/// `runs` has the new run first, then the one from `--report-compare`, if any.
 pub(super) fn render_page(runs: &[&ReportedRun]) -> Result<String, String> {
     let plots = [
         render_throughput(runs),
@@ -49,7 +48,6 @@ fn format_request_rate(run: &ReportedRun) -> String {
     Unit::PerSecond.format_value(run.report.requests_per_second)
 }
 
-/// Renders the heading with the new run's throughput, and a line for each run with its servers, load, duration and start.
 fn render_header(runs: &[&ReportedRun]) -> String {
     let report = &runs[0].report;
     let headline = match report.requests {
@@ -91,8 +89,8 @@ fn count_with_noun(number: u64, noun: &str) -> String {
     format!("{} {noun}{}", with_commas(number as f64), if number == 1 { "" } else { "s" })
 }
 
-/// The points of a line in a plot over time, from one value for each interval of `run`. Each point is a position from 0 to 1 and
-/// a value. The plot ends at `end_seconds`.
+/// The points of a line in a plot over time, from one value for each interval of `run`. Each point
+/// is a position from 0 to 1 and a value. The plot ends at `end_seconds`.
 fn points_over_time(
     run: &ReportedRun,
     end_seconds: f64,
@@ -102,7 +100,8 @@ fn points_over_time(
     let last_index = intervals.len().saturating_sub(1);
     let mut points = Vec::new();
     for ((nth, (from, to)), value) in intervals.enumerate().zip(values) {
-        // Points are at the middle of their intervals, except the first and the last, so that the line covers the whole run.
+        // Points are at the middle of their intervals, except the first and the last, so that the
+        // line covers the whole run.
         if nth == 0 {
             points.push((from / end_seconds, value));
         }
@@ -116,7 +115,6 @@ fn points_over_time(
     points
 }
 
-/// Duration of the longest run in seconds, at least 0.1.
 fn longest_run_seconds(runs: &[&ReportedRun]) -> f64 {
     const SECONDS_MIN: f64 = 0.1;
     runs.iter().map(|run| run.timeline.seconds).fold(SECONDS_MIN, f64::max)
@@ -126,7 +124,6 @@ fn all_values(series: &[Series]) -> impl Iterator<Item = f64> + Clone {
     series.iter().flat_map(Series::values)
 }
 
-/// Renders the plot of requests per second over time, with a line for each run and a dot for each interval with errors.
 fn render_throughput(runs: &[&ReportedRun]) -> String {
     let end_seconds = longest_run_seconds(runs);
     let series_of_run = |(nth, run): (usize, &&ReportedRun)| {
@@ -164,7 +161,8 @@ fn render_latencies_over_time(runs: &[&ReportedRun]) -> String {
     let end_seconds = longest_run_seconds(runs);
     let series_of_run = |(nth, run): (usize, &&ReportedRun)| {
         let timeline = &run.timeline;
-        // For each line: the shade of its colour, its name, the path to its values in the embedded JSON, and the values.
+        // For each line: the shade of its colour, its name, the path to its values in the embedded
+        // JSON, and the values.
         let lines = [
             (2, "slowest", "timeline.slowest", &timeline.slowest),
             (1, "99 %", "timeline.p99", &timeline.p99),
@@ -215,7 +213,6 @@ fn render_row(plots: Vec<String>) -> String {
     }
 }
 
-/// Renders the plot of latency by percentile, with the table of key figures beside it.
 fn render_percentiles_and_figures(runs: &[&ReportedRun]) -> String {
     let curves: Vec<RunCurve<'_>> = runs
         .iter()
@@ -250,7 +247,6 @@ struct RunCurve<'a> {
     curve: &'a Curve,
 }
 
-/// A plot of latency by percentile. Each curve has `POINTS_PER_NINE` latencies for each nine of the percentile (90, 99, 99.9 %).
 fn percentile_plot(title: &str, subtitle: &str, axis: Axis, curves: Vec<RunCurve<'_>>) -> Plot {
     let points_max = curves.iter().map(|line| line.curve.len()).max().unwrap_or(0);
     let nines = (points_max.saturating_sub(1) / POINTS_PER_NINE).max(1);
@@ -259,7 +255,8 @@ fn percentile_plot(title: &str, subtitle: &str, axis: Axis, curves: Vec<RunCurve
         let points = curve.iter().enumerate();
         let mut points: Vec<_> =
             points.map(|(nth, &latency)| (x_of_point(nth), Some(latency as f64))).collect();
-        // Extend each curve to the right edge at its highest latency: a run with few requests lacks the top percentiles.
+        // Extend each curve to the right edge at its highest latency: a run with few requests lacks
+        // the top percentiles.
         points.extend(points.last().map(|&(_, slowest)| (1.0, slowest)));
         Series { run_index, shade: 0, name, json_path, points }
     });
@@ -274,10 +271,10 @@ fn percentile_plot(title: &str, subtitle: &str, axis: Axis, curves: Vec<RunCurve
     }
 }
 
-/// Renders the table of throughput, latencies, errors and server load. With two runs, adds the ratio of the first to the second.
+/// Renders the table of throughput, latencies, errors and server load. With two runs, adds the
+/// ratio of the first to the second.
 fn render_figures(runs: &[&ReportedRun]) -> String {
     type Figure = (&'static str, Unit, fn(&ReportedRun) -> Option<f64>);
-    /// The percentile of the run's latencies that `select` picks. `None` without a successful request.
     fn latency_ns(
         run: &ReportedRun,
         select: fn(&urd_tools::report::Latency) -> u64,
@@ -336,7 +333,6 @@ fn render_figures(runs: &[&ReportedRun]) -> String {
     format!("<table class=\"figures\">{heads}<tbody>\n{rows}</tbody></table>\n")
 }
 
-/// Formats a ratio as a factor: with two decimals below about 10, and else as a whole number.
 fn format_ratio(ratio: f64) -> String {
     match ratio {
         ..9.95 => format!("{ratio:.2} ×"),
@@ -344,7 +340,6 @@ fn format_ratio(ratio: f64) -> String {
     }
 }
 
-/// Renders the plots of the servers' CPU and memory use.
 fn render_server_usage(runs: &[&ReportedRun]) -> String {
     let end_seconds = longest_run_seconds(runs);
     let mut cpu_series = Vec::new();
@@ -361,7 +356,8 @@ fn render_server_usage(runs: &[&ReportedRun]) -> String {
             let series = |field: &str, values: Vec<Option<f64>>| {
                 let json_path = format!("members.{member_index}.{field}");
                 let points = points_over_time(run, end_seconds, values);
-                // The style sheet has only the shades 0 to 2, so further members share the last one.
+                // The style sheet has only the shades 0 to 2, so further members share the last
+                // one.
                 Series {
                     run_index: nth,
                     shade: member_index.min(2),
@@ -435,7 +431,6 @@ fn render_request_kinds(runs: &[&ReportedRun]) -> String {
     format!("<h2>Latency of each kind</h2>\n<div class=\"kinds\">{plots}</div>\n")
 }
 
-/// Renders the table of each run's error texts with their counts.
 fn render_errors(runs: &[&ReportedRun]) -> String {
     let mut html = String::new();
     for (nth, run) in runs.iter().enumerate() {
@@ -460,7 +455,6 @@ fn render_errors(runs: &[&ReportedRun]) -> String {
     }
 }
 
-/// Renders the section with each run's command line, servers and machine.
 fn render_setup(runs: &[&ReportedRun]) -> String {
     let mut html = String::new();
     for (nth, run) in runs.iter().enumerate() {

@@ -1,7 +1,8 @@
 //! A plot as HTML with a drawing in SVG.
 //!
-//! The drawing is stretched to the width that the page has, and its labels are text of the page. So it is sharp and
-//! readable on paper and on a phone, without a script. `page.js` shows the values under the pointer.
+//! The drawing is stretched to the width that the page has, and its labels are text of the page. So
+//! it is sharp and readable on paper and on a phone, without a script. `page.js` shows the values
+//! under the pointer.
 
 use super::axis::{Axis, HorizontalAxis};
 use serde_json::json;
@@ -9,19 +10,20 @@ use serde_json::json;
 /// Width of a plot's SVG `viewBox`. The browser stretches the drawing to the page.
 const WIDTH: f64 = 1000.0;
 const HEIGHT: f64 = 1000.0;
-/// A line with more points than this is drawn thin.
 const THICK_LINE_POINTS_MAX: usize = 600;
 
 /// One line of a plot, with values of one run.
 pub(super) struct Series {
-    /// The index of this line's benchmark run among the runs that the report compares. It determines the line's colour.
+    /// Determines the line's colour.
     pub(super) run_index: usize,
-    /// The shade of this line's colour, which distinguishes the lines of one benchmark run; 0 is the darkest.
+    /// Distinguishes the lines of one run; 0 is the darkest.
     pub(super) shade: usize,
     pub(super) name: String,
-    /// Where `page.js` finds this line's values in the benchmark run's JSON: a path of keys, separated by dots.
+    /// Where `page.js` finds this line's values in the benchmark run's JSON: a path of keys,
+    /// separated by dots.
     pub(super) json_path: String,
-    /// The line's points as `(x, value)`, with `x` from 0 to 1 across the plot. A value of `None` leaves a gap.
+    /// The line's points as `(x, value)`, with `x` from 0 to 1 across the plot. A value of `None`
+    /// leaves a gap.
     pub(super) points: Vec<(f64, Option<f64>)>,
 }
 
@@ -39,7 +41,8 @@ impl Series {
                 begins_segment = true;
                 continue;
             };
-            // Begin each segment with `h0`, a line of length 0, so that a lone point shows as a dot.
+            // Begin each segment with `h0`, a line of length 0, so that a lone point shows as a
+            // dot.
             let (command, dot) = if begins_segment { ("M", "h0") } else { ("L", "") };
             let x = x_fraction * WIDTH;
             let y = (1.0 - y_axis.position(value)) * HEIGHT;
@@ -52,22 +55,24 @@ impl Series {
 
 pub(super) struct Plot {
     pub(super) title: String,
-    /// A short remark that is shown after the plot's title.
     pub(super) subtitle: String,
     pub(super) y_axis: Axis,
     pub(super) x_axis: HorizontalAxis,
     pub(super) series: Vec<Series>,
-    /// Dots that mark errors in the plot, as `(x, y)`: `x` from 0 to 1, and `y` in the unit of the vertical axis.
+    /// Dots that mark errors in the plot, as `(x, y)`: `x` from 0 to 1, and `y` in the unit of the
+    /// vertical axis.
     pub(super) error_dots: Vec<(f64, f64)>,
     pub(super) has_legend: bool,
 }
 
 impl Plot {
-    /// Renders the plot as a `<figure>`: an SVG drawing of grid, lines and error dots, with the ticks' labels as HTML around it.
+    /// Renders the plot as a `<figure>`: an SVG drawing of grid, lines and error dots, with the
+    /// ticks' labels as HTML around it.
     pub(super) fn to_html(&self) -> String {
         let mut labels = String::new();
         let mut grid = String::new();
-        // The style sheet puts `<b>` labels left of the plot, and `<i>` labels below it. SVG's y counts from the top.
+        // The style sheet puts `<b>` labels left of the plot, and `<i>` labels below it. SVG's y
+        // counts from the top.
         for (position, label) in self.y_axis.ticks() {
             let from_top = 1.0 - position;
             grid += &format!("M0 {:.0}h{WIDTH}", from_top * HEIGHT);
@@ -106,7 +111,6 @@ impl Plot {
         )
     }
 
-    /// Renders the legend: the lines' names if there are several, and an entry for the error dots if there are any.
     fn legend_html(&self) -> String {
         if !self.has_legend {
             return String::new();
@@ -136,7 +140,8 @@ impl Plot {
         format!("{}: {}", self.title, ranges.join("; "))
     }
 
-    /// The JSON from which `page.js` shows the values under the pointer: the unit, the horizontal axis, and each line's source.
+    /// The JSON from which `page.js` shows the values under the pointer: the unit, the horizontal
+    /// axis, and each line's source.
     fn json_for_script(&self) -> String {
         let describe = |series: &Series| {
             json!([series.run_index, series.shade, series.name, series.json_path])

@@ -20,7 +20,6 @@ pub(crate) struct RunSetup {
 }
 
 impl RunSetup {
-    /// Describes this process for the report: its command line, its version, its machine, and when the run started.
     pub(crate) fn new(started_unix_seconds: u64) -> RunSetup {
         let started = i64::try_from(started_unix_seconds).unwrap_or_default();
         let started = DateTime::from_timestamp(started, 0).unwrap_or_default();
@@ -35,7 +34,6 @@ impl RunSetup {
     }
 }
 
-/// Joins the command line, quoted for a shell, without passwords and without the directory of the program.
 fn command_line_without_secrets(words: impl Iterator<Item = String>) -> String {
     let mut line = Vec::new();
     let mut previous_word = String::new();
@@ -65,7 +63,6 @@ fn without_secret(flag: &str, value: &str) -> String {
     }
 }
 
-/// Puts `word` in single quotes for a shell, unless it has only letters, digits and common punctuation.
 fn shell_quoted(word: &str) -> String {
     let is_plain = |letter: char| letter.is_alphanumeric() || "-_=./:,@%+*[]".contains(letter);
     match !word.is_empty() && word.chars().all(is_plain) {

@@ -1,18 +1,19 @@
-//! A run over time, in intervals of a second. A run of more than an hour has longer ones, so that its report stays small.
+//! A run over time, in intervals of a second. A run of more than an hour has longer ones, so that
+//! its report stays small.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use urd_tools::report::Second;
 
-/// Maximum number of intervals in a timeline. A longer run gets longer intervals.
 const INTERVALS_MAX: usize = 3600;
-/// A timeline's last interval is merged into the previous one if it is shorter than this: its request rate would be mere noise.
+/// A timeline's last interval is merged into the previous one if it is shorter than this: its
+/// request rate would be mere noise.
 const LAST_INTERVAL_SECONDS_MIN: f64 = 0.25;
 
 /// A histogram of request latencies for each time interval of a benchmark run.
 #[derive(Debug)]
 pub(crate) struct Latencies {
-    /// The number of seconds that each latency histogram covers: a power of two.
+    /// Always a power of two.
     interval_seconds: usize,
     histograms: Vec<LatencyCounts>,
 }
@@ -20,14 +21,12 @@ pub(crate) struct Latencies {
 /// A histogram: the count of each latency, in nanoseconds rounded to 1 %.
 type LatencyCounts = BTreeMap<u64, u64>;
 
-/// Adds each count in `other` to the count of the same key in `sums`.
 pub(crate) fn add_counts<K: Ord + Clone>(sums: &mut BTreeMap<K, u64>, other: &BTreeMap<K, u64>) {
     for (key, count) in other {
         *sums.entry(key.clone()).or_default() += count;
     }
 }
 
-/// The lowest latency in nanoseconds at or below which `fraction` of the counted latencies lie. `None` if there are none.
 fn quantile(counts: &LatencyCounts, fraction: f64) -> Option<u64> {
     let rank = (counts.values().sum::<u64>() as f64 * fraction).ceil() as u64;
     let mut cumulative_count = 0;
@@ -51,7 +50,6 @@ impl Latencies {
         Latencies { interval_seconds: 1, histograms: Vec::new() }
     }
 
-    /// Adds a latency that was measured in second `second` of the run. Lengthens the intervals if there would be too many.
     pub(crate) fn record(&mut self, second: usize, latency_ns: u64) {
         while second / self.interval_seconds >= INTERVALS_MAX {
             self.double_interval();
@@ -63,7 +61,6 @@ impl Latencies {
         *self.histograms[interval_index].entry(round_to_seven_bits(latency_ns)).or_default() += 1;
     }
 
-    /// Doubles the length of the intervals, by merging the histograms in pairs.
     fn double_interval(&mut self) {
         self.interval_seconds *= 2;
         let merged = self.histograms.chunks(2).map(|pair| {
@@ -76,7 +73,6 @@ impl Latencies {
         self.histograms = merged.collect();
     }
 
-    /// Adds another thread's latencies, after giving both the same length of intervals.
     pub(crate) fn merge(&mut self, mut other: Latencies) {
         while self.interval_seconds < other.interval_seconds {
             self.double_interval();
@@ -110,14 +106,13 @@ pub(crate) struct Timeline {
 }
 
 impl Timeline {
-    /// Builds the timeline of a benchmark run of `run_seconds`. `seconds` has each second's counts of requests and errors.
+    /// `seconds` has the requests and errors of each second.
     pub(crate) fn new(seconds: &[Second], mut latencies: Latencies, run_seconds: f64) -> Timeline {
         while seconds.len().div_ceil(latencies.interval_seconds) > INTERVALS_MAX {
             latencies.double_interval();
         }
         let Latencies { interval_seconds: interval, histograms } = latencies;
         let mut interval_count = seconds.len().div_ceil(interval);
-        // Merge a very short last interval into the previous one: its request rate would be mere noise.
         if interval_count > 1
             && run_seconds - ((interval_count - 1) * interval) as f64 <= LAST_INTERVAL_SECONDS_MIN
         {
@@ -146,14 +141,13 @@ impl Timeline {
         timeline
     }
 
-    /// Start and end of interval `nth` in a timeline of `count` intervals, in seconds since the start of the benchmark run.
     fn bounds_of_interval(&self, nth: usize, count: usize) -> (f64, f64) {
         let begin = (nth * self.interval) as f64;
         let end = if nth + 1 == count { self.seconds } else { begin + self.interval as f64 };
         (begin, end)
     }
 
-    /// Start and end of each interval of the timeline, in seconds since the start of the benchmark run.
+    /// In seconds since the start of the run.
     pub(crate) fn interval_bounds(&self) -> impl ExactSizeIterator<Item = (f64, f64)> {
         let count = self.rate.len();
         (0..count).map(move |nth| self.bounds_of_interval(nth, count))

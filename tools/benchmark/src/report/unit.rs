@@ -24,12 +24,12 @@ impl Unit {
         }
     }
 
-    /// Formats `value` for the report, with at least three digits. Times and sizes get a fitting unit, as in `1.23 ms`.
+    /// Formats `value` for the report, with at least three digits. Times and sizes get a fitting
+    /// unit, as in `1.23 ms`.
     pub(super) fn format_value(self, value: f64) -> String {
         self.format_scaled(value, with_three_digits)
     }
 
-    /// Formats `value` as the label of a tick on an axis.
     pub(super) fn tick_label(self, value: f64) -> String {
         match self {
             Unit::PerSecond if value >= 1e4 => format!("{}k", with_commas(value / 1e3)),
@@ -40,7 +40,8 @@ impl Unit {
         }
     }
 
-    /// Formats `value` with `format_number`. Times and sizes are first converted to the largest unit that fits, as in `1.23 ms`.
+    /// Formats `value` with `format_number`. Times and sizes are first converted to the largest
+    /// unit that fits, as in `1.23 ms`.
     fn format_scaled(self, value: f64, format_number: impl Fn(f64) -> String) -> String {
         let units = match self {
             Unit::Count => return with_commas(value),
@@ -48,7 +49,8 @@ impl Unit {
             Unit::Nanoseconds => TIME_UNITS,
             Unit::Bytes => SIZE_UNITS,
         };
-        // Switch to the larger unit slightly early, so that 999.9 ms is shown as 1.00 s and not as 1,000 ms.
+        // Switch to the larger unit slightly early, so that 999.9 ms is shown as 1.00 s and not as
+        // 1,000 ms.
         let fits = |&&(size, _): &&(f64, &str)| value >= size * 0.9995;
         let &(size, name) = units.iter().rev().find(fits).unwrap_or(&units[0]);
         format!("{} {name}", format_number(value / size))
@@ -78,7 +80,8 @@ pub(super) fn with_commas(value: f64) -> String {
     text
 }
 
-/// Formats `time_seconds` for an axis that ends at `end_seconds`: as seconds, minutes and seconds, or hours and minutes.
+/// Formats `time_seconds` for an axis that ends at `end_seconds`: as seconds, minutes and seconds,
+/// or hours and minutes.
 pub(super) fn format_time_tick(time_seconds: f64, end_seconds: f64) -> String {
     let whole_seconds = time_seconds as u64;
     match end_seconds {

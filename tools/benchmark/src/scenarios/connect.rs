@@ -1,10 +1,10 @@
 //! `connect`: each request makes a new connection and closes it when HTTP/2 is ready.
 //!
-//! With TLS most of the time is the handshake. With `--rate` it shows what new connections cost the requests of another
-//! `benchmark`.
+//! With TLS most of the time is the handshake. With `--rate` it shows what new connections cost the
+//! requests of another `benchmark`.
 //!
-//! Each connection uses a port that the kernel does not give out again for a minute, and there are some 28,000. So a
-//! run without limits makes 10,000 connections.
+//! Each connection uses a port that the kernel does not give out again for a minute, and there are
+//! some 28,000. So a run without limits makes 10,000 connections.
 
 use super::RequestScenario;
 use super::thread::{LoadClient, ScenarioThread};
@@ -26,7 +26,6 @@ impl RequestScenario for ConnectArgs {
         "connection"
     }
 
-    /// Opens a new connection to the server of `client`, and closes it at once. Returns when the connection was ready.
     async fn send(
         &self,
         thread: &ScenarioThread,

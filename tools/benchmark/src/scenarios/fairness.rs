@@ -1,7 +1,9 @@
-//! `fairness`: puts at a fixed rate, first alone and then beside clients that list everything in a loop.
+//! `fairness`: puts at a fixed rate, first alone and then beside clients that list everything in a
+//! loop.
 //!
-//! Before the clock starts, the keys to list are written, unless they are there. The report has the puts of both halves
-//! (`put-alone`, `put-beside`) and the lists. The lists have a thread of their own, which drops the bytes as they arrive.
+//! Before the clock starts, the keys to list are written, unless they are there. The report has the
+//! puts of both halves (`put-alone`, `put-beside`) and the lists. The lists have a thread of their
+//! own, which drops the bytes as they arrive.
 
 use super::messages::{put, put_op};
 use super::thread::{Method, ScenarioThread};
@@ -42,12 +44,12 @@ const PUTS_PER_FILL_TXN: u64 = 64;
 const FILL_CLIENTS: u64 = 16;
 /// Interval at which the listing clients check whether to begin or stop.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Interval at which the server's resident memory size is sampled.
 const MEMORY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct FairnessArgs {
-    /// Duration of each half of the run: first only puts, then puts while other clients list all keys
+    /// Duration of each half of the run: first only puts, then puts while other clients list all
+    /// keys
     #[arg(long, default_value = "10s", value_parser = duration)]
     half: Duration,
     /// Puts per second
@@ -65,7 +67,8 @@ pub(crate) struct FairnessArgs {
     /// Linearizable (l) or serializable (s) lists
     #[arg(long, default_value = "l")]
     consistency: Consistency,
-    /// Process id of a server on this machine, to report its peak memory without and with the listing clients
+    /// Process id of a server on this machine, to report its peak memory without and with the
+    /// listing clients
     #[arg(long, value_name = "PID")]
     server_pid: Option<u32>,
 }
@@ -80,16 +83,13 @@ impl FairnessArgs {
 pub(crate) struct Fairness {
     args: FairnessArgs,
     value: Bytes,
-    /// Whether the clients that list all keys may begin.
     listers_may_begin: AtomicBool,
-    /// Whether these clients are to stop.
     listers_must_stop: AtomicBool,
 }
 
 /// The thread of the clients that list all keys in a loop.
 type Listers = JoinHandle<Result<ListResults, String>>;
 
-/// The start and end time of each finished list, and the errors of failed lists.
 #[derive(Default)]
 struct ListResults {
     begins_and_ends: Vec<(Instant, Instant)>,
@@ -107,7 +107,6 @@ impl Fairness {
         }
     }
 
-    /// A range request for all keys under `PREFIX`.
     fn list_request(&self) -> RangeRequest {
         RangeRequest {
             key: PREFIX.into(),
@@ -129,7 +128,8 @@ impl Fairness {
         if u64::try_from(found.count) == Ok(self.args.keys) {
             return Ok(());
         }
-        // Each writer puts `PUTS_PER_FILL_TXN` keys in a transaction, and then skips the keys of the other writers.
+        // Each writer puts `PUTS_PER_FILL_TXN` keys in a transaction, and then skips the keys of
+        // the other writers.
         let spawn_writer = |client: u64| {
             let this = self.clone();
             let thread = thread.clone();
@@ -150,7 +150,6 @@ impl Fairness {
         try_join((0..FILL_CLIENTS).map(spawn_writer)).await.map(drop)
     }
 
-    /// Connects the clients that list all keys in a loop, and runs them from `listers_may_begin` until `listers_must_stop`.
     async fn run_listers(self: Arc<Self>, dial: Dial) -> Result<ListResults, String> {
         let lists = Rc::new(RefCell::new(ListResults::default()));
         let mut tasks = Vec::new();
@@ -173,7 +172,7 @@ impl Fairness {
         Ok(lists.take())
     }
 
-    /// Lists all keys again and again, and adds the times and errors to `lists`. Returns only if the connection is lost for good.
+    /// Returns only if the connection is lost for good.
     async fn list_in_loop(&self, channel: &Channel, lists: &RefCell<ListResults>) {
         let request = framed(&self.list_request());
         loop {
@@ -193,7 +192,6 @@ impl Fairness {
         }
     }
 
-    /// Sends one measured put, and records it under the half of the run in which it was due: without or with listing clients.
     async fn put(&self, thread: &ScenarioThread, request: ScheduledRequest) {
         let kind = if self.is_in_first_half(&request) { KIND_PUT_ALONE } else { KIND_PUT_BESIDE };
         let put = put(PUT_KEY.into(), request.number.to_string().into());
@@ -204,12 +202,11 @@ impl Fairness {
         }
     }
 
-    /// Whether a put is due in the first half of the run, in which no client lists.
     fn is_in_first_half(&self, request: &ScheduledRequest) -> bool {
         u128::from(request.due_ns) < self.args.half.as_nanos()
     }
 
-    /// Records the server's peak resident memory, separately for the time without and with listing clients. Runs until cancelled.
+    /// Runs until cancelled.
     async fn record_peak_memory(self: Arc<Self>, thread: Rc<ScenarioThread>) {
         let Some(pid) = self.args.server_pid else { return };
         let process = i32::try_from(pid).ok().and_then(Pid::from_raw);
@@ -228,7 +225,6 @@ impl Fairness {
         }
     }
 
-    /// Stops the listing clients, and records their latencies and errors.
     async fn finish_listers(
         &self,
         listers: Listers,
@@ -261,11 +257,11 @@ async fn wait_until_set(flag: &AtomicBool) {
 }
 
 impl Scenario for Fairness {
-    /// Sends puts at a fixed rate: alone in the first half of the run, and beside clients that list all keys in the second.
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             if thread.index > 0 {
-                // Thread 0 runs the whole scenario. The other threads only join the start barrier, so that the run can begin.
+                // Thread 0 runs the whole scenario. The other threads only join the start barrier,
+                // so that the run can begin.
                 return thread.begin_load();
             }
             self.write_listed_keys(&thread).await?;
@@ -290,8 +286,8 @@ impl Scenario for Fairness {
                     async move { this.put(&shared_thread, request).await },
                 ));
             }
-            // Stop the listing clients before awaiting the puts: a put that they starve would otherwise prolong the run. That
-            // put's latency still includes its whole wait.
+            // Stop the listing clients before awaiting the puts: a put that they starve would
+            // otherwise prolong the run. That put's latency still includes its whole wait.
             self.finish_listers(listers, &thread).await?;
             for put in puts {
                 put.await;

@@ -1,5 +1,5 @@
-//! `gateway`: puts or ranges as JSON over HTTP/1.1, through the server's JSON gateway. Each client keeps its own
-//! connection, without TLS.
+//! `gateway`: puts or ranges as JSON over HTTP/1.1, through the server's JSON gateway. Each client
+//! keeps its own connection, without TLS.
 
 use super::thread::{LoadClient, ScenarioThread, with_timeout};
 use super::{Scenario, ScenarioFuture};
@@ -48,7 +48,6 @@ impl Gateway {
         Gateway { args: args.clone(), timeout: common.dial_timeout(), value }
     }
 
-    /// Builds the JSON put or range for the key `number` modulo `--key-space-size`, encoded in 8 bytes.
     fn request(&self, number: u64) -> HttpRequest {
         let key = STANDARD.encode((number % self.args.key_space_size).to_be_bytes());
         let (path, body) = match self.args.operation {
@@ -60,7 +59,6 @@ impl Gateway {
         HttpRequest { body: body.into(), ..HttpRequest::new("POST", path) }
     }
 
-    /// Opens a plain HTTP/1.1 connection to the server of `client`.
     async fn connect(
         &self,
         thread: &ScenarioThread,
@@ -80,8 +78,8 @@ impl Gateway {
         Ok(HttpSession::new(stream))
     }
 
-    /// Sends the next request of `client`, and returns the time of its response. Any error closes the connection, and the next
-    /// request opens a new one.
+    /// Sends the next request of `client`, and returns the time of its response. Any error closes
+    /// the connection, and the next request opens a new one.
     async fn send(
         &self,
         thread: &ScenarioThread,
@@ -108,14 +106,12 @@ impl Gateway {
 }
 
 struct Connection {
-    /// The client's HTTP/1.1 connection while it is idle. `None` during a request, and after a failed one.
+    /// `None` during a request, and after a failed one.
     session: Cell<Option<HttpSession<TcpStream>>>,
-    /// The number that selects the key of this connection's next request.
     next_key_number: Cell<u64>,
 }
 
 impl Scenario for Gateway {
-    /// Opens an HTTP/1.1 connection for each client, then sends JSON puts or ranges over them until the run ends.
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             let mut connections = Vec::new();

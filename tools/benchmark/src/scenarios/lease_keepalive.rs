@@ -1,7 +1,7 @@
 //! `lease-keepalive`: grants leases, then keeps them alive.
 //!
-//! Each client has a stream and a part of the leases, which take turns. The grants are a kind of their own in the
-//! report. One keepalive per client precedes the load and is not in the report.
+//! Each client has a stream and a part of the leases, which take turns. The grants are a kind of
+//! their own in the report. One keepalive per client precedes the load and is not in the report.
 
 use super::thread::{LoadClient, Method, ScenarioThread, with_timeout};
 use super::{Scenario, ScenarioFuture};
@@ -43,7 +43,6 @@ pub(crate) struct LeaseKeepalive {
     timeout: Duration,
 }
 
-/// The leases of one benchmark client, and the `LeaseKeepAlive` stream on which it renews them.
 struct ClientLeases {
     leases: Vec<i64>,
     keepalives_sent: Cell<usize>,
@@ -52,7 +51,6 @@ struct ClientLeases {
 }
 
 impl LeaseKeepalive {
-    /// Checks the flags: each client needs at least one lease. `--leases=0` means one per client.
     pub(crate) fn new(args: &LeaseKeepaliveArgs, common: &CommonArgs) -> Result<Self, String> {
         let clients = u64::from(common.clients);
         let leases = if args.leases == 0 { clients } else { args.leases };
@@ -75,7 +73,8 @@ impl LeaseKeepalive {
         let channel = client.channel.clone();
         let stream = RefCell::new(Rc::new(open_keepalive_stream(&channel)));
         let client_leases = ClientLeases { leases, keepalives_sent: Cell::new(0), channel, stream };
-        // Test the client's stream with one keepalive and a timeout: a stream beyond the server's stream limit would hang.
+        // Test the client's stream with one keepalive and a timeout: a stream beyond the server's
+        // stream limit would hang.
         with_timeout(
             self.timeout,
             "a stream for each client",
@@ -115,13 +114,13 @@ impl ClientLeases {
         self.keepalives_sent.update(|keepalives_sent| keepalives_sent + 1);
         let renewed = self.renew(lease).await;
         if renewed.is_err() {
-            // Open a new stream after an error, so that a delayed response is not matched with the next keepalive.
+            // Open a new stream after an error, so that a delayed response is not matched with the
+            // next keepalive.
             self.stream.replace(Rc::new(open_keepalive_stream(&self.channel)));
         }
         renewed
     }
 
-    /// Sends one keepalive for `lease`, and checks the response. Returns its arrival time.
     async fn renew(&self, lease: i64) -> Result<Instant, String> {
         let stream = self.stream.borrow().clone();
         stream.send(&framed(&LeaseKeepAliveRequest { id: lease }));
@@ -140,7 +139,6 @@ impl ClientLeases {
 }
 
 impl Scenario for LeaseKeepalive {
-    /// Grants each client's leases, then lets the clients renew them until the run ends.
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             let spawn_preparation = |client: &LoadClient| {

@@ -28,17 +28,17 @@ pub(super) fn delete_op(key: Bytes) -> RequestOp {
     RequestOp { request: Some(request_op::Request::RequestDeleteRange(request)) }
 }
 
-/// A compare that holds if the key's mod revision is `revision`. 0: the key does not exist.
+/// A `revision` of 0 means that the key does not exist.
 pub(super) fn mod_revision_equals(key: Bytes, revision: i64) -> Compare {
     compare_mod_revision(key, compare::CompareResult::Equal, revision)
 }
 
-/// A compare that holds if the key's mod revision is lower than `revision`, or the key does not exist.
+/// Also holds if the key does not exist.
 pub(super) fn mod_revision_below(key: Bytes, revision: i64) -> Compare {
     compare_mod_revision(key, compare::CompareResult::Less, revision)
 }
 
-/// A compare that holds if the key's version is `version`. 0: the key does not exist.
+/// A `version` of 0 means that the key does not exist.
 pub(super) fn version_equals(key: Bytes, version: i64) -> Compare {
     Compare {
         key,
@@ -59,7 +59,8 @@ fn compare_mod_revision(key: Bytes, result: compare::CompareResult, revision: i6
     }
 }
 
-/// The key-value pair that a transaction's single-key range has returned. `None` if the key does not exist.
+/// The key-value pair that a transaction's single-key range has returned. `None` if the key does
+/// not exist.
 pub(super) fn first_pair_of_range(response: &ResponseOp) -> Result<Option<&KeyValue>, String> {
     match &response.response {
         Some(response_op::Response::ResponseRange(range)) => Ok(range.kvs.first()),

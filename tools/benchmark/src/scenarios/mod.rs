@@ -1,7 +1,7 @@
 //! The workloads. Each file has the flags and the steps of one.
 //!
-//! A scenario checks its flags when it is created. Then it runs once on every thread, with that thread's [`ScenarioThread`].
-//! The scenario holds the state that threads share.
+//! A scenario checks its flags when it is created. Then it runs once on every thread, with that
+//! thread's [`ScenarioThread`]. The scenario holds the state that threads share.
 
 pub(crate) mod connect;
 pub(crate) mod fairness;
@@ -27,13 +27,14 @@ use std::sync::Arc;
 use std::time::Instant;
 use thread::{LoadClient, ScenarioThread};
 
-/// The future that runs one thread's part of a scenario.
 pub(crate) type ScenarioFuture = Pin<Box<dyn Future<Output = Result<(), String>>>>;
 
 pub(crate) trait Scenario: Send + Sync {
-    /// Prepares this thread's part of the scenario, calls [`ScenarioThread::begin_load`], and runs the load.
+    /// Prepares this thread's part of the scenario, calls [`ScenarioThread::begin_load`], and runs
+    /// the load.
     ///
-    /// Errors during the load are recorded for the report. Only errors that prevent its start are returned.
+    /// Errors during the load are recorded for the report. Only errors that prevent its start are
+    /// returned.
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture;
 }
 
@@ -52,7 +53,6 @@ pub(crate) trait RequestScenario: Send + Sync + 'static {
 }
 
 impl<R: RequestScenario> Scenario for R {
-    /// Waits for the other threads, then lets this thread's clients send requests until the run ends.
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             thread.begin_load()?;

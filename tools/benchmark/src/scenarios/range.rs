@@ -29,7 +29,6 @@ pub(super) struct RangeTotals {
     pub(super) finished_at: Instant,
 }
 
-/// A callback that receives each key-value pair of a range.
 pub(super) type OnPair<'a> = &'a mut dyn FnMut(KeyValue);
 
 /// Error text for a broken `RangeStream`. With `--survive-failover`, the range is then read again.
@@ -49,7 +48,6 @@ impl RequestScenario for Range {
         if self.stream { "range-stream" } else { "range-pages" }
     }
 
-    /// Reads the whole range, as a stream or in pages, and drops its pairs. Returns the time of the last response.
     async fn send(
         &self,
         thread: &ScenarioThread,
@@ -70,8 +68,8 @@ impl RequestScenario for Range {
     }
 }
 
-/// Reads a range in pages of `request.limit` keys, all at the revision of the first page. Calls `on_pair` for each key-value
-/// pair.
+/// Reads a range in pages of `request.limit` keys, all at the revision of the first page. Calls
+/// `on_pair` for each key-value pair.
 pub(super) async fn read_pages(
     thread: &ScenarioThread,
     channel: &Channel,
@@ -114,8 +112,9 @@ fn key_after(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 
-/// Reads all chunks of a RangeStream, and calls `on_pair` for each key-value pair. Fails with `INTERRUPTED` after an error that
-/// `--survive-failover` tolerates, so that the caller can begin again.
+/// Reads all chunks of a RangeStream, and calls `on_pair` for each key-value pair. Fails with
+/// `INTERRUPTED` after an error that `--survive-failover` tolerates, so that the caller can begin
+/// again.
 pub(super) async fn read_stream(
     thread: &ScenarioThread,
     channel: &Channel,
@@ -146,7 +145,8 @@ pub(super) async fn read_stream(
     }
 }
 
-/// The text of a failed RangeStream call. It begins with `NO_RANGE_STREAM` if the server lacks that method.
+/// The text of a failed RangeStream call. It begins with `NO_RANGE_STREAM` if the server lacks that
+/// method.
 fn range_stream_error_text(error: CallError) -> String {
     match &error {
         CallError::Status { code, .. } if *code == UNIMPLEMENTED => {

@@ -13,12 +13,14 @@ pub(crate) struct ServerMemoryArgs {
 }
 
 pub(super) struct ServerMemory {
-    /// The server's process id, and its anonymous memory in bytes before any watcher was created. `None` without `--server-pid`.
+    /// The server's process id, and its anonymous memory in bytes before any watcher was created.
+    /// `None` without `--server-pid`.
     baseline: Option<(Pid, u64)>,
 }
 
 impl ServerMemory {
-    /// With `--server-pid`, reads the server's anonymous memory before any watcher exists, as the baseline for its growth.
+    /// With `--server-pid`, reads the server's anonymous memory before any watcher exists, as the
+    /// baseline for its growth.
     pub(super) fn new(args: ServerMemoryArgs) -> Result<ServerMemory, String> {
         let Some(pid) = args.server_pid else { return Ok(ServerMemory { baseline: None }) };
         let process = i32::try_from(pid).ok().and_then(Pid::from_raw);
@@ -28,8 +30,8 @@ impl ServerMemory {
         Ok(ServerMemory { baseline: Some(baseline?) })
     }
 
-    /// Reports the growth of the server's memory divided by `watchers`. Call it once all watchers exist. Only thread 0 reports,
-    /// as the counters of all threads are summed up.
+    /// Reports the growth of the server's memory divided by `watchers`. Call it once all watchers
+    /// exist. Only thread 0 reports, as the counters of all threads are summed up.
     pub(super) fn record_bytes_per_watcher(&self, thread: &ScenarioThread, watchers: u64) {
         if let Some((pid, bytes_before)) = self.baseline
             && thread.index == 0

@@ -1,7 +1,7 @@
 //! `stm`: software transactional memory as in etcd's client library.
 //!
-//! A transaction reads its keys one after the other. Then it writes some of them, on the condition that the keys it
-//! read are unchanged. If they are not, it starts again.
+//! A transaction reads its keys one after the other. Then it writes some of them, on the condition
+//! that the keys it read are unchanged. If they are not, it starts again.
 //!
 //! | isolation | reads | condition |
 //! |---|---|---|
@@ -29,7 +29,8 @@ use urd_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnRespon
 
 /// Bytes of a key, as in etcd's benchmark tool.
 const KEY_SIZE: u32 = 16;
-/// The most attempts at one transaction. An attempt fails only if another client's succeeded, so more indicate a server fault.
+/// The most attempts at one transaction. An attempt fails only if another client's succeeded, so
+/// more indicate a server fault.
 const ATTEMPTS_MAX: usize = 10_000;
 
 #[derive(Clone, Debug, Args)]
@@ -69,7 +70,8 @@ enum Isolation {
 }
 
 impl Isolation {
-    /// Whether this isolation level makes all reads of a transaction at the revision of its first read.
+    /// Whether this isolation level makes all reads of a transaction at the revision of its first
+    /// read.
     fn pins_revision(self) -> bool {
         matches!(self, Isolation::Serializable | Isolation::SerializableSnapshot)
     }
@@ -93,7 +95,8 @@ pub(crate) struct Stm {
     value: Bytes,
 }
 
-/// The revisions that one attempt of an STM transaction has read, against which its commit checks for conflicts.
+/// The revisions that one attempt of an STM transaction has read, against which its commit checks
+/// for conflicts.
 #[derive(Debug, Default)]
 struct ReadSet {
     /// The mod revision of each key, in the order of the reads. 0 for a missing key.
@@ -122,7 +125,8 @@ impl Stm {
         let seed = seeded_random(self.seed, number);
         let mut chosen = BTreeSet::new();
         let choose = |nth| {
-            // Draw a random key. If this transaction already has it, take the next unused one: drawing again could take long.
+            // Draw a random key. If this transaction already has it, take the next unused one:
+            // drawing again could take long.
             let drawn_number = scale_below(seeded_random(seed, nth), self.args.keys);
             let candidates = (0..key_count).map(|step| (drawn_number + step) % self.args.keys);
             let mut unused = candidates.filter(|&key_number| chosen.insert(key_number));
@@ -131,7 +135,6 @@ impl Stm {
         (0..key_count).filter_map(choose).collect()
     }
 
-    /// Builds the `Txn` that commits an STM transaction: its puts, guarded by the compares that the isolation level needs.
     fn commit_request(&self, keys: &[Bytes], read_set: &ReadSet) -> TxnRequest {
         let isolation = self.args.isolation;
         let written_keys = &keys[..keys.len() * self.args.txn_wr_percent as usize / 100];
@@ -149,15 +152,14 @@ impl Stm {
         }
         let write = |key: &Bytes| put_op(put(key.clone(), self.value.clone()));
         transaction.success.extend(written_keys.iter().map(write));
-        // On a conflict, read all keys in the same transaction, so that the retry need not read them.
+        // On a conflict, read all keys in the same transaction, so that the retry need not read
+        // them.
         if isolation.pins_revision() {
             transaction.failure.extend(keys.iter().map(|key| range_op(get(key.clone()))));
         }
         transaction
     }
 
-    /// Reads `keys` one by one, and returns their mod revisions. If the isolation level pins the revision, all reads after the
-    /// first are serializable reads at the first one's revision.
     async fn read_keys(
         &self,
         thread: &ScenarioThread,
@@ -185,7 +187,6 @@ impl RequestScenario for Stm {
         "stm"
     }
 
-    /// Repeats STM transaction `number` until it commits, at most `ATTEMPTS_MAX` times. Returns the time of the last response.
     async fn send(
         &self,
         thread: &ScenarioThread,
@@ -214,7 +215,7 @@ impl RequestScenario for Stm {
     }
 }
 
-/// Extracts the keys' current mod revisions from the response to a conflicting STM commit, so that the retry need not read them.
+/// Takes the current mod revisions from the failure branch of a commit.
 fn read_set_after_conflict(response: &TxnResponse) -> Result<ReadSet, String> {
     let revisions = response.responses.iter().map(|response| {
         first_pair_of_range(response).map(|pair| pair.map_or(0, |pair| pair.mod_revision))

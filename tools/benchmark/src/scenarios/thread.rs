@@ -56,7 +56,6 @@ impl Method {
     }
 }
 
-/// The connections and settings with which one load thread starts.
 pub(crate) struct ThreadPlan {
     pub(crate) thread_index: usize,
     pub(crate) thread_count: usize,
@@ -67,15 +66,12 @@ pub(crate) struct ThreadPlan {
     /// The server of each of this thread's connections.
     pub(crate) connections: Vec<Dial>,
     pub(crate) first_endpoint: Endpoint,
-    /// The settings for `--survive-failover`. `None`: failed requests are not repeated at another member.
+    /// `None` without `--survive-failover`.
     pub(crate) failover: Option<FailoverPlan>,
-    /// Collects the latencies, errors and counters of the load thread. It starts empty.
     pub(crate) measurements: LoadMeasurements,
 }
 
-/// One load thread of a scenario: its connections, its clients, and its measurements.
 pub(crate) struct ScenarioThread {
-    /// The thread's index among the load threads.
     pub(crate) index: usize,
     pub(crate) thread_count: usize,
     pub(crate) schedule: Arc<Schedule>,
@@ -84,7 +80,6 @@ pub(crate) struct ScenarioThread {
     pub(crate) first_endpoint: Endpoint,
     start_barrier: Arc<StartBarrier>,
     start_state: Cell<StartState>,
-    /// Whether the scenario has ended this thread's load, so that its clients start no more requests.
     is_stopped: Cell<bool>,
     /// `None` without `--survive-failover`.
     failover: Option<Rc<MemberChooser>>,
@@ -105,7 +100,6 @@ enum StartState {
 /// A client, which has one open request at a time.
 #[derive(Clone)]
 pub(crate) struct LoadClient {
-    /// The client's index among the clients of its load thread.
     pub(crate) index_in_thread: usize,
     /// The client's number in the whole run.
     pub(crate) number: u64,
@@ -114,7 +108,8 @@ pub(crate) struct LoadClient {
 
 /// The state of a client after a request.
 pub(crate) enum ClientState {
-    /// The client takes another request. Without `--rate`, its latency begins `since_ns` after the start of the run.
+    /// The client takes another request. Without `--rate`, its latency begins `since_ns` after the
+    /// start of the run.
     Idle { since_ns: u64 },
     /// The client's connection is lost for good.
     Ended,
@@ -161,7 +156,8 @@ impl ScenarioThread {
         }))
     }
 
-    /// Runs this thread's part of a scenario and returns its results. They are empty if another thread could not start.
+    /// Runs this thread's part of a scenario and returns its results. They are empty if another
+    /// thread could not start.
     pub(crate) async fn run_and_measure(
         &self,
         scenario: impl Future<Output = Result<(), String>>,
@@ -169,7 +165,8 @@ impl ScenarioThread {
         let outcome = scenario.await;
         match self.start_state.get() {
             StartState::Preparing => {
-                // The scenario failed during its preparation. Release the other threads, which wait for it at the start barrier.
+                // The scenario failed during its preparation. Release the other threads, which wait
+                // for it at the start barrier.
                 self.start_barrier.cancel_run();
                 return Err(outcome.err().unwrap_or_else(|| "the load did not begin".into()));
             }
@@ -184,19 +181,20 @@ impl ScenarioThread {
         Ok(measurements)
     }
 
-    /// Waits until all load threads have prepared their scenario, then starts the measured run. Fails if one of them has failed.
+    /// Waits until all load threads have prepared their scenario, then starts the measured run.
+    /// Fails if one of them has failed.
     pub(crate) fn begin_load(&self) -> Result<(), String> {
         let has_started = self.start_barrier.wait_and_start(&self.schedule);
         self.start_state.set(if has_started { StartState::Started } else { StartState::Cancelled });
         if has_started { Ok(()) } else { Err("another thread failed".into()) }
     }
 
-    /// Whether the preparation is over and the measured load has started.
     pub(crate) fn has_load_begun(&self) -> bool {
         self.start_state.get() == StartState::Started
     }
 
-    /// The gRPC connection for the load thread's stream number `nth`. Streams use the thread's connections round-robin.
+    /// The gRPC connection for the load thread's stream number `nth`. Streams use the thread's
+    /// connections round-robin.
     pub(crate) fn channel(&self, nth: usize) -> Rc<Channel> {
         // Additional connections follow those of `dials`, and get no streams.
         self.channels.borrow()[nth % self.dials.len()].clone()
@@ -207,7 +205,8 @@ impl ScenarioThread {
         self.open_channel(self.dials[0].clone()).await
     }
 
-    /// Opens another connection: with `--survive-failover` to endpoint `nth` (round-robin), else to the thread's first server.
+    /// Opens another connection: with `--survive-failover` to endpoint `nth` (round-robin), else to
+    /// the thread's first server.
     pub(crate) async fn open_channel_to_endpoint(&self, nth: usize) -> Result<Rc<Channel>, String> {
         let dial = match &self.failover {
             Some(failover) => &failover.plan.dials[nth % failover.plan.dials.len()],
@@ -216,19 +215,19 @@ impl ScenarioThread {
         self.open_channel(dial.clone()).await
     }
 
-    /// Opens an additional connection, and adds it to the thread's connections, whose traffic the report sums up.
+    /// Opens an additional connection, whose traffic counts in the report.
     async fn open_channel(&self, dial: Dial) -> Result<Rc<Channel>, String> {
         let channel = connect(dial, self.failover.clone()).await?;
         self.channels.borrow_mut().push(channel.clone());
         Ok(channel)
     }
 
-    /// The address and connection settings of the server that `client` uses.
     pub(crate) fn dial(&self, client: &LoadClient) -> &Dial {
         &self.dials[client.index_in_thread % self.dials.len()]
     }
 
-    /// Divides `count` items, such as watchers, round-robin among the load threads. Returns the indexes of this thread's items.
+    /// Divides `count` items, such as watchers, round-robin among the load threads. Returns the
+    /// indexes of this thread's items.
     pub(crate) fn own_indexes(&self, count: u64) -> impl Iterator<Item = u64> + use<> {
         (self.index as u64..count).step_by(self.thread_count)
     }
@@ -237,12 +236,10 @@ impl ScenarioThread {
         &self.clients
     }
 
-    /// Whether `--survive-failover` is set, so that requests are retried at another member after a transient error.
     pub(crate) fn survives_failover(&self) -> bool {
         self.failover.is_some()
     }
 
-    /// Whether `--survive-failover` is set and `error` is transient, so that it does not fail the run.
     pub(crate) fn tolerates(&self, error: &impl MaybeTransient) -> bool {
         self.survives_failover() && error.is_transient()
     }
@@ -252,8 +249,9 @@ impl ScenarioThread {
         self.failover.as_ref().is_some_and(|failover| failover.has_ended())
     }
 
-    /// With `--survive-failover`, counts a transient error. The channel moves to another member after its open calls, and the
-    /// caller retries there. Returns any other error, and every error once no request has succeeded for too long.
+    /// With `--survive-failover`, counts a transient error. The channel moves to another member
+    /// after its open calls, and the caller retries there. Returns any other error, and every error
+    /// once no request has succeeded for too long.
     pub(crate) fn fail_over(&self, channel: &Channel, error: CallError) -> Result<(), CallError> {
         let Some(failover) = &self.failover else { return Err(error) };
         // Errors from before the measured load count at time 0.
@@ -271,7 +269,8 @@ impl ScenarioThread {
         Ok(())
     }
 
-    /// Calls [`fail_over`](Self::fail_over), but does not wait for the channel's open calls, which may be long lists.
+    /// Calls [`fail_over`](Self::fail_over), but does not wait for the channel's open calls, which
+    /// may be long lists.
     pub(crate) fn fail_over_at_once(
         &self,
         channel: &Channel,
@@ -285,7 +284,8 @@ impl ScenarioThread {
         Ok(())
     }
 
-    /// Records for `--survive-failover` that a member has responded successfully at `at`, which ends an outage.
+    /// Records for `--survive-failover` that a member has responded successfully at `at`, which
+    /// ends an outage.
     pub(crate) fn record_availability(&self, at: Instant) {
         if let Some(failover) = &self.failover
             && self.has_load_begun()
@@ -294,7 +294,8 @@ impl ScenarioThread {
         }
     }
 
-    /// One attempt at a call. With `--survive-failover`, disconnects from a member that takes too long for it.
+    /// One attempt at a call. With `--survive-failover`, disconnects from a member that takes too
+    /// long for it.
     async fn call_once(
         &self,
         channel: &Channel,
@@ -314,14 +315,15 @@ impl ScenarioThread {
         answer.or(timeout).await
     }
 
-    /// Takes the next request for a client that is idle since `idle_since_ns`, and waits until the request is due. `None` once
-    /// the load has ended.
+    /// Takes the next request for a client that is idle since `idle_since_ns`, and waits until the
+    /// request is due. `None` once the load has ended.
     pub(crate) async fn next_due_request(&self, idle_since_ns: u64) -> Option<ScheduledRequest> {
         if self.is_stopped.get() {
             return None;
         }
         let request = self.schedule.claim(idle_since_ns)?;
-        // Only with `--rate` can a request be due later. The first comparison spares all others a read of the clock.
+        // Only with `--rate` can a request be due later. The first comparison spares all others a
+        // read of the clock.
         while request.due_ns > idle_since_ns
             && !self.is_stopped.get()
             && let Some(wait_ns) = request.due_ns.checked_sub(self.schedule.now_ns())
@@ -331,13 +333,14 @@ impl ScenarioThread {
         if self.is_stopped.get() { None } else { Some(request) }
     }
 
-    /// Ends the thread's load: [`next_due_request`](Self::next_due_request) returns `None` from now on.
+    /// Ends the thread's load: [`next_due_request`](Self::next_due_request) returns `None` from now
+    /// on.
     pub(crate) fn stop_load(&self) {
         self.is_stopped.set(true);
     }
 
-    /// Lets all clients of the thread run `operation` for each request, and records the results. `operation` returns the kind of
-    /// the request, and the time of the response or an error.
+    /// Lets all clients of the thread run `operation` for each request, and records the results.
+    /// `operation` returns the kind of the request, and the time of the response or an error.
     pub(crate) async fn run_clients<F>(self: &Rc<Self>, operation: F)
     where
         F: AsyncFn(
@@ -364,8 +367,9 @@ impl ScenarioThread {
         .await;
     }
 
-    /// The load loop: each client of the thread is a task that takes due requests until the run ends. `send` sends one request,
-    /// and records its result. It may pass the client's resumer to [`Channel::call_resuming`].
+    /// The load loop: each client of the thread is a task that takes due requests until the run
+    /// ends. `send` sends one request, and records its result. It may pass the client's resumer to
+    /// [`Channel::call_resuming`].
     pub(crate) async fn run_load<F>(self: &Rc<Self>, send: F)
     where
         F: AsyncFn(&ScenarioThread, &LoadClient, &Resumer, ScheduledRequest) -> ClientState
@@ -382,7 +386,8 @@ impl ScenarioThread {
                 {
                     state = send(&thread, &client, &resumer, request).await;
                 }
-                // With `--rate`, the other clients would notice the loss only when their requests are due.
+                // With `--rate`, the other clients would notice the loss only when their requests
+                // are due.
                 if matches!(state, ClientState::Ended)
                     && thread.clients.iter().all(|client| client.channel.is_dead())
                 {
@@ -396,7 +401,8 @@ impl ScenarioThread {
         }
     }
 
-    /// Records the latency of a successful request: from when it was due until its response arrived at `at`.
+    /// Records the latency of a successful request: from when it was due until its response arrived
+    /// at `at`.
     pub(crate) fn record_response(
         &self,
         kind: &'static str,
@@ -409,25 +415,25 @@ impl ScenarioThread {
         measurements.kind_mut(kind).record_latency(self.schedule.due_at(request), at);
     }
 
-    /// Records under `kind` the duration of a successful operation outside the scheduled load, such as a lease grant.
+    /// Records under `kind` the duration of a successful operation outside the scheduled load, such
+    /// as a lease grant.
     pub(crate) fn record_latency(&self, kind: &'static str, begin: Instant, end: Instant) {
         self.measurements.borrow_mut().kind_mut(kind).record_latency(begin, end);
     }
 
-    /// Adds `amount` to the report's counter with the name `counter`.
     pub(crate) fn add_to_counter(&self, counter: &'static str, amount: u64) {
         self.measurements.borrow_mut().add_to_counter(counter, amount);
     }
 
-    /// Counts an error in the run's totals, and under `kind`, the name of the failed operation in the report.
+    /// Counts an error both in the totals and under `kind`.
     pub(crate) fn record_error(&self, kind: &'static str, error: String) {
         let mut measurements = self.measurements.borrow_mut();
         measurements.record_error(self.schedule.now_ns(), error);
         measurements.kind_mut(kind).count_error();
     }
 
-    /// Calls `method`, and returns the response with its arrival time. With `--survive-failover`, retries after transient errors,
-    /// so a write may be applied twice.
+    /// Calls `method`, and returns the response with its arrival time. With `--survive-failover`,
+    /// retries after transient errors, so a write may be applied twice.
     pub(crate) async fn call<Q: Message, R: Message + Default>(
         &self,
         channel: &Channel,
@@ -458,7 +464,8 @@ impl ScenarioThread {
     }
 }
 
-/// Connects to the endpoint of `dial`. With `failover`, the channel moves to another member whenever one fails or is silent.
+/// Connects to the endpoint of `dial`. With `failover`, the channel moves to another member
+/// whenever one fails or is silent.
 async fn connect(dial: Dial, failover: Option<Rc<MemberChooser>>) -> Result<Rc<Channel>, String> {
     let Some(failover) = failover else {
         return Channel::connect(dial).await.map(Rc::new).map_err(|error| error.to_string());
@@ -468,7 +475,8 @@ async fn connect(dial: Dial, failover: Option<Rc<MemberChooser>>) -> Result<Rc<C
     Ok(channel)
 }
 
-/// The result of `future`, or an error after `timeout`. `what` names the awaited step in that error.
+/// The result of `future`, or an error after `timeout`. `what` names the awaited step in that
+/// error.
 pub(crate) async fn with_timeout<T>(
     timeout: Duration,
     what: &str,

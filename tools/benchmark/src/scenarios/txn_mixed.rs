@@ -54,7 +54,8 @@ impl TxnMixed {
         Ok(TxnMixed { args: args.clone(), seed, value: args.pairs.value(seed) })
     }
 
-    /// Whether request `number` is a range. The result depends only on the seed, the number and `--rw-ratio`.
+    /// Whether request `number` is a range. The result depends only on the seed, the number and
+    /// `--rw-ratio`.
     fn is_range(&self, number: u64) -> bool {
         // Draw one of `DRAWS` numbers. The lowest `range_draws` of them mean a range.
         const DRAWS: u64 = 1 << 32;
@@ -62,7 +63,6 @@ impl TxnMixed {
         (scale_below(seeded_random(self.seed, number), DRAWS) as f64) < range_draws
     }
 
-    /// The only operation of transaction `number`: the range that the flags describe, or a put.
     fn operation(&self, number: u64) -> RequestOp {
         let args = &self.args;
         if self.is_range(number) {
@@ -85,7 +85,6 @@ impl RequestScenario for TxnMixed {
         if self.is_range(number) { "txn-range" } else { "txn-put" }
     }
 
-    /// Sends transaction `number`, which has one range or one put. Returns the time of the response.
     async fn send(
         &self,
         thread: &ScenarioThread,

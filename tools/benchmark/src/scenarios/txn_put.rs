@@ -39,7 +39,8 @@ impl TxnPut {
         Ok(TxnPut { args: args.clone(), value: args.pairs.value(seed) })
     }
 
-    /// Transaction `number`: `--txn-ops` puts of consecutive keys, which continue where the previous transaction's keys end.
+    /// Transaction `number`: `--txn-ops` puts of consecutive keys, which continue where the
+    /// previous transaction's keys end.
     fn transaction(&self, number: u64) -> TxnRequest {
         let TxnPutArgs { txn_ops, pairs, .. } = &self.args;
         let key = |nth| pairs.key(number.wrapping_mul(*txn_ops).wrapping_add(nth));
@@ -53,7 +54,6 @@ impl RequestScenario for TxnPut {
         "txn"
     }
 
-    /// Sends transaction `number`, and counts its puts. Returns the time of the response.
     async fn send(
         &self,
         thread: &ScenarioThread,

@@ -1,7 +1,8 @@
 //! `put`, and `range` in one request: independent calls that differ only in their key.
 //!
-//! These workloads reach the highest rates, so a request must cost little. It is not encoded, its response is not decoded, and
-//! its client neither allocates nor reads the clock. The report has only the totals, and no kinds of requests.
+//! These workloads reach the highest rates, so a request must cost little. It is not encoded, its
+//! response is not decoded, and its client neither allocates nor reads the clock. The report has
+//! only the totals, and no kinds of requests.
 
 use super::thread::{ClientState, LoadClient, Method, ScenarioThread};
 use super::{Scenario, ScenarioFuture};
@@ -49,8 +50,8 @@ impl Unary {
         })
     }
 
-    /// On the first thread, compacts at every `--compact-interval` and counts the errors. Never returns: the caller races it
-    /// against the load.
+    /// On the first thread, compacts at every `--compact-interval` and counts the errors. Never
+    /// returns: the caller races it against the load.
     async fn compact_periodically(&self, thread: &ScenarioThread) {
         if thread.index > 0 || self.compact_interval.is_zero() {
             return pending().await;
@@ -71,7 +72,6 @@ impl Unary {
 }
 
 impl Scenario for Unary {
-    /// Waits for the other threads, then lets this thread's clients send requests until the run ends.
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         let method_index = self.method.path_index();
         let template = Rc::new(RefCell::new(self.workload.clone()));
@@ -94,7 +94,8 @@ impl Scenario for Unary {
     }
 }
 
-/// Records the outcome of an attempt at `request`. Returns the state of its client, or `None` if the request is to be repeated.
+/// Records the outcome of an attempt at `request`. Returns the state of its client, or `None` if
+/// the request is to be repeated.
 fn record_answer(
     thread: &ScenarioThread,
     channel: &Channel,
@@ -111,7 +112,8 @@ fn record_answer(
     Some(ClientState::Idle { since_ns: at_ns })
 }
 
-/// Counts the error of a call that failed at `at_ns`. Returns the state of its client, or `None` if the call is to be repeated.
+/// Counts the error of a call that failed at `at_ns`. Returns the state of its client, or `None` if
+/// the call is to be repeated.
 fn record_failure(
     thread: &ScenarioThread,
     channel: &Channel,
@@ -119,7 +121,8 @@ fn record_failure(
     at_ns: u64,
 ) -> Option<ClientState> {
     if thread.has_failover_ended() && thread.tolerates(&error) {
-        // `--duration` is over, so the request is dropped. One that only waited for a connection counts as no error.
+        // `--duration` is over, so the request is dropped. One that only waited for a connection
+        // counts as no error.
         if !matches!(&error, CallError::Lost(reason) if reason == FAILOVER_ENDED) {
             thread.measurements.borrow_mut().record_tolerated_error(at_ns, error.to_string());
         }

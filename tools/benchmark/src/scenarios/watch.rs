@@ -82,8 +82,7 @@ impl Watch {
     /// The prefix of all watched keys. It keeps other keys of the store out of prefix watches.
     const PREFIX: &str = "benchmark-watch/";
 
-    /// Checks the flags, and chooses the watched keys. Keys from a key space may repeat, so each gets its index among the
-    /// distinct keys, under which its writes are counted.
+    /// Keys drawn from a key space may repeat. Equal keys share a target.
     pub(crate) fn new(args: &WatchArgs, seed: u64) -> Result<Watch, String> {
         let key_count = u64::from(args.watched_key_total);
         let key_space_size = if args.key_space_size == 0 { key_count } else { args.key_space_size };
@@ -108,13 +107,12 @@ impl Watch {
         Ok(Watch { args: args.clone(), value, keys, writes, memory })
     }
 
-    /// The key of put or watcher `nth`, round-robin, and the index of the counter for its writes.
+    /// Assigns keys to puts or watchers round-robin.
     fn key_and_target(&self, nth: u64) -> (Bytes, usize) {
         let (key, target) = &self.keys[(nth % self.keys.len() as u64) as usize];
         (key.clone(), if self.args.prefix { 0 } else { *target })
     }
 
-    /// The watchers to create on the watch stream `stream_number`. Each watches one key, or with `--prefix` all of them.
     fn watcher_plans(
         self: &Arc<Self>,
         stream_number: u64,
@@ -140,7 +138,6 @@ impl Watch {
 }
 
 impl Scenario for Watch {
-    /// Creates the watchers, puts the watched keys until the run ends, and then checks that every watcher got every event.
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             self.writes.register_writer();

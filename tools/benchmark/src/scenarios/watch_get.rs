@@ -1,8 +1,9 @@
 //! `watch-get`: serializable gets while watchers catch up from an old revision.
 //!
-//! Before the clock starts, a key is put a few times. Then watchers start at the first of these revisions. Until each
-//! has all events, the clients get another key over a separate connection. The report has the gets, the creations, and
-//! the time from each watcher's creation to its last event (catch-up).
+//! Before the clock starts, a key is put a few times. Then watchers start at the first of these
+//! revisions. Until each has all events, the clients get another key over a separate connection.
+//! The report has the gets, the creations, and the time from each watcher's creation to its last
+//! event (catch-up).
 
 use super::messages::{get, put};
 use super::thread::{LoadClient, Method, ScenarioThread};
@@ -66,7 +67,8 @@ impl WatchGet {
         WatchGet { args: args.clone(), writes, first_event_revision: AtomicI64::new(0) }
     }
 
-    /// Puts the watched key `--events` times before the run: these are the events that the watchers catch up with.
+    /// Puts the watched key `--events` times before the run: these are the events that the watchers
+    /// catch up with.
     async fn put_events(&self, thread: &ScenarioThread, channel: &Channel) -> Result<(), String> {
         for nth in 0..self.args.events {
             let put = put(WATCHED_KEY.into(), nth.to_string().into());
@@ -75,18 +77,18 @@ impl WatchGet {
             if nth == 0 {
                 self.first_event_revision.store(revision, Ordering::SeqCst);
             }
-            // The only watched key has the index 0. The time is 0, as this scenario does not measure the delays of events.
+            // The time is 0, because this scenario does not measure event delays.
             self.writes.record_acknowledged(0, revision, 0);
         }
         Ok(())
     }
 
-    /// The number of watchers on stream `stream`.
     fn watcher_count_of(&self, stream: u64) -> u64 {
         even_share(self.args.watchers, self.args.streams, stream)
     }
 
-    /// Creates this thread's watchers and waits until they have all events. Then ends the thread's gets.
+    /// Creates this thread's watchers and waits until they have all events. Then ends the thread's
+    /// gets.
     async fn catch_up(self: Arc<Self>, thread: Rc<ScenarioThread>) {
         let request = WatchCreateRequest {
             key: WATCHED_KEY.into(),
@@ -113,7 +115,6 @@ impl WatchGet {
         thread.stop_load();
     }
 
-    /// Sends one serializable get of `--get-key`. Returns the time of the response.
     async fn get(&self, thread: &ScenarioThread, channel: &Channel) -> Result<Instant, String> {
         let get = RangeRequest { serializable: true, ..get(self.args.get_key.clone().into()) };
         let (_, at): (RangeResponse, _) = thread.call(channel, Method::Range, &get).await?;
@@ -122,7 +123,6 @@ impl WatchGet {
 }
 
 impl Scenario for WatchGet {
-    /// Writes some events, then measures gets while new watchers catch up with these events.
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             let get_channel = thread.open_extra_channel().await?;

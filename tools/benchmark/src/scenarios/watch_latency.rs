@@ -1,7 +1,7 @@
 //! `watch-latency`: one put at a time, until every watcher has its event.
 //!
-//! The report has the time from each put to the last event (`all-events`), too. The puts have their own connection, so
-//! that they do not wait for events. `--clients` has no effect.
+//! The report has the time from each put to the last event (`all-events`), too. The puts have their
+//! own connection, so that they do not wait for events. `--clients` has no effect.
 
 use super::messages::put;
 use super::server_memory::{ServerMemory, ServerMemoryArgs};
@@ -27,7 +27,8 @@ use urd_tools::runtime::Timer;
 const KIND_PUT: &str = "put";
 /// The report's name for the time from when a put was due until all watchers have its event.
 const KIND_ALL_EVENTS: &str = "all-events";
-/// Pause between checks whether all events of a put have arrived. Latencies are taken when events arrive.
+/// Pause between checks whether all events of a put have arrived. Latencies are taken when events
+/// arrive.
 const POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 #[derive(Clone, Debug, Args)]
@@ -38,7 +39,8 @@ pub(crate) struct WatchLatencyArgs {
     /// Watchers on each stream
     #[arg(long, default_value_t = 10)]
     watchers_per_stream: u64,
-    /// Puts per second on a fixed schedule; with 0, each put is sent once all events of the previous one have arrived
+    /// Puts per second on a fixed schedule; with 0, each put is sent once all events of the
+    /// previous one have arrived
     #[arg(long, default_value_t = 100)]
     put_rate: u64,
     /// Number of puts; 1000 unless --duration ends the run
@@ -74,7 +76,6 @@ pub(crate) struct WatchLatency {
 }
 
 impl WatchLatency {
-    /// Prepares the scenario: all watchers watch the same key, and all puts write it.
     pub(crate) fn new(args: &WatchLatencyArgs, seed: u64) -> Result<WatchLatency, String> {
         let writes = Arc::new(WatchedWrites::new(1, Measure::FromPutToo));
         let key = random_letters(seed, args.key_size);
@@ -83,7 +84,6 @@ impl WatchLatency {
         Ok(WatchLatency { args: args.clone(), key, value, writes, memory })
     }
 
-    /// The watchers to create on one stream. All watch the same key, so they share the counter of writes with the index 0.
     fn watcher_plans(&self) -> impl Iterator<Item = WatcherPlan> + use<> {
         let request = WatchCreateRequest {
             key: self.key.clone(),
@@ -93,7 +93,8 @@ impl WatchLatency {
         repeat_n(WatcherPlan { request, target: 0 }, self.args.watchers_per_stream as usize)
     }
 
-    /// Sends the benchmark's puts on schedule, each only after all watchers have received the previous put's event.
+    /// Sends the benchmark's puts on schedule, each only after all watchers have received the
+    /// previous put's event.
     async fn put_all(
         &self,
         thread: &ScenarioThread,
@@ -104,10 +105,10 @@ impl WatchLatency {
         let mut expected_events = 0;
         while let Some(request) = thread.next_due_request(thread.schedule.now_ns()).await {
             let put = put(self.key.clone(), value_with_due_time(request.due_ns, &self.value));
-            // The only watched key has the index 0.
             match self.writes.put(thread, channel, 0, &put).await {
                 Ok(at) => thread.record_response(KIND_PUT, &request, at),
-                // Stop after a failed put: it may have been applied or not, so the number of events to expect is unknown.
+                // Stop after a failed put: it may have been applied or not, so the number of events
+                // to expect is unknown.
                 Err(error) => return thread.record_error(KIND_PUT, error),
             }
             expected_events += events_per_put;
@@ -129,7 +130,6 @@ impl WatchLatency {
 }
 
 impl Scenario for WatchLatency {
-    /// Creates the watchers on all threads. Thread 0 then puts the key, one put at a time. Checks that every event has arrived.
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             let put_channel = match thread.index {

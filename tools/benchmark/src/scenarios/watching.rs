@@ -1,10 +1,11 @@
 //! Watchers, and checks that each gets every event once and in order.
 //!
-//! Writers record each acknowledged write by its revision ([`WatchedWrites`]). A watcher looks up there when an event's write
-//! was acknowledged, on any thread.
+//! Writers record each acknowledged write by its revision in [`WatchedWrites`], where a watcher on
+//! any thread can look up when an event's write was acknowledged.
 //!
-//! Every write has its own revision. So the events of a watcher must have ascending revisions, and their number must equal
-//! the number of acknowledged writes to its key or prefix.
+//! A *target* is the index of a watched key or prefix. Every write has its own revision, so a
+//! watcher's events must have ascending revisions, and their number must equal the number of
+//! acknowledged writes to its target.
 
 use super::thread::{Method, ScenarioThread, with_timeout};
 use bytes::Bytes;
@@ -26,11 +27,11 @@ use urd_tools::runtime::{self, Timer};
 
 /// The report's name for the delay from a write's response to the arrival of its event.
 pub(super) const KIND_EVENT: &str = "event";
-/// The report's name for the time that creating a watcher takes.
 pub(super) const KIND_WATCH_CREATE: &str = "watch-create";
 /// Minimum size of a put's value, which begins with the put's due time as a `u64`.
 pub(super) const VALUE_BYTES_MIN: usize = size_of::<u64>();
-/// Polling interval while the benchmark waits for its last writes to end, and for their watch events.
+/// Polling interval while the benchmark waits for its last writes to end, and for their watch
+/// events.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Time to wait for surplus events once all expected events have arrived.
 const SURPLUS_EVENTS_WAIT: Duration = Duration::from_millis(20);
@@ -48,7 +49,8 @@ pub(crate) struct WatchingArgs {
 pub(super) enum Measure {
     /// The delay from a write's response to the arrival of its event.
     FromAcknowledgement,
-    /// Two delays of each event: since its put's response, and since the time at which the put was scheduled to be sent.
+    /// Two delays of each event: since its put's response, and since the time at which the put was
+    /// scheduled to be sent.
     FromPutToo,
     /// The time from a watcher's creation to its last event.
     CatchingUp,
@@ -67,7 +69,6 @@ pub(super) struct WatchedWrites {
 }
 
 impl WatchedWrites {
-    /// Creates the write counters for `target_count` different watched keys or prefixes.
     pub(super) fn new(target_count: usize, measure: Measure) -> WatchedWrites {
         WatchedWrites {
             measure,
@@ -78,25 +79,24 @@ impl WatchedWrites {
         }
     }
 
-    /// Registers a thread that will put watched keys, so that watchers wait for its writes. Call it before the load begins.
+    /// Registers a thread that will put watched keys, so that watchers wait for its writes. Call it
+    /// before the load begins.
     pub(super) fn register_writer(&self) {
         self.active_writers.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Records that the calling thread has no write to a watched key in flight, and will not start another.
+    /// Records that the calling thread has no write to a watched key in flight, and will not start
+    /// another.
     pub(super) fn finish_writer(&self) {
         self.active_writers.fetch_sub(1, Ordering::SeqCst);
     }
 
-    /// Records a write that was acknowledged `at_ns` after the start of the run. `target` is the index of its watched key or
-    /// prefix.
     pub(super) fn record_acknowledged(&self, target: usize, revision: i64, at_ns: u64) {
         self.acknowledgement_times.record(revision, at_ns);
         self.acknowledged_by_target[target].fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Sends a put, and records that the watchers of `target`, the index of a watched key or prefix, must get one more event.
-    /// Returns the time of the response.
+    /// Sends a put, and records it as a write to `target`. Returns the time of the response.
     pub(super) async fn put(
         &self,
         thread: &ScenarioThread,
@@ -123,8 +123,8 @@ impl WatchedWrites {
     }
 }
 
-/// A ring buffer of the times at which the last million revisions were acknowledged. Each slot packs the time and the ring's lap
-/// number into one atomic, so that readers always see both.
+/// A ring buffer of the times at which the last million revisions were acknowledged. Each slot
+/// packs the time and the ring's lap number into one atomic, so that readers always see both.
 struct AcknowledgementTimes {
     slots: Vec<AtomicU64>,
 }
@@ -133,20 +133,21 @@ struct AcknowledgementTimes {
 enum Acknowledged {
     NotYet,
     AtNs(u64),
-    /// The time of the write's response is lost: a later revision has reused its slot in the ring buffer.
+    /// The time of the write's response is lost: a later revision has reused its slot in the ring
+    /// buffer.
     Forgotten,
 }
 
 impl AcknowledgementTimes {
     const SLOTS: u64 = 1 << 20;
-    /// Bits of a ring buffer slot that hold a write's acknowledgement time in nanoseconds: enough for 78 hours.
+    /// Enough for 78 hours in nanoseconds.
     const TIME_BITS: u32 = 48;
 
     fn new() -> AcknowledgementTimes {
         AcknowledgementTimes { slots: (0..Self::SLOTS).map(|_| AtomicU64::new(0)).collect() }
     }
 
-    /// The slot of `revision` in the ring buffer, and the ring's lap number. Laps count from 1, so 0 marks an empty slot.
+    /// Laps count from 1, so 0 marks an empty slot.
     fn slot_and_lap(&self, revision: i64) -> (&AtomicU64, u64) {
         let revision = revision.unsigned_abs();
         let slot = &self.slots[(revision % Self::SLOTS) as usize];
@@ -154,15 +155,12 @@ impl AcknowledgementTimes {
         (slot, (revision / Self::SLOTS + 1) % (1 << (u64::BITS - Self::TIME_BITS)))
     }
 
-    /// Stores when `revision` was acknowledged: in its slot of the ring buffer, with the ring's lap number in the upper bits.
     fn record(&self, revision: i64, at_ns: u64) {
         let (slot, lap) = self.slot_and_lap(revision);
         let time_ns = at_ns % (1 << Self::TIME_BITS);
         slot.store(lap << Self::TIME_BITS | time_ns, Ordering::SeqCst);
     }
 
-    /// When `revision` was acknowledged. Its slot in the ring buffer has a lap number in the upper bits and a time in the lower
-    /// ones. An earlier lap means that the time is not stored yet, and a later one that it was overwritten.
     fn lookup(&self, revision: i64) -> Acknowledged {
         let (slot, lap) = self.slot_and_lap(revision);
         let packed = slot.load(Ordering::SeqCst);
@@ -174,12 +172,12 @@ impl AcknowledgementTimes {
     }
 }
 
-/// A put's value: `letters` with the first 8 bytes replaced by `due_ns`, from which watchers compute the event's delay.
+/// A put's value: `letters` with the first 8 bytes replaced by `due_ns`, from which watchers
+/// compute the event's delay.
 pub(super) fn value_with_due_time(due_ns: u64, letters: &Bytes) -> Bytes {
     [&due_ns.to_be_bytes(), &letters[VALUE_BYTES_MIN..]].concat().into()
 }
 
-/// A watcher to create: its request, and the index of the key or prefix that it watches.
 #[derive(Clone)]
 pub(super) struct WatcherPlan {
     pub(super) request: WatchCreateRequest,
@@ -193,16 +191,15 @@ pub(super) struct WatchStream {
 }
 
 struct Watcher {
-    /// The index of the watched key or prefix.
     target: usize,
     created_at: Instant,
     received_events: u64,
-    /// Revision of the watcher's last event.
     last_revision: i64,
 }
 
 impl WatchStream {
-    /// Opens this thread's share of the run's watch streams, each in a task that creates the watchers of `plans(stream_number)`.
+    /// Opens this thread's share of the run's watch streams, each in a task that creates the
+    /// watchers of `plans(stream_number)`.
     pub(super) fn open_all<P: Iterator<Item = WatcherPlan> + 'static>(
         thread: &Rc<ScenarioThread>,
         writes: &Arc<WatchedWrites>,
@@ -226,7 +223,8 @@ impl WatchStream {
         thread.own_indexes(stream_count).enumerate().map(spawn_stream).collect()
     }
 
-    /// Creates a watcher on this stream for each of `plans`, one at a time, and records how long each creation takes.
+    /// Creates a watcher on this stream for each of `plans`, one at a time, and records how long
+    /// each creation takes.
     async fn create_watchers(
         &self,
         thread: &ScenarioThread,
@@ -235,7 +233,8 @@ impl WatchStream {
         timeout: Duration,
     ) -> Result<(), String> {
         for plan in plans {
-            // Choose the watch id as the index in `self.watchers` plus 1, since an id of 0 would let the server choose.
+            // Choose the watch id as the index in `self.watchers` plus 1, since an id of 0 would
+            // let the server choose.
             let watch_id = self.watchers.borrow().len() as i64 + 1;
             let request = WatchCreateRequest { watch_id, ..plan.request };
             let request =
@@ -248,7 +247,8 @@ impl WatchStream {
                 last_revision: 0,
             });
             self.stream.send(&framed(&request));
-            // Wait for the response that confirms this watcher. Events of earlier watchers may come first.
+            // Wait for the response that confirms this watcher. Events of earlier watchers may come
+            // first.
             let confirmation = async {
                 loop {
                     let message = self.next_message().await?;
@@ -264,7 +264,8 @@ impl WatchStream {
         Ok(())
     }
 
-    /// Receives watch events until the stream ends or a check fails, such as for a duplicate event. Returns the error text.
+    /// Receives watch events until the stream ends or a check fails, such as for a duplicate event.
+    /// Returns the error text.
     pub(super) async fn receive_events(
         &self,
         thread: &ScenarioThread,
@@ -286,7 +287,8 @@ impl WatchStream {
         next.ok_or_else(|| "watch: the server ended the stream".into())
     }
 
-    /// Checks and times the events of a watch response. Returns the watch id if the response confirms a creation.
+    /// Checks and times the events of a watch response. Returns the watch id if the response
+    /// confirms a creation.
     fn handle_response(
         &self,
         thread: &ScenarioThread,
@@ -321,7 +323,6 @@ impl WatchStream {
             watcher.last_revision = revision;
             watcher.received_events += 1;
             match writes.measure {
-                // For a watcher that catches up, measure only the time from its creation to its last event.
                 Measure::CatchingUp => {
                     if watcher.received_events == writes.expected_events(watcher.target) {
                         thread.record_latency("catch-up", watcher.created_at, at);
@@ -335,8 +336,7 @@ impl WatchStream {
     }
 }
 
-/// Records the delay from a write's response until its event arrived at `at`. With `FromPutToo`, also records the delay from the
-/// put's due time, which is in the value's first 8 bytes.
+/// Records the delays that [`Measure`] asks for, for an event that arrived at `at`.
 pub(super) fn record_event_delay(
     thread: &ScenarioThread,
     writes: &WatchedWrites,
@@ -352,7 +352,6 @@ pub(super) fn record_event_delay(
             thread.record_latency(KIND_EVENT, at, at);
             thread.add_to_counter("events-before-acknowledgement", 1);
         }
-        // A later revision has overwritten the response's time in the ring buffer.
         Acknowledged::Forgotten => thread.add_to_counter("events-too-late-to-time", 1),
     }
     if writes.measure == Measure::FromPutToo
@@ -371,7 +370,8 @@ pub(super) struct EventReceivers {
 }
 
 impl EventReceivers {
-    /// Starts a task for each stream that receives and checks its events. A task ends at its first error, which it counts.
+    /// Starts a task for each stream that receives and checks its events. A task ends at its first
+    /// error, which it counts.
     pub(super) fn spawn(
         thread: &Rc<ScenarioThread>,
         writes: &Arc<WatchedWrites>,
@@ -394,12 +394,12 @@ impl EventReceivers {
         EventReceivers { watch_streams, tasks, has_failed }
     }
 
-    /// Whether a watch stream has failed, so that waiting for its events is pointless.
     pub(super) fn has_failed(&self) -> bool {
         self.has_failed.get()
     }
 
-    /// Waits for the events of all writes, until none has arrived for `timeout`. Then checks each watcher's number of events.
+    /// Waits for the events of all writes, until none has arrived for `timeout`. Then checks each
+    /// watcher's number of events.
     pub(super) async fn finish(
         self,
         thread: &ScenarioThread,
@@ -426,7 +426,7 @@ impl EventReceivers {
         Timer::new(SURPLUS_EVENTS_WAIT).await;
         thread.add_to_counter("events-expected", self.expected_events(writes));
         thread.add_to_counter("events-received", self.received_events());
-        // Check the numbers of events only if no watch stream has failed. A stream's failure is already counted.
+        // A failed stream has already been counted as an error.
         if !self.has_failed.get()
             && let Some(error) = self.event_count_error(writes, timeout)
         {
@@ -452,7 +452,8 @@ impl EventReceivers {
         self.sum_over_watchers(|watcher| writes.expected_events(watcher.target))
     }
 
-    /// An error text if any watcher has received fewer or more events than there were acknowledged writes.
+    /// An error text if any watcher has received fewer or more events than there were acknowledged
+    /// writes.
     fn event_count_error(&self, writes: &WatchedWrites, timeout: Duration) -> Option<String> {
         let expected = |watcher: &Watcher| writes.expected_events(watcher.target);
         let missing = self

@@ -1,9 +1,11 @@
 //! etcd's key-value semantics: the result of a request at a given state, in simple code.
 //!
-//! A request does not change its [`ModelState`]. The result is its response and its events. So the same code serves a model
-//! that keeps all its states, and a search that tries requests in different orders.
+//! A request does not change its [`ModelState`]. The result is its response and its events. So the
+//! same code serves a model that keeps all its states, and a search that tries requests in
+//! different orders.
 //!
-//! Requests that a server always refuses (an empty key, a key put twice in a transaction) are not checked.
+//! Requests that a server always refuses (an empty key, a key put twice in a transaction) are not
+//! checked.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
@@ -80,7 +82,6 @@ impl fmt::Display for ModelRefusal {
     }
 }
 
-/// Returns the result of a request.
 pub fn execute<S: ModelState>(
     state: &S,
     point: Point,
@@ -173,7 +174,8 @@ impl<S: ModelState> Work<'_, S> {
     }
 
     fn change(&mut self, kind: EventType, kv: KeyValue) {
-        // As in etcd, the event that creates a key has no previous value, even if the request has deleted the key before.
+        // As in etcd, the event that creates a key has no previous value, even if the request has
+        // deleted the key before.
         let prev_kv = if kv.version == 1 { None } else { self.before(&kv.key) };
         let now = match kind {
             EventType::Put => Some(kv.clone()),
@@ -277,8 +279,9 @@ impl<S: ModelState> Work<'_, S> {
     }
 }
 
-/// Transactions. All compares, also those of nested transactions in the chosen branches, see the state before. Then all
-/// operations are checked at that state. Then they run, and each sees the changes of earlier ones.
+/// Transactions. All compares, also those of nested transactions in the chosen branches, see the
+/// state before. Then all operations are checked at that state. Then they run, and each sees the
+/// changes of earlier ones.
 impl<S: ModelState> Work<'_, S> {
     fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, ModelRefusal> {
         let mut path = Vec::new();
@@ -299,7 +302,8 @@ impl<S: ModelState> Work<'_, S> {
         }
     }
 
-    /// `deleted_from`: an earlier operation deletes all keys from there on. Other deletions do not overlap with puts.
+    /// `deleted_from`: an earlier operation deletes all keys from there on. Other deletions do not
+    /// overlap with puts.
     fn check_ops<'r, 'p>(
         &self,
         request: &'r TxnRequest,
@@ -358,8 +362,8 @@ impl<S: ModelState> Work<'_, S> {
         TxnResponse { header: Some(ResponseHeader::default()), succeeded, responses }
     }
 
-    /// Whether a compare is true for all keys of its range. For a missing key, comparisons of the value are false, and
-    /// numbers are zero.
+    /// Whether a compare is true for all keys of its range. For a missing key, comparisons of the
+    /// value are false, and numbers are zero.
     fn holds(&self, compare: &Compare) -> bool {
         let selected = self.state.select(&compare.key, &compare.range_end, self.point.newest);
         if selected.is_empty() {
@@ -413,11 +417,11 @@ fn relation_holds(compare: &Compare, order: Ordering) -> bool {
     }
 }
 
-/// Applies filters, order and limit to all keys of a range. Returns the key-values, the count, and whether the limit
-/// cut some off.
+/// Applies filters, order and limit to all keys of a range. Returns the key-values, the count, and
+/// whether the limit cut some off.
 ///
-/// The count ignores limit and filters. With a target other than the key and no order, only the first `limit + 1` keys
-/// are sorted, ascending, as in etcd.
+/// The count ignores limit and filters. With a target other than the key and no order, only the
+/// first `limit + 1` keys are sorted, ascending, as in etcd.
 fn shape(request: &RangeRequest, mut kvs: Vec<KeyValue>) -> (Vec<KeyValue>, i64, bool) {
     let count = kvs.len() as i64;
     if request.count_only {
@@ -450,7 +454,8 @@ fn shape(request: &RangeRequest, mut kvs: Vec<KeyValue>) -> (Vec<KeyValue>, i64,
     kvs.truncate(limit.unwrap_or(usize::MAX));
     if request.keys_only {
         kvs.iter_mut().for_each(|kv| kv.value.clear());
-        // etcd answers from its index, which has no leases, unless it reads the values to sort by them.
+        // etcd answers from its index, which has no leases, unless it reads the values to sort by
+        // them.
         if target != SortTarget::Value {
             kvs.iter_mut().for_each(|kv| kv.lease = 0);
         }

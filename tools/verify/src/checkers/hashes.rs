@@ -21,7 +21,8 @@ pub fn check(response: &HashKvResponse, timeline: &EventTimeline) -> Result<(), 
 }
 
 fn hash(timeline: &EventTimeline, compacted: i64, last: i64) -> u32 {
-    // Of the compacted changes, etcd hashes those that are live at `last`. If there are none, it hashes all that it has kept.
+    // Of the compacted changes, etcd hashes those that are live at `last`. If there are none, it
+    // hashes all that it has kept.
     let mut kept = live_changes(timeline, last);
     if kept.is_empty() {
         kept = live_changes(timeline, compacted);
@@ -45,7 +46,8 @@ fn hash(timeline: &EventTimeline, compacted: i64, last: i64) -> u32 {
     hash
 }
 
-/// By live key at the revision `last`: the revision of its newest change, and that change's position in the revision.
+/// By live key at the revision `last`: the revision of its newest change, and that change's
+/// position in the revision.
 fn live_changes(timeline: &EventTimeline, last: i64) -> BTreeMap<&[u8], (i64, usize)> {
     let mut live = BTreeMap::new();
     for (main, events) in timeline.since(FIRST_REVISION).take_while(|(main, _)| *main <= last) {

@@ -1,4 +1,5 @@
-//! The input of the checkers: the requests of the clients with responses and times, and all events of the store.
+//! The input of the checkers: the requests of the clients with responses and times, and all events
+//! of the store.
 
 use std::fmt;
 
@@ -60,7 +61,8 @@ pub enum ClientOutcome {
     Done(ClientResponse),
     /// The request was not applied. The text is the error.
     Refused(String),
-    /// No response, or one that does not tell: the request may be applied at any later time, at most once.
+    /// No response, or one that does not tell: the request may be applied at any later time, at
+    /// most once.
     Unknown,
 }
 
@@ -117,8 +119,8 @@ impl ClientRequest {
         }
     }
 
-    /// Whether a member may respond with old data. As in etcd, that includes transactions with only serializable
-    /// ranges, or without operations.
+    /// Whether a member may respond with old data. As in etcd, that includes transactions with only
+    /// serializable ranges, or without operations.
     pub fn is_serializable(&self) -> bool {
         match self {
             ClientRequest::Range(range) => range.serializable,
@@ -163,7 +165,8 @@ impl ClientResponse {
         header.as_ref().map_or(0, |header| header.revision)
     }
 
-    /// Whether the response reports changed keys. False for `LeaseRevoke`, whose response does not say whether keys were deleted.
+    /// Whether the response reports changed keys. False for `LeaseRevoke`, whose response does not
+    /// say whether keys were deleted.
     pub fn says_it_wrote(&self) -> bool {
         match self {
             ClientResponse::Put(_) => true,
@@ -241,7 +244,8 @@ fn txn_key_values(response: &mut TxnResponse, show: &mut impl FnMut(&mut KeyValu
 
 /// All events of the store from the first write on, by revision, without a gap.
 ///
-/// A simulator collects them from the applied entries, a test with processes from a watch on all keys.
+/// A simulator collects them from the applied entries, a test with processes from a watch on all
+/// keys.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct EventTimeline {
     /// Invariant: item `nth` has the events of revision `FIRST_REVISION + 1 + nth`, at least one.
@@ -325,14 +329,14 @@ pub fn in_range(key: &[u8], from: &[u8], end: &[u8]) -> bool {
     }
 }
 
-/// A key or value for texts.
+/// Formats a key or value for messages.
 pub fn shown(bytes: &[u8]) -> String {
     let part = bytes.get(..SHOWN_BYTES).unwrap_or(bytes);
     let more = if part.len() < bytes.len() { "..." } else { "" };
     format!("{}{more}", part.escape_ascii())
 }
 
-/// A range for texts.
+/// Formats a range for messages.
 pub fn shown_range(key: &Bytes, end: &Bytes) -> String {
     if end.is_empty() { shown(key) } else { format!("[{}, {})", shown(key), shown(end)) }
 }

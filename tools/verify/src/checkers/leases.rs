@@ -1,7 +1,8 @@
 //! Checks that a lease's keys exist as long as its holder may rely on them.
 //!
-//! The response to a renewal gives a TTL. The TTL begins at *some* time after the request was sent. So the keys must
-//! not vanish before the request's start plus the TTL, unless the lease is revoked. They may vanish later.
+//! The response to a renewal gives a TTL. The TTL begins at *some* time after the request was sent.
+//! So the keys must not vanish before the request's start plus the TTL, unless the lease is
+//! revoked. They may vanish later.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +24,8 @@ pub struct LeaseRecord {
     pub revoked: bool,
 }
 
-/// Checks that no lease ended too early. `seen`: when the events of a revision were first known to a client.
+/// Checks that no lease ended too early. `seen`: when the events of a revision were first known to
+/// a client.
 pub fn check(
     records: &[LeaseRecord],
     timeline: &EventTimeline,

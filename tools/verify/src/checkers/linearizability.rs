@@ -1,21 +1,21 @@
-//! Checks that the operations are linearizable: that they can have run one after the other, in an order that their
-//! times allow.
+//! Checks that the operations are linearizable: that they can have run one after the other, in an
+//! order that their times allow.
 //!
-//! In general this needs a search over all orders, which takes exponential time. Here it takes about linear time, as
-//! every response has a revision. The order of revisions *is* the order of the writes, and a read follows the write of
-//! its revision. So [`check`] only verifies this order:
+//! In general this needs a search over all orders, which takes exponential time. Here it takes
+//! about linear time, as every response has a revision. The order of revisions *is* the order of
+//! the writes, and a read follows the write of its revision. So [`check`] only verifies this order:
 //!
-//! 1. *Rebuild.* The events of all revisions are applied to a model. Each revision must belong to exactly one
-//!    acknowledged write, whose request, run at the state before, has exactly these events and this response. A
-//!    revision without an acknowledged write belongs to one without a response ([`unanswered`] finds it) or to a
-//!    lease's end.
-//! 2. *Real time.* An operation that starts after a response with revision r is at r or later, and a write is later. No
-//!    client knows a revision before the start of its write.
-//! 3. *Reads* return the state at their revision. Serializable reads only have to meet this condition, so they may be
-//!    old.
+//! 1. *Rebuild.* The events of all revisions are applied to a model. Each revision must belong to
+//!    exactly one acknowledged write, whose request, run at the state before, has exactly these
+//!    events and this response. A revision without an acknowledged write belongs to one without a
+//!    response ([`unanswered`] finds it) or to a lease's end.
+//! 2. *Real time.* An operation that starts after a response with revision r is at r or later, and
+//!    a write is later. No client knows a revision before the start of its write.
+//! 3. *Reads* return the state at their revision. Serializable reads only have to meet this
+//!    condition, so they may be old.
 //!
-//! [`search`](mod@search) is the exponential search. It does not rely on revisions. Tests compare both on small
-//! histories.
+//! [`search`](mod@search) is the exponential search. It does not rely on revisions. Tests compare
+//! both on small histories.
 
 use urd_proto::etcdserverpb::ResponseHeader;
 
@@ -61,8 +61,9 @@ pub fn check(
     Ok(check.summary)
 }
 
-/// Only a quota limits the space here. So a request that needs no space must not be refused, as otherwise nobody could
-/// free any. On a full disk such requests may be refused too, because the log needs space.
+/// Only a quota limits the space here. So a request that needs no space must not be refused, as
+/// otherwise nobody could free any. On a full disk such requests may be refused too, because the
+/// log needs space.
 pub fn refusals_by_quota(operations: &[ClientOperation]) -> Result<(), Violation> {
     let wrongly = |operation: &ClientOperation| {
         operation.answer.is_refused_for_space() && !operation.request.may_grow()
@@ -83,7 +84,8 @@ type Claims = Vec<Option<usize>>;
 struct Check<'a> {
     operations: &'a [ClientOperation],
     timeline: &'a EventTimeline,
-    /// By revision: the operation whose response was the first to report this revision or a later one.
+    /// By revision: the operation whose response was the first to report this revision or a later
+    /// one.
     known: Vec<Option<usize>>,
     /// Successful operations by their end, each with the operation of the highest revision so far.
     acknowledged: Vec<(u64, usize)>,

@@ -1,4 +1,5 @@
-//! Checkers of etcd's guarantees. Their input is the record of all clients and all events of the store.
+//! Checkers of etcd's guarantees. Their input is the record of all clients and all events of the
+//! store.
 //!
 //! | module | content |
 //! |---|---|
@@ -11,8 +12,8 @@
 //! | [`hashes`] | the result of `HashKV` |
 //! | [`leases`] | the lifetime of leases |
 //!
-//! The checkers are deterministic and without I/O, so a simulator may call them at every step. They share only the wire
-//! messages with the store, so that they do not share its errors.
+//! The checkers are deterministic and without I/O, so a simulator may call them at every step. They
+//! share only the wire messages with the store, so that they do not share its errors.
 
 pub(crate) mod execute;
 pub mod hashes;

@@ -1,7 +1,7 @@
 //! All states of a store, and the result of a request at any of them.
 //!
-//! The model keeps all versions of each key. A compaction removes nothing. It only makes the model refuse the requests
-//! that a server refuses.
+//! The model keeps all versions of each key. A compaction removes nothing. It only makes the model
+//! refuse the requests that a server refuses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -25,7 +25,6 @@ pub struct StoreModel {
     leases: Option<BTreeSet<i64>>,
 }
 
-/// A version of a key.
 #[derive(Clone, Debug)]
 struct Version {
     revision: i64,

@@ -24,8 +24,8 @@ const OF_INVALID: [&str; 6] =
 /// The error is etcd's text.
 type Validity = Result<(), &'static str>;
 
-/// Checks that no invalid request has succeeded, and that a request which was refused as invalid has that flaw. `ops_max` is
-/// `--max-txn-ops`.
+/// Checks that no invalid request has succeeded, and that a request which was refused as invalid
+/// has that flaw. `ops_max` is `--max-txn-ops`.
 pub fn check(operations: &[ClientOperation], ops_max: usize) -> Result<(), Violation> {
     for (nth, operation) in operations.iter().enumerate() {
         let found = match &operation.answer {
@@ -96,7 +96,8 @@ struct Changes<'a> {
 }
 
 impl<'a> Changes<'a> {
-    /// etcd compares with the end of a deletion as it is, so a deletion without an end conflicts with no put.
+    /// etcd compares with the end of a deletion as it is, so a deletion without an end conflicts
+    /// with no put.
     fn add_put(&mut self, key: &'a Bytes) -> Validity {
         let deletes = |it: &&DeleteRangeRequest| match it.range_end.is_empty() {
             true => it.key == *key,
@@ -108,7 +109,8 @@ impl<'a> Changes<'a> {
     }
 }
 
-/// Collects the deletions, then the changes of nested transactions in order, then the puts, as etcd's `checkIntervals` does.
+/// Collects the deletions, then the changes of nested transactions in order, then the puts, as
+/// etcd's `checkIntervals` does.
 fn changes(ops: &[RequestOp]) -> Result<Changes<'_>, &'static str> {
     let requests = || ops.iter().filter_map(|op| op.request.as_ref());
     let mut all = Changes::default();

@@ -1,16 +1,15 @@
 //! Checks each guarantee of etcd's watches in the responses of watchers.
 //!
-//! | guarantee | meaning |
-//! |---|---|
-//! | [`ordered`] | events arrive in the order of revisions |
-//! | [`unique`] | no event arrives twice |
-//! | [`atomic`] | all events of a revision arrive in one response, unless fragments were requested |
-//! | [`reliable`] | no event is missing between two others |
-//! | [`resumable`] | a watch from revision N begins with the first matching event at N or later |
-//! | [`bookmarkable`] | at a progress notification with revision R all events up to R have arrived, and none follows |
-//! | [`filtered`] | only events of the range and of the requested types arrive |
-//! | [`prev_kv_right`] | the previous key-value is present if requested, and correct |
-//! | [`is_create_right`] | value, version and create revision of an event are correct |
+//! - [`ordered`]: events arrive in the order of revisions.
+//! - [`unique`]: no event arrives twice.
+//! - [`atomic`]: all events of a revision arrive in one response, unless fragments were requested.
+//! - [`reliable`]: no event is missing between two others.
+//! - [`resumable`]: a watch from revision N begins with the first matching event at N or later.
+//! - [`bookmarkable`]: at a progress notification with revision R all events up to R have arrived,
+//!   and none follows.
+//! - [`filtered`]: only events of the range and of the requested types arrive.
+//! - [`prev_kv_right`]: the previous key-value is present if requested, and correct.
+//! - [`is_create_right`]: value, version and create revision of an event are correct.
 
 use std::collections::BTreeMap;
 
@@ -274,7 +273,8 @@ pub fn bookmarkable(record: &WatchRecord, truth: &ExpectedEvents<'_>) -> Result<
 pub fn prev_kv_right(record: &WatchRecord, truth: &ExpectedEvents<'_>) -> Result<(), Violation> {
     for event in record.events() {
         let previous = revision_of(event) - 1;
-        // As in etcd, a key that a transaction has deleted and created again has no previous version.
+        // As in etcd, a key that a transaction has deleted and created again has no previous
+        // version.
         let is_created = event.kv.as_ref().is_some_and(|kv| kv.version == 1);
         let before = if is_created { None } else { truth.model.find(key_of(event), previous) };
         let right = match (&event.prev_kv, before) {

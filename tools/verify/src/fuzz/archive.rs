@@ -1,7 +1,8 @@
 //! Target `archive`: the names of an archive's files, and an edit of their bytes.
 //!
-//! An input has a name on each line. The nth name gets the bytes of the nth file that the uploader wrote. A line that is no name
-//! edits the file before it: its first two bytes are an offset, and the others replace the bytes there.
+//! An input has a name on each line. The nth name gets the bytes of the nth file that the uploader
+//! wrote. A line that is no name edits the file before it: its first two bytes are an offset, and
+//! the others replace the bytes there.
 
 use std::time::Duration;
 

@@ -1,6 +1,7 @@
 //! Target `backup`: a database of etcd that was edited before it is restored.
 //!
-//! Without edits, the restored store must be the original one. Otherwise the restore can fail, or return another store.
+//! Without edits, the restored store must be the original one. Otherwise the restore can fail, or
+//! return another store.
 
 use bytes::BytesMut;
 use urd_base::history::{ClusterHistory, Origin, Timeline};
@@ -15,7 +16,8 @@ use super::edits::{EditedFile, Edits, FileTarget};
 use super::{FuzzOutcome, samples};
 
 const PAGE_BYTES: usize = 4096;
-/// In a meta page: the offset and length of the part that the checksum covers. The checksum follows.
+/// In a meta page: the offset and length of the part that the checksum covers. The checksum
+/// follows.
 const META_BEGIN: usize = 16;
 const META_CHECKED: usize = 56;
 /// Elements of a page near which there are edits.

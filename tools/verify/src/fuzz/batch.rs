@@ -1,7 +1,7 @@
 //! Target `batch`: the data of a raft entry.
 //!
-//! If the entry can be decoded, it is applied to two stores, which must be equal afterwards. Like in a member, there is no
-//! validation: the leader validates requests before they are in the log.
+//! If the entry can be decoded, it is applied to two stores, which must be equal afterwards. Like
+//! in a member, there is no validation: the leader validates requests before they are in the log.
 
 use bytes::Bytes;
 use fastrand::Rng;

@@ -1,7 +1,8 @@
 //! Target `certificate`: the certificates that an unknown client sends.
 //!
-//! An input that begins like DER is the client's certificate. A changed certificate has no valid signature, so any other input
-//! is a list of extensions, with which the target signs a root, an intermediate CA and a leaf. An extension has these bytes:
+//! An input that begins like DER is the client's certificate. A changed certificate has no valid
+//! signature, so any other input is a list of extensions, with which the target signs a root, an
+//! intermediate CA and a leaf. An extension has these bytes:
 //!
 //! | bytes | |
 //! |---|---|
@@ -48,7 +49,8 @@ pub struct CertificateTarget {
 }
 
 impl CertificateTarget {
-    /// The keys are fixed and of Ed25519, whose signatures need no random numbers. So a finding can be reproduced.
+    /// The keys are fixed and of Ed25519, whose signatures need no random numbers. So a finding can
+    /// be reproduced.
     pub fn new() -> Self {
         let key = |seed: u8| {
             let head = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";

@@ -1,8 +1,8 @@
 //! Target `checkpoint`: the tree of an earlier release that was edited before it is converted.
 //!
-//! The conversion must fail, or give the store that was written. Without a valid
-//! meta page the tree is empty. With corrected checksums the pages can have other contents, and there must only be no panic.
-//! The offsets are from `src/store/tree/FORMAT.md`.
+//! The conversion must fail, or give the store that was written. Without a valid meta page the tree
+//! is empty. With corrected checksums the pages can have other contents, and there must only be no
+//! panic. The offsets are from `src/store/tree/FORMAT.md`.
 
 use futures_lite::future::block_on;
 use urd_base::ids::Index;
@@ -134,7 +134,6 @@ fn pages(bytes: &[u8], begin: usize) -> Vec<(usize, &[u8])> {
     pages
 }
 
-/// Corrects the checksums of all pages.
 fn fix_checksums(bytes: &mut [u8]) {
     fix_page_checksums(bytes, 0);
 }

@@ -1,7 +1,8 @@
 //! Target `config`: flags, variables and a configuration file.
 //!
-//! Each line of an input is an argument, or a variable if it begins with `ETCD_`. The lines after one of three dashes are
-//! the configuration file. No file is written: the loader gets these bytes if an argument or a variable names a file.
+//! Each line of an input is an argument, or a variable if it begins with `ETCD_`. The lines after
+//! one of three dashes are the configuration file. No file is written: the loader gets these bytes
+//! if an argument or a variable names a file.
 
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -109,8 +110,8 @@ impl FuzzTarget for ConfigTarget {
     }
 }
 
-/// Adds the kind of an error and the words that are also in the help. Other words can be from the input, which would make
-/// every error a new outcome.
+/// Adds the kind of an error and the words that are also in the help. Other words can be from the
+/// input, which would make every error a new outcome.
 fn describe(failure: &ConfigFailure, outcome: &mut FuzzOutcome) {
     static WORDS: OnceLock<HashSet<String>> = OnceLock::new();
     let words = WORDS.get_or_init(|| {

@@ -1,7 +1,9 @@
-//! Inputs for targets that read files. The files are large and mostly zeros, so the input is a list of edits instead.
+//! Inputs for targets that read files. The files are large and mostly zeros, so the input is a list
+//! of edits instead.
 //!
-//! The first byte selects one of the target's prepared sets of files. The second one has flags ([`FIX_CHECKSUMS`]). Each
-//! edit has [`EDIT_BYTES`]: the file, the kind of change, the position and a number. Any bytes are a valid list.
+//! The first byte selects one of the target's prepared sets of files. The second one has flags
+//! ([`FIX_CHECKSUMS`]). Each edit has [`EDIT_BYTES`]: the file, the kind of change, the position
+//! and a number. Any bytes are a valid list.
 
 use fastrand::Rng;
 
@@ -11,7 +13,6 @@ use super::target::FuzzTarget;
 
 /// Bytes before the edits.
 const HEAD_BYTES: usize = 2;
-/// Bytes of an edit.
 const EDIT_BYTES: usize = 12;
 /// Further edits are ignored.
 const EDITS_MAX: usize = 24;
@@ -53,12 +54,9 @@ impl<S> FuzzTarget for FileTarget<S> {
     }
 }
 
-/// A file to edit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EditedFile {
-    /// The name.
     pub name: String,
-    /// The contents.
     pub bytes: Vec<u8>,
 }
 
@@ -67,7 +65,6 @@ pub struct EditedFile {
 pub struct Edits<'a> {
     /// Index of the set of files.
     set: usize,
-    /// Whether the target corrects the checksums after the edits.
     pub fixes_checksums: bool,
     edits: &'a [[u8; EDIT_BYTES]],
 }
@@ -91,8 +88,8 @@ impl<'a> Edits<'a> {
         self.fixes_checksums && !self.edits.is_empty()
     }
 
-    /// Applies the edits. `places` returns the offsets of data in a file. Half of the edits are near one of these, because
-    /// most of a file is zeros.
+    /// Applies the edits. `places` returns the offsets of data in a file. Half of the edits are
+    /// near one of these, because most of a file is zeros.
     pub fn apply(&self, files: &mut Vec<EditedFile>, places: impl Fn(&EditedFile) -> Vec<usize>) {
         for edit in self.edits {
             if files.is_empty() {
@@ -103,7 +100,6 @@ impl<'a> Edits<'a> {
     }
 }
 
-/// A decoded edit.
 struct Edit {
     file: usize,
     what: u8,

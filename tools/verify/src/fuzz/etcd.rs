@@ -1,7 +1,8 @@
-//! Target `etcd`: the log and the `.snap` file of an etcd member, which were edited before they are imported.
+//! Target `etcd`: the log and the `.snap` file of an etcd member, which were edited before they are
+//! imported.
 //!
-//! The requests in the log are applied to a store, which must be consistent afterwards. Without corrected checksums, damage
-//! is an error, or at the end of the log and cut off.
+//! The requests in the log are applied to a store, which must be consistent afterwards. Without
+//! corrected checksums, damage is an error, or at the end of the log and cut off.
 
 use prost::Message;
 use urd_formats::etcd::import::Replay;

@@ -1,7 +1,9 @@
-//! Target `files`: the files of the engine, or the chunks of their stream, edited before they are read.
+//! Target `files`: the files of the engine, or the chunks of their stream, edited before they are
+//! read.
 //!
-//! Reading them must fail, or give the store that was written. With corrected checksums the contents can be different, and there
-//! must only be no panic, also not in the jobs that follow. The offsets are from `src/engine/FORMAT.md`.
+//! Reading them must fail, or give the store that was written. With corrected checksums the
+//! contents can be different, and there must only be no panic, also not in the jobs that follow.
+//! The offsets are from `src/engine/FORMAT.md`.
 
 use futures_lite::future::block_on;
 use urd_base::ids::{Index, Revision};

@@ -1,7 +1,7 @@
 //! Target `gateway`: requests to the JSON gateway, which are applied to a store.
 //!
-//! Each line of an input is a request: a path, a space and the body. The bodies of streams arrive in two pieces. The
-//! response must be a JSON object, or a JSON object in each line of a stream.
+//! Each line of an input is a request: a path, a space and the body. The bodies of streams arrive
+//! in two pieces. The response must be a JSON object, or a JSON object in each line of a stream.
 
 use std::collections::VecDeque;
 use std::future::Future;

@@ -1,7 +1,7 @@
 //! Target `grpc`: the bodies of gRPC calls, which are decoded, validated and applied to a store.
 //!
-//! An input is a list of calls: a byte for the method, two for the length of the body, and the body with gRPC's framing. If
-//! the highest bit of the length is set, the body is received in pieces.
+//! An input is a list of calls: a byte for the method, two for the length of the body, and the body
+//! with gRPC's framing. If the highest bit of the length is set, the body is received in pieces.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

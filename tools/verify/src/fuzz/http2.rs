@@ -1,7 +1,8 @@
 //! Target `http2`: the bytes that a client sends after the preface of HTTP/2.
 //!
-//! An input begins with two bytes: the size of the pieces in which the rest is received, and flags for the responses
-//! ([`plan`]). The session is checked after each piece, and a client parses what it sends.
+//! An input begins with two bytes: the size of the pieces in which the rest is received, and flags
+//! for the responses ([`plan`]). The session is checked after each piece, and a client parses what
+//! it sends.
 
 use fastrand::Rng;
 use urd_net::probe::{Effect, Probe};

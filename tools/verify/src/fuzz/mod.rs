@@ -1,32 +1,43 @@
 //! Fuzzers for all code that reads data from clients, peers, files or the command line.
 //!
-//! | target | input | what must hold |
-//! |---|---|---|
-//! | `http2` | the bytes of an HTTP/2 connection | no panic; the session is consistent; it sends valid HTTP/2 |
-//! | `grpc` | the bodies of calls | no panic; valid requests can be applied; the store is consistent |
-//! | `peer` | the bytes of a connection from another member | no panic in the transport or in raft |
-//! | `wal` | the files of a log | the log has what was written, or an error |
-//! | `files` | the engine's files, or their stream | the store has what was written, or an error |
-//! | `checkpoint` | the tree of an earlier release | the store has what was written, or an error |
-//! | `backup` | a database of etcd | the restored store has what was written, or an error |
-//! | `archive` | the names and bytes of an archive's files | a restore gives a consistent store, or an error |
-//! | `state` | a snapshot from an earlier release | the installed store has what was sent, or an error |
-//! | `batch` | an entry of the raft log | no panic; two stores that apply it are equal |
-//! | `v2` | requests to the v2 API over HTTP/1.1 | no panic; responses are HTTP and JSON; the store is consistent |
-//! | `gateway` | requests to the JSON gateway | no panic; responses are JSON; the store is consistent |
-//! | `response` | a response to the HTTP/1.1 client | no panic; the result does not depend on how the bytes are split |
-//! | `etcd` | the log and the `.snap` file of an etcd member | no panic; the store that imports them is consistent |
-//! | `certificate` | a client's certificate, or the extensions of a signed chain | the client's names, or an error |
-//! | `config` | flags, variables and a configuration file | a valid configuration, or an error |
+//! The targets, each with its input and what must hold:
 //!
-//! A [`FuzzTarget`] is deterministic: the same input gives the same [`FuzzOutcome`], a line of text about the run, such as the
-//! errors and the number of frames. [`run`] changes inputs of a corpus, and adds each input with a new outcome to it. In a
-//! build with `coverage`, it adds each input that reaches new code instead.
+//! - `http2`: the bytes of an HTTP/2 connection. No panic; the session is consistent; it sends
+//!   valid HTTP/2.
+//! - `grpc`: the bodies of calls. No panic; valid requests can be applied; the store is consistent.
+//! - `peer`: the bytes of a connection from another member. No panic in the transport or in raft.
+//! - `wal`: the files of a log. The log has what was written, or an error.
+//! - `files`: the engine's files, or their stream. The store has what was written, or an error.
+//! - `checkpoint`: the tree of an earlier release. The store has what was written, or an error.
+//! - `backup`: a database of etcd. The restored store has what was written, or an error.
+//! - `archive`: the names and bytes of an archive's files. A restore gives a consistent store, or
+//!   an error.
+//! - `state`: a snapshot from an earlier release. The installed store has what was sent, or an
+//!   error.
+//! - `batch`: an entry of the raft log. No panic; two stores that apply it are equal.
+//! - `v2`: requests to the v2 API over HTTP/1.1. No panic; responses are HTTP and JSON; the store
+//!   is consistent.
+//! - `gateway`: requests to the JSON gateway. No panic; responses are JSON; the store is
+//!   consistent.
+//! - `response`: a response to the HTTP/1.1 client. No panic; the result does not depend on how the
+//!   bytes are split.
+//! - `etcd`: the log and the `.snap` file of an etcd member. No panic; the store that imports them
+//!   is consistent.
+//! - `certificate`: a client's certificate, or the extensions of a signed chain. The client's
+//!   names, or an error.
+//! - `config`: flags, variables and a configuration file. A valid configuration, or an error.
 //!
-//! Random bytes rarely have valid lengths and checksums. So most targets change inputs by their structure: `protobuf`
-//! changes fields of a message, and `edits` changes files and can fix their checksums.
+//! A [`FuzzTarget`] is deterministic: the same input gives the same [`FuzzOutcome`], a line of text
+//! about the run, such as the errors and the number of frames. [`run`] changes inputs of a corpus,
+//! and adds each input with a new outcome to it. In a build with `coverage`, it adds each input
+//! that reaches new code instead.
 //!
-//! Faults that need several members, time or a network are found by the simulator and the tests with several processes.
+//! Random bytes rarely have valid lengths and checksums. So most targets change inputs by their
+//! structure: `protobuf` changes fields of a message, and `edits` changes files and can fix their
+//! checksums.
+//!
+//! Faults that need several members, time or a network are found by the simulator and the tests
+//! with several processes.
 
 mod archive;
 mod backup;
@@ -63,7 +74,8 @@ pub use target::FuzzTarget;
 
 type Make = fn() -> Box<dyn FuzzTarget>;
 
-/// The targets by name. Creating one can take a while, because it prepares the data that inputs change.
+/// The targets by name. Creating one can take a while, because it prepares the data that inputs
+/// change.
 const TARGETS: [(&str, Make); 16] = [
     ("http2", || Box::new(http2::Http2Target)),
     ("grpc", || Box::new(grpc::GrpcTarget)),
@@ -83,12 +95,10 @@ const TARGETS: [(&str, Make); 16] = [
     ("config", || Box::new(config::ConfigTarget)),
 ];
 
-/// Creates all targets.
 pub fn targets() -> Vec<Box<dyn FuzzTarget>> {
     TARGETS.iter().map(|(_, make)| make()).collect()
 }
 
-/// Creates the target `name`.
 pub fn target(name: &str) -> Option<Box<dyn FuzzTarget>> {
     TARGETS.iter().find(|(known, _)| *known == name).map(|(_, make)| make())
 }

@@ -1,5 +1,5 @@
-//! A member with one shard and without raft and disk: it applies proposals immediately. So requests run through the real
-//! shard and services to a real store in one thread.
+//! A member with one shard and without raft and disk: it applies proposals immediately. So requests
+//! run through the real shard and services to a real store in one thread.
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -1,4 +1,5 @@
-//! A line of text about a run. Without coverage, it is the only information about the code that the run reached.
+//! A line of text about a run. Without coverage, it is the only information about the code that the
+//! run reached.
 
 use std::fmt::{self, Display, Write};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -6,12 +7,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 /// Maximum length of a text in the line.
 const TEXT_BYTES_MAX: usize = 80;
 
-/// The result of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FuzzOutcome(String);
 
 impl FuzzOutcome {
-    /// Adds a word.
     pub fn add_word(&mut self, what: &str) {
         self.0.push_str(what);
         self.0.push(' ');
@@ -29,7 +28,8 @@ impl FuzzOutcome {
         self.once(&part.0.trim_end().replace(' ', "_"));
     }
 
-    /// Adds a number. Large ones are rounded up to a power of two, so that not every length is a new outcome.
+    /// Adds a number. Large ones are rounded up to a power of two, so that not every length is a
+    /// new outcome.
     pub fn count(&mut self, what: &str, count: usize) {
         let shown =
             if count < 4 { count } else { count.checked_next_power_of_two().unwrap_or(usize::MAX) };
@@ -51,7 +51,6 @@ impl FuzzOutcome {
         }
     }
 
-    /// Returns a hash of the line.
     pub fn hash(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         self.0.hash(&mut hasher);

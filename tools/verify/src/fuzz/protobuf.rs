@@ -1,6 +1,7 @@
 //! Changes the fields of protobuf messages, so that the result is still a message.
 //!
-//! It does not know the schema. So a field of bytes that can be parsed is sometimes treated as a nested message.
+//! It does not know the schema. So a field of bytes that can be parsed is sometimes treated as a
+//! nested message.
 
 use fastrand::Rng;
 use prost::encoding::{decode_varint, encode_varint};

@@ -1,9 +1,10 @@
-//! The fuzzing loop: changes an input of the corpus, runs it, and adds it to the corpus if the outcome is new, or with
-//! `coverage` if it reached new code.
+//! The fuzzing loop: changes an input of the corpus, runs it, and adds it to the corpus if the
+//! outcome is new, or with `coverage` if it reached new code.
 //!
-//! Findings are panics, and runs that take more than [`HANG_TIME`] of CPU time. The input of a finding is shortened as long
-//! as the same happens, and printed in hexadecimal. In a release build, where panics abort, the process prints the first one
-//! and ends. A run that does not return within [`STUCK_TIME`] ends the process too.
+//! Findings are panics, and runs that take more than [`HANG_TIME`] of CPU time. The input of a
+//! finding is shortened as long as the same happens, and printed in hexadecimal. In a release
+//! build, where panics abort, the process prints the first one and ends. A run that does not return
+//! within [`STUCK_TIME`] ends the process too.
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -39,9 +40,7 @@ const SHORTENING_RUNS: usize = 2000;
 /// When the loop ends. Without a bound it runs until the process is killed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FuzzBounds {
-    /// Maximum duration.
     pub time: Option<Duration>,
-    /// Maximum number of runs.
     pub executions: Option<u64>,
     /// Whether to print each new outcome.
     pub prints_outcomes: bool,
@@ -78,30 +77,24 @@ impl FuzzFault {
 /// A fault and the input that causes it.
 #[derive(Clone, Debug)]
 pub struct Finding {
-    /// The failure.
     pub fault: FuzzFault,
     /// The shortened input.
     pub input: Vec<u8>,
 }
 
-/// The result of a loop.
 #[derive(Clone, Debug)]
 pub struct FuzzReport {
-    /// Name of the target.
     pub target: &'static str,
-    /// Seed of the random numbers.
     pub seed: u64,
-    /// Number of runs.
     pub executions: u64,
-    /// Duration of the loop.
     pub elapsed: Duration,
-    /// CPU time of the loop.
     pub cpu_time: Duration,
     /// Number of different outcomes.
     pub outcomes: usize,
     /// The corpus at the end.
     pub corpus: Vec<Vec<u8>>,
-    /// Reached edges of the control flow, and all edges of the program. `None` in a build without coverage.
+    /// Reached edges of the control flow, and all edges of the program. `None` in a build without
+    /// coverage.
     pub edges: Option<(usize, usize)>,
     /// Different findings.
     pub findings: Vec<Finding>,
@@ -132,7 +125,6 @@ impl fmt::Display for FuzzReport {
     }
 }
 
-/// Formats a finding.
 fn describe(target: &str, seed: u64, fault: &FuzzFault, input: &[u8]) -> String {
     format!("FOUND by {target}, seed {seed}: {fault}\n  input: {}\n", hex(input))
 }
@@ -263,7 +255,6 @@ impl Drop for Watch {
     }
 }
 
-/// State of the loop.
 struct Loop<'a> {
     target: &'a dyn FuzzTarget,
     seed: u64,
@@ -280,8 +271,8 @@ struct Loop<'a> {
 
 /// Runs the loop. `earlier` is the corpus of an earlier run.
 ///
-/// The same seed and number of executions give the same result, except with coverage: the edges that hash maps reach are
-/// random.
+/// The same seed and number of executions give the same result, except with coverage: the edges
+/// that hash maps reach are random.
 pub fn run(
     target: &dyn FuzzTarget,
     seed: u64,
@@ -368,7 +359,8 @@ impl Loop<'_> {
                 if is_new && self.prints_outcomes {
                     eprintln!("{}: {outcome}", self.target.name());
                 }
-                // With coverage ignore new outcomes: every combination of requests can have a different one.
+                // With coverage ignore new outcomes: every combination of requests can have a
+                // different one.
                 let is_kept = if self.coverage.edges().is_some() { reaches_more } else { is_new };
                 if is_kept {
                     self.keep(input);
@@ -396,8 +388,8 @@ impl Loop<'_> {
         }
     }
 
-    /// Removes parts of the input that the fault does not need: first with the changes of the target, which know where
-    /// frames and fields end, and then ranges of bytes.
+    /// Removes parts of the input that the fault does not need: first with the changes of the
+    /// target, which know where frames and fields end, and then ranges of bytes.
     fn shorten(&mut self, fault: FuzzFault, input: Vec<u8>) -> Finding {
         let mut finding = Finding { fault, input };
         if matches!(finding.fault, FuzzFault::Hang(_)) {

@@ -40,7 +40,6 @@ pub fn members() -> Vec<Member> {
     (1..=3).map(member).collect()
 }
 
-/// Returns a put.
 pub fn put(key: &str, value: &[u8], lease: i64) -> PutRequest {
     PutRequest {
         key: Bytes::copy_from_slice(key.as_bytes()),
@@ -171,7 +170,6 @@ pub fn changes() -> Vec<Command> {
     ]
 }
 
-/// Encodes commands as a batch.
 pub fn batch(commands: &[Command]) -> Bytes {
     let mut batch = BatchBuilder::default();
     commands.iter().for_each(|command| batch.append_command(command));

@@ -1,7 +1,8 @@
-//! Target `state`: a snapshot from a member with an earlier release that was edited before it is installed.
+//! Target `state`: a snapshot from a member with an earlier release that was edited before it is
+//! installed.
 //!
-//! Installing it must fail, or give the store that was sent. With corrected checksums the contents can be different, and
-//! there must only be no panic.
+//! Installing it must fail, or give the store that was sent. With corrected checksums the contents
+//! can be different, and there must only be no panic.
 
 use futures_lite::future::block_on;
 use urd_base::ids::Index;

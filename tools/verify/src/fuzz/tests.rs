@@ -90,7 +90,8 @@ fn inputs_are_printed_and_read_back() {
     assert_eq!(from_hex("zz"), None);
 }
 
-/// Runs a target for a short time. Equal inputs must have equal outcomes, because otherwise findings cannot be reproduced.
+/// Runs a target for a short time. Equal inputs must have equal outcomes, because otherwise
+/// findings cannot be reproduced.
 fn check(name: &str, count: u64) {
     let target = target(name).expect("a target");
     let seeds = target.seeds();

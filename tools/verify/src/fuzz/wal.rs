@@ -1,8 +1,8 @@
 //! Target `wal`: a log whose files were edited before it is opened.
 //!
-//! Opening must fail, or return the entries up to some write: a damaged end without a sync marker is cut off. With corrected
-//! checksums ([`fix_checksums`]) the entries can be different, and there must only be no panic. The offsets are from
-//! `wal/FORMAT.md`.
+//! Opening must fail, or return the entries up to some write: a damaged end without a sync marker
+//! is cut off. With corrected checksums ([`fix_checksums`]) the entries can be different, and there
+//! must only be no panic. The offsets are from `wal/FORMAT.md`.
 
 use std::collections::BTreeMap;
 
@@ -174,7 +174,8 @@ fn number(bytes: &[u8], at: usize) -> Option<usize> {
     usize::try_from(u32::from_le_bytes(*bytes)).ok()
 }
 
-/// Corrects the checksums of headers and frames, and the checksum of the previous frame in each frame.
+/// Corrects the checksums of headers and frames, and the checksum of the previous frame in each
+/// frame.
 fn fix_checksums(files: &mut [EditedFile]) {
     let mut names: Vec<usize> = (0..files.len()).collect();
     names.sort_by(|a, b| files[*a].name.cmp(&files[*b].name));

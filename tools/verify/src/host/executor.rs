@@ -1,7 +1,7 @@
 //! Runs tasks when its owner says so, with a clock that its owner sets.
 //!
-//! Woken tasks run in the order in which they were spawned. The order of their wake-ups does not count, because tokio's channels
-//! draw it at random.
+//! Woken tasks run in the order in which they were spawned. The order of their wake-ups does not
+//! count, because tokio's channels draw it at random.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -16,7 +16,6 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::BoxedLocal;
 
-/// Whether a task was woken.
 struct Woken(AtomicBool);
 
 impl Wake for Woken {

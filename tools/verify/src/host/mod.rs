@@ -1,5 +1,5 @@
-//! The host of the product's [`Shard`] in the simulator and the fuzzers. It has no thread and no real clock, and its channel to
-//! the log shard is a queue.
+//! The host of the product's [`Shard`] in the simulator and the fuzzers. It has no thread and no
+//! real clock, and its channel to the log shard is a queue.
 
 mod executor;
 
@@ -33,7 +33,7 @@ pub(crate) use self::executor::SteppedExecutor;
 
 /// The Unix time at which a shard begins, in nanoseconds.
 const BEGIN: i64 = 1_700_000_000_000_000_000;
-/// The lowest cost, which is the fastest.
+/// The lowest cost, for speed.
 const PASSWORD_COST: u32 = 4;
 /// How often one run polls the tasks at most.
 const POLLS_MAX: usize = 1000;
@@ -57,7 +57,6 @@ pub(crate) const LIMITS: ServiceLimits = ServiceLimits {
     console: false,
 };
 
-/// What a [`HostedShard`] is made of.
 pub(crate) struct ShardParts {
     pub(crate) member: MemberId,
     pub(crate) limits: ServiceLimits,
@@ -70,7 +69,7 @@ pub(crate) struct ShardParts {
     pub(crate) scrubs: Arc<Scrubs>,
     /// `None` if the member has no files, so that a defragmentation ends at once.
     pub(crate) defragmentations: Option<Arc<DefragmentationRequests>>,
-    /// Is called when a read has met damage.
+    /// Called when a read finds corrupt data.
     pub(crate) on_damage: Box<dyn Fn(&Damage)>,
 }
 

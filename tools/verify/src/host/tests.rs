@@ -1,4 +1,5 @@
-//! Requests to a shard whose records of v2's users are damaged. A server restarts at such damage, so the shard runs without one.
+//! Requests to a shard whose records of v2's users are damaged. A server restarts at such damage,
+//! so the shard runs without one.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -22,7 +23,8 @@ use urd_wal::disk::memory::MemoryDisk;
 
 use super::{HostedShard, LIMITS, ShardParts};
 
-/// The files of a store with v2's authentication, whose users fill many pages. No user has a valid password.
+/// The files of a store with v2's authentication, whose users fill many pages. No user has a valid
+/// password.
 fn disk_with_users() -> MemoryDisk {
     let record = |path: &str, value: &str| V2Request {
         action: WriteAction::Set.into(),
@@ -50,7 +52,8 @@ fn disk_with_users() -> MemoryDisk {
     disk
 }
 
-/// Tries to change the log level with a wrong password. Returns the status, and whether the shard has reported damage.
+/// Tries to change the log level with a wrong password. Returns the status, and whether the shard
+/// has reported damage.
 fn change_log_level(store: &Store) -> (StatusCode, bool) {
     let has_met_damage = Rc::new(Cell::new(false));
     let report = Rc::clone(&has_met_damage);

@@ -1,10 +1,12 @@
-//! Changes users, roles and permissions while clients read, write and watch, and checks that members enforce them.
+//! Changes users, roles and permissions while clients read, write and watch, and checks that
+//! members enforce them.
 //!
-//! The judge does not use the store's code. It reads the entries of the log in order, keeps users and roles in simple maps, and
-//! knows from them what each entry permits:
+//! The judge does not use the store's code. It reads the entries of the log in order, keeps users
+//! and roles in simple maps, and knows from them what each entry permits:
 //!
 //! - Every member has the same users and roles at each index.
-//! - A read, or an event of a watch, is served if and only if the user may read the range at that index.
+//! - A read, or an event of a watch, is served if and only if the user may read the range at that
+//!   index.
 //! - The value of a put without permission is never in the history.
 //! - Each deletion in the history was made by a request with permission ([`deletions`]).
 
@@ -47,7 +49,6 @@ const RANGES: [(&str, &str); 5] =
 /// Average number of ticks between two changes.
 const TICKS_A_CHANGE: u32 = 2;
 
-/// The user of a client.
 pub(super) fn user_of(client: u32) -> &'static str {
     match client {
         OPERATOR => ROOT,
@@ -129,7 +130,8 @@ pub(super) struct Judged {
 }
 
 impl Judged {
-    /// The reads of a transaction without writes that has succeeded. It needs permission for both branches.
+    /// The reads of a transaction without writes that has succeeded. It needs permission for both
+    /// branches.
     pub(super) fn of_txn(user: &'static str, index: Index, txn: &TxnRequest) -> Vec<Self> {
         let read = |key: &Bytes, range_end: &Bytes| Self {
             user,
@@ -157,7 +159,8 @@ pub(super) struct Judge {
     next: u64,
     /// Later entries.
     entries: BTreeMap<u64, Bytes>,
-    /// Users and roles from an index on; `None` if they are unknown, because a member has applied the entries during its start.
+    /// Users and roles from an index on; `None` if they are unknown, because a member has applied
+    /// the entries during its start.
     models: Vec<(u64, Option<Rc<AccessModel>>)>,
     /// Values of puts without permission.
     forbidden: BTreeSet<Bytes>,

@@ -1,5 +1,5 @@
-//! The operator: replaces members that cannot start any more, and others now and then, one step at a time. Requests go to any
-//! member, which sends them on to the leader.
+//! The operator, who replaces members that can no longer start, and occasionally healthy ones, one
+//! step at a time. Requests go to any member, which forwards them to the leader.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::member::SimulatedMember;
 use super::operator_calls::OperatorCall;
 use super::settings::Time;
 
-/// A member as the first table of members has it.
+/// A member's record in the initial membership.
 pub(super) fn record(id: u64) -> Record {
     Record { id, peer_urls: peer_urls(id), ..Record::default() }
 }
@@ -29,13 +29,12 @@ pub(super) struct Admin {
     size: usize,
     /// Number of the next machine. The service derives the member's id from its URL.
     next_machine: u64,
-    /// A member that works and is to be replaced.
+    /// A healthy member that is due to be replaced.
     pub(super) unwanted: Option<u64>,
-    /// Until when the last request has no outcome.
+    /// The deadline of the last request, which may be in flight until then.
     under_way: Option<Time>,
     /// The member whose removal was requested last. It may be removed at any time.
     removing: Option<u64>,
-    /// Requests so far.
     pub(super) requests: u64,
 }
 
@@ -58,7 +57,8 @@ impl Admin {
         self.unwanted.is_some() || is_removing || self.under_way.is_some_and(|until| now < until)
     }
 
-    /// Requests the next change, if there is one to make. The last one was over after `patience`.
+    /// Requests the next membership change, if one is needed. A request is assumed to have finished
+    /// after `patience`.
     pub(super) fn step(
         &mut self,
         members: &mut BTreeMap<u64, SimulatedMember>,

@@ -34,7 +34,8 @@ impl Backup {
         Ok(Self { original, database })
     }
 
-    /// Builds a store on `disk` as `urdutl snapshot restore` does, and checks it. `bump` is `--bump-revision`.
+    /// Builds a store on `disk` as `urdutl snapshot restore` does, and checks it. `bump` is
+    /// `--bump-revision`.
     pub(super) fn restore(
         &self,
         disk: &MemoryDisk,
@@ -68,8 +69,9 @@ impl Backup {
         Ok(store)
     }
 
-    /// Builds a store as the take-over of etcd's files does, and checks it. The conversion begins with a part of the `earlier`
-    /// state of the database. It begins again if a compaction has removed changes that it lacks.
+    /// Builds a store as the take-over of etcd's files does, and checks it. The conversion begins
+    /// with a part of the `earlier` state of the database. It begins again if a compaction has
+    /// removed changes that it lacks.
     pub(super) fn convert(
         &self,
         earlier: &Self,

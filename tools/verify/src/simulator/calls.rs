@@ -12,7 +12,6 @@ use urd_rpc::{Method, Status};
 use urd_store::CommandResponse;
 use urd_store::command::{Command, CommandKind};
 
-/// Unique number of a call.
 pub(super) type CallId = u64;
 
 #[derive(Clone, Debug)]
@@ -36,7 +35,6 @@ pub(super) enum ClientReply {
 }
 
 impl ClientCall {
-    /// The call's gRPC method and its request.
     pub(super) fn encode(&self) -> (Method, Bytes) {
         match self {
             Self::Read(request) => (Method::Range, request.encode_to_vec().into()),
@@ -58,8 +56,8 @@ impl ClientCall {
         }
     }
 
-    /// What the client concludes from the call's status and response. It trusts an error: unless that leaves the outcome open,
-    /// the checkers accept no trace of the request.
+    /// What the client concludes from the call's status and response. It trusts an error: unless
+    /// that leaves the outcome open, the checkers accept no trace of the request.
     pub(super) fn reply(&self, status: &Status, message: Option<Bytes>) -> ClientReply {
         if *status == Status::OK {
             let message = message.expect("a call that succeeds has a response");

@@ -72,7 +72,6 @@ pub(super) struct Clients {
     /// The last call of the load.
     load_call: CallId,
     varied: Option<VariedRequests>,
-    /// Requests and responses.
     pub(super) history: Vec<ClientOperation>,
     pub(super) under_way: BTreeMap<CallId, UnderWay>,
     next: CallId,
@@ -111,7 +110,6 @@ impl Clients {
         }
     }
 
-    /// The next request of a client.
     pub(super) fn ask(&mut self, client: u32, now: Time, rng: &mut Rng) -> (CallId, ClientCall) {
         if let Some(request) = self.request_of_load() {
             self.load_call = self.next;
@@ -136,7 +134,8 @@ impl Clients {
         (id, call)
     }
 
-    /// The load has one request under way at most: a batch with several might not fit into a segment of the log.
+    /// The background load has at most one request in flight, because a batch of several might not
+    /// fit into a log segment.
     fn request_of_load(&mut self) -> Option<ClientRequest> {
         if self.under_way.contains_key(&self.load_call) {
             return None;
@@ -171,7 +170,6 @@ impl Clients {
         )
     }
 
-    /// The operator tries a put.
     pub(super) fn try_put(&mut self, now: Time) -> (CallId, ClientCall) {
         let put = PutRequest {
             key: format!("{KEY}0").into(),
@@ -190,7 +188,8 @@ impl Clients {
         (id, call)
     }
 
-    /// A response has arrived, or `None` if it will not. Returns the client, unless it had stopped waiting.
+    /// A response has arrived, or `None` if it will not. Returns the client, unless it had stopped
+    /// waiting.
     pub(super) fn end_call(
         &mut self,
         id: CallId,
@@ -374,7 +373,8 @@ impl Clients {
         if rng.u32(0..4) == 0 { self.nest(rng, txn) } else { txn }
     }
 
-    /// Puts a transaction into another one, which compares all keys, and reads ranges before and after it.
+    /// Puts a transaction into another one, which compares all keys, and reads ranges before and
+    /// after it.
     fn nest(&self, rng: &mut Rng, txn: TxnRequest) -> TxnRequest {
         let compare = Compare {
             result: CompareResult::Less.into(),

@@ -1,4 +1,5 @@
-//! The cluster: members, links, clients and operators share one clock, and one event happens after another.
+//! The cluster: members, links, clients and operators share one clock, and one event happens after
+//! another.
 
 mod ending;
 mod event;
@@ -54,10 +55,9 @@ pub(super) struct SimulatedCluster {
     origin: Instant,
     now: Time,
     rng: Rng,
-    /// By time, then by number.
+    /// Ordered by time, then by the order in which they were scheduled.
     events: BTreeMap<(Time, u64), ScheduledEvent>,
     thought_of: u64,
-    /// Number of events so far.
     happened: u64,
     members: BTreeMap<u64, SimulatedMember>,
     network: SimulatedNetwork,
@@ -71,7 +71,6 @@ pub(super) struct SimulatedCluster {
     operator: Operator,
     sites: Rc<Sites>,
     jobs: u64,
-    /// Faults so far.
     counts: FaultCounts,
     /// The time with faults is over, and clients send no more requests.
     is_calm: bool,
@@ -145,7 +144,6 @@ impl SimulatedCluster {
         self.events.insert((time, self.thought_of), event);
     }
 
-    /// Runs all events until `end`.
     pub(super) fn run_until(&mut self, end: Time) -> Result<(), ClusterViolation> {
         while let Some(((time, _), event)) = self.events.pop_first() {
             if time > end {
@@ -403,8 +401,8 @@ impl SimulatedCluster {
     fn send(&mut self, message: Message) {
         let program = self.program(message.from);
         let arrivals = self.network.arrivals(&mut self.rng, message.from, message.to, self.now);
-        // A connection delivers a message once at most. Raft tolerates duplicates, but a duplicate proposal would be applied
-        // twice.
+        // A connection delivers a message once at most. Raft tolerates duplicates, but a duplicate
+        // proposal would be applied twice.
         let times = if message.get_msg_type() == MessageType::MsgPropose { 1 } else { usize::MAX };
         for at in arrivals.into_iter().take(times) {
             let message = message.clone();
@@ -512,7 +510,6 @@ impl SimulatedCluster {
         self.change(sent.from, |process| process.push_peer(event))
     }
 
-    /// Starts a job.
     fn begin(&mut self, id: u64, job: SimulatedJob) -> Result<(), ClusterViolation> {
         self.jobs += 1;
         let number = self.jobs;
@@ -570,7 +567,6 @@ impl SimulatedCluster {
         Ok(())
     }
 
-    /// A process has ended.
     fn end(&mut self, id: u64, end: ProcessEnd) -> Result<(), ClusterViolation> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         match end {
@@ -578,13 +574,13 @@ impl SimulatedCluster {
                 self.lose(id, Loss::Power);
                 Ok(())
             }
-            // The log reserves space for some elections. A process that needs more ends, because its disk is full, or too slow
-            // to prepare the next of these small segments.
+            // The log reserves space for a few elections. A process that needs more exits, because
+            // its disk is full, or too slow to prepare the next of these small segments.
             ProcessEnd::Fatal(reason) if reason.contains("the log has no space") => {
                 self.lose(id, Loss::Kill);
                 Ok(())
             }
-            // The server repairs itself then. The planted bug has to show in the data.
+            // The real server would repair itself here. The planted bug has to show up in the data.
             ProcessEnd::Fatal(_)
                 if !self.is_calm && self.settings.canary.is_some_and(Canary::splits_logs) =>
             {
@@ -672,7 +668,7 @@ impl SimulatedCluster {
         }
     }
 
-    /// Ends a process. It restarts after a while.
+    /// Kills a process, and schedules its restart.
     fn lose(&mut self, id: u64, loss: Loss) {
         let Some(member) = self.members.get_mut(&id) else { return };
         let unreported = member.process.as_ref().map(Process::unreported);
@@ -694,7 +690,7 @@ impl SimulatedCluster {
         self.after(down, ScheduledEvent::Start { member: id });
     }
 
-    /// Ends a process whose machine has lost power during an operation of the disk.
+    /// Kills a process whose machine lost power during a disk operation.
     fn look_at_power(&mut self, id: u64) {
         let crashed = self.members.get(&id).is_some_and(|it| it.disk.crashed());
         if crashed {

@@ -1,4 +1,5 @@
-//! The connection of one call: it carries the client's requests to a service, and records the service's responses.
+//! The connection of one call: it carries the client's requests to a service, and records the
+//! service's responses.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -23,7 +24,6 @@ use crate::host::SteppedHost;
 /// The part of a large message that fits into a connection at once.
 const PART_BYTES: usize = 16 << 10;
 
-/// How a call has ended.
 #[derive(Clone, Debug)]
 pub(super) enum CallStatus {
     /// The service has sent a status, while the entry with this index was the newest published one.
@@ -38,7 +38,8 @@ struct Wire {
     requests: VecDeque<Bytes>,
     /// The client has closed its sending side.
     has_sent_all: bool,
-    /// Complete responses, each with the index of the newest published entry at the time at which it began.
+    /// Complete responses, each with the index of the newest published entry at the time at which
+    /// it began.
     responses: VecDeque<(Bytes, Index)>,
     status: Option<CallStatus>,
     /// The client does not read, so that the service cannot send.
@@ -62,7 +63,8 @@ struct Lag {
 pub(super) struct ClientEnd(Rc<RefCell<Wire>>);
 
 impl ClientEnd {
-    /// Begins a call with a certificate of `user`. If the method streams its requests, `message` is the first.
+    /// Begins a call with a certificate of `user`. If the method streams its requests, `message` is
+    /// the first.
     pub(super) fn call(
         shard: &Rc<Shard<SteppedHost>>,
         user: &str,
@@ -99,14 +101,15 @@ impl ClientEnd {
         self.change(|wire| wire.has_sent_all = true);
     }
 
-    /// Stops reading responses, or reads on.
+    /// Stops or resumes reading responses.
     pub(super) fn stall(&self, is_stalled: bool) {
         if self.0.borrow().is_stalled != is_stalled {
             self.change(|wire| wire.is_stalled = is_stalled);
         }
     }
 
-    /// Makes the client of one call in three lag. The service sends it the response to a write in parts, and delays a read.
+    /// Makes the client of one call in three lag. The service sends it the response to a write in
+    /// parts, and delays a read.
     pub(super) fn lag_at_times(&self, now: Instant, seed: u64) {
         let mut rng = Rng::with_seed(seed);
         if rng.u32(0..3) == 0 {
@@ -123,7 +126,8 @@ impl ClientEnd {
         });
     }
 
-    /// Takes the next response, with the index of the newest published entry at the time at which it was sent.
+    /// Takes the next response, with the index of the newest published entry at the time at which
+    /// it was sent.
     pub(super) fn receive(&self) -> Option<(Bytes, Index)> {
         self.0.borrow_mut().responses.pop_front()
     }

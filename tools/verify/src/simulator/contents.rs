@@ -1,5 +1,5 @@
-//! Checks the copies of a store: backups, converted files and standby clusters. The expected versions of keys come from the
-//! events of the run, and the other tables from the original.
+//! Checks the copies of a store: backups, converted files and standby clusters. The expected
+//! versions of keys come from the events of the run, and the other tables from the original.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

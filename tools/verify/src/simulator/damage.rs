@@ -1,4 +1,4 @@
-//! The damage of a member, and harm to the files of a member that is down.
+//! Tracks a member's damage and its repair, and corrupts the files of a member that is down.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -11,7 +11,6 @@ use super::decay::Decay;
 use super::repair::{Repairing, Verdicts};
 use super::restarter::SimulatedRestarter;
 
-/// The damage of a member, and its repair.
 #[derive(Default)]
 pub(super) struct Damage {
     pub(super) needs_repair: bool,
@@ -22,7 +21,8 @@ pub(super) struct Damage {
     pub(super) known_end: Rc<Cell<LogPosition>>,
     pub(super) verdicts: Verdicts,
     pub(super) decay: Decay,
-    /// A bit may have flipped while the member ran, so it may find damage. Old views keep a file's bytes after its deletion.
+    /// A bit may have flipped while the member ran, so it may find damage. Old views keep a file's
+    /// bytes after its deletion.
     pub(super) has_decayed: bool,
     /// The restarter of the process that starts or runs.
     pub(super) restarter: Option<Rc<SimulatedRestarter>>,
@@ -73,7 +73,7 @@ impl Flip {
     }
 }
 
-/// Flips bits, cuts a file short, or removes files.
+/// Flips bits, truncates a file, or removes files.
 pub(super) fn harm(disk: &MemoryDisk, rng: &mut Rng) {
     let Some(name) = rng.choice(disk.names()) else { return };
     let remove = |accepts: &dyn Fn(&str) -> bool| {

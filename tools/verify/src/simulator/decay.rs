@@ -1,8 +1,10 @@
-//! Flips bits in the files of a running member, which is not notified. Its reads, its scrub or its next start must find them.
+//! Flips bits in the files of a running member, which is not notified. Its reads, its scrub or its
+//! next start must find them.
 //!
-//! The engine verifies a page of an index at its first read only, and promises nothing about later changes (`docs/storage.md`).
-//! So a bit flips under a mapping only in a record of the history, which every read verifies. Other bytes flip before their file
-//! is mapped, or only on the disk, as if the page cache kept the sound page.
+//! The engine verifies a page of an index at its first read only, and promises nothing about later
+//! changes (`docs/storage.md`). So a bit flips under a mapping only in a record of the history,
+//! which every read verifies. Other bytes flip before their file is mapped, or only on the disk, as
+//! if the page cache kept the sound page.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,7 +19,8 @@ use fastrand::Rng;
 use rustix::fs::{MemfdFlags, memfd_create};
 use urd_wal::disk::memory::MemoryDisk;
 
-/// Upper bound of the open copies of a member's files, so that many runs in one process have enough descriptors.
+/// Upper bound of the open copies of a member's files, so that many runs in one process have enough
+/// descriptors.
 const COPIES_MAX: usize = 16;
 /// Sizes in the engine's files, from its `FORMAT.md`.
 const TRAILER_BYTES: usize = 16;
@@ -39,8 +42,8 @@ struct DecayState {
 /// A flip in the next file that fits, just before the process maps it.
 pub(super) struct PlannedFlip {
     pub(super) suffix: &'static str,
-    /// Bytes at the end of the file that stay sound. The engine verifies its last pages when it opens it, so only damage before
-    /// them is left for later reads.
+    /// Bytes at the end of the file that stay sound. The engine verifies its last pages when it
+    /// opens it, so only damage before them is left for later reads.
     pub(super) spared_bytes: usize,
     pub(super) rng: Rng,
 }
@@ -77,7 +80,8 @@ impl Decay {
         self.0.borrow_mut().flip(disk, name, end, rng);
     }
 
-    /// Flips bits in the records of one of the files `names`, on the disk and in its mapping. False if none of them has a copy.
+    /// Flips bits in the records of one of the files `names`, on the disk and in its mapping. False
+    /// if none of them has a copy.
     pub(super) fn flip_record(&self, disk: &MemoryDisk, names: &[String], rng: &mut Rng) -> bool {
         let mut state = self.0.borrow_mut();
         let mapped: Vec<_> = names.iter().filter(|name| state.copies.contains_key(*name)).collect();
@@ -113,8 +117,9 @@ impl DecayState {
         }
         for &offset in used.iter().skip(rng.usize(..step)).step_by(step) {
             let mask = 1 << rng.u32(0..8);
-            // A segment with a higher format number and further damage in its header looks like one of a later release. A member
-            // refuses that, and does not repair it: see docs/repair.md.
+            // A segment with a higher format number and further damage in its header looks like one
+            // of a later release. A member refuses that, and does not repair it: see
+            // docs/repair.md.
             if name.ends_with(".segment") && offset == FORMAT_NUMBER_AT && step < used.len() {
                 continue;
             }
@@ -124,7 +129,8 @@ impl DecayState {
         }
     }
 
-    /// The process is about to map a file. Returns the path of its copy, if it is a file of the history.
+    /// The process is about to map a file. Returns the path of its copy, if it is a file of the
+    /// history.
     fn map(&mut self, disk: &MemoryDisk, name: &str) -> Option<PathBuf> {
         let fits = |it: &mut PlannedFlip| {
             name.ends_with(it.suffix) && disk.bytes(name).len() > it.spared_bytes
@@ -150,7 +156,8 @@ impl DecayState {
     }
 }
 
-/// The offset at which the records of a history's file end, and their slots begin. `None` if the file is gone.
+/// The offset at which the records of a history's file end, and their slots begin. `None` if the
+/// file is gone.
 fn end_of_records(file: &[u8]) -> Option<usize> {
     let number = |offset: usize| Some(usize::from_le_bytes(*file.get(offset..)?.first_chunk()?));
     let body_bytes = number(file.len().checked_sub(TRAILER_BYTES)?)?;

@@ -48,7 +48,6 @@ pub enum Fault {
 pub type FaultCounts = BTreeMap<Fault, u64>;
 
 impl Faults {
-    /// Chooses the next fault.
     pub(super) fn choose(&self, rng: &mut Rng) -> Option<Fault> {
         let weights = [
             (Fault::Kill, self.kill),

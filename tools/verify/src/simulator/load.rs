@@ -1,5 +1,6 @@
-//! A background load: hundreds of long keys beside the clients' few, with deletions of ranges, leases of many keys, and larger
-//! values. Clients send its requests in place of their own, so they are in the history, and all checkers judge them.
+//! A background load: hundreds of long keys beside the clients' few, with deletions of ranges,
+//! leases of many keys, and larger values. Clients send its requests in place of their own, so they
+//! are in the history, and all checkers judge them.
 
 use bytes::Bytes;
 use fastrand::Rng;
@@ -15,7 +16,8 @@ use crate::checkers::history::ClientRequest;
 
 /// All keys of the load are below this one.
 pub(super) const KEYS_END: &str = "n";
-/// Upper bound of the keys and values in a request. It must fit into the smallest segment of the log, with a batch of others.
+/// Upper bound of the keys and values in a request. It must fit into the smallest segment of the
+/// log, with a batch of others.
 const REQUEST_BYTES: usize = 12 << 10;
 /// The ids of the load's leases are above this, and those of the clients below.
 const LEASES_FROM: i64 = 1 << 32;
@@ -40,7 +42,8 @@ impl BackgroundLoad {
         Self { shape, rng, requests: 0, values: 0, lease: LEASES_FROM, has_lease: false }
     }
 
-    /// The request that a client sends instead of a usual one, if any. `newest` is the newest revision that clients know.
+    /// The request that a client sends instead of a usual one, if any. `newest` is the newest
+    /// revision that clients know.
     pub(super) fn next_request(&mut self, newest: i64) -> Option<ClientRequest> {
         if self.requests == self.shape.requests || self.rng.u32(0..self.shape.one_in) > 0 {
             return None;

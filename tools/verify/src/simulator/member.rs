@@ -32,12 +32,12 @@ use super::world::AppliedEntries;
 
 /// Key of the record that begins with the index of the last applied entry.
 const META_KEY: &[u8] = &[3];
-/// Bytes of the entries in one message. They fit the smallest segment with their headers, which may be twenty times as long. The
-/// product's own limits guarantee that for its segments.
+/// Bytes of the entries in one message. They fit the smallest segment with their headers, which may
+/// be twenty times as long. The product's own limits guarantee that for its segments.
 const MESSAGE_BYTES: u64 = SEGMENT_BYTES_MIN as u64 / 32;
 
-/// Every proposal must fit a segment, and a varied transaction may have many long values. For the product's sizes,
-/// `urd_base::limits` asserts that.
+/// Every proposal must fit a segment, and a varied transaction may have many long values. For the
+/// product's sizes, `urd_base::limits` asserts that.
 const VARIED_SEGMENT_BYTES_MIN: u32 = 256 << 10;
 
 const FLUSH_POLLS: u32 = 100;
@@ -52,7 +52,6 @@ pub(super) enum Loss {
     Power,
 }
 
-/// The result of a start.
 pub(super) enum StartResult {
     Runs,
     /// The machine lost power meanwhile.
@@ -75,13 +74,11 @@ impl StartResult {
 pub(super) struct SimulatedMember {
     pub(super) id: u64,
     pub(super) disk: MemoryDisk,
-    /// Number of the process. Events for earlier processes are dropped.
+    /// Distinguishes successive processes, so that events for an earlier one are dropped.
     pub(super) life: u64,
     pub(super) process: Option<Process>,
     pub(super) jobs: BTreeMap<u64, SimulatedJob>,
-    /// Time of the next planned pass.
     pub(super) wakes_at: Option<Time>,
-    /// The process is paused until then.
     pub(super) paused_until: Time,
     /// Factor by which the disk is slower, and until when.
     pub(super) slow: (u64, Time),
@@ -100,7 +97,7 @@ pub(super) struct SimulatedMember {
     pub(super) is_raised: bool,
     /// The member was removed from the cluster.
     pub(super) is_gone: bool,
-    /// Drift of the clock, in millionths.
+    /// Clock drift in parts per million.
     pub(super) drift: i64,
     sites: Rc<Sites>,
 }
@@ -217,8 +214,9 @@ impl SimulatedMember {
         self.disk = MemoryDisk::new(BLOCK);
     }
 
-    /// Marks the member as damaged if its log has lost entries that the disk had reported as durable. The log cannot always
-    /// notice that itself. (A start notices if the checkpoint is older than the first entry of the log.)
+    /// Marks the member as damaged if its log has lost entries that the disk had reported as
+    /// durable. The log cannot always notice that itself. (A start notices if the checkpoint is
+    /// older than the first entry of the log.)
     fn judge_lies(&mut self, before: &MemoryDisk, settings: &Settings) {
         let had = log_end(before.copy(), settings).and_then(Result::ok);
         match log_end(self.disk.copy(), settings) {

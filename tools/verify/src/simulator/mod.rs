@@ -1,40 +1,50 @@
-//! Runs a whole cluster in one thread, from one seed: the server's own [`Member`](urd_member::Member), shards and services, on
-//! simulated disks, links and clocks, with faults in all of them.
+//! Runs a whole cluster in one thread, from one seed: the server's own
+//! [`Member`](urd_member::Member), shards and services, on simulated disks, links and clocks, with
+//! faults in all of them.
 //!
-//! Everything random comes from the seed, and time passes only from event to event. So a seed gives the same run every time. A
-//! run has a time with faults and one without, in which the cluster must recover within two minutes of simulated time. Then all
-//! members lose power once more. Checkers, which know nothing of the product's code, look for violations:
+//! Everything random comes from the seed, and time passes only from event to event. So a seed gives
+//! the same run every time. A run has a time with faults and one without, in which the cluster must
+//! recover within two minutes of simulated time. Then all members lose power once more. Checkers,
+//! which know nothing of the product's code, look for violations:
 //!
-//! - in the clients' history, against a model ([`crate::checkers::linearizability`]): no acknowledged write is lost, applied
-//!   twice or visible too late, and no refused request is applied;
+//! - in the clients' history, against a model ([`crate::checkers::linearizability`]): no
+//!   acknowledged write is lost, applied twice or visible too late, and no refused request is
+//!   applied;
 //! - in the responses to each watcher ([`crate::checkers::watching`]);
-//! - in the permissions of users, against the users and roles in the log ([`access`]), in a third of the seeds;
-//! - at each step: members have equal data at equal indexes, a term has one leader, and no lease expires early;
+//! - in the permissions of users, against the users and roles in the log ([`access`]), in a third
+//!   of the seeds;
+//! - at each step: members have equal data at equal indexes, a term has one leader, and no lease
+//!   expires early;
 //! - in some scenarios: after a fault of the leader, all members have another one in time;
-//! - at each start: a member starts with the data of its disk. One whose files were damaged or removed repairs them. If all
-//!   members were damaged, the cluster may stop; then it gets the sound files back. A member whose disk has reported writes as
-//!   durable and lost them is replaced: that member may lose data, the cluster may not.
+//! - at each start: a member starts with the data of its disk. One whose files were damaged or
+//!   removed repairs them. If all members were damaged, the cluster may stop; then it gets the
+//!   sound files back. A member whose disk has reported writes as durable and lost them is
+//!   replaced: that member may lose data, the cluster may not.
 //!
-//! Clients, watchers and operators call the API's services. Only a member's own requests go straight to its shard.
+//! Clients, watchers and operators call the API's services. Only a member's own requests go
+//! straight to its shard.
 //!
-//! Bits also flip in the files of running members (`decay`). The member must find that itself, give no wrong answer, and restart
-//! for a repair as the product decides (`cluster/restarts`). A member with sound files must find no damage.
+//! Bits also flip in the files of running members (`decay`). The member must find that itself, give
+//! no wrong answer, and restart for a repair as the product decides (`cluster/restarts`). A member
+//! with sound files must find no damage.
 //!
-//! Some seeds draw a small quota. The services refuse writes and raise the alarm, and the
-//! operator frees space (`cluster/operator`). In the end a put must succeed, as in every run. Half of the seeds draw [`sites`],
-//! where rare decisions of the product become frequent. A report counts both.
+//! Some seeds draw a small quota. The services refuse writes and raise the alarm, and the operator
+//! frees space (`cluster/operator`). In the end a put must succeed, as in every run. Half of the
+//! seeds draw [`sites`], where rare decisions of the product become frequent. A report counts both.
 //!
-//! Most seeds shrink the thresholds of engine and member, and some have a load of hundreds of keys ([`Scale`]). So little data
-//! reach the code that only large stores reach in production. A report counts the marked rare paths ([`PathCoverage`]).
+//! Most seeds shrink the thresholds of engine and member, and some have a load of hundreds of keys
+//! ([`Scale`]). So little data reach the code that only large stores reach in production. A report
+//! counts the marked rare paths ([`PathCoverage`]).
 //!
-//! In a quarter of the seeds, clients also send [`varied`] requests, with compressed values and responses in parts, and
-//! [`probes`] read leases and v2's keys, and log in.
+//! In a quarter of the seeds, clients also send [`varied`] requests, with compressed values and
+//! responses in parts, and [`probes`] read leases and v2's keys, and log in.
 //!
-//! Half of the seeds have a [`Sequel`]: a restore from a backup, a conversion to the format of release 0.1.0 and back, or a
-//! standby cluster that copies the run and takes over. Each copy must have the changes that the run has published (`contents`).
+//! Half of the seeds have a [`Sequel`]: a restore from a backup, a conversion to the format of
+//! release 0.1.0 and back, or a standby cluster that copies the run and takes over. Each copy must
+//! have the changes that the run has published (`contents`).
 //!
-//! This mode leaves out the connections between members, which [`transport`] runs, and the shards' sockets, which `torture` has.
-//! Disks do not write durable data to a wrong place.
+//! This mode leaves out the connections between members, which [`transport`] runs, and the shards'
+//! sockets, which `torture` has. Disks do not write durable data to a wrong place.
 
 mod access;
 mod admin;

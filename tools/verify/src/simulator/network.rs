@@ -12,7 +12,8 @@ use urd_peer::probe::Received;
 
 use super::settings::{Links, Time};
 
-/// Passes a message through the frames and checks of the members' connections. With `bytewise` its bytes arrive one by one.
+/// Passes a message through the frames and checks of the members' connections. With `bytewise` its
+/// bytes arrive one by one.
 pub(super) fn cross(message: &Message, bytewise: bool) -> Result<Message, String> {
     let from = MemberId(message.from);
     let to = MemberId(message.to);

@@ -1,7 +1,7 @@
 //! Decides whether a seed finds a planted bug. All kinds of simulations follow this one rule.
 //!
-//! A planted bug shows that a checker works. So only a violation that the bug's own checker reports counts, and only if the same
-//! seed passes without the bug. A panic does not count.
+//! A planted bug shows that a checker works. So only a violation that the bug's own checker reports
+//! counts, and only if the same seed passes without the bug. A panic does not count.
 
 use std::fmt;
 use std::panic::{self, UnwindSafe};
@@ -10,7 +10,8 @@ use std::panic::{self, UnwindSafe};
 pub trait PlantedBug: Copy + fmt::Debug + UnwindSafe {
     type Violation: fmt::Display;
 
-    /// Runs `seed` with the settings and faults that suit this bug. Without `is_planted`, only the bug itself is left out.
+    /// Runs `seed` with the settings and faults that suit this bug. Without `is_planted`, only the
+    /// bug itself is left out.
     ///
     /// # Errors
     /// The first violation.
@@ -46,7 +47,8 @@ pub enum SeedVerdict<V> {
     Panicked,
     /// Another checker has ended the run.
     OtherChecker(V),
-    /// The seed has this violation without the planted bug: a bug of the product, or of the simulator.
+    /// The seed has this violation without the planted bug: a bug of the product, or of the
+    /// simulator.
     FailsWithoutBug(V),
 }
 

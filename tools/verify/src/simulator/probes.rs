@@ -1,7 +1,8 @@
 //! Probes: calls beside the clients' history, from a client beside each member.
 //!
-//! They stream ranges, list leases and their keys, log in, make [`unusual`] changes of users, [read](super::v2::reads) v2's keys,
-//! and send [`invalid`] requests of v2. A response names its revision, so that it can be compared with the model in the end.
+//! They stream ranges, list leases and their keys, log in, make [`unusual`] changes of users,
+//! [read](super::v2::reads) v2's keys, and send [`invalid`] requests of v2. A response names its
+//! revision, so that it can be compared with the model in the end.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -31,7 +32,6 @@ use crate::checkers::history::{ClientOperation, ClientOutcome, ClientRequest, Cl
 use crate::checkers::model::StoreModel;
 use crate::host::SteppedHost;
 
-/// The response to a probe.
 #[derive(Debug)]
 pub(super) enum ProbeResult {
     V2(AnsweredV2Read),
@@ -52,7 +52,6 @@ pub(super) enum V3Response {
     },
 }
 
-/// The results of probes.
 #[derive(Debug, Default)]
 pub(super) struct ProbeResults {
     pub(super) responses: Vec<ProbeResult>,
@@ -60,7 +59,6 @@ pub(super) struct ProbeResults {
     pub(super) reads: Vec<Judged>,
 }
 
-/// One probe.
 pub(super) struct Probe {
     pub(super) shard: Rc<Shard<SteppedHost>>,
     pub(super) settings: Rc<Settings>,
@@ -68,7 +66,6 @@ pub(super) struct Probe {
     pub(super) results: ProbeResults,
 }
 
-/// The end of a gRPC call.
 struct EndedCall<M> {
     status: Status,
     /// All responses, merged.
@@ -185,7 +182,8 @@ impl Probe {
 }
 
 impl V3Response {
-    /// Compares the response with the model of all revisions, and with the clients' grants of leases in `history`.
+    /// Compares the response with the model of all revisions, and with the clients' grants of
+    /// leases in `history`.
     pub(super) fn check(
         &self,
         model: &StoreModel,
@@ -215,7 +213,8 @@ fn is_range_right(request: &RangeRequest, response: &RangeResponse, model: &Stor
     *response == RangeResponse { header: response.header, ..expected }
 }
 
-/// The TTL in the request for a lease. `None` if no client has requested it, or if that was refused.
+/// The TTL in the request for a lease. `None` if no client has requested it, or if that was
+/// refused.
 fn requested_ttl(id: i64, history: &[ClientOperation]) -> Option<i64> {
     history.iter().find_map(|operation| match (&operation.request, &operation.answer) {
         (_, ClientOutcome::Refused(_)) => None,

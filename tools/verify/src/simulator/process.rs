@@ -1,4 +1,5 @@
-//! One member's process: the server's own [`Member`] on a disk in memory, with its shards, and simulated peers and clocks.
+//! One member's process: the server's own [`Member`] on a disk in memory, with its shards, and
+//! simulated peers and clocks.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -212,7 +213,6 @@ impl Process {
         self.shards.set_clocks(now, urd_member::World::unix_nanoseconds(self.world()));
     }
 
-    /// A user's call arrives.
     pub(super) fn call(&mut self, id: CallId, user: &'static str, call: ClientCall) {
         self.shards.call(id, user, call);
     }
@@ -322,8 +322,8 @@ impl Process {
         self.driver().members().version() > FIRST || raises.any(|version| version > FIRST)
     }
 
-    /// A message of another member arrives, which runs `program`. Fails if the message has an entry that this member's program
-    /// does not know.
+    /// A message of another member arrives, which runs `program`. Fails if the message has an entry
+    /// that this member's program does not know.
     pub(super) fn step(
         &mut self,
         message: Message,

@@ -1,7 +1,9 @@
-//! Moves a member's files from its simulated disk to a real directory, and continues there as the server and the tools do.
+//! Moves a member's files from its simulated disk to a real directory, and continues there as the
+//! server and the tools do.
 //!
-//! The files are those that a run with faults has left. On each implementation of a disk they must give the member's data,
-//! before and after further writes. So the simulated disk cannot differ from the real ones unnoticed.
+//! The files are those that a run with faults has left. On each implementation of a disk they must
+//! give the member's data, before and after further writes. So the simulated disk cannot differ
+//! from the real ones unnoticed.
 
 use std::error::Error;
 use std::path::Path;

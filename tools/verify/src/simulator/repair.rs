@@ -1,4 +1,5 @@
-//! A member under repair: the server's own [`Repair`], whose requests and snapshots go over the simulated links.
+//! A member under repair: the server's own [`Repair`], whose requests and snapshots go over the
+//! simulated links.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

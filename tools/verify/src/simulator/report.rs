@@ -29,29 +29,28 @@ pub struct SimulationReport {
     pub v2_changes: u64,
     /// Events that watchers have received.
     pub events_watched: u64,
-    /// Faults by kind.
     pub faults: FaultCounts,
     /// How often each site acted.
     pub sites: sites::SiteCounts,
     /// How often the product took each rare path.
     pub paths: PathCoverage,
-    /// Requests refused because of the quota, alarms that members raised, and how often all alarms were disarmed afterwards.
+    /// Requests refused because of the quota, alarms that members raised, and how often all alarms
+    /// were disarmed afterwards.
     pub space: [u64; 3],
     /// Messages lost, duplicated and delayed.
     pub messages: [u64; 3],
     pub members: MemberCounts,
-    /// Changes of users and roles; puts, deletions and reads that were refused because of missing permissions.
+    /// Changes of users and roles; puts, deletions and reads that were refused because of missing
+    /// permissions.
     pub access: [u64; 4],
 }
 
-/// What has happened to the members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberCounts {
     /// Processes started.
     pub starts: u64,
-    /// Snapshots that members have installed.
     pub states_taken: u64,
-    /// Changes of the members that were requested.
+    /// Requested changes, whether or not they succeeded.
     pub changes_of_members: u64,
     /// Members whose files were checked on a real disk.
     pub moved: u64,

@@ -1,4 +1,5 @@
-//! The simulator's counterpart of the server's `Restarter`. Both only record and act: [`RestartFacts`] decides.
+//! The simulator's counterpart of the server's `Restarter`. Both only record and act:
+//! [`RestartFacts`] decides.
 
 use std::cell::{Cell, RefCell};
 

@@ -1,4 +1,5 @@
-//! The thresholds of engine and member in a run, and the data that it has besides the clients' few keys.
+//! The thresholds of engine and member in a run, and the data that it has besides the clients' few
+//! keys.
 
 use fastrand::Rng;
 use urd_engine::EngineSizes;
@@ -15,7 +16,8 @@ pub struct Scale {
     /// The member's bounds, unless another setting of the run replaces them.
     pub bounds: WorkBounds,
     pub load: Option<LoadShape>,
-    /// Whether clients also send varied requests and probes, and lag in reading responses. Members then compress long values.
+    /// Whether clients also send varied requests and probes, and lag in reading responses. Members
+    /// then compress long values.
     pub is_varied: bool,
 }
 
@@ -23,11 +25,12 @@ pub struct Scale {
 #[derive(Clone, Copy, Debug)]
 pub struct LoadShape {
     pub keys: u32,
-    /// Length of the prefix that all keys share. With 1,000 bytes, 100 keys make three levels of branches in a run.
+    /// Length of the prefix that all keys share. With 1,000 bytes, 100 keys make three levels of
+    /// branches in a run.
     pub prefix_bytes: usize,
-    /// The load ends after so many requests.
+    /// The load stops after this many requests.
     pub requests: u32,
-    /// Until then, about one in so many requests of the clients belongs to the load.
+    /// Until then, about one in this many client requests belongs to the load.
     pub one_in: u32,
 }
 
@@ -86,7 +89,8 @@ fn draw_bounds(rng: &mut Rng) -> WorkBounds {
     }
 }
 
-/// A number from `least` to `most`. Each power of two is equally likely, since a run's little data exceed only small thresholds.
+/// A number from `least` to `most`. Each power of two is equally likely, because a run has so
+/// little data that it exceeds only small thresholds.
 fn draw(rng: &mut Rng, least: usize, most: usize) -> usize {
     let low = 1 << rng.u32(least.ilog2()..=most.ilog2());
     rng.usize(low..2 * low).clamp(least, most)

@@ -1,7 +1,9 @@
-//! Known bugs, of etcd and of Urd, each as the load and the faults that revealed it. The checkers are the same as for seeds.
+//! Known bugs, of etcd and of Urd, each as the load and the faults that revealed it. The checkers
+//! are the same as for seeds.
 //!
-//! The names of etcd's bugs begin with the number of the report. Two of them, 18055 and 20271, replaced a file during another
-//! replacement or a defragmentation. Urd does one of these at a time, and runs the scenarios all the same.
+//! The names of etcd's bugs begin with the number of the report. Two of them, 18055 and 20271,
+//! replaced a file during another replacement or a defragmentation. Urd does one of these at a
+//! time, and runs the scenarios all the same.
 
 use urd_engine::EngineSizes;
 
@@ -10,7 +12,6 @@ use super::sequel::Sequel;
 use super::settings::{Faults, Links, MILLISECOND, Outage, SECOND, Settings, Space};
 use super::sites;
 
-/// A named scenario.
 #[derive(Clone, Copy, Debug)]
 pub struct Scenario {
     pub name: &'static str,
@@ -28,7 +29,6 @@ impl Scenario {
         ALL.iter().find(|scenario| scenario.name == name)
     }
 
-    /// The settings of `seed` for this scenario.
     #[must_use]
     pub fn settings(&self, seed: u64) -> Settings {
         let mut settings = Settings::of(seed, None);
@@ -201,7 +201,8 @@ pub const ALL: &[Scenario] = &[
         settings.faults.interval = 20 * settings.tick;
         settings.links.lost_replies = 0;
         settings.duration = 300 * settings.tick;
-        // With a small window followers get snapshots, and do not learn the outcome of requests that these contain.
+        // With a small window followers get snapshots, and do not learn the outcome of requests
+        // that these contain.
         settings.window_entries = 1000;
     }),
     Scenario::new("the-leaders-disk-stalls", |settings| {

@@ -4,16 +4,19 @@ use fastrand::Rng;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sequel {
-    /// All members are restored from a backup, and the run goes on with them. The backup is also converted as etcd's database.
+    /// All members are restored from a backup, and the run goes on with them. The backup is also
+    /// converted as etcd's database.
     Restore,
-    /// The stopped members' files are read, and converted to the format of release 0.1.0. Their next start converts them back.
+    /// The stopped members' files are read, and converted to the format of release 0.1.0. Their
+    /// next start converts them back.
     Downgrade,
     /// A second cluster copies the history of the run, while faults happen, and then takes over.
     Standby,
 }
 
 impl Sequel {
-    /// The sequel of `seed`, if it has one. It has a separate random sequence, so that it changes no other setting.
+    /// The sequel of `seed`, if it has one. It has a separate random sequence, so that it changes
+    /// no other setting.
     pub(super) fn of(seed: u64) -> Option<Self> {
         match Rng::with_seed(seed ^ 0x5e90_e100).u32(0..6) {
             0 => Some(Self::Restore),

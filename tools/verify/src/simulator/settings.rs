@@ -10,22 +10,21 @@ use super::violation::ClusterChecker;
 
 pub(super) const BLOCK: u32 = 4096;
 pub(super) const SEGMENT_BYTES_MIN: u32 = 16 * BLOCK;
-/// `--max-txn-ops`. The transactions of the load have so many puts.
+/// `--max-txn-ops`. The background load's transactions have up to this many puts.
 pub(super) const TXN_OPS: usize = 48;
 
-/// A run with more requests gets no load. The checkers hash all data every few entries, so it would take too long.
+/// A run with more requests gets no load. The checkers hash all data every few entries, so it would
+/// take too long.
 const REQUESTS_WITH_LOAD_MAX: u64 = 6000;
 
 /// Microseconds since the run began.
 pub type Time = u64;
 
-/// A millisecond.
 pub const MILLISECOND: Time = 1_000;
-/// A second.
 pub const SECOND: Time = 1_000_000;
 
-/// A bug that the simulator plants, to show that a seed finds it. The product's code does not know of these: each changes what
-/// goes through an interface.
+/// A bug that the simulator plants, to show that a seed finds it. The product's code does not know
+/// of these: each changes what goes through an interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Canary {
     /// Shortly before a loss of power, the disk reports writes as durable before they are.
@@ -50,11 +49,13 @@ pub enum Canary {
     ReadWithoutPermission,
     /// New data are published one pass after the reads that wait for them are resumed.
     RespondBeforePublish,
-    /// A member that has lost its log takes any member's snapshot, and votes before it has caught up.
+    /// A member that has lost its log takes any member's snapshot, and votes before it has caught
+    /// up.
     VoteTooEarly,
     /// A member that suspects a peer grants every request for its vote.
     VoteOnSuspicion,
-    /// A member that takes itself for the leader serves linearizable reads without asking a majority.
+    /// A member that takes itself for the leader serves linearizable reads without asking a
+    /// majority.
     ReadAtDeposedLeader,
 }
 
@@ -93,20 +94,19 @@ impl Canary {
 /// Delays and losses of messages.
 #[derive(Clone, Debug)]
 pub struct Links {
-    /// The shortest delay.
     pub delay_min: Time,
     /// The longest delay of a message that is not late.
     pub delay_max: Time,
-    /// Lost messages, of a thousand.
+    /// Lost messages per thousand.
     pub lost: u32,
-    /// Messages that arrive twice, the second time up to [`Links::late_max`] later; of a thousand.
+    /// Messages per thousand that arrive twice, the second time up to [`Links::late_max`] later.
     pub doubled: u32,
-    /// Messages that are delayed by up to [`Links::late_max`]; of a thousand.
+    /// Messages per thousand that are delayed by up to [`Links::late_max`].
     pub late: u32,
     pub late_max: Time,
     /// Whether messages may overtake each other.
     pub reorder: bool,
-    /// Responses to clients that are lost with their connection, of two hundred.
+    /// How many of 200 client responses are lost with their connection.
     pub lost_replies: u32,
 }
 
@@ -135,9 +135,10 @@ pub struct Faults {
     pub clog: u32,
     /// One disk is slow.
     pub slow: u32,
-    /// All disks stall for 10 to 30 ticks, as if the members shared one. Settings drawn from a seed never have it.
+    /// All disks stall for 10 to 30 ticks, as if the members shared one. Settings drawn from a seed
+    /// never have it.
     pub stall: u32,
-    /// The leader's disk stalls for 30 to 60 ticks, while those of the others work.
+    /// The leader's disk stalls for at least 30 ticks, while the other disks keep working.
     pub stall_leader: u32,
     /// One disk is full.
     pub full: u32,
@@ -159,15 +160,15 @@ pub struct Faults {
     pub transfer: u32,
     /// A member is replaced.
     pub replace: u32,
-    /// A defragmentation.
     pub defragment: u32,
     /// A process gets SIGTERM.
     pub stop: u32,
     /// Some members lose their connections to the leader, although it runs.
     pub suspect: u32,
-    /// A fault of the leader, after which all members with a sound machine must be led again in time.
+    /// A fault of the leader, after which all members with a sound machine must be led again in
+    /// time.
     pub outage: Option<Outage>,
-    /// Votes after which the voter is killed at once, of a hundred.
+    /// The percentage of votes after which the voter is killed immediately.
     pub votes: u32,
     /// Whether a lost process restarts within a millisecond.
     pub back_at_once: bool,
@@ -187,7 +188,6 @@ pub enum Outage {
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub seed: u64,
-    /// Number of members.
     pub members: u64,
     /// Heartbeat interval.
     pub tick: Time,
@@ -202,7 +202,7 @@ pub struct Settings {
     pub window_entries: usize,
     /// Requests in one entry.
     pub batch_max: usize,
-    /// Drift of the clocks, in millionths.
+    /// Clock drift in parts per million.
     pub drift: u32,
     /// Longest time between two polls of a job.
     pub disk_delay: Time,
@@ -220,7 +220,8 @@ pub struct Settings {
     pub links: Links,
     pub faults: Faults,
     pub canary: Option<Canary>,
-    /// Whether the settings were made for a planted bug. It stays true in the run that leaves the bug out.
+    /// Whether the settings were made for a planted bug. It stays true in the run that leaves the
+    /// bug out.
     pub is_for_canary: bool,
     pub space: Space,
     pub scale: Scale,
@@ -257,7 +258,8 @@ impl Space {
         }
     }
 
-    /// A quota that is used up now and then. It is larger than the data that remain after all keys were deleted and compacted.
+    /// A quota that is used up now and then. It is larger than the data that remain after all keys
+    /// were deleted and compacted.
     fn small(rng: &mut Rng) -> Self {
         let pages = rng.i64(24..50);
         Self {
@@ -275,18 +277,21 @@ impl Space {
 }
 
 impl Settings {
-    /// Work that a pass spends on applying entries. With the lower values, most entries take several passes.
+    /// Work that a pass spends on applying entries. With the lower values, most entries take
+    /// several passes.
     pub(super) fn apply_work(&self) -> usize {
         *pick(&mut Rng::with_seed(self.seed ^ 0x0051_1ce5), &[600, 3000, 4 << 20, 4 << 20])
     }
 
-    /// Memory of unwritten changes after which a checkpoint begins. With the lower value, members wait for their checkpoints.
+    /// Memory of unwritten changes after which a checkpoint begins. With the lower value, members
+    /// wait for their checkpoints.
     pub(super) fn heap_bytes(&self) -> u64 {
         let is_small = self.seed % 8 == 5 && self.faults.kill > 0 && !self.is_for_canary;
         if is_small { 16 << 10 } else { self.scale.bounds.heap_bytes }
     }
 
-    /// Entries after which a checkpoint is due. Files that decay are written often, so that they have data which are still read.
+    /// Entries after which a checkpoint is due. Files that decay are written often, so that they
+    /// have data which are still read.
     pub(super) fn entries_between_checkpoints(&self) -> u64 {
         if self.faults.decay > 0 {
             self.checkpoint_entries.min(30)
@@ -300,13 +305,13 @@ impl Settings {
         self.seed % 5 == 4 && self.faults.outage.is_none()
     }
 
-    /// A member's `--leader-priority`. They differ in a quarter of the runs with several kinds of faults.
+    /// A member's `--leader-priority`. They differ in a quarter of the runs with several kinds of
+    /// faults.
     pub(super) fn priority(&self, member: u64) -> u32 {
         let differ = self.seed % 4 == 3 && self.faults.kill > 0 && !self.is_for_canary;
         if differ { Rng::with_seed(self.seed ^ member << 32).u32(0..3) } else { 1 }
     }
 
-    /// The settings of `seed`.
     #[must_use]
     pub fn of(seed: u64, canary: Option<Canary>) -> Self {
         let mut rng = Rng::with_seed(seed ^ 0x5e77_1265);

@@ -1,5 +1,6 @@
-//! The shards of a member. Each is the product's [`Shard`](urd_api::shard::Shard), with the services of the API. They exchange
-//! messages with the member over a mesh whose channels are independent of each other.
+//! The shards of a member. Each is the product's [`Shard`](urd_api::shard::Shard), with the
+//! services of the API. They exchange messages with the member over a mesh whose channels are
+//! independent of each other.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -55,7 +56,8 @@ enum Requester {
     Nobody,
 }
 
-/// A shard, with its calls and its channel from the member. The channel to the member is in its host.
+/// A shard, with its calls and its channel from the member. The channel to the member is in its
+/// host.
 struct LinkedShard {
     shard: HostedShard,
     /// The calls that are under way.
@@ -279,7 +281,8 @@ impl Shards {
         }
     }
 
-    /// Messages of the shards that reach the member now. Each channel keeps its order, and some are late.
+    /// Messages of the shards that reach the member now. Each channel keeps its order, and some are
+    /// late.
     pub(super) fn deliver(&mut self, rng: &mut Rng) -> Vec<MemberEvent<MemoryDisk>> {
         self.run();
         let skips_read_index = self.skips_read_index();
@@ -388,7 +391,8 @@ impl Shards {
         self.results.replies.push((id, call.reply(&status, message)));
     }
 
-    /// Reports a read whose permission was checked. A response begins in the run that checks it, so `index` is that of its view.
+    /// Reports a read whose permission was checked. A response begins in the run that checks it, so
+    /// `index` is that of its view.
     fn judge_read(&mut self, user: &'static str, it: &RangeRequest, status: &Status, index: Index) {
         let of_permitted =
             [Status::OK, Rejected::Compacted.into(), Rejected::FutureRevision.into()];
@@ -400,7 +404,8 @@ impl Shards {
         }
     }
 
-    /// The member stops: each shard ends its streams, and reports once its calls have ended, or with `is_late` in any case.
+    /// The member stops: each shard ends its streams, and reports once its calls have ended, or
+    /// with `is_late` in any case.
     pub(super) fn drain(&mut self, is_late: bool) {
         for linked in self.shards.iter_mut().filter(|linked| !linked.has_drained) {
             if !linked.shard.is_draining() {

@@ -1,7 +1,8 @@
 //! Sites: rare decisions of the product's code, which a seed can make frequent.
 //!
-//! Each acts through an interface that the product has anyway: the options of the driver, the log, the store and the hub, and the
-//! behaviour of the world. All of it is allowed at any time, so the checkers make no exceptions.
+//! Each acts through an interface that the product has anyway: the options of the driver, the log,
+//! the store and the hub, and the behaviour of the world. All of it is allowed at any time, so the
+//! checkers make no exceptions.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -24,7 +25,8 @@ pub enum Site {
     NoWindow,
     /// A process uses the smallest segments.
     SmallSegments,
-    /// A process sends one entry in a message and few messages at once, and applies few entries at once.
+    /// A process sends one entry in a message and few messages at once, and applies few entries at
+    /// once.
     NarrowFlow,
     /// A process queues one response for a watcher at most.
     SmallOutbox,
@@ -55,7 +57,8 @@ const ALL: &[(Site, u32)] = &[
     (Site::Bytewise, 200),
 ];
 
-/// How often a site acts, of a thousand times that the code reaches it. A site without odds never acts.
+/// How often a site acts, of a thousand times that the code reaches it. A site without odds never
+/// acts.
 pub type Odds = BTreeMap<Site, u32>;
 
 /// How often each site has acted.

@@ -61,7 +61,8 @@ fn a_quota_is_used_up_and_space_is_freed() {
     assert!(space.iter().all(|count| *count > 0), "{space:?}");
 }
 
-/// Another leader would have to wait for the same disk, so an election would not help. All requests succeed in the end.
+/// Another leader would have to wait for the same disk, so an election would not help. All requests
+/// succeed in the end.
 #[test]
 fn a_stall_of_a_shared_disk_changes_no_leader_and_fails_no_request() {
     let scenario = scenarios::Scenario::find("a-disk-that-all-share-stalls").expect("it is there");
@@ -117,8 +118,8 @@ fn a_seed_gives_the_same_run_every_time() {
     assert_eq!(run(), run());
 }
 
-/// Searches all seeds below [`SEEDS`]. It begins with `first`, which found the bug when it was last looked up with `simulate
-/// --canary`. That only saves time.
+/// Searches all seeds below [`SEEDS`]. To save time it starts with `first`, which found the bug
+/// when it was last looked up with `simulate --canary`.
 fn finds(canary: Canary, first: u64) {
     planted::assert_found(canary, (first..SEEDS).chain(0..first));
 }

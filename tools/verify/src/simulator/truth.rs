@@ -1,5 +1,5 @@
-//! The events of every revision, as the first member has published them, and the data that every member must have at equal
-//! indexes.
+//! The events of every revision, as the first member has published them, and the data that every
+//! member must have at equal indexes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +35,8 @@ pub(super) struct ObservedHistory {
 }
 
 impl ObservedHistory {
-    /// A member has published a view. If its files `may_be_damaged`, unreadable data are skipped. The member is not notified.
+    /// A member has published a view. If its files `may_be_damaged`, unreadable data are skipped.
+    /// The member is not notified.
     pub(super) fn observe(
         &mut self,
         member: u64,
@@ -75,7 +76,8 @@ impl ObservedHistory {
         for_each_change(view, next..view.revision().next(), usize::MAX, |change| {
             let revision = change.revision().0;
             let found = match event(view, change, true) {
-                // The change itself is still in the heap, but the version before it may be in a file.
+                // The change itself is still in the heap, but the version before it may be in a
+                // file.
                 Err(_) if may_be_damaged => {
                     let known = self.events.iter().map(|(_, events)| events);
                     let earlier = known.chain(events.range(..revision).map(|(_, events)| events));

@@ -1,7 +1,9 @@
-//! HTTP requests about v2's keys, from a client beside each member, and a check that no acknowledged change is lost.
+//! HTTP requests about v2's keys, from a client beside each member, and a check that no
+//! acknowledged change is lost.
 //!
-//! The data of v2 are compared like those of v3 ([`truth`](super::truth)). Each process has a Unix clock that starts at the same
-//! time. The leader's clock decides which nodes expire. Members must have equal data although their clocks differ.
+//! The data of v2 are compared like those of v3 ([`truth`](super::truth)). Each process has a Unix
+//! clock that starts at the same time. The leader's clock decides which nodes expire. Members must
+//! have equal data although their clocks differ.
 
 pub(super) mod invalid;
 pub(super) mod reads;

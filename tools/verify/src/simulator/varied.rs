@@ -1,5 +1,6 @@
-//! Varied requests, with every field of every KV request: sorts, filters, compares of ranges and values, nested transactions,
-//! values that are stored compressed, and invalid requests. Clients send them in place of their own, so all checkers judge them.
+//! Varied requests, with every field of every KV request: sorts, filters, compares of ranges and
+//! values, nested transactions, values that are stored compressed, and invalid requests. Clients
+//! send them in place of their own, so all checkers judge them.
 
 use bytes::Bytes;
 use fastrand::Rng;
@@ -42,7 +43,8 @@ pub(super) struct VariedRequests {
     values: u64,
     /// The key and the value of the last put, for compares.
     last_put: (Bytes, Bytes),
-    /// The last call. Only one is under way: a batch with several might not fit into a segment of the log.
+    /// The last call. Only one is under way: a batch with several might not fit into a segment of
+    /// the log.
     pub(super) call: CallId,
 }
 
@@ -97,7 +99,8 @@ impl VariedRequests {
         format!("k{}", self.rng.u32(0..self.keys)).into()
     }
 
-    /// No end, another key, which may be a lower one, or the end of the clients' keys. One in `open_one_in` ranges has no end.
+    /// No end, another key, which may be a lower one, or the end of the clients' keys. One in
+    /// `open_one_in` ranges has no end.
     fn range_end(&mut self, open_one_in: u32) -> Bytes {
         if self.one_in(open_one_in) {
             return Bytes::from_static(b"\0");

@@ -1,7 +1,8 @@
-//! The program version that a member runs. Operators upgrade members, and downgrade them as long as that is possible.
+//! The program version that a member runs. Operators upgrade members, and downgrade them as long as
+//! that is possible.
 //!
-//! An older release would exit on an entry that it does not know. The simulator runs the same code for all versions, so it
-//! reports a violation if a member is sent such an entry.
+//! An older release would exit on an entry that it does not know. The simulator runs the same code
+//! for all versions, so it reports a violation if a member is sent such an entry.
 
 use fastrand::Rng;
 use urd_base::version::{FIRST, SUPPORTED_VERSIONS, Version};
@@ -22,7 +23,8 @@ impl ProgramVersions {
     }
 }
 
-/// Chooses the version with which a member starts. `is_raised`: its log or its store needs the newer one.
+/// Chooses the version with which a member starts. `is_raised`: its log or its store needs the
+/// newer one.
 pub(super) fn choose(id: u64, life: u64, is_raised: bool, seed: u64) -> Version {
     let mut rng = Rng::with_seed(seed ^ (id << 32) ^ life);
     match is_raised || rng.u32(0..3) == 0 {

@@ -4,9 +4,11 @@ use std::fmt;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterChecker {
-    /// The clients' requests are linearizable: no acknowledged write is lost, and no refused one is applied.
+    /// The clients' requests are linearizable: no acknowledged write is lost, and no refused one is
+    /// applied.
     Linearizability,
-    /// A client gets a response of the kind that it has requested. Invalid requests are refused, and hashes and probes are right.
+    /// A client gets a response of the kind that it has requested. Invalid requests are refused,
+    /// and hashes and probes are right.
     Responses,
     /// Watchers get their events in order, once, and by whole revisions.
     Watches,

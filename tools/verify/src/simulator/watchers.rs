@@ -1,4 +1,5 @@
-//! The watchers. Each has a stream at one member. When that member is gone, the watcher resumes at another one.
+//! The watchers. Each has a stream at one member. When that member is gone, the watcher resumes at
+//! another one.
 
 use bytes::Bytes;
 use fastrand::Rng;
@@ -25,7 +26,6 @@ struct Open {
     record: WatchRecord,
 }
 
-/// One watcher.
 #[derive(Debug)]
 pub(super) struct Watcher {
     user: &'static str,

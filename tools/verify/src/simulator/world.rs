@@ -1,4 +1,5 @@
-//! The member's world in the simulator: what the member wants is kept as [`Effects`] until the cluster acts on them.
+//! The member's world in the simulator: what the member wants is kept as [`Effects`] until the
+//! cluster acts on them.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +44,6 @@ use super::v2;
 /// Polls that a prefetch may take.
 const PREFETCH_POLLS: u64 = 20;
 
-/// A snapshot that a member has sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SentSnapshot {
     pub(super) from: u64,
@@ -135,7 +135,8 @@ pub(super) struct Peers {
     /// Versions of the members that have sent a message, and when each sent its last.
     versions: BTreeMap<u64, (Version, Instant)>,
     pub(super) disks: BTreeMap<MemberId, DirectoryId>,
-    /// When each peer has last responded to a ping. Without pings, as in the disasters, any message counts.
+    /// When each peer has last responded to a ping. Without pings, as in the disasters, any message
+    /// counts.
     pub(super) pongs: BTreeMap<u64, Instant>,
     /// The last report of each peer.
     pub(super) conditions: BTreeMap<u64, Condition>,
@@ -145,11 +146,12 @@ pub(super) struct Peers {
     pub(super) connected: Members,
     /// This member's last report.
     pub(super) own: Option<Condition>,
-    /// The verdict that this member has drawn from the cards of its peers.
+    /// What this member has concluded from its peers' handshake identities.
     pub(super) supersession: Option<Supersession>,
-    /// The peers whose cards have lately disagreed with this member's.
+    /// The peers whose handshake identities recently conflicted with this member's.
     pub(super) conflicts: BTreeSet<MemberId>,
-    /// This member's id and its real transport, if it has one. That then carries raft's messages, and knows the connections.
+    /// This member's id and its real transport, if it has one. That then carries raft's messages,
+    /// and knows the connections.
     pub(super) transport: Option<(MemberId, Rc<PeerTransport>)>,
 }
 
@@ -190,7 +192,7 @@ impl SimulatedWorld {
             watched_from: Cell::new(None),
             peers: RefCell::new(peers),
             receives: Cell::new(None),
-            // Responses to calls of an earlier process must not fit.
+            // Responses to an earlier process's calls must not match.
             calls: RefCell::new(Calls { next: seed, ..Calls::default() }),
             restarter,
         }
@@ -205,8 +207,9 @@ impl SimulatedWorld {
         self.publication.store(published, is_under_memory_pressure);
     }
 
-    /// The responses that leave for the shards now. With [`Canary::RespondBeforePublish`], those to writes wait for their view:
-    /// they would fail the shard's assertion before a checker sees a stale read.
+    /// The responses that leave for the shards now. With [`Canary::RespondBeforePublish`], those to
+    /// writes wait for their view: they would fail the shard's assertion before a checker sees a
+    /// stale read.
     pub(super) fn take_responses(&self) -> Vec<(usize, ShardResponse)> {
         if self.settings.canary != Some(Canary::RespondBeforePublish) {
             return self.responses.take();
@@ -219,7 +222,6 @@ impl SimulatedWorld {
         self.responses.borrow_mut().extract_if(.., is_due).collect()
     }
 
-    /// A pass begins.
     pub(super) fn begin_pass(&self) {
         if let Some(late) = self.late.take() {
             self.store(late);

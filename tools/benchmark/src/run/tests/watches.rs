@@ -1,4 +1,5 @@
-//! Runs with watchers against a server that loses or repeats events. The run must report every such error.
+//! Runs with watchers against a server that loses or repeats events. The run must report every such
+//! error.
 
 use super::*;
 use prost::Message;

@@ -1,11 +1,12 @@
-//! A cache of all objects, as in an API server: it lists them, then watches from the list's revision.
+//! A cache of all objects, as in an API server: it lists them, then watches from the list's
+//! revision.
 //!
-//! While it watches, it requests progress notifications, as API servers do for consistent reads from their caches. With
-//! `--survive-failover` a lost watch continues at another member after the last known revision. If that is compacted,
-//! the cache lists again.
+//! While it watches, it requests progress notifications, as API servers do for consistent reads
+//! from their caches. With `--survive-failover` a lost watch continues at another member after the
+//! last known revision. If that is compacted, the cache lists again.
 //!
-//! The cache checks that revisions ascend, that each event follows the known version of its object (so that a missing
-//! event is found at the next one), and that the cache equals a list in the end.
+//! The cache checks that revisions ascend, that each event follows the known version of its object
+//! (so that a missing event is found at the next one), and that the cache equals a list in the end.
 
 use super::plan::{Kubernetes, Listing};
 use crate::failover;
@@ -42,7 +43,6 @@ pub(super) struct Entry {
 
 pub(super) type Entries = BTreeMap<Bytes, Entry>;
 
-/// The Kubernetes objects in a simulated API server's watch cache, as of one revision.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
     entries: Entries,
@@ -55,13 +55,14 @@ pub(super) struct Cache {
     channel: Rc<Channel>,
     listing: Listing,
     contents: RefCell<Contents>,
-    /// The cache's watch ended with an error, which is already counted. The cache is no longer updated.
+    /// The cache's watch ended with an error, which is already counted. The cache is no longer
+    /// updated.
     has_failed: Cell<bool>,
 }
 
-/// Why a watch ended.
 enum WatchEnd {
-    /// The watch cannot resume, because its next revision is compacted. The cache must list all objects again.
+    /// The watch cannot resume, because its next revision is compacted. The cache must list all
+    /// objects again.
     Compacted,
     Lost(CallError),
     /// The server sent an invalid message, cancelled the watch, or ended the stream.
@@ -80,7 +81,8 @@ impl Entry {
 }
 
 impl Contents {
-    /// Applies a watch event to the cache. Fails if its revision is not newer, or if an earlier event of its object is missing.
+    /// Applies a watch event to the cache. Fails if its revision is not newer, or if an earlier
+    /// event of its object is missing.
     fn apply(&mut self, event: &Event) -> Result<(), String> {
         let pair = event.kv.as_ref().ok_or("an event without a key")?;
         let name = String::from_utf8_lossy(&pair.key);
@@ -95,7 +97,8 @@ impl Contents {
             false => self.entries.insert(pair.key.clone(), Entry::new(pair)),
         };
         let follows_cached = match cached {
-            // A delete event has no version, so check its `prev_kv` against the cache, unless a compaction has removed it.
+            // A delete event has no version, so check its `prev_kv` against the cache, unless a
+            // compaction has removed it.
             Some(cached) if is_delete => {
                 event.prev_kv.as_ref().is_none_or(|pair| pair.mod_revision == cached.modified)
             }
@@ -120,7 +123,6 @@ impl Contents {
         Ok(())
     }
 
-    /// Compares the cache with the result of a list. Fails with the first difference.
     fn compare(&self, listed: &Entries) -> Result<(), String> {
         let keys = self.entries.keys().chain(listed.keys());
         let differs = |key: &&Bytes| self.entries.get(*key) != listed.get(*key);
@@ -142,7 +144,8 @@ impl Cache {
         thread: &Rc<ScenarioThread>,
         cache_number: u64,
     ) -> Result<Rc<Cache>, String> {
-        // Odd-numbered caches prefer to list over RangeStream, as Kubernetes does since 1.37. The others follow `--list-stream`.
+        // Odd-numbered caches prefer to list over RangeStream, as Kubernetes does since 1.37. The
+        // others follow `--list-stream`.
         let listing = if cache_number % 2 == 1 { Listing::Stream } else { plan.listing() };
         let cache = Cache {
             plan: plan.clone(),
@@ -156,7 +159,6 @@ impl Cache {
         Ok(Rc::new(cache))
     }
 
-    /// Replaces the cache's contents by a new list of all objects.
     async fn reload(&self) -> Result<(), String> {
         let (entries, totals) =
             self.plan.list_all(&self.thread, &self.channel, self.listing).await?;
@@ -164,7 +166,8 @@ impl Cache {
         Ok(())
     }
 
-    /// Watches the objects and applies their events to the cache, until an error ends that. Returns the error.
+    /// Watches the objects and applies their events to the cache, until an error ends that. Returns
+    /// the error.
     pub(super) async fn keep_updated(&self) -> String {
         loop {
             let recovered = match self.watch_until_end().await {
@@ -186,7 +189,6 @@ impl Cache {
         }
     }
 
-    /// Watches the objects from the cache's revision on, and applies their events. Returns why the watch ended.
     async fn watch_until_end(&self) -> WatchEnd {
         let stream = self.channel.open(Method::Watch.path_index());
         let prefix = &self.plan.args.prefix;
@@ -214,7 +216,7 @@ impl Cache {
         receive.or(self.request_progress_periodically(&stream)).await
     }
 
-    /// Requests a progress notification at every `--progress-interval`. Never returns: the caller races it against the watch.
+    /// Never returns: the caller races it against the watch.
     async fn request_progress_periodically(&self, stream: &CallStream) -> WatchEnd {
         let interval = self.plan.args.progress_interval;
         if interval.is_zero() {
@@ -226,7 +228,8 @@ impl Cache {
         }
     }
 
-    /// The next watch response. With `--survive-failover`, switches to another member if even progress requests get no response.
+    /// The next watch response. With `--survive-failover`, switches to another member if even
+    /// progress requests get no response.
     async fn next_message(&self, stream: &CallStream) -> Result<StreamMessage, WatchEnd> {
         let message_or_end = async {
             match stream.next().await {
@@ -247,8 +250,6 @@ impl Cache {
         message_or_end.or(silence).await
     }
 
-    /// Applies a watch response to the cache, and records its measurements. `requested_at` is when the watch was requested. Fails
-    /// if the watch has ended, or an event is wrong.
     fn handle_response(
         &self,
         message: StreamMessage,
@@ -274,7 +275,8 @@ impl Cache {
             let revision = response.header.map_or(0, |header| header.revision);
             return contents.apply_progress(revision).map_err(WatchEnd::Invalid);
         }
-        // Count and time only the events of the measured writes, not those from creating the initial objects.
+        // Count and time only the events of the measured writes, not those from creating the
+        // initial objects.
         let first_measured_revision = self.plan.revision_before_load.load(Ordering::SeqCst) + 1;
         for event in &response.events {
             contents.apply(event).map_err(WatchEnd::Invalid)?;
@@ -286,7 +288,8 @@ impl Cache {
         Ok(())
     }
 
-    /// Waits until the cache reaches `revision`, and compares it with that revision's objects, `listed`. Writes must be over.
+    /// Waits until the cache reaches `revision`, and compares it with that revision's objects,
+    /// `listed`. Writes must be over.
     pub(super) async fn check(&self, listed: &Entries, revision: i64) -> Result<(), String> {
         let timeout = self.plan.args.watching.event_timeout;
         let caught_up = async {
@@ -296,7 +299,7 @@ impl Cache {
             Ok(())
         };
         with_timeout(timeout, "a cache's progress to the last revision", caught_up).await?;
-        // Do not compare the cache with the listed objects if its watch has failed: that error is already counted.
+        // A failed watch has already been counted as an error.
         if self.has_failed.get() { Ok(()) } else { self.contents.borrow().compare(listed) }
     }
 }
@@ -306,7 +309,6 @@ fn send(stream: &CallStream, request: RequestUnion) {
 }
 
 impl Kubernetes {
-    /// Lists all objects over `channel`. Returns them by key, without values, with the list's revision and counts.
     pub(super) async fn list_all(
         &self,
         thread: &ScenarioThread,

@@ -1,7 +1,8 @@
 //! The compaction that API servers do every five minutes.
 //!
-//! API servers agree by a transaction on one key. Its version counts compactions. The server that increases it
-//! compacts, up to the revision of one interval ago, so clients have an interval to finish their reads.
+//! API servers agree by a transaction on one key. Its version counts compactions. The server that
+//! increases it compacts, up to the revision of one interval ago, so clients have an interval to
+//! finish their reads.
 
 use super::plan::Kubernetes;
 use crate::scenarios::messages::{first_pair_of_range, get, put, put_op, range_op, version_equals};
@@ -38,8 +39,6 @@ pub(super) async fn compact_periodically(
     }
 }
 
-/// One round of an API server's compactor. API servers compete by a transaction that increases the version of `compact_rev_key`.
-/// The winner compacts up to the revision of its `previous` round. Returns the state for the next round.
 async fn compact_round(
     thread: &ScenarioThread,
     client: &LoadClient,
@@ -55,7 +54,7 @@ async fn compact_round(
         thread.call(&client.channel, Method::Txn, &transaction).await?;
     let current_revision = response.header.map_or(0, |header| header.revision);
     if !response.succeeded {
-        // The key has another version than expected, so do not compact. Use that version in the next round.
+        // Another API server won this round. Use the key's current version in the next one.
         let read = response.responses.first().ok_or("the failure branch read nothing")?;
         let version = first_pair_of_range(read)?.map_or(0, |pair| pair.version);
         return Ok(LastRound { version, revision: current_revision });
@@ -66,7 +65,8 @@ async fn compact_round(
         let compacted: Result<(CompactionResponse, _), _> =
             thread.call(&client.channel, Method::Compact, &request).await;
         match compacted {
-            // After a failover, "compacted" counts as success: the first attempt compacted, and its response was lost.
+            // After a failover, "compacted" counts as success: the first attempt compacted, and its
+            // response was lost.
             Err(error) if thread.survives_failover() && Kubernetes::is_compacted(&error) => {}
             compacted => drop(compacted?),
         }

@@ -1,7 +1,8 @@
-//! Made-up objects in the forms in which API servers store them: Pods as protobuf, custom resources as JSON.
+//! Made-up objects in the forms in which API servers store them: Pods as protobuf, custom resources
+//! as JSON.
 //!
-//! Names, ids, images, environment, times and addresses are drawn; the rest is what all objects of a kind have in common. So
-//! they can be compressed about as well as the objects of a real cluster.
+//! Names, ids, images, environment, times and addresses are drawn; the rest is what all objects of
+//! a kind have in common. So they can be compressed about as well as the objects of a real cluster.
 
 use prost::encoding::encode_varint;
 use serde_json::{Map, Value, json};
@@ -9,9 +10,9 @@ use std::fmt::Write;
 
 use crate::generate::{scale_below, seeded_random};
 
-/// The magic bytes with which Kubernetes' API servers begin each object that they store as protobuf.
+/// The magic bytes with which Kubernetes' API servers begin each object that they store as
+/// protobuf.
 const PROTOBUF_PREFIX: &[u8] = b"k8s\0";
-/// The earliest timestamp in generated objects, in seconds of Unix time.
 const EARLIEST_UNIX_SECONDS: u64 = 1_700_000_000;
 
 const SYLLABLES: [&str; 24] = [
@@ -80,7 +81,6 @@ impl Random {
     }
 }
 
-/// The random properties of one container in a generated Pod or custom resource.
 struct Container {
     name: String,
     image: String,
@@ -91,7 +91,6 @@ struct Container {
 }
 
 impl Container {
-    /// A container with a random name, image and port, 5 to 16 environment variables, and up to 3 mounts.
     fn new(random: &mut Random) -> Container {
         let name = format!("{}-{}", random.word(), random.word());
         let major = random.below(9);
@@ -107,8 +106,8 @@ impl Container {
         Container { name, image, port: 8000 + random.below(2000), env, mounts }
     }
 
-    /// The container's entry in Kubernetes' `managedFields`, in the form of `fieldsV1`: "f:" names a field, "k:" the key of a
-    /// list's element, and "." the enclosing element itself.
+    /// The container's entry in Kubernetes' `managedFields`, in the form of `fieldsV1`: "f:" names
+    /// a field, "k:" the key of a list's element, and "." the enclosing element itself.
     fn managed_fields(&self) -> Value {
         let probe = json!({
             ".": {}, "f:failureThreshold": {},
@@ -133,8 +132,8 @@ impl Container {
     }
 }
 
-/// Kubernetes' `managedFields` (`fieldsV1`) of a list. Each of `names` is an element's value of the field `key`, and all elements
-/// have the same `fields`.
+/// Kubernetes' `managedFields` (`fieldsV1`) of a list. Each of `names` is an element's value of the
+/// field `key`, and all elements have the same `fields`.
 fn managed_list_fields<'a>(
     key: &str,
     names: impl Iterator<Item = &'a String>,
@@ -145,7 +144,8 @@ fn managed_list_fields<'a>(
     Value::Object(list.collect())
 }
 
-/// Kubernetes' `managedFields` (`fieldsV1`) of the labels and the spec of an object with these `containers`.
+/// Kubernetes' `managedFields` (`fieldsV1`) of the labels and the spec of an object with these
+/// `containers`.
 fn managed_fields_of(containers: &[Container]) -> Value {
     let key = |container: &Container| format!("k:{{\"name\":\"{}\"}}", container.name);
     let fields = containers
@@ -158,7 +158,8 @@ fn managed_fields_of(containers: &[Container]) -> Value {
     })
 }
 
-/// Generates a Pod (even `number`) or a custom resource (odd) of at least `bytes_min` bytes. Equal arguments give equal bytes.
+/// Generates a Pod (even `number`) or a custom resource (odd) of at least `bytes_min` bytes. Equal
+/// arguments give equal bytes.
 pub(super) fn object(seed: u64, number: u64, bytes_min: usize) -> Vec<u8> {
     let make = if number.is_multiple_of(2) { pod } else { custom_resource };
     // Begin with one container for each 4 KiB, and add more until the object is large enough.
@@ -261,7 +262,8 @@ impl Message {
     }
 }
 
-/// A random Pod in protobuf, as an API server stores it. The field numbers are those of `k8s.io.api.core.v1.Pod`.
+/// A random Pod in protobuf, as an API server stores it. The field numbers are those of
+/// `k8s.io.api.core.v1.Pod`.
 fn pod(random: &mut Random, container_count: u64) -> Vec<u8> {
     let containers: Vec<_> = (0..container_count).map(|_| Container::new(random)).collect();
     let pod = Message::default()
@@ -274,7 +276,8 @@ fn pod(random: &mut Random, container_count: u64) -> Vec<u8> {
     [PROTOBUF_PREFIX, &envelope.encoded].concat()
 }
 
-/// The `ObjectMeta` of a random Pod of a ReplicaSet, in protobuf. The numbers are Kubernetes' field numbers.
+/// The `ObjectMeta` of a random Pod of a ReplicaSet, in protobuf. The numbers are Kubernetes' field
+/// numbers.
 fn pod_metadata(random: &mut Random, containers: &[Container]) -> Message {
     let app = random.word();
     let template_hash = random.hex(10);
@@ -295,7 +298,8 @@ fn pod_metadata(random: &mut Random, containers: &[Container]) -> Message {
             .expect("a String takes any text");
     }
     status_fields.push_str("},\"f:containerStatuses\":{},\"f:hostIP\":{},\"f:phase\":{},\"f:podIP\":{},\"f:startTime\":{}}}");
-    // 1 name, 2 generateName, 3 namespace, 5 uid, 8 creationTimestamp, 11 labels, 13 ownerReferences, 17 managedFields.
+    // 1 name, 2 generateName, 3 namespace, 5 uid, 8 creationTimestamp, 11 labels, 13
+    // ownerReferences, 17 managedFields.
     Message::default()
         .text(1, &format!("{app}-{template_hash}-{}", random.hex(5)))
         .text(2, &format!("{app}-{template_hash}-"))
@@ -315,8 +319,8 @@ fn pod_metadata(random: &mut Random, containers: &[Container]) -> Message {
         .message(17, managed_fields_entry("kubelet", &status_fields))
 }
 
-/// A random `PodSpec` in protobuf. Its fields: 1 volumes, 2 containers, 3 restartPolicy, 4 terminationGracePeriodSeconds,
-/// 6 dnsPolicy, 8 serviceAccountName, 10 nodeName.
+/// A random `PodSpec` in protobuf. Its fields: 1 volumes, 2 containers, 3 restartPolicy, 4
+/// terminationGracePeriodSeconds, 6 dnsPolicy, 8 serviceAccountName, 10 nodeName.
 fn pod_spec(random: &mut Random, containers: &[Container]) -> Message {
     let volume = format!("kube-api-access-{}", random.hex(5));
     let mut spec = Message::default().message(1, Message::default().text(1, &volume));
@@ -330,11 +334,10 @@ fn pod_spec(random: &mut Random, containers: &[Container]) -> Message {
         .text(10, &random.word())
 }
 
-/// A Pod's `Container` in protobuf, which mounts the service account's `volume`. Its fields: 1 name, 2 image, 6 ports, 7 env,
-/// 8 resources, 9 volumeMounts, 10 livenessProbe, 11 readinessProbe, 13 terminationMessagePath, 14 imagePullPolicy,
-/// 15 securityContext, 20 terminationMessagePolicy.
+/// A Pod's `Container` in protobuf, which mounts the service account's `volume`. Its fields: 1
+/// name, 2 image, 6 ports, 7 env, 8 resources, 9 volumeMounts, 10 livenessProbe, 11 readinessProbe,
+/// 13 terminationMessagePath, 14 imagePullPolicy, 15 securityContext, 20 terminationMessagePolicy.
 fn container_spec(container: &Container, volume: &str) -> Message {
-    // A message whose field 1 is `text`.
     let message_with = |text| Message::default().text(1, text);
     // ContainerPort: 1 name, 2 hostPort, 3 containerPort, 4 protocol, 5 hostIP.
     let port =
@@ -361,12 +364,14 @@ fn container_spec(container: &Container, volume: &str) -> Message {
         // HTTPGetAction: 1 path, 2 port (an IntOrString), 3 host, 4 scheme.
         let port = Message::default().number(1, 0).number(2, container.port).text(3, "");
         let get = message_with("/healthz").message(2, port).text(3, "").text(4, "HTTP");
-        // Probe: 1 handler, 2 initialDelaySeconds, 3 timeoutSeconds, 4 periodSeconds, 5 successThreshold, 6 failureThreshold.
+        // Probe: 1 handler, 2 initialDelaySeconds, 3 timeoutSeconds, 4 periodSeconds, 5
+        // successThreshold, 6 failureThreshold.
         let probe = Message::default().message(1, Message::default().message(2, get));
         let probe = probe.number(2, 5).number(3, 1).number(4, 10).number(5, 1).number(6, 3);
         spec = spec.message(field, probe);
     }
-    // SecurityContext: 1 capabilities (2 drop), 5 runAsNonRoot, 6 readOnlyRootFilesystem, 7 allowPrivilegeEscalation.
+    // SecurityContext: 1 capabilities (2 drop), 5 runAsNonRoot, 6 readOnlyRootFilesystem, 7
+    // allowPrivilegeEscalation.
     let capabilities = Message::default().text(2, "ALL");
     let security =
         Message::default().message(1, capabilities).number(5, 1).number(6, 1).number(7, 0);
@@ -376,8 +381,8 @@ fn container_spec(container: &Container, volume: &str) -> Message {
         .text(20, "File")
 }
 
-/// The `PodStatus` of a running Pod in protobuf. Its fields: 1 phase, 2 conditions, 5 hostIP, 6 podIP, 7 startTime,
-/// 8 containerStatuses, 9 qosClass.
+/// The `PodStatus` of a running Pod in protobuf. Its fields: 1 phase, 2 conditions, 5 hostIP, 6
+/// podIP, 7 startTime, 8 containerStatuses, 9 qosClass.
 fn pod_status(random: &mut Random, containers: &[Container]) -> Message {
     let mut status = Message::default().text(1, "Running");
     for kind in ["Initialized", "Ready", "ContainersReady", "PodScheduled"] {
@@ -388,7 +393,8 @@ fn pod_status(random: &mut Random, containers: &[Container]) -> Message {
     status =
         status.text(5, &random.ip_address()).text(6, &random.ip_address()).time(7, random.time());
     for container in containers {
-        // ContainerStatus: 1 name, 2 state, 4 ready, 5 restartCount, 6 image, 7 imageID, 8 containerID.
+        // ContainerStatus: 1 name, 2 state, 4 ready, 5 restartCount, 6 image, 7 imageID, 8
+        // containerID.
         let running = Message::default().message(2, Message::default().time(1, random.time()));
         let container_status =
             Message::default().text(1, &container.name).message(2, running).number(4, 1);

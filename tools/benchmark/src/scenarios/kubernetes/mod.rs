@@ -1,18 +1,18 @@
 //! `kubernetes`: a mix of the calls of Kubernetes' API servers, and their [caches](cache).
 //!
-//! | kind | calls |
-//! |---|---|
-//! | `create` | Txn: if the key does not exist, put; else get |
-//! | `update`, `delete` | Txn: if the mod revision is the known one, put or delete; else get |
-//! | `get` | Range of one key |
-//! | `list` | Ranges of the prefix in pages at the first one's revision (or RangeStream). If that revision is compacted meanwhile, one Range |
-//! | `record` | an Event object: Txn as `create`, with a shared lease of about an hour |
-//! | `lease-grant` | the leases of Event objects |
-//! | `event` | events of the caches' watches, with previous pairs and progress notifications |
+//! - `create`: Txn: if the key does not exist, put; else get.
+//! - `update`, `delete`: Txn: if the mod revision is the known one, put or delete; else get.
+//! - `get`: Range of one key.
+//! - `list`: Ranges of the prefix in pages at the first one's revision (or RangeStream). If that
+//!   revision is compacted meanwhile, one Range.
+//! - `record`: an Event object: Txn as `create`, with a shared lease of about an hour.
+//! - `lease-grant`: the leases of Event objects.
+//! - `event`: events of the caches' watches, with previous pairs and progress notifications.
 //!
-//! All objects are created before the clock starts. Each belongs to one thread, and only one client works on it at a
-//! time. So conditions fail only as often as `--conflict-percent` says: the update first has an outdated revision, is
-//! refused, and is retried with the revision from the failure branch. That counts as a conflict, not as an error.
+//! All objects are created before the clock starts. Each belongs to one thread, and only one client
+//! works on it at a time. So conditions fail only as often as `--conflict-percent` says: the update
+//! first has an outdated revision, is refused, and is retried with the revision from the failure
+//! branch. That counts as a conflict, not as an error.
 //!
 //! In the end a list must equal the caches and all acknowledged writes.
 
@@ -49,15 +49,16 @@ use urd_proto::etcdserverpb::{
 };
 use urd_tools::runtime::{self, Timer};
 
-/// TTL of the leases of Event objects: an hour, plus the time during which new objects share a lease.
+/// TTL of the leases of Event objects: an hour, plus the time during which new objects share a
+/// lease.
 const LEASE_TTL_SECONDS: i64 = 60 * 60 + LEASE_SHARED_FOR.as_secs() as i64;
 const LEASE_SHARED_FOR: Duration = Duration::from_secs(60);
 /// Maximum number of Event objects that share a lease.
 const LEASE_OBJECTS_MAX: u64 = 1000;
-/// Maximum number of attempts at one conditional write. The second should succeed, as each object has one writer at a time.
+/// Maximum number of attempts at one conditional write. The second should succeed, as each object
+/// has one writer at a time.
 const ATTEMPTS_MAX: usize = 10;
 
-/// A write to an object.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Change {
     Put,
@@ -97,7 +98,8 @@ impl Lease {
     }
 }
 
-/// A transaction that runs `operation` if the mod revision of `key` is `revision`, and else reads the key.
+/// A transaction that runs `operation` if the mod revision of `key` is `revision`, and else reads
+/// the key.
 fn optimistic_txn(key: Bytes, revision: i64, operation: RequestOp) -> TxnRequest {
     TxnRequest {
         compare: vec![mod_revision_equals(key.clone(), revision)],
@@ -107,7 +109,6 @@ fn optimistic_txn(key: Bytes, revision: i64, operation: RequestOp) -> TxnRequest
 }
 
 impl KubernetesThread {
-    /// Runs `transaction`. Returns its outcome and the time of the response.
     async fn transact(
         &self,
         client: &LoadClient,
@@ -128,8 +129,9 @@ impl KubernetesThread {
         Ok((TxnOutcome::Conflict { mod_revision }, at))
     }
 
-    /// Puts or deletes `object` if its key has `expected_revision` (0: does not exist), and sets the object's new revision. After
-    /// a conflict, retries with the key's current revision. Returns the time of the response.
+    /// Puts or deletes `object` if its key has `expected_revision` (0: does not exist), and sets
+    /// the object's new revision. After a conflict, retries with the key's current revision.
+    /// Returns the time of the response.
     async fn write_object(
         &self,
         client: &LoadClient,
@@ -161,7 +163,8 @@ impl KubernetesThread {
                     self.plan.last_write_revision.fetch_max(new_revision, Ordering::SeqCst);
                     return Ok(at);
                 }
-                // With `--survive-failover`, a missing object counts as deleted by an attempt whose response was lost.
+                // With `--survive-failover`, a missing object counts as deleted by an attempt whose
+                // response was lost.
                 TxnOutcome::Conflict { mod_revision: 0 } if change == Change::Delete => {
                     return Ok(at);
                 }
@@ -185,13 +188,15 @@ impl KubernetesThread {
         }
     }
 
-    /// Runs the operation that the mix assigns to `request`. Returns its name in the report, and the time of its response.
+    /// Runs the operation that the mix assigns to `request`. Returns its name in the report, and
+    /// the time of its response.
     async fn run_operation(
         &self,
         client: &LoadClient,
         request: ScheduledRequest,
     ) -> (&'static str, Result<Instant, String>) {
-        // Invert the seed, so that the choice of the object is independent of the choice of the operation.
+        // Invert the seed, so that the choice of the object is independent of the choice of the
+        // operation.
         let random = seeded_random(!self.plan.seed, request.number);
         let operation =
             self.objects.borrow().feasible_operation(self.plan.operation(request.number));
@@ -206,7 +211,8 @@ impl KubernetesThread {
         (operation.kind(), outcome)
     }
 
-    /// Records when the last write of `object` was acknowledged, so that the caches can measure the delay of its event.
+    /// Records when the last write of `object` was acknowledged, so that the caches can measure the
+    /// delay of its event.
     fn record_write(&self, object: &Object, at: Instant) {
         let at_ns = self.thread.schedule.ns_since_start(at);
         self.plan.writes.record_acknowledged(0, object.revision, at_ns);
@@ -217,8 +223,7 @@ impl KubernetesThread {
         self.put_object(client, object, 0).await
     }
 
-    /// Puts a new value of a random existing object. For `--conflict-percent` of the updates, the first attempt expects an
-    /// outdated revision, to cause a conflict. Returns the time of the response.
+    /// For `--conflict-percent` of the updates, the first attempt expects an outdated revision.
     async fn update(&self, client: &LoadClient, random: u64) -> Result<Instant, String> {
         let object = self.objects.borrow_mut().take_existing(random);
         let is_outdated = random % 100 < self.plan.args.conflict_percent;
@@ -226,8 +231,7 @@ impl KubernetesThread {
         self.put_object(client, object, expected_revision).await
     }
 
-    /// Puts a new value of `object`, whose key should have `expected_revision`. Then returns the object to the thread's pool,
-    /// from which the caller has taken it. Returns the time of the response.
+    /// Writes `object`, and returns it to the pool from which the caller took it.
     async fn put_object(
         &self,
         client: &LoadClient,
@@ -238,12 +242,13 @@ impl KubernetesThread {
         if let Ok(at) = stored {
             self.record_write(&object, at);
         }
-        // Treat the object as existing even after an error: its creation may have been applied nevertheless.
+        // Treat the object as existing even after an error: its creation may have been applied
+        // nevertheless.
         self.objects.borrow_mut().return_existing(object);
         stored
     }
 
-    /// Deletes a random existing object, whose number a later creation reuses. After an error the object counts as existing.
+    /// After an error, the object counts as existing.
     async fn delete(&self, client: &LoadClient, random: u64) -> Result<Instant, String> {
         let mut object = self.objects.borrow_mut().take_existing(random);
         let revision = object.revision;
@@ -258,7 +263,6 @@ impl KubernetesThread {
         deleted
     }
 
-    /// Reads a random existing object. Returns the time of the response.
     async fn get(&self, client: &LoadClient, random: u64) -> Result<Instant, String> {
         let number = self.objects.borrow().pick_existing_number(random);
         let request = RangeRequest { limit: 1, ..get(self.plan.key(number)) };
@@ -267,7 +271,7 @@ impl KubernetesThread {
         Ok(at)
     }
 
-    /// Lists all objects, and only counts them. Returns the time of the last response.
+    /// Only counts the objects.
     async fn list(&self, client: &LoadClient) -> Result<Instant, String> {
         let listing = self.plan.listing();
         let ((), totals) =
@@ -277,7 +281,6 @@ impl KubernetesThread {
         Ok(totals.finished_at)
     }
 
-    /// Creates a Kubernetes Event object. Returns the time of the response.
     async fn create_event_object(
         &self,
         client: &LoadClient,
@@ -287,17 +290,16 @@ impl KubernetesThread {
         let name = format!("{}{:x}.{number:x}", self.plan.args.event_prefix, self.plan.run_id);
         let key = Bytes::from(name);
         let put = PutRequest { lease, ..put(key.clone(), self.plan.values.event_value(number)) };
-        // Put only if the key does not exist (mod revision 0).
         match self.transact(client, &optimistic_txn(key, 0, put_op(put))).await? {
             (TxnOutcome::Conflict { .. }, _) if !self.thread.survives_failover() => {
                 Err("an Event object of this run exists already".into())
             }
-            // With `--survive-failover`, an existing Event object counts as created by an attempt whose response was lost.
+            // With `--survive-failover`, an existing Event object counts as created by an attempt
+            // whose response was lost.
             (_, at) => Ok(at),
         }
     }
 
-    /// The lease id for a new Kubernetes Event object. Grants a new lease once the shared one is full or a minute old.
     async fn lease_for_event(&self, client: &LoadClient) -> Result<i64, String> {
         let lease = match self.event_lease.get().filter(Lease::is_reusable) {
             Some(lease) => lease,
@@ -311,7 +313,8 @@ impl KubernetesThread {
         Ok(lease.id)
     }
 
-    /// Lists all objects after the last write, and compares them with the watch caches and with this thread's writes.
+    /// Lists all objects after the last write, and compares them with the watch caches and with
+    /// this thread's writes.
     async fn check_final_state(&self, caches: &[Rc<Cache>]) -> Result<(), String> {
         while !self.plan.writes.all_writers_finished() {
             Timer::new(POLL_INTERVAL).await;
@@ -319,7 +322,8 @@ impl KubernetesThread {
         let channel = self.thread.channel(0);
         let listing = self.plan.listing();
         let (listed, totals) = self.plan.list_all(&self.thread, &channel, listing).await?;
-        // The revision that the watch caches must reach: the final list's, or without progress notifications the last write's.
+        // The revision that the watch caches must reach: the final list's, or without progress
+        // notifications the last write's.
         let final_revision = match self.plan.args.progress_interval.is_zero() {
             true => self.plan.last_write_revision.load(Ordering::SeqCst),
             false => totals.revision,
@@ -327,7 +331,7 @@ impl KubernetesThread {
         for cache in caches {
             cache.check(&listed, final_revision).await?;
         }
-        // Skip the check of the writes if any request failed: it is unknown whether a failed write was applied.
+        // A failed write may or may not have been applied, so the writes cannot be checked.
         if !self.thread.measurements.borrow().error_counts.is_empty() {
             return Ok(());
         }
@@ -336,7 +340,8 @@ impl KubernetesThread {
             .check(|number| listed.get(&self.plan.key(number)).map_or(0, |entry| entry.modified))
     }
 
-    /// Starts the background tasks that update the watch caches and compact periodically. Each ends at its first error.
+    /// Starts the background tasks that update the watch caches and compact periodically. Each ends
+    /// at its first error.
     fn spawn_background_tasks(&self, caches: &[Rc<Cache>]) -> Vec<runtime::Task<()>> {
         let spawn_cache_updater = |cache: &Rc<Cache>| {
             let thread = self.thread.clone();
@@ -360,12 +365,10 @@ impl KubernetesThread {
 }
 
 impl Scenario for Kubernetes {
-    /// Creates this thread's objects and watch caches, runs the mix of operations, and then checks caches and writes against a
-    /// list.
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             self.writes.register_writer();
-            // Divide the Kubernetes objects among the threads that have a client. There may be fewer clients than threads.
+            // There may be fewer clients than threads.
             let threads_with_clients = thread.thread_count.min(self.clients) as u64;
             let kubernetes_thread = Rc::new(KubernetesThread {
                 plan: self.clone(),
@@ -383,7 +386,8 @@ impl Scenario for Kubernetes {
             for nth in thread.own_indexes(self.args.watchers) {
                 caches.push(Cache::open(&self, &thread, nth).await?);
             }
-            // Reset the counters, so that the preparation's conflicts with objects of earlier runs are not reported.
+            // Reset the counters, so that the preparation's conflicts with objects of earlier runs
+            // are not reported.
             thread.measurements.borrow_mut().counters.clear();
             thread.begin_load()?;
             let background_tasks = kubernetes_thread.spawn_background_tasks(&caches);

@@ -1,18 +1,19 @@
-//! The objects of one thread. An operation takes an object out and returns it with its new revision.
+//! The objects of one thread. An operation takes an object out and returns it with its new
+//! revision.
 
 use super::plan::Operation;
 
-/// A simulated Kubernetes object: its number, and its key's mod revision (0 if the key does not exist).
+/// `revision` is the key's mod revision, or 0 if the key does not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Object {
     pub(super) number: u64,
     pub(super) revision: i64,
 }
 
-/// The simulated Kubernetes objects that one thread owns: every `number_step`th object number, so that threads share none.
+/// A thread owns every `number_step`th object number, so threads share no objects.
 pub(super) struct Objects {
     existing: Vec<Object>,
-    /// The numbers of deleted Kubernetes objects, which later creations reuse.
+    /// Later creations reuse these.
     deleted_numbers: Vec<u64>,
     /// The lowest object number of this thread that was never used.
     next_number: u64,
@@ -29,7 +30,7 @@ impl Objects {
         }
     }
 
-    /// Returns `wanted`, or `Create` if `wanted` needs an existing Kubernetes object and this thread has no idle one.
+    /// Falls back to `Create` if `wanted` needs an existing object and none is idle.
     pub(super) fn feasible_operation(&self, wanted: Operation) -> Operation {
         let needs_existing_object =
             matches!(wanted, Operation::Update | Operation::Delete | Operation::Get);
@@ -39,14 +40,13 @@ impl Objects {
     /// Takes an object for a client to create: a deleted one, or else one with a new number.
     pub(super) fn take_for_creation(&mut self) -> Object {
         let number = self.deleted_numbers.pop().unwrap_or_else(|| {
-            // Threads interleave their numbers, so this thread's next one is `number_step` higher.
             self.next_number += self.number_step;
             self.next_number - self.number_step
         });
         Object { number, revision: 0 }
     }
 
-    /// Takes the next Kubernetes object to create as the benchmark's initial data. `None` once the object numbers reach `end`.
+    /// Takes the next object of the initial data. `None` once the numbers reach `end`.
     pub(super) fn take_initial_below(&mut self, end: u64) -> Option<Object> {
         if self.next_number >= end {
             return None;
@@ -54,19 +54,19 @@ impl Objects {
         Some(self.take_for_creation())
     }
 
-    /// Takes a random existing Kubernetes object out of the pool, for one operation's exclusive use. Panics if there is none.
+    /// Takes a random object for exclusive use. Panics if there is none.
     pub(super) fn take_existing(&mut self, random: u64) -> Object {
         let nth = random % self.existing.len() as u64;
         self.existing.swap_remove(nth as usize)
     }
 
-    /// Picks a random existing Kubernetes object without reserving it, and returns its number. Panics if there is none.
+    /// Picks a random object without reserving it. Panics if there is none.
     pub(super) fn pick_existing_number(&self, random: u64) -> u64 {
         self.existing[(random % self.existing.len() as u64) as usize].number
     }
 
-    /// Checks that each object's last acknowledged revision is the one that `mod_revision_of` returns for its number (0 if
-    /// deleted).
+    /// Checks that each object's last acknowledged revision is the one that `mod_revision_of`
+    /// returns for its number (0 if deleted).
     pub(super) fn check(&self, mod_revision_of: impl Fn(u64) -> i64) -> Result<(), String> {
         let deleted = self.deleted_numbers.iter().map(|&number| Object { number, revision: 0 });
         for Object { number, revision } in self.existing.iter().copied().chain(deleted) {
@@ -80,12 +80,10 @@ impl Objects {
         Ok(())
     }
 
-    /// Returns an object to the pool after an operation, as one that exists.
     pub(super) fn return_existing(&mut self, object: Object) {
         self.existing.push(object);
     }
 
-    /// Returns a deleted object to the pool, so that a later creation reuses its number.
     pub(super) fn return_deleted(&mut self, object: Object) {
         self.deleted_numbers.push(object.number);
     }

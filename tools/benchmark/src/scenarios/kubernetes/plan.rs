@@ -1,4 +1,5 @@
-//! The plan that all threads share: the flags, the operation of each request, and how objects are listed.
+//! The plan that all threads share: the flags, the operation of each request, and how objects are
+//! listed.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
@@ -39,7 +40,8 @@ pub(crate) struct KubernetesArgs {
     /// Relative share of requests that list all objects
     #[arg(long, default_value_t = 1)]
     list_weight: u32,
-    /// Relative share of requests that create an Event object, which has a lease; with 0 no lease is granted
+    /// Relative share of requests that create an Event object, which has a lease; with 0 no lease
+    /// is granted
     #[arg(long, default_value_t = 10)]
     event_weight: u32,
     /// Percentage of updates whose first attempt uses an outdated revision, to simulate a conflict
@@ -51,27 +53,31 @@ pub(crate) struct KubernetesArgs {
     /// Bytes of an object. By default 1 to 20 KB, mostly small
     #[arg(long)]
     val_size: Option<u32>,
-    /// Key prefix of the objects. Real Kubernetes API servers do not read keys under the default prefix
+    /// Key prefix of the objects. Real Kubernetes API servers do not read keys under the default
+    /// prefix
     #[arg(long, default_value = "/registry/benchmark/pods/")]
     pub(super) prefix: String,
     /// Prefix of the Event objects
     #[arg(long, default_value = "/registry/benchmark/events/")]
     pub(super) event_prefix: String,
-    /// Number of simulated API server caches that list and watch --prefix, each over its own connection
+    /// Number of simulated API server caches that list and watch --prefix, each over its own
+    /// connection
     #[arg(long, default_value_t = 3)]
     pub(super) watchers: u64,
-    /// How often each of the --watchers requests a progress notification; 0 for never. etcd before 3.4.25 and 3.5.8 may send one
-    /// before events that it covers, which the benchmark treats as an error
+    /// How often each of the --watchers requests a progress notification; 0 for never. etcd before
+    /// 3.4.25 and 3.5.8 may send one before events that it covers, which the benchmark treats as an
+    /// error
     #[arg(long, default_value = "100ms", value_parser = duration)]
     pub(super) progress_interval: Duration,
-    /// Interval of compactions, each up to the revision that was current one interval earlier; 0 for none
+    /// Interval of compactions, each up to the revision that was current one interval earlier; 0
+    /// for none
     #[arg(long, default_value = "5m", value_parser = duration)]
     pub(super) compaction_interval: Duration,
     /// Maximum number of objects in a page of a list
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(i64).range(1..))]
     page: i64,
-    /// List only over RangeStream, which etcd has since 3.7. By default lists are paginated, except that half of the --watchers
-    /// use RangeStream if the server has it
+    /// List only over RangeStream, which etcd has since 3.7. By default lists are paginated, except
+    /// that half of the --watchers use RangeStream if the server has it
     #[arg(long)]
     list_stream: bool,
     #[command(flatten)]
@@ -101,7 +107,6 @@ impl Operation {
     }
 }
 
-/// Whether a list reads the objects in pages or over RangeStream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Listing {
     Pages,
@@ -113,7 +118,8 @@ pub(crate) struct Kubernetes {
     pub(super) clients: usize,
     pub(super) seed: u64,
     pub(super) values: Values,
-    /// The start time in Unix nanoseconds. It is part of the keys of Event objects, which therefore differ between runs.
+    /// The start time in Unix nanoseconds. It is part of the keys of Event objects, which therefore
+    /// differ between runs.
     pub(super) run_id: u128,
     pub(super) writes: Arc<WatchedWrites>,
     /// The store's revision after the initial objects were created, before the load.
@@ -123,7 +129,7 @@ pub(crate) struct Kubernetes {
 }
 
 impl Kubernetes {
-    /// Checks the flags, and creates the state that all threads share. Event objects must lie outside the watched `--prefix`.
+    /// Event objects must lie outside the watched `--prefix`.
     pub(crate) fn new(args: &KubernetesArgs, common: &CommonArgs) -> Result<Kubernetes, String> {
         if args.prefix.is_empty() || args.event_prefix.starts_with(&args.prefix) {
             return Err("--prefix must not be empty, nor begin --event-prefix".into());
@@ -144,7 +150,6 @@ impl Kubernetes {
         }
     }
 
-    /// Each operation's relative share of the requests.
     fn weights(&self) -> [(u32, Operation); 6] {
         let args = &self.args;
         [
@@ -175,26 +180,23 @@ impl Kubernetes {
         format!("{}object-{number:09}", self.args.prefix).into()
     }
 
-    /// Whether clients list in pages or over RangeStream, as `--list-stream` says.
     pub(super) fn listing(&self) -> Listing {
         if self.args.list_stream { Listing::Stream } else { Listing::Pages }
     }
 
-    /// A range request that lists the Kubernetes objects under `--prefix`. It has a limit only for a list in pages.
     pub(super) fn list_request(&self, listing: Listing) -> RangeRequest {
         let range_end = prefix_end(self.args.prefix.as_bytes());
         let limit = if listing == Listing::Stream { 0 } else { self.args.page };
         RangeRequest { range_end, limit, ..get(self.args.prefix.clone().into()) }
     }
 
-    /// Whether a request failed because its revision has been compacted.
     pub(super) fn is_compacted(error: &str) -> bool {
         error.contains("required revision has been compacted")
     }
 
-    /// Lists all objects over `channel`, and folds them into a `T` with `fold`. Returns it with the list's revision and counts.
-    /// Begins again after a failover or a compaction, and uses pages if the server lacks RangeStream, unless `--list-stream` is
-    /// set.
+    /// Lists all objects over `channel`, and folds them into a `T` with `fold`. Returns it with the
+    /// list's revision and counts. Begins again after a failover or a compaction, and uses pages if
+    /// the server lacks RangeStream, unless `--list-stream` is set.
     pub(super) async fn list_with<T: Default>(
         &self,
         thread: &ScenarioThread,
@@ -213,7 +215,8 @@ impl Kubernetes {
             match outcome {
                 Ok(totals) => return Ok((folded, totals)),
                 Err(error) if error == INTERRUPTED => {}
-                // The list's revision was compacted meanwhile. Retry with all objects in one response, as Kubernetes' clients do.
+                // The list's revision was compacted meanwhile. Retry with all objects in one
+                // response, as Kubernetes' clients do.
                 Err(error) if Self::is_compacted(&error) => {
                     listing = Listing::Pages;
                     // The request for a stream has no limit, so its first page has all objects.

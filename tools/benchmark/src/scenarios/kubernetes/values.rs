@@ -1,27 +1,27 @@
 //! Values of objects, different for every write.
 //!
-//! A few hundred [manifests] of all sizes are made at the start. A value is one of them, cut to its exact size, with another
-//! text in one place.
+//! A few hundred [manifests] of all sizes are made at the start. A value is one of them, cut to its
+//! exact size, with another text in one place.
 
 use super::manifests;
 use crate::generate::seeded_random;
 use bytes::Bytes;
 
-/// Most objects in a real cluster have sizes from `BYTES_MIN` to `BYTES_MAX`. Small ones are more frequent.
+/// Most objects in a real cluster have sizes from `BYTES_MIN` to `BYTES_MAX`. Small ones are more
+/// frequent.
 const BYTES_MIN: f64 = 1024.0;
 const BYTES_MAX: f64 = 20.0 * 1024.0;
 const MANIFESTS: usize = 256;
 
 pub(super) struct Values {
     seed: u64,
-    /// A fixed size for the values of all Kubernetes objects. `None` gives each object a pseudo-random size.
+    /// `--val-size`. `None` gives each object a pseudo-random size.
     fixed_bytes: Option<u32>,
-    /// Generated Kubernetes manifests in the range of value sizes, smallest first. Each value is one of them, cut to size.
+    /// Smallest first.
     manifests: Vec<Vec<u8>>,
 }
 
 impl Values {
-    /// Generates `MANIFESTS` Kubernetes objects of increasing size, from which all values are cut. `fixed_bytes` is `--val-size`.
     pub(super) fn new(seed: u64, fixed_bytes: Option<u32>) -> Values {
         let manifest = |nth: usize| {
             let bytes_min = fixed_bytes.map_or_else(
@@ -33,7 +33,7 @@ impl Values {
         Values { seed, fixed_bytes, manifests: (0..MANIFESTS).map(manifest).collect() }
     }
 
-    /// Generates the value for the next write of Kubernetes object `number`. Its last `revision` makes each write differ.
+    /// The object's last `revision` makes each write differ.
     pub(super) fn object_value(&self, number: u64, revision: i64) -> Bytes {
         // Derive the size from the object's number alone, so that it stays the same across updates.
         let quantile = self.size_quantile(number);
@@ -42,7 +42,6 @@ impl Values {
         self.cut_from_manifest(bytes, quantile, seeded_random(number, revision.unsigned_abs()))
     }
 
-    /// The value of Kubernetes Event object `number`: 1 KiB, or `--val-size` if given.
     pub(super) fn event_value(&self, number: u64) -> Bytes {
         let bytes = self.fixed_bytes.unwrap_or(BYTES_MIN as u32);
         self.cut_from_manifest(
@@ -52,13 +51,14 @@ impl Values {
         )
     }
 
-    /// A pseudo-random number from 0 to 1 that selects the size and the manifest of object `number`.
+    /// A pseudo-random number from 0 to 1 that selects the size and the manifest of object
+    /// `number`.
     fn size_quantile(&self, number: u64) -> f64 {
         seeded_random(self.seed, number) as f64 / u64::MAX as f64
     }
 
-    /// A value of `bytes` bytes: the start of the manifest at `quantile` (0 to 1) of the sizes, with `random` written in
-    /// hexadecimal over its middle, so that each write differs.
+    /// A value of `bytes` bytes: the start of the manifest at `quantile` (0 to 1) of the sizes,
+    /// with `random` written in hexadecimal over its middle, so that each write differs.
     fn cut_from_manifest(&self, bytes: usize, quantile: f64, random: u64) -> Bytes {
         let index = (quantile * MANIFESTS as f64) as usize;
         let mut value = self.manifests[index.min(MANIFESTS - 1)][..bytes].to_vec();

@@ -1,6 +1,7 @@
 //! `fuzz`: runs parts of the server with random inputs. See [`urd_verify::fuzz`].
 //!
-//! Exit codes: 0, no findings; 1, findings; 2, the command line is invalid, or a file cannot be read.
+//! Exit codes: 0, no findings; 1, findings; 2, the command line is invalid, or a file cannot be
+//! read.
 
 use std::fs;
 use std::io::{self, Write};
@@ -12,20 +13,22 @@ use clap::Parser;
 use urd_verify::fuzz::run::{self, FuzzBounds};
 use urd_verify::fuzz::{self, FuzzTarget};
 
-/// Runs a part of the server with changed inputs, and prints findings: panics, wrong results and runs that do not end.
+/// Runs a part of the server with changed inputs, and prints findings: panics, wrong results and
+/// runs that do not end.
 ///
-/// Inputs with a new outcome are changed further, or in a build for coverage those that reach new code. A finding is
-/// printed with a shortened input in hexadecimal. --file runs it again, with a backtrace. The same seed and number of
-/// executions give the same result, except with coverage.
+/// Inputs with a new outcome are changed further, or in a build for coverage those that reach new
+/// code. A finding is printed with a shortened input in hexadecimal. --file runs it again, with a
+/// backtrace. The same seed and number of executions give the same result, except with coverage.
 ///
-/// A release build ends with the first panic. This profile continues, and finds arithmetic overflows too:
-/// `cargo run --profile fuzz -p urd-verify --bin fuzz -- TARGET`.
+/// A release build ends with the first panic. This profile continues, and finds arithmetic
+/// overflows too: `cargo run --profile fuzz -p urd-verify --bin fuzz -- TARGET`.
 ///
-/// With coverage: add `--target host-tuple --target-dir target/coverage` after `run`, and set the variable
-/// `RUSTFLAGS="--cfg urd_coverage -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=3
-/// -Cllvm-args=-sanitizer-coverage-inline-8bit-counters"`.
+/// With coverage: add `--target host-tuple --target-dir target/coverage` after `run`, and set the
+/// variable `RUSTFLAGS="--cfg urd_coverage -Cpasses=sancov-module
+/// -Cllvm-args=-sanitizer-coverage-level=3 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters"`.
 ///
-/// Exit codes: 0, no findings; 1, findings; 2, the command line is invalid, or a file cannot be read.
+/// Exit codes: 0, no findings; 1, findings; 2, the command line is invalid, or a file cannot be
+/// read.
 #[derive(Debug, Parser)]
 #[command(name = "fuzz", version)]
 struct Cli {
@@ -47,7 +50,8 @@ struct Cli {
     /// Run only the input in this file, as bytes or in hexadecimal
     #[arg(long, value_name = "PATH")]
     file: Option<PathBuf>,
-    /// Start with the inputs in this directory, and add new ones; it has a directory for each target
+    /// Start with the inputs in this directory, and add new ones; it has a directory for each
+    /// target
     #[arg(long, value_name = "PATH")]
     corpus: Option<PathBuf>,
     /// Print each new outcome

@@ -26,15 +26,15 @@ use urd_verify::simulator::{
 use self::planted::SeedSearch;
 use self::seed::SEED;
 
-/// From so many seeds on, a run must take each rare path.
+/// A run of at least this many seeds must take every rare path.
 const SEEDS_FOR_ALL_PATHS: u64 = 1000;
 /// Number of rare paths that are printed, unless more were missed.
 const PATHS_PRINTED: usize = 20;
 
 /// Runs simulated clusters with faults, and judges what their clients and watchers saw.
 ///
-/// Each run comes from one number, its seed, which is printed when something is violated: the same seed gives the same run
-/// at the same commit.
+/// Each run comes from one number, its seed, which is printed when something is violated: the same
+/// seed gives the same run at the same commit.
 #[derive(Debug, Parser)]
 #[command(name = "simulate", version)]
 struct Arguments {
@@ -50,7 +50,8 @@ struct Arguments {
     #[arg(long)]
     hours: Option<f64>,
 
-    /// Plant a bug, and stop at the first seed in which its own checker finds it. That seed must pass without the bug
+    /// Plant a bug, and stop at the first seed in which its own checker finds it. That seed must
+    /// pass without the bug
     #[arg(long)]
     canary: Option<Canary>,
 
@@ -70,10 +71,12 @@ struct Arguments {
     /// Plant a bug in the uploaders, and succeed if its own check finds it
     #[arg(long, requires = "bucket", value_name = "BUG")]
     uploader_bug: Option<urd_verify::simulator::bucket::Canary>,
-    /// Run the real connections between members instead: firewalls, narrow links, changed addresses, clones and old copies
+    /// Run the real connections between members instead: firewalls, narrow links, changed
+    /// addresses, clones and old copies
     #[arg(long, conflicts_with_all = ["canary", "scenario", "hours", "settings", "disasters", "bucket"])]
     network: bool,
-    /// Plant a bug in the connections or in the rule for serving, and succeed if its own check finds it
+    /// Plant a bug in the connections or in the rule for serving, and succeed if its own check
+    /// finds it
     #[arg(long, requires = "network", value_name = "BUG")]
     network_bug: Option<NetworkBug>,
 
@@ -81,8 +84,8 @@ struct Arguments {
     #[arg(long, default_value_t = 0)]
     threads: usize,
 
-    /// Print the requests and responses when something is violated, and all events. With --disasters or --network: the first
-    /// seed's events
+    /// Print the requests and responses when something is violated, and all events. With
+    /// --disasters or --network: the first seed's events
     #[arg(long)]
     history: bool,
 
@@ -135,7 +138,6 @@ impl Plan {
     }
 }
 
-/// State that the threads share.
 struct Shared {
     next: AtomicU64,
     /// No seed from here on.
@@ -159,7 +161,7 @@ fn main() -> ExitCode {
         println!("{:#?}", plan.settings(arguments.seed));
         return ExitCode::SUCCESS;
     }
-    // A release build aborts where the code finds itself wrong: its seed must be known by then.
+    // A release build aborts on a panic, so the hook has to print the seed.
     let usual = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         eprintln!("seed {}:", SEED.get());
@@ -235,7 +237,6 @@ fn run_clusters(arguments: &Arguments, search: &SeedSearch, plan: Plan) -> ExitC
     ExitCode::SUCCESS
 }
 
-/// Runs one seed after another.
 fn work(shared: &Shared, plan: Plan) {
     loop {
         let seed = shared.next.fetch_add(1, SeqCst);

@@ -10,7 +10,6 @@ use urd_verify::simulator::{PlantedBug, SeedVerdict};
 
 use crate::seed::SEED;
 
-/// The seeds of a search.
 pub(crate) struct SeedSearch {
     pub(crate) seeds: Range<u64>,
     /// No seed begins after this time.
@@ -51,7 +50,8 @@ impl SeedSearch {
         ExitCode::SUCCESS
     }
 
-    /// Runs seeds from `next` on, until one ends the search. Then lowers `end` for the other threads.
+    /// Runs seeds from `next` on, until one ends the search. Then lowers `end` for the other
+    /// threads.
     fn work<B: PlantedBug>(
         &self,
         bug: B,

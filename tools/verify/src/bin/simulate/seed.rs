@@ -3,6 +3,5 @@
 use std::cell::Cell;
 
 thread_local! {
-    /// The seed that this thread runs.
     pub(crate) static SEED: Cell<u64> = const { Cell::new(0) };
 }

@@ -15,9 +15,7 @@ use crate::record::Record;
 
 /// The client's number.
 const CLIENT: u32 = 200;
-/// Prefix of the keys.
 pub(crate) const PREFIX: &str = "bulk/";
-/// End of the range of these keys.
 pub(crate) const PREFIX_END: &str = "bulk0";
 const KEYS: usize = 4;
 const PAUSE: Duration = Duration::from_millis(20);

@@ -24,11 +24,12 @@ pub(crate) struct Cli {
     /// The server [default: urd in the directory of this binary]
     #[arg(long, value_name = "PATH")]
     pub(crate) urd: Option<PathBuf>,
-    /// Instead of faults, a rolling upgrade: the members start with this older release. Each is replaced by --urd, and goes
-    /// back. Prints what that costs the clients
+    /// Instead of faults, a rolling upgrade: the members start with this older release. Each is
+    /// replaced by --urd, and goes back. Prints what that costs the clients
     #[arg(long, value_name = "PATH", conflicts_with_all = ["minutes", "seconds", "only"])]
     pub(crate) upgrade_from: Option<PathBuf>,
-    /// Instead of faults, this many rounds of flipped bits, files that are cut or removed, and wiped directories
+    /// Instead of faults, this many rounds of flipped bits, files that are cut or removed, and
+    /// wiped directories
     #[arg(long, value_name = "ROUNDS", conflicts_with_all = ["minutes", "seconds", "only", "upgrade_from"])]
     pub(crate) damage: Option<u32>,
     /// Keep the members' directories and logs

@@ -146,8 +146,8 @@ impl Cluster {
         statuses.iter().flatten().map(|status| status.raft_term).max().unwrap_or(0)
     }
 
-    /// The reason why the cluster is not healthy, if there is one. A healthy cluster has a leader that all members
-    /// know, and all respond to a linearizable read.
+    /// The reason why the cluster is not healthy, if there is one. A healthy cluster has a leader
+    /// that all members know, and all respond to a linearizable read.
     pub(crate) async fn problem(&self) -> Option<String> {
         let statuses = self.statuses().await;
         let leader = members::leader(statuses.iter().map(|status| status.as_ref().ok()));
@@ -194,7 +194,6 @@ impl Cluster {
         call(endpoint, path, &HashKvRequest { revision }, CHANGE_TIMEOUT).await
     }
 
-    /// Requests a transfer of the leadership.
     pub(crate) async fn move_leader(&self, to: usize) -> Result<(), String> {
         let Some(leader) = self.leader().await else { return Err("no member leads".to_owned()) };
         let status = members::status(&self.endpoints[to], ASK_TIMEOUT).await;
@@ -207,7 +206,8 @@ impl Cluster {
         moved.map(|_| ()).map_err(|error| error.to_string())
     }
 
-    /// Replaces a member by one with an empty directory: removes it, deletes its data, adds it again and starts it.
+    /// Replaces a member by one with an empty directory: removes it, deletes its data, adds it
+    /// again and starts it.
     pub(crate) async fn replace(&mut self, nth: usize, killed_first: bool) -> Result<(), String> {
         if killed_first {
             self.members[nth].kill();
@@ -234,7 +234,8 @@ impl Cluster {
         call(&self.endpoints[by], path, &request, CHANGE_TIMEOUT).await
     }
 
-    /// Removes a member. Repeats the request until it is gone, as the outcome of an attempt may be unknown.
+    /// Removes a member. Repeats the request until it is gone, as the outcome of an attempt may be
+    /// unknown.
     async fn remove(&self, by: usize, nth: usize) -> Result<(), String> {
         let url = self.members[nth].peer_url();
         let deadline = Instant::now() + SETTLE_TIMEOUT;

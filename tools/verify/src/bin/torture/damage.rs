@@ -1,4 +1,4 @@
-//! Damages one member after the other, and types no command: each must become whole by itself.
+//! Damages one member after another. Each must repair itself without an operator's help.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,7 +13,7 @@ use urd_tools::member::name;
 use crate::cluster::{Cluster, POLL_INTERVAL, SETTLE_TIMEOUT};
 use crate::record::Record;
 
-/// The members find damage that no read meets within seconds.
+/// Frequent scrubs find damage within seconds, even if no read touches it.
 pub(crate) const FLAGS: [&str; 2] = ["--scrub-interval=500ms", "--auto-rejoin"];
 /// The longest time between the damage and a kill.
 const PAUSE_BEFORE_KILL: Duration = Duration::from_millis(300);

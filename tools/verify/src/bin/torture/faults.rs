@@ -21,7 +21,8 @@ const CLIENT: u32 = 1_000;
 const HOLD_MILLIS: std::ops::Range<u64> = 500..6_000;
 /// A full disk has an effect only when the log has to grow.
 const FILL_MILLIS: std::ops::Range<u64> = 4_000..12_000;
-/// Number of large values (about a mebibyte) for a full disk: more than the log's prepared segments can hold.
+/// Number of large values (about a mebibyte) for a full disk: more than the log's prepared segments
+/// can hold.
 const BULK_VALUES: usize = 150;
 const PAUSE_MILLIS: std::ops::Range<u64> = 200..3_000;
 /// Revisions that a compaction keeps, so that most watchers and reads of the past succeed.
@@ -126,7 +127,8 @@ impl<'a> Breaker<'a> {
         self.mend()
     }
 
-    /// Chooses a fault that is possible here. The leader is as likely as all other members together.
+    /// Chooses a fault that is possible here. The leader is as likely as all other members
+    /// together.
     async fn choose(&mut self) -> Fault {
         let members = self.cluster.members.len();
         let leader = self.cluster.leader().await;

@@ -1,6 +1,7 @@
 //! Large values, which are prefixes of one text with different lengths.
 //!
-//! So every value is put once, and the record of a long run needs the memory of one of them ([`share`]).
+//! So every value is put once, and the record of a long run needs the memory of one of them
+//! ([`share`]).
 
 use std::sync::LazyLock;
 

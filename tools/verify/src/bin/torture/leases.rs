@@ -1,5 +1,5 @@
-//! Clients with leases: each grants one, attaches keys, keeps it alive for a while, and revokes it or lets it expire.
-//! Only the end of the lease deletes these keys.
+//! Clients with leases: each grants one, attaches keys, keeps it alive for a while, and revokes it
+//! or lets it expire. Only the end of the lease deletes these keys.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,9 +25,7 @@ use crate::record::Record;
 const HOLDERS: u32 = 4;
 /// The number of the first of these clients.
 const FIRST_CLIENT: u32 = 100;
-/// Prefix of the keys.
 pub(crate) const PREFIX: &str = "lease/";
-/// End of the range of these keys.
 pub(crate) const PREFIX_END: &str = "lease0";
 /// Seconds. The shortest one is longer than an election.
 const TTL: std::ops::Range<i64> = 3..8;

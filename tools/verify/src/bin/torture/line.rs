@@ -51,7 +51,8 @@ impl Line {
         Line { endpoints: endpoints.to_vec(), place: place % endpoints.len(), channel: None }
     }
 
-    /// Connects to the next member that responds. The connection moves on if that member stops. Returns false if none responds.
+    /// Connects to the next member that responds. The connection moves on if that member stops.
+    /// Returns false if none responds.
     pub(crate) async fn connect(&mut self) -> bool {
         if self.channel.as_ref().is_some_and(|channel| !channel.is_dead()) {
             return true;

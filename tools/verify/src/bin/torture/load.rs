@@ -1,7 +1,7 @@
 //! Clients that read and write, each with one request at a time and a limited rate.
 //!
-//! Every value is put once, so an event shows which request caused it. Comparisons mostly use the last value that the
-//! client has read, which others may have changed since.
+//! Every value is put once, so an event shows which request caused it. Comparisons mostly use the
+//! last value that the client has read, which others may have changed since.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +24,6 @@ use crate::record::Record;
 use crate::watchers::{PREFIX, PREFIX_END};
 use crate::{bulk, leases, watchers};
 
-/// Number of these clients.
 const CLIENTS: u32 = 10;
 /// Pause between two requests of a client.
 const PAUSE_MILLIS: std::ops::Range<u64> = 5..45;

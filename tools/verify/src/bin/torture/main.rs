@@ -1,23 +1,23 @@
-//! `torture`: a cluster of real processes under load and faults. Checkers verify all responses and events of its
-//! clients.
+//! `torture`: a cluster of real processes under load and faults. Checkers verify all responses and
+//! events of its clients.
 //!
-//! | module | content |
-//! |---|---|
-//! | [`setup`] | prepares what needs root (network namespaces, small disks), runs this program again with it, and cleans up |
-//! | [`run`] | the inner run. Its members are in its process group and end with it |
-//! | [`cluster`] | the members |
-//! | [`load`], [`leases`], [`watchers`], [`bulk`] | clients, each over a [`line`](mod@line) |
-//! | [`record`] | requests, responses and events |
-//! | [`faults`] | injects faults one after the other |
-//! | [`upgrade`] | replaces the program of one member after the other instead |
-//! | [`damage`] | damages the files of one member after the other instead |
-//! | [`verdict`] | waits until the cluster has recovered, and runs the checkers |
+//! - [`setup`]: prepares what needs root (network namespaces, small disks), runs this program again
+//!   with it, and cleans up.
+//! - [`run`]: the inner run. Its members are in its process group and end with it.
+//! - [`cluster`]: the members.
+//! - [`load`], [`leases`], [`watchers`], [`bulk`]: clients, each over a [`line`](mod@line).
+//! - [`record`]: requests, responses and events.
+//! - [`faults`]: injects faults one after the other.
+//! - [`upgrade`]: replaces the program of one member after the other instead.
+//! - [`damage`]: damages the files of one member after the other instead.
+//! - [`verdict`]: waits until the cluster has recovered, and runs the checkers.
 //!
-//! Exit codes: 0, no error; 1, a guarantee was broken, or the cluster did not recover; 2, the command line is wrong; 3,
-//! the preparation failed. Without root the members share the loopback network, and there are no faults of links and
-//! disks.
+//! Exit codes: 0, no error; 1, a guarantee was broken, or the cluster did not recover; 2, the
+//! command line is wrong; 3, the preparation failed. Without root the members share the loopback
+//! network, and there are no faults of links and disks.
 //!
-//! The seed determines the faults and the requests, but not their timing, so a run cannot be repeated exactly.
+//! The seed determines the faults and the requests, but not their timing, so a run cannot be
+//! repeated exactly.
 
 #[macro_use]
 extern crate urd_tools;

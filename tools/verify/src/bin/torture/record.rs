@@ -44,7 +44,6 @@ pub(crate) struct Cost {
     pub(crate) failed: usize,
     /// The longest time that a client waited for a successful response, with all attempts.
     pub(crate) longest_wait: Duration,
-    /// Number of clients.
     pub(crate) clients: usize,
 }
 
@@ -167,7 +166,6 @@ impl Record {
         self.watches_are_over.load(Ordering::Relaxed)
     }
 
-    /// Takes the whole record.
     pub(crate) fn collect(&self) -> Collected {
         Collected {
             operations: take(&self.operations),

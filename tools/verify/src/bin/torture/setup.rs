@@ -1,7 +1,7 @@
 //! Prepares what needs root, and cleans up.
 //!
-//! A panic in a release build runs no destructors. So this process only waits for the inner run, and cleans up whatever
-//! happens there.
+//! A panic in a release build runs no destructors. So this process only waits for the inner run,
+//! and cleans up whatever happens there.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
@@ -20,8 +20,8 @@ use crate::cli::Cli;
 
 /// Prefix of the network namespaces' names.
 const KIND: &str = "urd-torture-";
-/// Space for the log's segments (64 MiB each, made in advance), a checkpoint, and the remains of a full disk. The files
-/// are sparse.
+/// Space for the log's segments (64 MiB each, made in advance), a checkpoint, and the remains of a
+/// full disk. The files are sparse.
 const DISK_BYTES: u64 = 1 << 30;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Exit codes in addition to those of the inner run.

@@ -1,5 +1,6 @@
-//! A rolling upgrade instead of faults. Each member stops, starts with the other release's program on the same data, and later
-//! goes back. At least one member always has the older release, so the cluster version stays and every member may go back.
+//! A rolling upgrade instead of faults. Each member restarts with the other release on the same
+//! data, and is later rolled back. At least one member always runs the older release, so the
+//! cluster version does not rise and a rollback stays possible.
 
 use std::path::Path;
 use std::process::Command;
@@ -22,12 +23,13 @@ const OLDER: &str = "the older";
 struct Total {
     failed: usize,
     longest_wait: Duration,
-    /// Replacements with more failed requests than a change of the leader explains: one of each client.
+    /// Replacements with more failed requests than a change of the leader explains: one of each
+    /// client.
     unexplained: Vec<String>,
 }
 
-/// Replaces all members of `cluster`, which run `old`, by `new` and back: the followers first, the leader last. Returns the
-/// replacements that cost too much.
+/// Replaces all members of `cluster`, which run `old`, by `new` and back: the followers first, the
+/// leader last. Returns the replacements that cost too much.
 pub(crate) async fn run(
     cluster: &mut Cluster,
     record: &Arc<Record>,

@@ -26,8 +26,8 @@ const CLIENT: u32 = 2_000;
 /// Length of values in a written history.
 const SHOWN_BYTES: usize = 64;
 
-/// Waits until all leases have expired and all members and the first watcher have the same revision. Then compares the
-/// members' data.
+/// Waits until all leases have expired and all members and the first watcher have the same
+/// revision. Then compares the members' data.
 pub(crate) async fn settle(cluster: &mut Cluster, record: &Arc<Record>) -> Result<(), String> {
     let mut line = Line::new(&cluster.endpoints, 0);
     wait_for_leases(&mut line, record).await?;

@@ -1,6 +1,8 @@
-//! Watchers on separate connections. Each continues at another member when its connection breaks or is silent.
+//! Watchers on separate connections. Each continues at another member when its connection breaks or
+//! is silent.
 //!
-//! The first one watches all keys from the first revision on. The checkers compare everything else with its events.
+//! The first one watches all keys from the first revision on. The checkers compare everything else
+//! with its events.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,10 +29,8 @@ use crate::{bulk, large_values};
 
 /// Prefix of the keys that clients write and watch.
 pub(crate) const PREFIX: &str = "k/";
-/// End of the range of these keys.
 pub(crate) const PREFIX_END: &str = "k0";
 
-/// Interval of requests for progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(400);
 /// A stream without any message for this time is replaced.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -156,7 +156,8 @@ impl Watcher {
             // The missing events are compacted. It starts again with new events.
             self.last = None;
         } else if let Some(last) = response.events.last() {
-            // The rest of a fragmented revision may be missing. Then the whole revision is sent again.
+            // The rest of a fragmented revision may be missing. Then the whole revision is sent
+            // again.
             let whole = revision_of(last) - i64::from(response.fragment);
             self.last = Some(whole);
         }

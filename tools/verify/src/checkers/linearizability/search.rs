@@ -1,12 +1,14 @@
-//! The exponential search for an order of small histories. It is Wing and Gong's algorithm with a set of visited states
-//! (Lowe), and searches groups of independent keys separately (Horn and Kroening), like Porcupine.
+//! The exponential search for an order of small histories. It is Wing and Gong's algorithm with a
+//! set of visited states (Lowe), and searches groups of independent keys separately (Horn and
+//! Kroening), like Porcupine.
 //!
-//! It tries orders, and does not derive them from revisions. A revision only identifies a write: a key's `mod_revision`
-//! is that of the write that made it. A write without a response may have any revision.
+//! It tries orders, and does not derive them from revisions. A revision only identifies a write: a
+//! key's `mod_revision` is that of the write that made it. A write without a response may have any
+//! revision.
 //!
-//! Grants and ends of leases, compactions, serializable reads, and reads at a given revision are ignored. In a history
-//! with writes without a response, compares and filters by revision may be judged wrongly, as the revisions are
-//! unknown.
+//! Grants and ends of leases, compactions, serializable reads, and reads at a given revision are
+//! ignored. In a history with writes without a response, compares and filters by revision may be
+//! judged wrongly, as the revisions are unknown.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 

@@ -1,9 +1,10 @@
 //! Finds the writes without a response that made the remaining revisions.
 //!
-//! A write without a response may be applied at any time after its start, at most once, or never. Several writes may
-//! match the events of a revision, such as two deletions of one key. So this is a bipartite matching of revisions and
-//! writes (Kuhn's algorithm): a revision whose writes are all taken tries to move another revision to another write.
-//! The result of a request at a revision depends only on the events, not on the matching.
+//! A write without a response may be applied at any time after its start, at most once, or never.
+//! Several writes may match the events of a revision, such as two deletions of one key. So this is
+//! a bipartite matching of revisions and writes (Kuhn's algorithm): a revision whose writes are all
+//! taken tries to move another revision to another write. The result of a request at a revision
+//! depends only on the events, not on the matching.
 
 use std::collections::BTreeMap;
 
@@ -122,7 +123,8 @@ fn makes(operation: &ClientOperation, revision: i64, events: &[Event], model: &S
         .is_ok_and(|executed| same_events(&executed.events, events))
 }
 
-/// Whether events are equal. Previous values are compared only if both have them, as a watch may omit them.
+/// Whether events are equal. Previous values are compared only if both have them, as a watch may
+/// omit them.
 pub(super) fn same_events(
     expected: &[urd_proto::mvccpb::Event],
     given: &[urd_proto::mvccpb::Event],

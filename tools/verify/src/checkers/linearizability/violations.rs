@@ -6,7 +6,6 @@ use crate::checkers::history::ClientOperation;
 /// Length of a response in a text.
 const SHOWN_CHARACTERS: usize = 600;
 
-/// A violation with its text and the operations concerned.
 pub(super) fn accuse(operations: &[ClientOperation], concerned: &[usize], what: &str) -> Violation {
     let mut text = what.to_owned();
     for nth in concerned {

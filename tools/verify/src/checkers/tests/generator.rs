@@ -1,4 +1,5 @@
-//! Random valid histories: the model runs requests one after the other, each at a time between its start and its end.
+//! Random valid histories: the model runs requests one after the other, each at a time between its
+//! start and its end.
 
 use bytes::Bytes;
 use fastrand::Rng;
@@ -12,7 +13,6 @@ use urd_proto::etcdserverpb::{
 use crate::checkers::history::{ClientOperation, ClientOutcome, ClientRequest, EventTimeline};
 use crate::checkers::model::StoreModel;
 
-/// Parameters of a history.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Taste {
     pub(super) operations: usize,

@@ -24,7 +24,8 @@ fn response(revision: i64, events: Vec<Event>) -> (u64, WatchResponse) {
     (0, WatchResponse { header, events, ..WatchResponse::default() })
 }
 
-/// The responses of a correct server, with some revisions each and progress notifications in between.
+/// The responses of a correct server, with some revisions each and progress notifications in
+/// between.
 fn served(timeline: &EventTimeline, mut record: WatchRecord, rng: &mut Rng) -> WatchRecord {
     let mut events = Vec::new();
     for (revision, made) in timeline.since(record.start_revision) {
@@ -123,7 +124,8 @@ fn find(record: &WatchRecord, events: usize) -> usize {
     10 + later.clone().position(|(_, response)| response.events.len() >= events).unwrap()
 }
 
-/// The index of the first response after the tenth with a revision of several events, and the index of its first event.
+/// The index of the first response after the tenth with a revision of several events, and the index
+/// of its first event.
 fn find_txn(record: &WatchRecord) -> (usize, usize) {
     let responses = record.responses.iter().enumerate().skip(10);
     let mut within = responses.filter_map(|(nth, (_, response))| {

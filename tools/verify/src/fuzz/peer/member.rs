@@ -163,8 +163,8 @@ impl FuzzedMember {
         block_on(self.driver.write_checkpoint(&self.disk)).expect("a disk that works");
     }
 
-    /// Installs a snapshot like the log shard. Only the index and the term of `message` matter; the contents are those of an
-    /// empty cluster.
+    /// Installs a snapshot like the log shard. Only the index and the term of `message` matter; the
+    /// contents are those of an empty cluster.
     pub(super) fn take_snapshot(
         &mut self,
         message: Message,

@@ -1,8 +1,9 @@
 //! Target `peer`: the bytes that members 2 and 3 send to member 1.
 //!
-//! An input is a list of pieces: a byte for the sender, two for the length, and the bytes on the connection, mostly one
-//! frame. The transport checks them, and passes valid messages to the raft driver of member 1. Two kinds of frames have
-//! another meaning here: a ping is a number of ticks, and a request with an unused kind is an event at member 1 ([`local`]).
+//! An input is a list of pieces: a byte for the sender, two for the length, and the bytes on the
+//! connection, mostly one frame. The transport checks them, and passes valid messages to the raft
+//! driver of member 1. Two kinds of frames have another meaning here: a ping is a number of ticks,
+//! and a request with an unused kind is an event at member 1 ([`local`]).
 //!
 //! A fatal error of the driver is an outcome, not a finding.
 

@@ -1,10 +1,12 @@
 //! Target `v2`: requests to the v2 API over HTTP/1.1, which are applied to a store.
 //!
-//! The first byte of an input selects the state of the member ([`state`]). Steps follow: a byte for the connection
-//! ([`who`]), two for the length, and the bytes that the client sends. So requests can arrive in pieces or together, and a
-//! connection can wait for changes by another one. Only a special step advances the time.
+//! The first byte of an input selects the state of the member ([`state`]). Steps follow: a byte for
+//! the connection ([`who`]), two for the length, and the bytes that the client sends. So requests
+//! can arrive in pieces or together, and a connection can wait for changes by another one. Only a
+//! special step advances the time.
 //!
-//! A client parses the responses. They must be valid HTTP, and valid JSON if their content type is JSON.
+//! A client parses the responses. They must be valid HTTP, and valid JSON if their content type is
+//! JSON.
 
 mod dictionary;
 mod request;
@@ -44,7 +46,6 @@ pub struct V2Target {
 }
 
 impl V2Target {
-    /// Prepares all states.
     pub fn new() -> Self {
         Self { states: (0..state::ALL).map(seeds::commands).collect() }
     }
@@ -138,7 +139,6 @@ fn change(step: &mut InputStep, others: &[InputStep], random: &mut Rng) {
     }
 }
 
-/// A connection of a client.
 struct Connection {
     client: ProbeClient,
     has_ended: Rc<Cell<bool>>,
@@ -261,7 +261,6 @@ impl Response {
     }
 }
 
-/// Returns the first words of a text.
 fn words(text: &str) -> String {
     let is_word = |word: &&str| word.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b':');
     let words: Vec<&str> = text.split(' ').take(WORDS).take_while(is_word).collect();

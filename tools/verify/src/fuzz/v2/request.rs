@@ -9,7 +9,6 @@ use super::dictionary::{AUTHORIZATIONS, HEADERS, JSON_VALUES, METHODS, NAMES, PA
 const HEAD_END: &[u8] = b"\r\n\r\n";
 const CONTENT_LENGTH: &str = "content-length";
 
-/// A parsed request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct RequestParts {
     pub(super) method: Vec<u8>,

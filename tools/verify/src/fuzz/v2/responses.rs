@@ -16,7 +16,8 @@ enum Length {
 /// The status line and headers of a response.
 #[derive(Clone, Debug)]
 pub(super) struct Head {
-    /// Method of the request. `None` if the server rejected the request before the service received it.
+    /// Method of the request. `None` if the server rejected the request before the service received
+    /// it.
     pub(super) method: Option<Method>,
     pub(super) status: u16,
     pub(super) content_type: Option<String>,
@@ -75,7 +76,6 @@ impl Head {
     }
 }
 
-/// A part of a response.
 #[derive(Clone, Debug)]
 pub(super) enum ResponsePiece {
     Head(Head),
@@ -93,13 +93,13 @@ pub(super) struct ResponseParser {
     unread: Vec<u8>,
     /// The length of the current body.
     length: Option<Length>,
-    /// Whether the begin of the next response is unknown.
+    /// Whether the start of the next response is unknown.
     is_lost: bool,
 }
 
 impl ResponseParser {
-    /// Adds `bytes` and returns the complete parts. `method` returns the method of the next request that the service
-    /// received.
+    /// Adds `bytes` and returns the complete parts. `method` returns the method of the next request
+    /// that the service received.
     pub(super) fn read(
         &mut self,
         bytes: &[u8],

@@ -21,7 +21,6 @@ pub(super) mod who {
     pub const LEAVES: u8 = 0x40;
 }
 
-/// A decoded step.
 #[derive(Clone, Debug)]
 pub(super) struct InputStep {
     pub(super) who: u8,

@@ -1,7 +1,8 @@
 //! Checks that each deletion was made by a request with permission.
 //!
-//! The event of a deletion does not name its request. So there must be an allowed request that deletes the key, in one of the
-//! entries between the last published view without the event and the first one with it.
+//! The event of a deletion does not name its request. So there must be an allowed request that
+//! deletes the key, in one of the entries between the last published view without the event and the
+//! first one with it.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +37,8 @@ enum Cause {
 }
 
 impl Cause {
-    /// Whether this explains the deletion of `key`, which was attached to `lease`; `None` if its lease is unknown.
+    /// Whether this explains the deletion of `key`, which was attached to `lease`; `None` if its
+    /// lease is unknown.
     fn explains(&self, key: &[u8], lease: Option<i64>) -> bool {
         let is_attached = |to: i64| lease.is_none_or(|lease| lease == to);
         match self {
@@ -71,7 +73,8 @@ impl Deletions {
         self.causes.push((index, Cause::Unseen));
     }
 
-    /// The entry `index` has a request. With `is_allowed` its caller has permissions for all keys that it names.
+    /// The entry `index` has a request. With `is_allowed` its caller has permissions for all keys
+    /// that it names.
     pub(super) fn record_request(
         &mut self,
         index: u64,
@@ -161,7 +164,8 @@ mod tests {
         model
     }
 
-    /// Whether the deletion of a key with lease 7 is explained by a request that `ann` made in the same entry.
+    /// Whether the deletion of a key with lease 7 is explained by a request that `ann` made in the
+    /// same entry.
     fn is_explained(command: &Command, caller: Option<&str>, key: &'static str) -> bool {
         let model = model();
         let mut deletions = Deletions::default();

@@ -140,8 +140,8 @@ impl AccessModel {
         }
     }
 
-    /// Whether permissions of `types` cover the whole range for a user. Coverage changes only where a permission begins or
-    /// ends, so it is enough to look there.
+    /// Whether permissions of `types` cover the whole range for a user. Coverage changes only where
+    /// a permission begins or ends, so it is enough to look there.
     fn may(&self, user: &str, types: [Type; 2], key: &[u8], range_end: &[u8]) -> bool {
         let Some(roles) = self.users.get(user) else { return false };
         let types = types.map(i32::from);

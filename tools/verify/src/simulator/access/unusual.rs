@@ -1,4 +1,5 @@
-//! Unusual requests of the Auth service: passwords, logins, a pause of authentication, and changes that must be refused.
+//! Unusual requests of the Auth service: passwords, logins, a pause of authentication, and changes
+//! that must be refused.
 
 use fastrand::Rng;
 use urd_proto::authpb::Permission;
@@ -12,12 +13,14 @@ use urd_store::auth::{Auth, ROOT};
 
 use super::{OperatorCall, ROLES, USERS, add_user};
 
-/// The only user with a password. It is never deleted. The salt of the hash is random, but no decision of a run depends on it.
+/// The only user with a password. It is never deleted. The salt of the hash is random, but no
+/// decision of a run depends on it.
 const PASSWORD_USER: &str = "cid";
-/// A change of the password sets it again, with another salt.
+/// A password change sets the same password again, with another salt.
 const PASSWORD: &str = "secret";
 
-/// A login, and whether its user and password are right. `None` if the user with the password has not been added yet.
+/// A login, and whether its user and password are right. `None` if the user with the password has
+/// not been added yet.
 pub(in crate::simulator) fn login(auth: &Auth, rng: &mut Rng) -> Option<(OperatorCall, bool)> {
     auth.user(PASSWORD_USER)?;
     let (name, password) = match rng.u32(0..6) {

@@ -14,8 +14,8 @@ use urd_formats::archive::uploader::{AppliedRecord, Uploader, UploaderInput, Upl
 use super::canary::Canary;
 use super::memory::MemoryBucket;
 
-/// Drop it to kill the process between two steps. Step it at least every few simulated seconds: the checkers expect that it
-/// notices a lost object within a minute.
+/// Drop it to kill the process between two steps. Step it at least every few simulated seconds: the
+/// checkers expect that it notices a lost object within a minute.
 pub struct UploadAgent {
     uploader: Uploader,
     status: Arc<ArchiveStatus>,
@@ -41,12 +41,14 @@ impl UploadAgent {
         Self { uploader, status, needed_at_start, entries: Vec::new(), requests_left, canary }
     }
 
-    /// The first entry that the member's log should keep, and that a start should pass to [`UploadAgent::applied`].
+    /// The first entry that the member's log should keep, and that a start should pass to
+    /// [`UploadAgent::applied`].
     pub fn needed(&self) -> Index {
         self.progress().map_or(self.needed_at_start, |progress| progress.end.index)
     }
 
-    /// Queues an applied entry for the next step. The arguments are those of [`AppliedRecord::new`].
+    /// Queues an applied entry for the next step. The arguments are those of
+    /// [`AppliedRecord::new`].
     pub fn applied(&mut self, moment: Moment, term: Term, proposal: &[u8], batch: Bytes) {
         let is_ignored = self.canary == Some(Canary::IgnoresProposals) && !proposal.is_empty();
         let proposal = if is_ignored { &[0; 8][..] } else { proposal };
@@ -58,7 +60,8 @@ impl UploadAgent {
         self.uploader.step(seen, std::mem::take(&mut self.entries))
     }
 
-    /// Kills the process within its next step, after `requests` more requests. Drop the agent after that step.
+    /// Kills the process within its next step, after `requests` more requests. Drop the agent after
+    /// that step.
     pub fn kill_after(&mut self, requests: u32) {
         self.requests_left.set(Some(requests));
     }
@@ -68,7 +71,8 @@ impl UploadAgent {
         self.uploader.progress().copied()
     }
 
-    /// The file that the metrics call restorable. `None` while they report a failure, or no revision.
+    /// The file that the metrics call restorable. `None` while they report a failure, or no
+    /// revision.
     pub fn claim(&self) -> Option<ArchiveFile> {
         let claim = self.uploader.restorable().copied();
         let revision = claim.map_or(0, |piece| piece.end.revision.0);

@@ -1,8 +1,10 @@
-//! Planted bugs. Each lies between the uploader and its surroundings, so the product has no switch for it.
+//! Planted bugs. Each lies between the uploader and its surroundings, so the product has no switch
+//! for it.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Canary {
-    /// Removing an expired object removes all older objects of the bucket too, whichever cluster has written them.
+    /// Removing an expired object removes all older objects of the bucket too, whichever cluster
+    /// has written them.
     ExpiresOthers,
     /// A listing still shows the objects that the bucket has lost.
     TrustsOldListing,

@@ -57,7 +57,8 @@ type Fingerprint = Vec<usize>;
 #[derive(Default)]
 pub struct ArchiveChecks {
     pub truth: DigestGraph,
-    /// The results of earlier restores. Each keeps its files alive, so that their addresses are not used again.
+    /// The results of earlier restores. Each keeps its files alive, so that their addresses are not
+    /// used again.
     restored: BTreeMap<Fingerprint, (DataDigest, Vec<Bytes>)>,
     /// The claims that were restored while [`MemoryBucket::forgotten`] was `forgotten`.
     claims: Vec<(ArchiveFile, DataDigest)>,
@@ -65,7 +66,8 @@ pub struct ArchiveChecks {
 }
 
 impl ArchiveChecks {
-    /// Call it after each step of an agent, also after the step in which it was killed. `own` is its member's newest state.
+    /// Call it after each step of an agent, also after the step in which it was killed. `own` is
+    /// its member's newest state.
     pub fn after_step(
         &mut self,
         bucket: &MemoryBucket,
@@ -170,7 +172,8 @@ impl ArchiveChecks {
         Ok(state)
     }
 
-    /// Every restore of the checkers comes here. `None` if it reports that the archive lacks `target`.
+    /// Every restore of the checkers comes here. `None` if it reports that the archive lacks
+    /// `target`.
     fn restore(
         &self,
         source: &ArchiveSource,

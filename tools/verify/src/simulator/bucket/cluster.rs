@@ -1,4 +1,5 @@
-//! A cluster without raft: one store, the list of its committed entries, and how far each member has applied them.
+//! A cluster without raft: one store, the list of its committed entries, and how far each member
+//! has applied them.
 
 use std::time::Duration;
 
@@ -92,7 +93,7 @@ pub(super) fn revive(view: &View) -> Store {
     Store::open(block_on(incoming.install()).expect("the disk works")).expect("the store is sound")
 }
 
-/// Gives `store` a new timeline, as the founders of a cluster do.
+/// Gives `store` a new timeline, as bootstrapping a cluster does.
 fn give_new_timeline(store: &mut Store, rng: &mut Rng) {
     let drawn = Origin::from_random(rng.u64(..));
     let origin = store.members().history().map_or(drawn, |history| history.origin);
@@ -182,7 +183,8 @@ impl ArchivedCluster {
         self.commit(Term(self.store.term().0 + 1), None, truth);
     }
 
-    /// Commits one of a few requests, so that different clusters often have equal entries. Changes of users raise no revision.
+    /// Commits one of a few requests, so that different clusters often have equal entries. Changes
+    /// of users raise no revision.
     pub(super) fn write(&mut self, truth: &mut DigestGraph, rng: &mut Rng) {
         let name = ["a", "b"][rng.usize(..2)];
         let command = match rng.u8(..6) {

@@ -20,14 +20,14 @@ use super::report::BucketReport;
 /// How long a member may take to notice that an object is gone.
 const NOTICE: Duration = Duration::from_secs(60);
 
-/// The bucket's present faults.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BucketFaults {
     /// The share of requests that fail. Half of those that change the bucket have had their effect.
     pub failure_percent: u8,
     pub is_down: bool,
     pub refuses_removals: bool,
-    /// Whether a listing may miss what other members have uploaded at the same moment, as if it had come first.
+    /// Whether a listing may miss what other members have uploaded at the same moment, as if it had
+    /// come first.
     pub has_races: bool,
 }
 
@@ -53,9 +53,9 @@ struct Inner {
     now: Duration,
     faults: BucketFaults,
     objects: BTreeMap<String, Object>,
-    /// The objects that went within the last [`NOTICE`].
+    /// The objects that disappeared within the last [`NOTICE`].
     gone: Vec<Gone>,
-    /// Number of objects that went before that.
+    /// The number of objects that disappeared before that.
     forgotten: u64,
     /// The objects that members have removed or overwritten since the last check.
     destroyed: Vec<BucketFile>,
@@ -73,7 +73,8 @@ pub struct MemoryBucket {
 }
 
 impl MemoryBucket {
-    /// Without `is_shared_by_members` it acts as a directory, which only one member at a time may use.
+    /// Without `is_shared_by_members` it acts as a directory, which only one member at a time may
+    /// use.
     pub fn new(seed: u64, is_shared_by_members: bool) -> Self {
         let inner = Inner {
             rng: Rng::with_seed(seed),
@@ -107,7 +108,6 @@ impl MemoryBucket {
         self.inner.borrow_mut().faults = faults;
     }
 
-    /// Loses a random object.
     pub fn lose_object(&self) {
         let inner = &mut *self.inner.borrow_mut();
         let Some(name) = inner.rng.choice(inner.objects.keys()).cloned() else { return };
@@ -131,7 +131,7 @@ impl MemoryBucket {
         inner.gone.iter().filter(|gone| gone.is_lost).map(|gone| gone.file.clone()).collect()
     }
 
-    /// The objects that went in any way so recently that a member may not know it.
+    /// The objects that were lost or removed so recently that a member may not have noticed.
     pub(super) fn just_gone(&self) -> Vec<BucketFile> {
         self.inner.borrow().gone.iter().map(|gone| gone.file.clone()).collect()
     }
@@ -272,7 +272,7 @@ impl ArchiveStorage for Connection {
     }
 }
 
-/// An upload in parts.
+/// A multipart upload.
 struct Parts {
     connection: Connection,
     piece: ArchiveFile,

@@ -1,14 +1,15 @@
-//! Runs the server's own [`Uploader`](urd_formats::archive::uploader::Uploader) on the members of several clusters, against one
-//! bucket in memory, from one seed.
+//! Runs the server's own [`Uploader`](urd_formats::archive::uploader::Uploader) on the members of
+//! several clusters, against one bucket in memory, from one seed.
 //!
-//! The clusters have the same ids and flags, and real stores with real entries. Their leaders change, and their members lag, get
-//! snapshots, and are stopped or killed between any two requests. Clusters begin empty, from the bucket, from an old snapshot,
-//! and from an old copy of their directories, also while the original runs. The bucket fails before or after a request has had
-//! its effect, refuses removals, and loses objects. In the end the faults stop, and each cluster's newest state must get into the
-//! bucket.
+//! The clusters have the same ids and flags, and real stores with real entries. Their leaders
+//! change, and their members lag, get snapshots, and are stopped or killed between any two
+//! requests. Clusters begin empty, from the bucket, from an old snapshot, and from an old copy of
+//! their directories, also while the original runs. The bucket fails before or after a request has
+//! had its effect, refuses removals, and loses objects. In the end the faults stop, and each
+//! cluster's newest state must get into the bucket.
 //!
-//! Raft is left out: a cluster is one list of committed entries. The other parts do not depend on that, so another simulation can
-//! use them:
+//! Raft is left out: a cluster is one list of committed entries. The other parts do not depend on
+//! that, so another simulation can use them:
 //!
 //! | part | is |
 //! |---|---|

@@ -7,7 +7,8 @@ use urd_base::history::ClusterHistory;
 use urd_base::ids::{Index, LeaseId, Revision};
 use urd_store::View;
 
-/// Identifies the data after an entry. It does not depend on how far the engine's background work has come.
+/// Identifies the data after an entry. It does not depend on how far the engine's background work
+/// has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DataDigest {
     pub index: Index,
@@ -40,7 +41,8 @@ impl DataDigest {
 pub struct DigestGraph(BTreeMap<DataDigest, BTreeSet<DataDigest>>);
 
 impl DigestGraph {
-    /// Records that a cluster has had `view`, after `before`. Record the state after every entry. Returns the new state.
+    /// Records that a cluster has had `view`, after `before`. Record the state after every entry.
+    /// Returns the new state.
     pub fn record(&mut self, before: Option<DataDigest>, view: &View) -> DataDigest {
         let state = DataDigest::of(view);
         self.0.entry(state).or_default().extend(before);

@@ -139,7 +139,8 @@ impl BucketSimulation {
             (0 | 1, _, Some(running)) => {
                 ("clones of a running cluster", ArchivedCluster::of_backup(running))
             }
-            // A start refuses a copy that was laid over a directory of another run, and a run has one log.
+            // Urd refuses to start on a copy that was laid over the directory of another run, and a
+            // run has only one log.
             (4, Some(mut backup), Some(running)) if running.continues(&backup) => {
                 for (old, new) in backup.directories.iter_mut().zip(running.directories) {
                     old.progress = new.progress;
@@ -349,7 +350,8 @@ impl BucketSimulation {
             self.pass_time(Duration::from_secs(4));
             (0..self.clusters.len()).try_for_each(|place| self.step_all(place, true))?;
             has_settled = self.clusters.iter().all(|cluster| self.is_archived(cluster));
-            // Go on for more than a minute, so that the checkers see whether all losses are noticed.
+            // Go on for more than a minute, so that the checkers see whether all losses are
+            // noticed.
             if has_settled && moment > 16 {
                 break;
             }

@@ -1,4 +1,5 @@
-//! The end of a run: without faults, the cluster must recover within a bounded time. Then the checkers look for violations.
+//! The end of a run: without faults, the cluster must recover within a bounded time. Then the
+//! checkers look for violations.
 
 use std::collections::BTreeMap;
 
@@ -20,11 +21,12 @@ use crate::simulator::real_files::{MovedMember, RealWriter};
 
 /// How long the cluster may take to recover.
 const RECOVERY: Time = 120 * SECOND;
-/// Time to recover without pre-vote. A member that does not know of another voter cannot win, and raises its term with every
-/// election. The other voter's requests have a lower term, and are refused until its term happens to be higher.
+/// Time to recover without pre-vote. A member that does not know of another voter cannot win, and
+/// raises its term with every election. The other voter's requests have a lower term, and are
+/// refused until its term happens to be higher.
 const RECOVERY_WITHOUT_PRE_VOTE: Time = 20 * RECOVERY;
-/// Upper bound of the events in a [`RECOVERY`], some thirty times the usual number. It reveals members that repeat the same
-/// messages for ever.
+/// The maximum number of events in a [`RECOVERY`], about thirty times the usual number. It catches
+/// members that repeat the same messages forever.
 const EVENTS: u64 = 1_000_000;
 
 impl SimulatedCluster {
@@ -45,7 +47,8 @@ impl SimulatedCluster {
         Ok(report)
     }
 
-    /// Checks the files of a member on a real disk, if the seed draws that. Returns the number of members checked.
+    /// Checks the files of a member on a real disk, if the seed draws that. Returns the number of
+    /// members checked.
     fn move_to_real_disk(&self) -> Result<u64, ClusterViolation> {
         let Some(writer) = RealWriter::draw(self.settings.seed) else { return Ok(0) };
         for (id, member) in &self.members {
@@ -130,7 +133,8 @@ impl SimulatedCluster {
         )))
     }
 
-    /// Whether there is a leader, and all members run, vote, have applied the same entries and have sound files.
+    /// Whether there is a leader, and all members run, vote, have applied the same entries and have
+    /// sound files.
     fn is_well(&self) -> bool {
         let processes = || self.members.values().filter_map(|it| it.process.as_ref());
         let Some(leader) = processes().find(|process| process.leads()) else { return false };
@@ -182,7 +186,6 @@ impl SimulatedCluster {
         texts.join("; ")
     }
 
-    /// Describes a violation.
     pub(in crate::simulator) fn failure(
         &mut self,
         violation: ClusterViolation,
@@ -195,7 +198,8 @@ impl SimulatedCluster {
         }
     }
 
-    /// Checks the responses that linearizability does not cover: refusals of invalid requests, hashes and probes.
+    /// Checks the responses that linearizability does not cover: refusals of invalid requests,
+    /// hashes and probes.
     fn judge_responses(&self, timeline: &EventTimeline) -> Result<(), String> {
         let history = &self.clients.history;
         validity::check(history, TXN_OPS).map_err(|violation| violation.text)?;

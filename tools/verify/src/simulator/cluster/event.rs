@@ -51,7 +51,6 @@ pub(super) enum ScheduledEvent {
         member: u64,
         life: u64,
     },
-    /// A member runs a pass.
     Pass {
         member: u64,
         life: u64,
@@ -78,7 +77,6 @@ pub(super) enum ScheduledEvent {
         call: CallId,
         reply: Option<ClientReply>,
     },
-    /// A fault is injected.
     Fault,
     /// A disk works again.
     Mend {
@@ -100,6 +98,5 @@ pub(super) enum ScheduledEvent {
         leader: u64,
         since: Time,
     },
-    /// The operator looks at the cluster.
     Admin,
 }

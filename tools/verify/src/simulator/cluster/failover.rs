@@ -35,7 +35,7 @@ impl SimulatedCluster {
         }
     }
 
-    /// Some members take the leader for gone. Returns whether there is one.
+    /// Makes some members suspect the leader. Returns false if there is none.
     pub(super) fn suspect_leader(&mut self) -> bool {
         let Some(leader) = self.leader() else { return false };
         for peer in self.running() {
@@ -46,7 +46,8 @@ impl SimulatedCluster {
         true
     }
 
-    /// Injects the settings' outage, if all members follow one leader and the last outage is long ago.
+    /// Injects the settings' outage, if all members follow one leader and the last outage is long
+    /// ago.
     pub(super) fn begin_outage(&mut self) -> bool {
         let (Some(outage), Some(leader)) = (self.settings.faults.outage, self.leader()) else {
             return false;
@@ -83,7 +84,8 @@ impl SimulatedCluster {
         true
     }
 
-    /// Checks that all members but the former `leader` follow another one, which has committed an entry.
+    /// Checks that all members but the former `leader` follow another one, which has committed an
+    /// entry.
     pub(super) fn end_outage(&self, former: u64, since: Time) -> Result<(), ClusterViolation> {
         let leader = self.leader_apart_from(former);
         let mut others = self.members.keys().filter(|id| **id != former);

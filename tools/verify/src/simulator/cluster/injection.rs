@@ -18,7 +18,6 @@ impl SimulatedCluster {
         }
     }
 
-    /// Injects the next fault.
     pub(super) fn fault(&mut self) -> Result<(), ClusterViolation> {
         if self.is_calm {
             return Ok(());
@@ -127,7 +126,8 @@ impl SimulatedCluster {
         true
     }
 
-    /// Stalls all disks, unless their last stall ended less than ten ticks ago: waiting requests need that time.
+    /// Stalls all disks, unless their last stall ended less than ten ticks ago: waiting requests
+    /// need that time.
     fn stall(&mut self) -> bool {
         let rest = 10 * self.settings.tick;
         if self.members.values().any(|member| member.stalled_until + rest > self.now) {
@@ -161,7 +161,8 @@ impl SimulatedCluster {
         true
     }
 
-    /// Another member must lead, `since` the disk of the leader has stalled: soon after five election timeouts.
+    /// Checks that another member has taken over, shortly after the leader's disk has stalled for
+    /// five election timeouts.
     pub(super) fn lead_again(&self, stalled: u64, since: Time) -> Result<(), ClusterViolation> {
         let leads = |member: &SimulatedMember| {
             member.id != stalled && member.process.as_ref().is_some_and(|it| it.leads())
@@ -233,13 +234,14 @@ impl SimulatedCluster {
         let voters_in =
             |view: &View| -> Vec<u64> { view.members().voters().map(|voter| voter.id).collect() };
         let voters = voters_in(newest);
-        // A member that has not applied the last change counts votes as before it, and might need the vote of this one.
+        // A member that has not applied the last change counts votes as before it, and might need
+        // the vote of this one.
         let knowing = views().filter(|view| voters_in(view) == voters).count();
         if knowing < voters.len() {
             return false;
         }
         let well = voters.iter().filter(|voter| !is_hurt(voter)).count();
-        // A majority must remain, also during a change of the members.
+        // A majority must remain, even during a membership change.
         let is_changing = voters.len() as u64 != self.settings.members
             || self.admin.is_changing(newest.members(), self.now);
         !is_changing && !is_hurt(&id) && well >= voters.len() / 2 + 2

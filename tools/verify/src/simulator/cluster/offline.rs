@@ -1,4 +1,5 @@
-//! The operator's work on the files of stopped members: a restore from a backup, and the way back to release 0.1.0.
+//! Offline operations on the files of stopped members: restoring a backup, and downgrading to
+//! release 0.1.0.
 
 use fastrand::Rng;
 use raft::eraftpb::HardState;
@@ -34,7 +35,8 @@ impl SimulatedCluster {
         processes.map(|process| &process.view).max_by_key(|view| view.applied()).cloned()
     }
 
-    /// Restores or converts the files of all members, if the seed has drawn that. The cluster must be well.
+    /// Restores or converts the files of all members, if the seed calls for it. The cluster must be
+    /// healthy.
     pub(super) fn work_offline(&mut self) -> Result<(), ClusterViolation> {
         let mut rng = Rng::with_seed(self.settings.seed ^ 0x0ff1_14e0);
         match self.settings.sequel {
@@ -117,8 +119,8 @@ impl SimulatedCluster {
             .try_for_each(|it| same("the seed of a founder", it, &fingerprints[0]))?)
     }
 
-    /// Kills a member, and converts its files as `urdutl downgrade` does, if the cluster version allows that. The conversions in
-    /// both directions may lose power.
+    /// Kills a member, and converts its files as `urdutl downgrade` does, if the cluster version
+    /// allows that. The conversions in both directions may lose power.
     fn downgrade(&mut self, id: u64, rng: &mut Rng) -> Checking<()> {
         self.lose(id, Loss::Kill);
         let original = self.replayed(id)?;
@@ -150,7 +152,8 @@ impl SimulatedCluster {
         Ok(same_data(&self.replayed(id)?, &original)?)
     }
 
-    /// The data of a stopped member as `urdutl` reads them: its checkpoint, and the committed entries of its log.
+    /// The data of a stopped member as `urdutl` reads them: its checkpoint, and the committed
+    /// entries of its log.
     fn replayed(&self, id: u64) -> Checking<View> {
         let disk = &self.members[&id].disk;
         let mut store = drive(disk, read_store(disk)).expect(POWER)?;
@@ -177,7 +180,8 @@ async fn read_store(disk: &MemoryDisk) -> Checking<Store> {
     Ok(Store::open(storage::read(disk, &mut Vec::new()).await?)?)
 }
 
-/// A start without free space must leave the file of release 0.1.0 as it is. That file has all data of the `checkpoint`.
+/// A start without free space must leave the file of release 0.1.0 as it is. That file has all data
+/// of the `checkpoint`.
 async fn check_tree(disk: &MemoryDisk, checkpoint: &View) -> Checking<()> {
     if storage::open(disk, 0).await.is_ok() || !storage::has_tree_format(disk).await? {
         return Err("the store is converted without free space".into());

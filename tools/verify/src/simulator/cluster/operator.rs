@@ -1,5 +1,5 @@
-//! The operator frees space when the quota is used up, as etcd's documentation recommends: delete, compact, defragment, disarm.
-//! With `--auto-disarm` members must disarm the alarm themselves.
+//! The operator frees space when the quota is used up, as etcd's documentation recommends: delete,
+//! compact, defragment, disarm. With `--auto-disarm` members must disarm the alarm themselves.
 
 use urd_proto::etcdserverpb::AlarmType;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -9,7 +9,7 @@ use super::super::v2;
 use super::SimulatedCluster;
 use super::operator_progress::OperatorStep;
 
-/// After so many looks without space, the operator starts again.
+/// If there is still no space after this many checks, the operator starts over.
 const LOOKS_MAX: u32 = 100;
 
 impl SimulatedCluster {

@@ -1,8 +1,7 @@
-//! How far the operator is with freeing space after the quota was used up.
+//! The operator's progress in freeing space after the quota was exceeded.
 
 use crate::simulator::calls::CallId;
 
-/// Progress of the operator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum OperatorStep {
     #[default]
@@ -11,7 +10,7 @@ pub(super) enum OperatorStep {
     Deleted,
     Compacting,
     Compacted,
-    /// Number of looks since the defragmentation.
+    /// The number of checks since the defragmentation.
     Waiting(u32),
 }
 

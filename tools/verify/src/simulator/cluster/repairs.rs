@@ -58,8 +58,8 @@ impl SimulatedCluster {
         true
     }
 
-    /// If no member has what the others lack, the cluster stops. Then the operator brings the sound files, and nothing may be
-    /// lost.
+    /// If no member has what the others lack, the cluster stops. Then the operator brings the sound
+    /// files, and nothing may be lost.
     pub(super) fn mend_stopped_cluster(&mut self) {
         let since = self.settings.duration + STOPPED_TICKS * self.settings.tick;
         let waiting =
@@ -133,7 +133,8 @@ impl SimulatedCluster {
                 *self.counts.entry(Fault::Repaired).or_default() += 1;
                 self.after(1, ScheduledEvent::Start { member: id });
             }
-            // Damage to a format's number and to its checksums looks like a newer format. The operator removes the files.
+            // Damage to a format's number and to its checksums looks like a newer format. The
+            // operator removes the files.
             Poll::Ready(Err(reason)) if reason.contains(NEWER) && member.damage.flip.is_none() => {
                 member.disk.names().iter().for_each(|name| member.disk.take(name));
                 self.lose(id, Loss::Kill);

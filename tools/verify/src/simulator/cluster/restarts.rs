@@ -13,7 +13,8 @@ use super::super::violation::{ClusterChecker, ClusterViolation};
 use super::{ScheduledEvent, SimulatedCluster};
 
 impl SimulatedCluster {
-    /// Flips bits in a file of a running member, if the others are a majority. A single member can only rebuild its index.
+    /// Flips bits in a file of a running member, if the others are a majority. A single member can
+    /// only rebuild its index.
     pub(super) fn decay(&mut self, id: u64) -> bool {
         // A planned flip whose file never comes would prevent all later ones.
         self.members.values().for_each(|member| member.damage.decay.cancel_plan());
@@ -56,7 +57,8 @@ impl SimulatedCluster {
         true
     }
 
-    /// Checks that a process finds damage only if there is some. After a failed read, it goes on for a moment and then restarts.
+    /// Checks that a process finds damage only if there is some. After a failed read, it goes on
+    /// for a moment and then restarts.
     pub(super) fn look_at_reads(&mut self, id: u64) -> Result<(), ClusterViolation> {
         let Some(member) = self.members.get(&id) else { return Ok(()) };
         let Some(process) = &member.process else { return Ok(()) };
@@ -102,7 +104,8 @@ impl SimulatedCluster {
         block_on(member.may_stop(is_damaged))
     }
 
-    /// Replaces a process that has recorded damage. If it exits instead, a service manager starts the next one.
+    /// Replaces a process that has recorded damage. If it exits instead, a service manager starts
+    /// the next one.
     pub(super) fn restart_for_repair(&mut self, id: u64) {
         let restarter = self.members.get(&id).and_then(|it| it.damage.restarter.as_ref());
         let failures = restarter.and_then(|it| it.facts().next_failures());

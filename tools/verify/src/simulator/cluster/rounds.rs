@@ -1,4 +1,4 @@
-//! The operator's look at the cluster, once in each tick.
+//! The operator's routine, which runs once per tick.
 
 use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::downgrade_request::DowngradeAction;
@@ -8,7 +8,7 @@ use super::super::operator_calls::OperatorCall;
 use super::super::violation::ClusterViolation;
 use super::{ScheduledEvent, SimulatedCluster};
 
-/// The rarest inspections happen once in so many ticks.
+/// The rarest inspections happen once in this many ticks, on average.
 const INSPECTION_ODDS: u32 = 80;
 
 impl SimulatedCluster {
@@ -38,8 +38,8 @@ impl SimulatedCluster {
         leaders.into_iter().try_for_each(|id| self.work(id))
     }
 
-    /// Now and then the operator requests hashes, a scrub or a downgrade. After the faults, each member whose files have decayed
-    /// is scrubbed.
+    /// Now and then the operator requests hashes, a scrub or a downgrade. After the faults, each
+    /// member whose files have decayed is scrubbed.
     fn inspect(&mut self) {
         // During a copy, the members of a standby hash different parts of one revision.
         if self.settings.is_for_canary || self.source.is_some() {
@@ -65,7 +65,8 @@ impl SimulatedCluster {
         }
     }
 
-    /// The operator ends removed members. One that can only reach other removed members does not end by itself.
+    /// Stops removed members, because one that can only reach other removed members does not exit
+    /// by itself.
     fn end_removed(&mut self) {
         let processes = self.members.values().filter_map(|member| member.process.as_ref());
         let newest = processes.map(|process| &process.view).max_by_key(|view| view.applied());
@@ -77,8 +78,8 @@ impl SimulatedCluster {
         }
     }
 
-    /// The operator starts the newest program if the others refuse that of a member. This happens if a member went back to an
-    /// older release while the leader raised the cluster version.
+    /// Upgrades a member whose release the others refuse. This happens if it was rolled back while
+    /// the leader raised the cluster version.
     fn upgrade_refused(&mut self) {
         let running = self.members.iter().filter_map(|(id, it)| Some((*id, it.process.as_ref()?)));
         let programs: Vec<_> = running.map(|(id, process)| (id, process.program())).collect();

@@ -1,5 +1,6 @@
-//! The run of a standby cluster. It copies the history of a finished run while faults happen, and takes over in one of two ways:
-//! the source stops its writes and keeps renewing its leases for a while, or it is lost.
+//! The run of a standby cluster. It copies the history of a finished run while faults happen, and
+//! takes over in one of two ways: the source stops its writes and keeps renewing its leases for a
+//! while, or it is lost.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -39,7 +40,8 @@ struct StandbyRun {
 }
 
 impl SimulatedCluster {
-    /// Runs a standby of this cluster, if the seed has drawn one. The run of this cluster must be over.
+    /// Runs a standby of this cluster, if the seed has drawn one. The run of this cluster must be
+    /// over.
     pub(super) fn run_standby(&self) -> Result<(), ClusterViolation> {
         if self.settings.sequel != Some(Sequel::Standby) {
             return Ok(());
@@ -159,7 +161,8 @@ impl StandbyRun {
     }
 }
 
-/// The machines, links and thresholds of the source's run, without clients. Leaders change often, and members lag.
+/// The machines, links and thresholds of the source's run, without clients. Leaders change often,
+/// and members lag.
 fn standby_settings(source: &Settings, rng: &mut Rng) -> Settings {
     let faults = Faults {
         interval: TICK * rng.u64(3..15),

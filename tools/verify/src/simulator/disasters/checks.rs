@@ -1,4 +1,5 @@
-//! What must hold through all disasters. The checks know only what clients and the simulator can see: keys and messages.
+//! What must hold through all disasters. The checks know only what clients and the simulator can
+//! see: keys and messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,8 +13,9 @@ use urd_store::View;
 pub enum Check {
     /// A member and the leader that it follows have the same keys at each revision that both have.
     Agreement,
-    /// A linearizable read has each write that its timeline has acknowledged. An empty cluster replaces one with writes only
-    /// after a majority of the disks was lost, and with `--auto-rejoin` only after all were.
+    /// A linearizable read has each write that its timeline has acknowledged. An empty cluster
+    /// replaces one with writes only after a majority of the disks was lost, and with
+    /// `--auto-rejoin` only after all were.
     Durability,
     /// The keys that a directory has had at a revision stay in it.
     LastCopy,
@@ -74,10 +76,12 @@ pub(super) struct DisasterChecks {
     /// The bug for which faults and checks are chosen. It stays in the run that leaves the bug out.
     pub(super) target: Option<Bug>,
     acknowledged: BTreeMap<Timeline, Vec<Bytes>>,
-    /// Timelines in which an empty disk took an id while no member that knew the former disk could be reached.
+    /// Timelines in which an empty disk took an id while no member that knew the former disk could
+    /// be reached.
     unknowable: BTreeSet<Timeline>,
     origins: BTreeSet<Origin>,
-    /// So many disks were lost at once, or an operator has begun anew, that a further origin is no violation.
+    /// A further origin is not a violation, because too many disks were lost at once or an operator
+    /// has started over.
     pub(super) may_begin_anew: bool,
 }
 

@@ -11,7 +11,7 @@ use super::checks::Bug;
 use super::directory::{MachineDirectory, Membership};
 use super::site::{DisasterSite, TICK};
 
-/// One in so many steps has a fault.
+/// One in this many steps has a fault.
 const ODDS: u32 = 25;
 
 pub(super) fn inject(site: &mut DisasterSite) {
@@ -26,7 +26,8 @@ pub(super) fn inject(site: &mut DisasterSite) {
             some.push(machine);
         }
     }
-    // Most seeds have no disaster beyond single lost disks, so that their recovery without an operator is checked.
+    // Most seeds have no disaster beyond single lost disks, so that their recovery without an
+    // operator is checked.
     let is_mild = site.checks.target.is_none() && !site.manifest.settings.seed.is_multiple_of(2);
     match site.rng.u32(..if is_mild { 12 } else { 23 }) {
         0..=2 => kill(site, machine),
@@ -95,7 +96,8 @@ pub(super) fn exchange(
 
 fn lose_disk(site: &mut DisasterSite, machine: usize) {
     site.count("lost disks");
-    // The cluster repairs itself only if this is its one loss: all the others are voters with their data.
+    // The cluster repairs itself only if this is its one loss: all the others are voters with their
+    // data.
     let count = site.machines.len();
     let is_whole = |other: &usize| {
         let other = &site.machines[*other];
@@ -138,7 +140,8 @@ fn roll_back(site: &mut DisasterSite, machines: &[usize]) {
     }
 }
 
-/// An operator starts an old copy of a directory with `--force-new-cluster`. The other machines may go on running.
+/// An operator starts an old copy of a directory with `--force-new-cluster`. The other machines may
+/// go on running.
 fn force_copy(site: &mut DisasterSite) {
     let Some((machine, copy)) = site.copies.pop() else { return };
     if copy.hashes.range(2..).next().is_none() {

@@ -1,4 +1,4 @@
-//! The history of a run: the changes of the machines and the counted events, one a line.
+//! The log of a run, with one line for each change of a machine's state and each counted event.
 
 #[derive(Default)]
 pub(crate) struct DisasterLog {

@@ -10,7 +10,7 @@ use super::network::{Packet, Transit};
 use super::site::{DisasterSite, Machine};
 use crate::simulator::world::{Effects, SentSnapshot};
 
-/// The card of a machine's member, as the planted bug leaves it.
+/// The identity that a machine's member presents, without the parts that the planted bug ignores.
 pub(super) fn handshake_identity(machine: &Machine, bug: Option<Bug>) -> Option<HandshakeIdentity> {
     let nonces = machine.process().map(|process| TermNonces::of(&process.published()));
     let handshake_identity = machine

@@ -1,13 +1,16 @@
-//! Runs clusters through disasters, with the server's own decisions of a start and a rejoin ([`urd_member::admission`]).
+//! Runs clusters through disasters, with the server's own decisions of a start and a rejoin
+//! ([`urd_member::admission`]).
 //!
-//! Each machine has the flags of one manifest. Disks are lost and come back, old copies of directories are started, backups are
-//! restored on any set of machines, members start in any order, and a process may be killed between any two steps. An operator
-//! follows the manual. Half of the seeds have `--auto-rejoin`.
+//! Each machine has the flags of one manifest. Disks are lost and come back, old copies of
+//! directories are started, backups are restored on any set of machines, members start in any
+//! order, and a process may be killed between any two steps. An operator follows the manual. Half
+//! of the seeds have `--auto-rejoin`.
 //!
-//! [`checks`] has what must hold meanwhile. After the time with faults, all machines must be ready again. With `--auto-rejoin`
-//! that needs no operator, unless a majority of the disks was lost.
+//! [`checks`] has what must hold meanwhile. After the time with faults, all machines must be ready
+//! again. With `--auto-rejoin` that needs no operator, unless a majority of the disks was lost.
 //!
-//! An old copy of a directory looks like its original. So its timeline may lose writes, and the other checks still hold.
+//! An old copy of a directory looks like its original. So its timeline may lose writes, and the
+//! other checks still hold.
 
 mod checks;
 pub(super) mod directory;
@@ -52,7 +55,8 @@ impl PlantedBug for Bug {
     }
 }
 
-/// Runs one seed until its end or its first violation, and returns what has happened, one event a line.
+/// Runs one seed until its end or its first violation, and returns what has happened, one event a
+/// line.
 #[must_use]
 pub fn history(seed: u64, bug: Option<Bug>) -> Vec<String> {
     let mut site = DisasterSite::new(seed, bug);
@@ -97,7 +101,8 @@ mod tests {
     #[test]
     fn each_planted_bug_is_found_by_its_check() {
         for bug in Bug::ALL {
-            // These seeds found the bugs when they were last looked up with `simulate --bug`. They only save time.
+            // These seeds found the bugs when they were last looked up with `simulate --bug`. They
+            // only save time.
             let first = match bug {
                 Bug::FollowAnyLeader => 13,
                 Bug::InstallAnySnapshot => 12,

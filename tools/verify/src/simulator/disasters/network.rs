@@ -18,7 +18,7 @@ pub(super) enum Packet {
 pub(super) struct Transit {
     pub(super) due: u64,
     pub(super) from: usize,
-    /// The card and the id of the sender when it connected.
+    /// The sender's identity at the time it connected.
     pub(super) handshake_identity: HandshakeIdentity,
     pub(super) sender: MemberId,
     pub(super) to: MemberId,

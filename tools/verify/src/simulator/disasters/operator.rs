@@ -72,7 +72,8 @@ pub(super) fn recover(site: &mut DisasterSite) -> Result<(), Violation> {
             return Ok(());
         }
     }
-    // The second way out: one member is forced, and the others are added. Without any data, all begin anew.
+    // The second way out: one member is forced, and the others are added. Without any data, all
+    // begin anew.
     let newest = |machine: &usize| Some(site.machines[*machine].process()?.view.applied());
     let survivor =
         (0..site.machines.len()).filter(|machine| newest(machine) > Some(Default::default()));

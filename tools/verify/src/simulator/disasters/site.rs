@@ -58,7 +58,7 @@ pub(super) struct RunningMachine {
 
 pub(super) enum SentCall {
     Put(Bytes),
-    /// A read, which must see so many writes of a timeline.
+    /// A read, which must see this many writes of a timeline.
     Read(Option<(Timeline, usize)>),
 }
 
@@ -69,7 +69,7 @@ pub(super) struct Machine {
     pub(super) role: NewcomerRole,
     /// The next start has `--force-new-cluster`.
     pub(super) forces: bool,
-    /// The last start has ended because the cluster knows this member with another disk.
+    /// The last startup failed because the cluster knows this member by another directory id.
     pub(super) refused_as: Option<MemberId>,
 }
 
@@ -149,7 +149,8 @@ pub(super) struct DisasterSite {
     pub(super) needs_operator: bool,
     /// A member has started on an old copy, so a leader may find that it lacks entries.
     pub(super) has_old_copies: bool,
-    /// Directories that are not on their machines, each with its machine: lost disks as they were, and older copies.
+    /// Directories that are not on their machines, each with its machine: lost disks as they were,
+    /// and older copies.
     pub(super) detached: Vec<(usize, MachineDirectory)>,
     pub(super) copies: Vec<(usize, MachineDirectory)>,
     pub(super) counts: DisasterCounts,
@@ -234,7 +235,8 @@ impl DisasterSite {
         self.begun + self.elapsed()
     }
 
-    /// Ends the process of a machine, with or without a loss of power. It starts again after `steps`.
+    /// Ends the process of a machine, with or without a loss of power. It starts again after
+    /// `steps`.
     pub(super) fn kill(&mut self, machine: usize, steps: u64) {
         let Machine { directory, state, .. } = &mut self.machines[machine];
         if let MachineState::Running(running) =

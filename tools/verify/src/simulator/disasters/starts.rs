@@ -1,4 +1,5 @@
-//! The start of a machine: runs its [`Newcomer`], stores what the server stores, in the same order, and opens the directory.
+//! A machine's startup: runs its [`Newcomer`], persists the same state in the same order as the
+//! server, and opens the directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -25,7 +26,7 @@ use crate::simulator::member::drive;
 use crate::simulator::process::{Process, ProcessStart};
 use crate::simulator::restarter::SimulatedRestarter;
 
-/// One in so many steps of a start is its last.
+/// The process is killed at one in this many startup steps.
 const KILL_ODDS: u32 = 60;
 
 pub(super) fn begin(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
@@ -316,7 +317,8 @@ fn open(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
     }
 }
 
-/// A member that has joined asks for the list of members at each start, for the case that it has no snapshot yet.
+/// A member that has joined asks for the list of members at each start, for the case that it has no
+/// snapshot yet.
 fn update_joiner(site: &mut DisasterSite, machine: usize) {
     let own = site.machines[machine].id();
     let views = site.machines.iter().filter_map(|other| Some(&other.process()?.view));

@@ -82,7 +82,7 @@ fn run(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
             site.needs_operator = true;
             Ok(())
         }
-        // The server repairs itself, or ends with its data.
+        // The real server would repair itself, or exit and keep its data.
         Err(ProcessEnd::Fatal(reason)) if site.has_old_copies && reason.contains("older copy") => {
             site.kill(machine, 20 * TICK);
             Ok(())

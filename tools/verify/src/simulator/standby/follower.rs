@@ -1,7 +1,8 @@
-//! Proposes the steps of a migration while its member leads, and those of the operator who ends it.
+//! Proposes the steps of a migration while its member leads, and those of the operator who
+//! completes it.
 //!
-//! The product's follower (`urd_api::migrate::follow`) needs sockets, files and real time. This one proposes the same steps in
-//! the same order, with as many under way, but in much smaller entries.
+//! The real implementation in `urd_api::migration` needs sockets, files and real time. This one
+//! proposes the same steps in the same order, with as many in flight, but in much smaller entries.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -29,7 +30,6 @@ use super::super::contents::{self, SOUND};
 use super::source::{BUMP, SourceCluster, SourceStage, ttl};
 use crate::host::SteppedHost;
 
-/// Most proposals without an outcome.
 const UNDER_WAY_MAX: usize = 4;
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -166,7 +166,8 @@ impl Follower {
         self.propose_all([Step::Leases(Leases { set, gone })]).await
     }
 
-    /// The next step of a switch. `migration_record` is the progress before the last comparison with the stopped source.
+    /// The next step of a switch. `migration_record` is the progress before the last comparison
+    /// with the stopped source.
     async fn switch(&mut self, migration_record: MigrationRecord) -> Result<(), Interrupted> {
         let set_phase = |phase: Phase| Step::SetPhase(SetPhase { phase: phase.into() });
         let revision = self.source.borrow().revision;
@@ -195,7 +196,8 @@ impl Follower {
         self.propose_all([Step::Release(Release { leases, ends_hold })]).await
     }
 
-    /// The changes `after` a revision in a `state` of the source. A step has whole revisions, or a part of a large one.
+    /// The changes `after` a revision in a `state` of the source. A step has whole revisions, or a
+    /// part of a large one.
     fn steps_of_changes(&self, after: i64, state: SourceSnapshot) -> Vec<Step> {
         let mut changes = self.source.borrow().changes.kept(state.revision, state.compacted);
         changes.retain(|change| change.revision > after);
@@ -216,7 +218,8 @@ impl Follower {
         groups.into_iter().flat_map(|group| self.split(group)).map(Step::Changes).collect()
     }
 
-    /// Splits a revision that is too large for one step into parts, and a change that is too large for a part into pieces.
+    /// Splits a revision that is too large for one step into parts, and a change that is too large
+    /// for a part into pieces.
     fn split(&self, whole: Changes) -> Vec<Changes> {
         if whole.encoded_len() <= self.step_bytes {
             return vec![whole];

@@ -1,5 +1,5 @@
-//! A model of the cluster that a standby copies. It repeats the last revisions of a finished run, and judges the standby's data
-//! and the ends of its leases.
+//! A model of the cluster that a standby copies. It repeats the last revisions of a finished run,
+//! and judges the standby's data and the ends of its leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,7 +45,8 @@ pub(in crate::simulator) struct SourceCluster {
     pub(super) expired: BTreeSet<i64>,
     /// When the stage became `ShutDown` or `Lost`.
     ended: Time,
-    /// The revision and the compacted revision that were last checked, for each member of the standby.
+    /// The revision and the compacted revision that were last checked, for each member of the
+    /// standby.
     checked: BTreeMap<u64, (Revision, Revision)>,
 }
 
@@ -82,7 +83,8 @@ impl SourceCluster {
         })
     }
 
-    /// Makes one of the `steps_left` equal steps to the last revision. Some compactions remove changes that the standby lacks.
+    /// Makes one of the `steps_left` equal steps to the last revision. Some compactions remove
+    /// changes that the standby lacks.
     pub(in crate::simulator) fn advance(&mut self, steps_left: i64, rng: &mut Rng) {
         self.revision += (self.last.revision().0 - self.revision + steps_left - 1) / steps_left;
         if rng.u32(0..5) == 0 {
@@ -112,7 +114,8 @@ impl SourceCluster {
         self.expired.extend(rng.choice(self.leases()));
     }
 
-    /// Judges the views and the ended leases of a standby's member, and takes them out of its `effects`.
+    /// Judges the views and the ended leases of a standby's member, and takes them out of its
+    /// `effects`.
     pub(in crate::simulator) fn judge(
         &mut self,
         member: u64,
@@ -149,7 +152,8 @@ impl SourceCluster {
         self.expired.contains(&lease) || (has_ended && now >= self.ended + lifetime)
     }
 
-    /// A complete copy has the source's history up to its revision. Later revisions are the standby's own.
+    /// A complete copy has the source's history up to its revision. Later revisions are the
+    /// standby's own.
     fn check_view(&mut self, member: u64, view: &View) -> Result<(), String> {
         let copied = match view.migration_record() {
             Some(migration_record) if migration_record.phase() == Phase::Copying => return Ok(()),

@@ -4,7 +4,8 @@ use std::fmt;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NetworkCheck {
-    /// Writes succeed in bounded time while a majority of sound voters can talk, at each member that can talk to the leader.
+    /// Writes succeed in bounded time while a majority of sound voters can talk, at each member
+    /// that can talk to the leader.
     Progress,
     /// A member serves only after it has applied all that was committed before it started.
     Readiness,
@@ -40,7 +41,8 @@ impl fmt::Display for NetworkViolation {
     }
 }
 
-/// A bug to plant. Each changes what passes through an interface of the product, and none changes which mishaps are drawn.
+/// A bug to plant. Each changes what passes through an interface of the product, and none changes
+/// which mishaps are drawn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum NetworkBug {
     /// A member refuses the connections of members that are not in its own list.

@@ -1,7 +1,8 @@
-//! Mishaps with a second process or a second cluster: clones, restore drills, old copies and forced recoveries.
+//! Mishaps with a second process or a second cluster: clones, restore drills, old copies and forced
+//! recoveries.
 //!
-//! Each begins in a mended cluster. While its original cannot be reached, a copy looks exactly like a member that has moved,
-//! and `docs/histories.md` promises nothing.
+//! Each begins in a mended cluster. While its original cannot be reached, a copy looks exactly like
+//! a member that has moved, and `docs/histories.md` promises nothing.
 
 use std::time::Duration;
 
@@ -29,7 +30,8 @@ fn take_copy(site: &mut NetworkSite) -> Option<(usize, MachineDirectory)> {
     Some(site.copies.swap_remove(nth))
 }
 
-/// A new or an old copy of a running member runs at another address for a while. A drill `forces` a new cluster there.
+/// A new or an old copy of a running member runs at another address for a while. A drill `forces` a
+/// new cluster there.
 pub(super) fn run_clone(site: &mut NetworkSite, machine: usize, forces: bool) -> Checked {
     let old = if site.rng.bool() { take_copy(site) } else { None };
     let (original, copy) = old.unwrap_or_else(|| (machine, site.copy_directory(machine)));
@@ -69,7 +71,8 @@ pub(super) fn run_clone(site: &mut NetworkSite, machine: usize, forces: bool) ->
     Ok(())
 }
 
-/// A machine is put back to an earlier copy while the others are a healthy majority. The copy may catch up, wait or exit.
+/// A machine is put back to an earlier copy while the others are a healthy majority. The copy may
+/// catch up, wait or exit.
 pub(super) fn start_old_copy(site: &mut NetworkSite) -> Checked {
     let Some((machine, copy)) = take_copy(site) else { return Ok(()) };
     for _ in site.ledger.members.voters().count()..3 {
@@ -102,7 +105,8 @@ pub(super) fn start_old_copy(site: &mut NetworkSite) -> Checked {
     operator::remove_member(site, machine)
 }
 
-/// All members fail, and `survivor` is forced into a new cluster. Then the others come back with their disks.
+/// All members fail, and `survivor` is forced into a new cluster. Then the others come back with
+/// their disks.
 pub(super) fn force_recovery(site: &mut NetworkSite, survivor: usize) -> Checked {
     let mut former = site.members();
     former.retain(|it| *it != survivor);

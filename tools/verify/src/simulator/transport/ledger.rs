@@ -1,4 +1,5 @@
-//! The clients' requests, and what the real cluster has committed and acknowledged. Each put writes a new key.
+//! The clients' requests, and what the real cluster has committed and acknowledged. Each put writes
+//! a new key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

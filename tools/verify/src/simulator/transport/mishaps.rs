@@ -51,7 +51,8 @@ pub(super) fn play(site: &mut NetworkSite) -> Checked {
     operator::mend(site).map(drop)
 }
 
-/// Puts one kind of firewall on the links that `is_blocked` selects by their dialling and their listening machine.
+/// Puts one kind of firewall on the links that `is_blocked` selects by their dialling and their
+/// listening machine.
 fn block(
     site: &mut NetworkSite,
     event: &'static str,
@@ -85,7 +86,8 @@ fn isolate(site: &mut NetworkSite, machine: usize) -> Checked {
     expect_no_leader(site, machine)
 }
 
-/// The links of one machine or of all become narrow, and a client puts a value that needs up to ten seconds on each.
+/// The links of one machine or of all become narrow, and a client puts a value that needs up to ten
+/// seconds on each.
 fn narrow_link(site: &mut NetworkSite, machine: usize) -> Checked {
     let rate = site.rng.u32(6000..12_000);
     let narrow = if site.rng.bool() { vec![machine] } else { site.members() };
@@ -100,7 +102,8 @@ fn narrow_link(site: &mut NetworkSite, machine: usize) -> Checked {
     Ok(())
 }
 
-/// Names become slow, or IPv6 dead, for one machine or for all. A restart then needs new connections.
+/// Slows down DNS or breaks IPv6, for one machine or for all. A restart then forces new
+/// connections.
 fn slow_down_dialling(site: &mut NetworkSite, machine: usize) -> Checked {
     let affected = if site.rng.bool() { vec![machine] } else { site.members() };
     if site.rng.bool() {

@@ -1,10 +1,13 @@
-//! Runs members with the server's own [transport](urd_peer) over simulated byte streams, so that a seed also covers dialling,
-//! handshakes, admission, timeouts and liveness. Heartbeats and elections have their default times.
+//! Runs members with the server's own [transport](urd_peer) over simulated byte streams, so that a
+//! seed also covers dialling, handshakes, admission, timeouts and liveness. Heartbeats and
+//! elections use their default timing.
 //!
-//! A run founds a cluster and draws a few `mishaps`: firewalls, narrow links, slow names, changed addresses, missed membership
-//! changes, crashes, and `copies` of members. [`NetworkCheck`] lists what must hold.
+//! A run bootstraps a cluster and draws a few `mishaps`: firewalls, low bandwidth, slow DNS,
+//! changed addresses, missed membership changes, crashes, and `copies` of members. [`NetworkCheck`]
+//! lists what must hold.
 //!
-//! TLS, proxies, earlier releases and the requests of a first start are left out. The tests across processes have those.
+//! TLS, proxies, earlier releases and the requests of a first startup are left to the tests across
+//! processes.
 
 mod address;
 mod checks;
@@ -37,7 +40,8 @@ pub fn run(seed: u64) -> Result<NetworkCounts, NetworkViolation> {
     Ok(counts)
 }
 
-/// Runs one seed until its end or its first violation, and returns its events, each with its time in milliseconds.
+/// Runs one seed until its end or its first violation, and returns its events, each with its time
+/// in milliseconds.
 #[must_use]
 pub fn history(seed: u64, bug: Option<NetworkBug>) -> Vec<String> {
     let mut site = NetworkSite::new(seed, bug);
@@ -82,7 +86,8 @@ mod tests {
         }
     }
 
-    /// The receiver is killed, its link is cut, and a former leader's transfer aborts the new leader's.
+    /// The receiver is killed, its link is cut, and a former leader's transfer aborts the new
+    /// leader's.
     #[test]
     fn a_broken_snapshot_does_not_hold_up_a_new_member() {
         for seed in [1751, 2260, 6447] {
@@ -98,7 +103,8 @@ mod tests {
     #[test]
     fn each_planted_bug_is_found_by_its_check() {
         for bug in NetworkBug::value_variants() {
-            // These seeds found the bugs when they were last looked up with `simulate --network-bug`. They only save time.
+            // These seeds found the bugs when they were last looked up with
+            // `simulate --network-bug`. They only save time.
             let first = match bug {
                 NetworkBug::RefuseUnknown => 0,
                 NetworkBug::NoCallbacks => 0,

@@ -1,6 +1,7 @@
-//! The operator, who founds the cluster, changes its members, and mends the network.
+//! The operator, who bootstraps the cluster, changes its membership, and repairs the network.
 //!
-//! A new directory gets the outcome of its admission from here. The [disasters](crate::simulator::disasters) run the admission.
+//! Admission is skipped here: a new directory is simply given its outcome. The
+//! [disasters](crate::simulator::disasters) simulate admission.
 
 use std::time::Duration;
 
@@ -20,7 +21,8 @@ use super::site::NetworkSite;
 use crate::simulator::disasters::directory::{MachineDirectory, Membership};
 use crate::simulator::operator_calls::OperatorCall;
 
-/// How long the operator tries a change that the cluster may refuse. The leader counts a peer only after five seconds.
+/// How long the operator tries a change that the cluster may refuse. The leader counts a peer only
+/// after five seconds.
 const ATTEMPT: Duration = Duration::from_secs(7);
 const RETRY: Duration = Duration::from_secs(1);
 const MEMBERS_MAX: usize = 6;
@@ -174,8 +176,8 @@ pub(super) fn move_leader(site: &mut NetworkSite, to: usize) -> Checked {
     site.run_until(RETRY, |site| site.leader() == Some(to)).map(drop)
 }
 
-/// Removes the firewalls, starts all members, and records their addresses. Links stay narrow, and names slow. Returns whether
-/// all members serve now, and can dial each other.
+/// Removes the firewalls, starts all members, and records their addresses. Links stay narrow, and
+/// names slow. Returns whether all members serve now, and can dial each other.
 pub(super) fn mend(site: &mut NetworkSite) -> Checked<bool> {
     let firewalls = site.network.firewalls.take();
     site.note("mended networks", firewalls);

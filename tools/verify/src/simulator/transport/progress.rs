@@ -1,7 +1,8 @@
-//! Decides from the network and the members' lists who can talk, and checks that these members make progress in time.
+//! Decides from the network and the members' lists who can talk, and checks that these members make
+//! progress in time.
 //!
-//! The transport is not asked. Two members can talk if one of them lists the other's present address, and no firewall keeps it
-//! from dialling that address.
+//! The transport is not asked. Two members can talk if one of them lists the other's present
+//! address, and no firewall keeps it from dialling that address.
 
 use std::time::Duration;
 
@@ -13,9 +14,9 @@ use super::site::NetworkSite;
 
 /// The time for dead connections to time out, and for new connections and some elections.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// A narrow link gets the additional time to carry the whole store so many times.
+/// A narrow link gets extra time to carry the whole store this many times.
 const TRANSFERS: u64 = 6;
-/// Slow names get the additional time for so many lookups.
+/// Slow DNS gets extra time for this many lookups.
 const LOOKUPS: u32 = 6;
 /// A client that has no response sends another request after this time.
 const RETRY: Duration = Duration::from_secs(1);
@@ -57,8 +58,9 @@ pub(super) fn is_whole(site: &NetworkSite) -> bool {
     running.len() == site.ledger.members.len() && all_can_talk(site, &running)
 }
 
-/// Whether raft lets `group` elect a leader and commit. Only a member with all committed entries can win, and it counts the
-/// votes by the members that it has applied. These may be one change behind.
+/// Whether raft lets `group` elect a leader and commit. Only a member with all committed entries
+/// can win, and it counts the votes by the members that it has applied. These may be one change
+/// behind.
 fn is_quorum(site: &NetworkSite, group: &[usize]) -> bool {
     let has_majority =
         |members: &Members| members.has_majority(|id| group.iter().any(|it| site.id(*it) == id));
@@ -83,7 +85,8 @@ pub(super) fn has_quorum(site: &NetworkSite) -> bool {
     })
 }
 
-/// While there is a quorum, a new put and a new read must succeed at the leader, and at each member that can talk to it.
+/// While there is a quorum, a new put and a new read must succeed at the leader, and at each member
+/// that can talk to it.
 pub(super) fn expect_progress(site: &mut NetworkSite) -> Checked {
     let first_call = site.ledger.next_call;
     let mut retry_at = Duration::ZERO;

@@ -54,7 +54,7 @@ pub(super) struct SimulatedServer {
     shown_identity: IdentitySummary,
 }
 
-/// The parts of a card whose change makes the server show it again.
+/// The parts of the handshake identity whose change makes the server announce it again.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct IdentitySummary {
     disks: usize,
@@ -132,7 +132,8 @@ impl SimulatedServer {
         &mut self.process
     }
 
-    /// Runs the tasks that are due, and a pass if there is a reason for one. Returns the responses to clients.
+    /// Runs the tasks that are due, and a pass if there is a reason for one. Returns the responses
+    /// to clients.
     pub(super) fn run(&mut self, now: Instant) -> Result<Vec<(CallId, ClientReply)>, ProcessEnd> {
         self.host.executor.set_clock(now);
         self.run_tasks();
@@ -179,7 +180,8 @@ impl SimulatedServer {
         Ok(results.replies)
     }
 
-    /// Copies the store's ids to the record, and shows the card again if it has changed.
+    /// If the handshake identity has changed, copies the store's ids to the record and announces it
+    /// again.
     fn update_identity(&mut self) {
         let published = self.process.published();
         let members = published.view.members();

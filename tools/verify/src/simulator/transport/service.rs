@@ -1,4 +1,5 @@
-//! Connects a member with its transport, as the server's `PeerService`, `Roster` and snapshot tasks do.
+//! Connects a member with its transport, as the server's `PeerService`, `Roster` and snapshot tasks
+//! do.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -55,7 +56,7 @@ pub(super) struct MemberService {
     pub(super) record: RefCell<DirectoryIdentity>,
     /// All peer URLs have names here, and the server shows no such address as verified.
     whereabouts: Whereabouts,
-    /// When each peer's card has last disagreed.
+    /// When each peer's handshake identity last conflicted with ours.
     conflicts: RefCell<BTreeMap<MemberId, Instant>>,
     pub(super) inputs: RefCell<Vec<MemberInput>>,
     /// The peers' requests that wait for the member, by number.

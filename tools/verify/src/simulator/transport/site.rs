@@ -30,7 +30,8 @@ pub type NetworkCounts = BTreeMap<&'static str, u64>;
 pub(super) struct NetworkMachine {
     pub(super) directory: MachineDirectory,
     pub(super) server: Option<SimulatedServer>,
-    /// Whether it has the current directory of a member of the real cluster, unlike a clone, an old copy or a former member.
+    /// Whether it has the current directory of a member of the real cluster, unlike a clone, an old
+    /// copy or a former member.
     pub(super) is_sound: bool,
     /// What the cluster had committed when the server started.
     committed_at_start: Index,
@@ -40,7 +41,8 @@ pub(super) struct NetworkSite {
     pub(super) machines: Vec<NetworkMachine>,
     pub(super) network: Rc<TcpNetwork>,
     pub(super) ledger: WriteLedger,
-    /// Draws the mishaps. Servers and clients have sequences of their own, so that their timing changes few of them.
+    /// Draws the mishaps. Servers and clients have sequences of their own, so that their timing
+    /// changes few of them.
     pub(super) rng: Rng,
     clients: Rng,
     /// Earlier copies of directories, each with its machine.
@@ -176,7 +178,8 @@ impl NetworkSite {
         if own.server.is_some() {
             return Ok(());
         }
-        // A member that has joined asks for the list of members at each start, in case it has no snapshot yet.
+        // A member that has joined asks for the list of members at each start, in case it has no
+        // snapshot yet.
         if let Some(joined) =
             own.directory.membership.as_mut().filter(|it| !it.is_bootstrap_peer && own.is_sound)
         {
@@ -205,7 +208,8 @@ impl NetworkSite {
         Ok(())
     }
 
-    /// Kills a machine's server. Its kernel closes the connections, unless the machine `loses_power`.
+    /// Kills a machine's server. Its kernel closes the connections, unless the machine
+    /// `loses_power`.
     pub(super) fn kill(&mut self, machine: usize, loses_power: bool) {
         let NetworkMachine { directory, server, .. } = &mut self.machines[machine];
         let Some(server) = server.take() else { return };
@@ -247,7 +251,8 @@ impl NetworkSite {
         self.run_until(limit, |_| false).map(drop)
     }
 
-    /// Runs until `is_done`, which is asked at each tick. Returns false if `limit` has passed first.
+    /// Runs until `is_done`, which is asked at each tick. Returns false if `limit` has passed
+    /// first.
     pub(super) fn run_until(
         &mut self,
         limit: Duration,

@@ -1,7 +1,9 @@
-//! A model of TCP: byte streams with socket buffers, over links with latency, bandwidth and firewalls.
+//! A model of TCP: byte streams with socket buffers, over links with latency, bandwidth and
+//! firewalls.
 //!
-//! Each direction of a connection has one segment in flight. A dropped segment is retransmitted with a growing pause, so a
-//! connection survives a short outage, and is silent during a long one. The connections of a narrow link take turns.
+//! Each direction of a connection has one segment in flight. A dropped segment is retransmitted
+//! with a growing pause, so a connection survives a short outage, and is silent during a long one.
+//! The connections of a narrow link take turns.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, VecDeque};
@@ -20,7 +22,8 @@ use super::address::HostAddress;
 const SEGMENT_BYTES: usize = 512;
 const RETRANSMISSION_MIN: Duration = Duration::from_millis(200);
 
-/// What a firewall does with the packets of the connections that one machine dials to another, including established ones.
+/// What a firewall does with the packets of the connections that one machine dials to another,
+/// including established ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Firewall {
     Rejects,
@@ -34,7 +37,8 @@ pub(super) struct Interface {
     pub(super) has_power: bool,
     /// The number of power losses so far. The kernel forgets its sockets at each.
     pub(super) boot: u32,
-    /// The connections that wait to be accepted, with the dialling machines. `None` while no process listens.
+    /// The connections that wait to be accepted, with the dialling machines. `None` while no
+    /// process listens.
     pub(super) backlog: Option<Vec<(SimulatedSocket, usize)>>,
     /// Whether anything has happened at its sockets since its process last ran.
     pub(super) has_news: bool,
@@ -65,7 +69,8 @@ struct SocketEnd {
     unread: VecDeque<u8>,
     /// With [`TcpSettings::hides_progress`], the sizes of the writes that are not readable yet.
     pending_writes: VecDeque<usize>,
-    /// How many bytes at the front of `unread` the other end can read, and how many more have arrived.
+    /// How many bytes at the front of `unread` the other end can read, and how many more have
+    /// arrived.
     readable: usize,
     hidden: usize,
     has_segment_in_flight: bool,
@@ -175,8 +180,8 @@ impl TcpNetwork {
         due.into_iter().flatten().for_each(|segment| self.arrive(segment));
     }
 
-    /// Sends the next segment of one end, unless one is in flight. A segment that `follows` another on a narrow link has
-    /// travelled right behind it, and so adds no latency.
+    /// Sends the next segment of one end, unless one is in flight. A segment that `follows` another
+    /// on a narrow link has travelled right behind it, and so adds no latency.
     fn transmit(&self, pair: &SocketPair, sender: usize, follows: bool) {
         let mut ends = pair.borrow_mut();
         let link = (ends[sender].machine, ends[1 - sender].machine);

@@ -1,4 +1,5 @@
-//! Reads of v2's keys, and waits for their events. In the end each response is compared with one that the events imply.
+//! Reads of v2's keys, and waits for their events. In the end each response is compared with one
+//! that the events imply.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -45,7 +46,8 @@ pub(in crate::simulator) struct AnsweredV2Read {
 }
 
 impl V2Read {
-    /// A read at a member whose newest event has `index`. If members keep a short `history`, it is a wait: the tree is unknown.
+    /// A read at a member whose newest event has `index`. If members keep a short `history`, it is
+    /// a wait: the tree is unknown.
     pub(in crate::simulator) fn draw(index: u64, history: u64, rng: &mut Rng) -> Self {
         let paths = if rng.u32(0..3) == 0 { &OTHER_PATHS } else { PATHS };
         let waits = history < HISTORY || rng.u32(0..3) == 0;
@@ -58,7 +60,8 @@ impl V2Read {
         }
     }
 
-    /// Sends the request as `root`. `None` if the member cannot serve it. A wait ends after `patience`.
+    /// Sends the request as `root`. `None` if the member cannot serve it. A wait ends after
+    /// `patience`.
     pub(in crate::simulator) async fn send(
         self,
         shard: &Rc<Shard<SteppedHost>>,
@@ -95,7 +98,7 @@ pub(in crate::simulator) struct V2Model {
     events: Vec<(V2Event, bool)>,
     /// `--v2-history`.
     history: u64,
-    /// The index of the new cluster. It has no events up to there.
+    /// The index of a newly bootstrapped cluster. There are no events up to it.
     founded: u64,
 }
 
@@ -137,7 +140,8 @@ impl V2Model {
         Err(format!("v2 had to respond with {expected}: {answered:?}"))
     }
 
-    /// The first event from `since` on for a wait that began at `index`. As in etcd, only past events of hidden nodes count.
+    /// The first event from `since` on for a wait that began at `index`. As in etcd, only past
+    /// events of hidden nodes count.
     fn first_event(&self, read: &V2Read, since: u64, index: u64) -> Option<&V2Event> {
         let concerns = |event: &&V2Event| {
             let key = &*event.node.key;
@@ -234,7 +238,8 @@ fn listing(nodes: &BTreeMap<&str, EventNode>, node: &EventNode, levels: usize) -
     json
 }
 
-/// A response without an error's message, and without TTLs, which depend on the member's clock. Expirations stay.
+/// A response without an error's message, and without TTLs, which depend on the member's clock.
+/// Expirations stay.
 fn comparable(json: Value) -> Value {
     match json {
         Value::Array(items) => items.into_iter().map(comparable).collect(),
