@@ -1,4 +1,5 @@
-//! A shard's end of its requests to the member: the batches that it gathers, and those that wait for their outcome.
+//! A shard's end of its requests to the member: the batches that it gathers, and those that wait
+//! for their outcome.
 //!
 //! `W` waits for the outcome of one write, and `R` is one read.
 
@@ -13,18 +14,16 @@ use urd_store::command::BatchBuilder;
 use crate::waiters::RequestKey;
 use crate::world::ShardRequest;
 
-/// Most batches that a shard has sent without an outcome yet. At the limit, further writes gather in unsent batches.
+/// Limits a shard's batches in flight. At the limit, further writes gather in unsent batches.
 const BATCHES_SENT_MAX: usize = 16;
 
 struct UnsentBatch<W> {
-    /// When the batch's first request arrived.
     first_write_at: Instant,
     batch: BatchBuilder,
     waiters: Vec<Option<W>>,
 }
 
 impl<W> UnsentBatch<W> {
-    /// Whether adding a request of `message_bytes` would exceed the batch's limit of bytes or requests. False for an empty batch.
     fn is_full_for(&self, message_bytes: usize) -> bool {
         !self.batch.is_empty()
             && (self.batch.byte_len() + message_bytes > limits::BATCH_BYTES
@@ -40,16 +39,16 @@ struct SentBatch<W> {
 
 /// The writes and linearizable reads of one shard that have no response yet.
 pub struct Batches<W, R> {
-    /// Batches that are not sent yet. Only the last one takes further writes: those before it are full.
+    /// Only the last one takes further writes, because the others are full.
     unsent_batches: VecDeque<UnsentBatch<W>>,
     sent_batches: Slab<SentBatch<W>>,
     /// Number of the shard's writes without an outcome, sent or not.
     pending_writes: usize,
-    /// Encoded size of the shard's writes without an outcome.
     pending_bytes: usize,
-    /// [`BatchBuilder::buffered_bytes`] of the last sent batch. The next one begins with as much space, so that it seldom moves.
+    /// [`BatchBuilder::buffered_bytes`] of the last sent batch. The next one begins with as much
+    /// space, so that it seldom moves.
     last_batch_bytes: usize,
-    /// Linearizable reads that are not sent yet. Reads that are sent together share a read index.
+    /// Reads that are sent together share a read index.
     unsent_reads: Vec<R>,
     /// Reads that wait for a read index, each group with the time at which it was sent.
     sent_reads: Slab<(Instant, Vec<R>)>,
@@ -70,13 +69,11 @@ impl<W, R> Default for Batches<W, R> {
 }
 
 impl<W, R> Batches<W, R> {
-    /// Whether the shard's writes without an outcome have reached their limit, in number or in bytes.
     pub fn is_full(&self) -> bool {
         self.pending_writes >= limits::PROPOSALS_PER_SHARD_MAX
             || self.pending_bytes >= limits::PROPOSAL_BYTES_PER_SHARD_MAX
     }
 
-    /// Whether the waiting writes, or their bytes, have reached half of the shard's limit.
     pub fn is_busy(&self) -> bool {
         self.pending_writes >= limits::PROPOSALS_PER_SHARD_MAX / 2
             || self.pending_bytes >= limits::PROPOSAL_BYTES_PER_SHARD_MAX / 2
@@ -87,8 +84,8 @@ impl<W, R> Batches<W, R> {
         !self.unsent_batches.is_empty()
     }
 
-    /// Adds a write of about `bytes` bytes to the newest unsent batch, or to a new one if that is full. `append` encodes the
-    /// write. `now` is called only for the first write of a batch.
+    /// Adds a write of about `bytes` bytes to the newest unsent batch, or to a new one if that is
+    /// full. `append` encodes the write. `now` is called only for the first write of a batch.
     pub fn add_write(
         &mut self,
         now: impl FnOnce() -> Instant,
@@ -130,8 +127,8 @@ impl<W, R> Batches<W, R> {
         self.unsent_reads.push(read);
     }
 
-    /// Takes the next read index request or batch of writes for the log shard. `None` if nothing waits, or if too many batches
-    /// are in flight: call it again after [`Batches::settle_writes`].
+    /// Takes the next read index request or batch of writes for the log shard. `None` if nothing
+    /// waits, or if too many batches are in flight: call it again after [`Batches::settle_writes`].
     pub fn next_request(&mut self, now: Instant) -> Option<ShardRequest> {
         if !self.unsent_reads.is_empty() {
             let key = self.sent_reads.insert((now, std::mem::take(&mut self.unsent_reads)));
@@ -147,7 +144,8 @@ impl<W, R> Batches<W, R> {
         Some(ShardRequest::Propose { key, since: first_write_at, batch })
     }
 
-    /// Removes the sent batch `key` once its outcome has arrived. Returns each write's waiter, or `None` if it has timed out.
+    /// Removes the sent batch `key` once its outcome has arrived. Returns each write's waiter, or
+    /// `None` if it has timed out.
     pub fn settle_writes(&mut self, key: RequestKey) -> Vec<Option<W>> {
         let SentBatch { bytes, waiters, .. } = self.sent_batches.remove(key);
         self.pending_writes -= waiters.len();
@@ -161,14 +159,14 @@ impl<W, R> Batches<W, R> {
         waiters
     }
 
-    /// Takes the reads that have waited for the read index request `key`, once its result has arrived. The caller serves or fails
-    /// them. Reads that have timed out meanwhile are not included, and an unknown key has none.
+    /// Takes the reads that waited for the read index request `key`, except those that have timed
+    /// out.
     pub fn settle_reads(&mut self, key: RequestKey) -> Vec<R> {
         self.sent_reads.try_remove(key).map_or_else(Vec::new, |(_sent_at, reads)| reads)
     }
 
-    /// Takes the writes and reads that have timed out since they were sent to the log shard. The writes may still be applied.
-    /// Their emptied batches stay until their outcomes arrive.
+    /// Takes the writes and reads that have timed out since they were sent to the log shard. The
+    /// writes may still be applied. Their emptied batches stay until their outcomes arrive.
     pub fn take_overdue(&mut self, is_overdue: impl Fn(Instant) -> bool) -> (Vec<W>, Vec<R>) {
         let writes = self.sent_batches.iter_mut().filter(|(_, sent)| is_overdue(sent.sent_at));
         let writes = writes.flat_map(|(_, sent)| sent.waiters.iter_mut().filter_map(Option::take));

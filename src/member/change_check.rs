@@ -12,18 +12,19 @@ use crate::settings::MemberSettings;
 use crate::waiters::MemberDriver;
 use crate::world::{PeerConnection, World};
 
-/// Checks a membership change against what only the leader knows: which members are connected, and their progress.
 pub(super) fn check_change(
     world: &impl World,
     settings: &MemberSettings,
     driver: &MemberDriver<impl Disk>,
     batch: &Bytes,
 ) -> ChangeResponse {
-    // A malformed change has no separate error. It gets `NoLeader`, like all reasons without a code on the wire.
+    // A malformed change has no separate error. It gets `NoLeader`, like all reasons without a code
+    // on the wire.
     let Ok(batch) = Batch::decode(batch.clone()) else { return Err(Unavailable::NoLeader) };
     let [change] = batch.commands() else { return Err(Unavailable::NoLeader) };
     let own_id = settings.member;
-    // Use the applied members instead of the published ones: this pass may just have applied the previous change.
+    // Use the applied members instead of the published ones: this pass may just have applied the
+    // previous change.
     let members = driver.members();
     let matched_index = |member| driver.node().follower(member).map_or(Index(0), |it| it.matched);
     let peer_ids = members.iter().map(|member| MemberId(member.id)).filter(|id| *id != own_id);

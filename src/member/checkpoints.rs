@@ -1,11 +1,13 @@
 //! When a checkpoint is due, and how long entries wait if the disk does not keep up.
 //!
-//! A checkpoint bounds how much of the log a restart replays, and how much memory unwritten changes take. It is due when either
-//! reaches its bound, or after `--snapshot-count` entries. A quiet member writes one after a while, so that its next start is
-//! quick, and so that the files which merges have replaced are deleted.
+//! A checkpoint bounds how much of the log a restart replays, and how much memory unwritten changes
+//! take. It is due when either reaches its bound, or after `--snapshot-count` entries. A quiet
+//! member writes one after a while, so that its next start is quick, and so that the files which
+//! merges have replaced are deleted.
 //!
-//! All members have the same log, so they would begin their checkpoints at the same moment, and all disks would be slow at once.
-//! So the first checkpoint under load comes after a random part of the log's bound.
+//! All members have the same log, so they would begin their checkpoints at the same moment, and all
+//! disks would be slow at once. So the first checkpoint under load comes after a random part of the
+//! log's bound.
 
 use std::time::{Duration, Instant};
 
@@ -18,39 +20,38 @@ use super::settings::WorkBounds;
 
 /// Time after which a checkpoint begins even if it is small.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
-/// Interval of checkpoints while the files that merges have replaced take [`WorkBounds::obsolete_bytes`].
+/// Interval of checkpoints while the files that merges have replaced take
+/// [`WorkBounds::obsolete_bytes`].
 const OBSOLETE_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval of checkpoints while the disk is full, and they may free space.
 const FULL_DISK_INTERVAL: Duration = Duration::from_secs(2);
-/// Proposals are throttled when the changes in memory exceed this multiple of the size that triggers a checkpoint.
+/// Proposals are throttled when the changes in memory exceed this multiple of the size that
+/// triggers a checkpoint.
 const THROTTLE_FACTOR: f64 = 2.5;
-/// The longest pause between throttled proposals, reached when unwritten changes or sorted runs are at twice their limit.
+/// The longest pause between throttled proposals, reached when unwritten changes or sorted runs are
+/// at twice their limit.
 const THROTTLE_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 pub(super) struct Checkpoints {
-    /// Number of log entries after which a checkpoint begins (`--snapshot-count`).
+    /// `--snapshot-count`.
     due_at_entries: u64,
     bounds: WorkBounds,
-    /// Log bytes after which the next checkpoint begins.
     due_at_log_bytes: usize,
-    /// Whether the log has reached `due_at_log_bytes`.
     is_due_by_log_bytes: bool,
     random: SplitMix64,
-    /// When the last checkpoint began. Before the first one, the time of the first call of `is_due`.
+    /// When the last checkpoint began. Before the first one, the time of the first call of
+    /// `is_due`.
     last_begun_at: Option<Instant>,
     /// Set if the last checkpoint found the disk full: the time of the next attempt.
     retry_at: Option<Instant>,
 }
 
-/// Draws a size between half of [`WorkBounds::log_bytes`] and all of it.
 fn draw_staggered_log_bytes(bounds: &WorkBounds, random: &mut SplitMix64) -> usize {
     let half = (bounds.log_bytes / 2).max(1);
     half + (random.draw() % half as u64) as usize
 }
 
 impl Checkpoints {
-    /// A schedule in which a checkpoint is due after `due_at_entries` log entries, or at one of the `bounds`. `seed` randomizes
-    /// the log size for the first checkpoint, so that the members do not all write theirs at once.
     pub(super) fn new(due_at_entries: u64, bounds: WorkBounds, seed: u64) -> Self {
         let mut random = SplitMix64::new(seed);
         Self {
@@ -65,8 +66,9 @@ impl Checkpoints {
         }
     }
 
-    /// Whether a checkpoint should begin. `may_free_space` means that it could help a full disk. If the last one found the disk
-    /// full, only the time of its retry counts, so that the member notices when space is freed.
+    /// Whether a checkpoint should begin. `may_free_space` means that it could help a full disk. If
+    /// the last one found the disk full, only the time of its retry counts, so that the member
+    /// notices when space is freed.
     #[inline]
     pub(super) fn is_due(
         &mut self,
@@ -76,7 +78,8 @@ impl Checkpoints {
         may_free_space: bool,
     ) -> bool {
         let since_last_begun = now.duration_since(*self.last_begun_at.get_or_insert(now));
-        // `begin` needs this cause, also for a retry, to choose the log size at which the following checkpoint is due.
+        // `begin` needs this cause, also for a retry, to choose the log size at which the following
+        // checkpoint is due.
         self.is_due_by_log_bytes = log_since_checkpoint.bytes >= self.due_at_log_bytes;
         if let Some(retry_at) = self.retry_at {
             return now >= retry_at;
@@ -84,7 +87,8 @@ impl Checkpoints {
         let has_reached_bound = self.is_due_by_log_bytes
             || log_since_checkpoint.entries >= self.due_at_entries
             || sizes.unwritten_bytes >= self.bounds.heap_bytes;
-        // Below the bounds, the checkpoint's most urgent use decides how soon it follows the last one.
+        // Below the bounds, the checkpoint's most urgent use decides how soon it follows the last
+        // one.
         let interval = if may_free_space {
             FULL_DISK_INTERVAL
         } else if sizes.obsolete_bytes >= self.bounds.obsolete_bytes {
@@ -98,7 +102,8 @@ impl Checkpoints {
         has_reached_bound || since_last_begun >= interval
     }
 
-    /// The pause between two proposals that keeps unwritten changes and the engine's sorted runs bounded. `None` if not needed.
+    /// The pause between two proposals that keeps unwritten changes and the engine's sorted runs
+    /// bounded. `None` if not needed.
     pub(super) fn throttle_pause(&self, sizes: &EngineStatistics) -> Option<Duration> {
         // The pause grows from zero at either limit to its maximum at twice that limit.
         let excess =
@@ -107,13 +112,12 @@ impl Checkpoints {
         if excess > 0.0 { Some(THROTTLE_PAUSE_MAX.mul_f64(excess.min(1.0))) } else { None }
     }
 
-    /// Whether the unwritten changes take twice the memory at which proposals are throttled. No further entry may add to them.
+    /// Whether the unwritten changes take twice the memory at which proposals are throttled. No
+    /// further entry may add to them.
     pub(super) fn is_memory_full(&self, sizes: &EngineStatistics) -> bool {
         self.memory_to_limit_ratio(sizes) >= 2.0
     }
 
-    /// The memory of unwritten changes, divided by the limit at which proposals are throttled. That limit is `THROTTLE_FACTOR`
-    /// times `heap_bytes`, the amount of such memory that starts a checkpoint.
     fn memory_to_limit_ratio(&self, sizes: &EngineStatistics) -> f64 {
         let bytes = (sizes.unwritten_bytes + sizes.flushing_bytes) as f64;
         bytes / self.bounds.heap_bytes as f64 / THROTTLE_FACTOR
@@ -123,25 +127,23 @@ impl Checkpoints {
     pub(super) fn begin(&mut self, now: Instant) {
         self.last_begun_at = Some(now);
         self.retry_at = None;
-        // Members should not write their checkpoints at once. After a checkpoint by the log's size they are apart already. Other
-        // causes, such as the number of entries, are the same on all members, so a random size separates them again.
+        // Members should not write their checkpoints at once. After a checkpoint by the log's size
+        // they are apart already. Other causes, such as the number of entries, are the same on all
+        // members, so a random size separates them again.
         self.due_at_log_bytes = match self.is_due_by_log_bytes {
             true => self.bounds.log_bytes,
             false => draw_staggered_log_bytes(&self.bounds, &mut self.random),
         };
     }
 
-    /// How long ago the last checkpoint began.
     pub(super) fn time_since_last_begun(&self, now: Instant) -> Duration {
         self.last_begun_at.map_or(Duration::ZERO, |begun_at| now.duration_since(begun_at))
     }
 
-    /// Whether the last checkpoint found the disk full, and its retry is not due yet.
     pub(super) fn waits_for_retry(&self, now: Instant) -> bool {
         self.retry_at.is_some_and(|retry_at| now < retry_at)
     }
 
-    /// Records that a checkpoint found the disk full, and schedules the retry.
     pub(super) fn record_disk_full(&mut self, now: Instant, retries_at_once: bool) {
         let pause = if retries_at_once { Duration::ZERO } else { limits::CHECKPOINT_RETRY };
         self.retry_at = Some(now + pause);

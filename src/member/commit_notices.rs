@@ -1,12 +1,13 @@
-//! Messages that only report how far the log is committed. They wait a little, since the next entry reports the same.
+//! Delays commit notices: appends without entries, which only carry the commit index.
 //!
-//! When an entry is committed, raft informs the followers. A follower needs that to apply the entry, which mostly nobody waits
-//! for: the client has its response from the leader. So such a message is held back, and dropped if entries for the same
-//! member leave within [`NOTICE_DELAY`]. It is not held back if somebody waits for it: a follower that forwarded an
-//! entry or requested a read index, a change of the members, or a transfer of leadership.
+//! When an entry is committed, raft notifies the followers so that they can apply it. Usually
+//! nobody waits for that, because the client gets its response from the leader. So a notice is held
+//! back, and dropped if entries for the same follower leave within [`NOTICE_DELAY`]. It is not held
+//! back if somebody waits for it: a follower that forwarded an entry or requested a read index, a
+//! membership change, or a leadership transfer.
 //!
-//! If no entry has followed the last notice in time, the next one leaves at the end of its pass. Under a light load, the delay
-//! would only cost a wake-up.
+//! If no entry followed the last notice in time, the next one leaves at the end of its pass. Under
+//! light load, the delay would only cost a wake-up.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,22 +15,19 @@ use std::time::{Duration, Instant};
 use raft::eraftpb::{Message, MessageType};
 use urd_base::ids::Index;
 
-/// Delay of a message that only carries the commit index. If an entry follows within this time, the entry's message
-/// carries it instead.
 const NOTICE_DELAY: Duration = Duration::from_micros(200);
 
-/// The leader's `MsgAppend`s that only carry the commit index. They are held back, since the next entry may make them redundant.
 #[derive(Default)]
 pub(super) struct CommitNotices {
-    /// For each follower, the newest held append that only carries the commit index.
+    /// The newest notice for each follower.
     held_by_follower: BTreeMap<u64, Message>,
-    /// Since when the oldest held commit notice waits to be sent.
     held_since: Option<Instant>,
-    /// When notices were last released because no entry had followed. `None` once an entry has come within [`NOTICE_DELAY`].
+    /// When notices were last released because no entry had followed. `None` once an entry has come
+    /// within [`NOTICE_DELAY`].
     delay_off_since: Option<Instant>,
-    /// Index of the newest entry that a follower forwarded. Commit notices go out without delay until one has covered this index.
+    /// Index of the newest entry that a follower forwarded. Commit notices go out without delay
+    /// until one has covered this index.
     last_forwarded_index: Index,
-    /// The highest commit index that was sent to any follower.
     highest_sent_commit: Index,
 }
 
@@ -39,22 +37,20 @@ impl CommitNotices {
         self.last_forwarded_index = self.last_forwarded_index.max(index);
     }
 
-    /// Holds back appends that only carry the commit index, since the next entry will carry it too, unless a follower waits for
-    /// the commit of its proposal. Returns the messages to send now. A follower's held append is sent ahead of a
-    /// `MsgReadIndexResp` or `MsgTimeoutNow` to that follower.
+    /// Returns the messages to send now.
     pub(super) fn hold_back(&mut self, messages: Vec<Message>, now: Instant) -> Vec<Message> {
         let mut to_send = Vec::with_capacity(messages.len());
         for message in messages {
             match message.get_msg_type() {
                 MessageType::MsgAppend if !message.entries.is_empty() => {
-                    // Drop the follower's held commit notice: an append with entries carries the commit index itself.
+                    // This append carries the commit index itself.
                     self.held_by_follower.remove(&message.to);
                     self.highest_sent_commit = self.highest_sent_commit.max(Index(message.commit));
-                    // While entries are rare (`delay_off_since`), `due_at` releases held appends at once instead of after
-                    // `NOTICE_DELAY`. An entry so soon after a release shows that waiting pays again.
+                    // An entry so soon after a release shows that waiting pays again.
                     self.delay_off_since.take_if(|off_since| now < *off_since + NOTICE_DELAY);
                 }
-                // The commit of every forwarded proposal was sent, so no follower waits for this notice.
+                // The commit of every forwarded proposal was sent, so no follower waits for this
+                // notice.
                 MessageType::MsgAppend if self.highest_sent_commit >= self.last_forwarded_index => {
                     if self.held_by_follower.is_empty() {
                         self.held_since = Some(now);
@@ -75,20 +71,16 @@ impl CommitNotices {
         to_send
     }
 
-    /// When the held commit notices (appends that only carry the commit index) must be sent, unless an append with entries
-    /// replaces them first. `None` if none is held.
+    /// When the held notices must be sent, if there are any.
     #[inline]
     pub(super) fn due_at(&self) -> Option<Instant> {
         if self.held_by_follower.is_empty() {
             return None;
         }
-        // `delay_off_since` is set while entries are too rare to replace notices. A delay would then only cost a wake-up.
         let delay = if self.delay_off_since.is_some() { Duration::ZERO } else { NOTICE_DELAY };
         Some(self.held_since? + delay)
     }
 
-    /// Takes the held commit notices (appends that only carry the commit index) for sending, if no entry has replaced them in
-    /// time. That shows a light load, so later notices are not delayed until an entry closely follows one.
     pub(super) fn take_due(&mut self, now: Instant) -> Vec<Message> {
         if self.due_at().is_none_or(|at| now < at) {
             return Vec::new();
@@ -97,7 +89,7 @@ impl CommitNotices {
         self.take_all()
     }
 
-    /// Takes all held commit notices (appends that only carry the commit index), which the caller must send now.
+    /// The caller must send these now.
     pub(super) fn take_all(&mut self) -> Vec<Message> {
         self.held_since = None;
         let released: Vec<Message> =

@@ -1,4 +1,5 @@
-//! The report of a member to its peers on how well it works, and the order in which members should lead.
+//! The report of a member to its peers on how well it works, and the order in which members should
+//! lead.
 //!
 //! ```text
 //! 0       1      2
@@ -6,8 +7,9 @@
 //!                                         disk: 0 fast, 1 slow, 2 stuck
 //! ```
 //!
-//! `reached_voters` is little-endian. Further flags and bytes are ignored, so that a later release can add some. A condition
-//! only guides transfers, campaigns and clients. No vote and no commit depends on it.
+//! `reached_voters` is little-endian. Further flags and bytes are ignored, so that a later release
+//! can add some. A condition only guides transfers, campaigns and clients. No vote and no commit
+//! depends on it.
 
 use bytes::{Buf, BufMut};
 
@@ -42,9 +44,6 @@ pub struct Condition {
 }
 
 impl Condition {
-    /// Appends this report for the peers: a byte of flags, a byte for the disk's state, and the number of voters that the member
-    /// reaches. `lacks_space` means that its log or its memory is full now, and `lacks_reserve` that its disk has no space for
-    /// the next checkpoint.
     pub fn encode(self, out: &mut Vec<u8>) {
         let flags = (u8::from(self.is_stopping) * STOPPING)
             | (u8::from(self.lacks_space) * LACKS_SPACE)
@@ -55,9 +54,7 @@ impl Condition {
         out.put_u32_le(self.reached_voters);
     }
 
-    /// Decodes a peer's report of its health. `lacks_space` means that its log or its memory is full now, and `lacks_reserve`
-    /// that its disk has no space for the next checkpoint. `None` if the untrusted bytes are too few. Unknown flags and further
-    /// bytes are ignored, so that a later release can add some.
+    /// `None` if the bytes are truncated.
     #[must_use]
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let flags = bytes.try_get_u8().ok()?;
@@ -77,7 +74,8 @@ impl Condition {
     }
 }
 
-/// How well a member would lead. The higher rank is better, and an earlier field outweighs all later ones.
+/// How well a member would lead. The higher rank is better, and an earlier field outweighs all
+/// later ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
     pub(crate) keeps_running: bool,
@@ -89,12 +87,10 @@ pub(crate) struct Rank {
 }
 
 impl Rank {
-    /// How well a member with this `condition` and `--leader-priority` would lead. Ranks are compared in the order of the fields.
     pub(crate) fn new(condition: Condition, priority: u32) -> Self {
         Self {
             keeps_running: !condition.is_stopping,
             has_working_disk: condition.disk != DiskState::Stuck,
-            // The reserve is the disk space that a member holds for its next checkpoint.
             has_space: !condition.lacks_space && !condition.lacks_reserve,
             reached_voters: condition.reached_voters,
             has_fast_disk: condition.disk == DiskState::Fast,

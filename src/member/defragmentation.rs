@@ -1,4 +1,5 @@
-//! Requests for a defragmentation, which lets the engine merge all its files. Puts and reads continue meanwhile.
+//! Requests for a defragmentation, which lets the engine merge all its files. Puts and reads
+//! continue meanwhile.
 //!
 //! Requests that arrive during a defragmentation get another one.
 
@@ -12,7 +13,6 @@ use urd_wal::disk::Disk;
 use crate::waiters::MemberDriver;
 use crate::world::{Measurement, World};
 
-/// The state of a request for a defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DefragmentationStatus {
     /// The defragmentation runs, or waits for an earlier one.
@@ -26,13 +26,14 @@ pub enum DefragmentationStatus {
 pub struct DefragmentationRequests {
     last_requested: AtomicU64,
     last_ended: AtomicU64,
-    /// Sequence number of the newest request that a successful defragmentation has served. That defragmentation began after all
-    /// earlier requests, so it has served those too.
+    /// Sequence number of the newest request that a successful defragmentation has served. That
+    /// defragmentation began after all earlier requests, so it has served those too.
     last_succeeded: AtomicU64,
 }
 
 impl DefragmentationRequests {
-    /// Requests a defragmentation, and returns the request's number. The caller must wake the member.
+    /// Requests a defragmentation, and returns the request's number. The caller must wake the
+    /// member.
     pub fn ask(&self) -> u64 {
         self.last_requested.fetch_add(1, SeqCst) + 1
     }
@@ -48,15 +49,14 @@ impl DefragmentationRequests {
         }
     }
 
-    /// Sequence number of the newest defragmentation request. `None` if all requests have an outcome.
     fn newest_unserved(&self) -> Option<u64> {
         Some(self.last_requested.load(SeqCst))
             .filter(|requested| *requested > self.last_ended.load(SeqCst))
     }
 
-    /// Publishes `status` to the shards as the outcome of all defragmentation requests up to sequence number `number`.
     fn end_up_to(&self, number: u64, status: DefragmentationStatus) {
-        // Store the success first: a shard that sees the request as ended must not take it for a failure.
+        // Store the success first: a shard that sees the request as ended must not take it for a
+        // failure.
         if status == DefragmentationStatus::Done {
             self.last_succeeded.store(number, SeqCst);
         }
@@ -70,7 +70,8 @@ pub(super) struct Defragmenter {
     stage: DefragmentationStage,
 }
 
-/// How far a defragmentation has come. `request_number` is that of the newest request that it serves.
+/// How far a defragmentation has come. `request_number` is that of the newest request that it
+/// serves.
 enum DefragmentationStage {
     Idle,
     Running { request_number: u64, begun_at: Instant },
@@ -82,7 +83,8 @@ impl Defragmenter {
         Self { requests, stage: DefragmentationStage::Idle }
     }
 
-    /// Begins a requested defragmentation, unless the previous one still runs or its clients still wait. True if it began.
+    /// Begins a requested defragmentation, unless the previous one still runs or its clients still
+    /// wait. True if it began.
     pub(super) fn begin(
         &mut self,
         now: Instant,
@@ -99,7 +101,8 @@ impl Defragmenter {
         true
     }
 
-    /// Ends the running defragmentation, if there is one. Its clients learn `status` only when `report_end` is called.
+    /// Ends the running defragmentation, if there is one. Its clients learn `status` only when
+    /// `report_end` is called.
     pub(super) fn end(
         &mut self,
         world: &impl World,
@@ -113,8 +116,9 @@ impl Defragmenter {
         }
     }
 
-    /// Lets the shards respond to the requests for a defragmentation that has ended. Call it after publishing: the next request
-    /// of such a client must see the new size of the files, or that the disk is full.
+    /// Lets the shards respond to the requests for a defragmentation that has ended. Call it after
+    /// publishing: the next request of such a client must see the new size of the files, or that
+    /// the disk is full.
     #[inline]
     pub(super) fn report_end(&mut self) {
         if let DefragmentationStage::Unreported { request_number, status } = self.stage {

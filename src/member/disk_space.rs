@@ -1,12 +1,15 @@
-//! Space on the disk: segments of the log that are prepared ahead, and what follows when the disk is full.
+//! Space on the disk: segments of the log that are prepared ahead, and what follows when the disk
+//! is full.
 //!
-//! The log prepares its next segment before it needs it, and a checkpoint that finds no space is repeated later. So the
-//! member notices a full disk while the log still has free space. From then on it reports that (`/readyz`, `/metrics`, its own
-//! log). Reads continue. The [reserve](crate::reserve) lets deletions go on. Once the last segment is full, all writes are
+//! The log prepares its next segment before it needs it, and a checkpoint that finds no space is
+//! repeated later. So the member notices a full disk while the log still has free space. From then
+//! on it reports that (`/readyz`, `/metrics`, its own log). Reads continue. The
+//! [reserve](crate::reserve) lets deletions go on. Once the last segment is full, all writes are
 //! refused.
 //!
-//! A file system that copies on write, such as btrfs or ZFS, may refuse a write into reserved space. A write to the log then
-//! waits, and is repeated until there is space. Meanwhile the member refuses all writes, and cannot vote.
+//! A file system that copies on write, such as btrfs or ZFS, may refuse a write into reserved
+//! space. A write to the log then waits, and is repeated until there is space. Meanwhile the member
+//! refuses all writes, and cannot vote.
 //!
 //! Other members may have space, so a full log lowers this member's [rank](crate::condition::Rank).
 
@@ -18,23 +21,20 @@ use urd_wal::{Log, PreparedSegment};
 
 use crate::world::{MemberEvent, World};
 
-/// Pause before a write that has found the disk full is repeated, or a log segment is prepared again.
+/// Pause before a write that has found the disk full is repeated, or a log segment is prepared
+/// again.
 const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
 
 /// Whether the log and the checkpoints find free space, and when to try again.
 #[derive(Default)]
 pub(super) struct DiskSpace {
-    /// Whether the log's next segment is being prepared.
     is_preparing_segment: bool,
     /// When to try again, if the log's next segment could not be prepared.
     retry_segment_at: Option<Instant>,
-    /// Whether preparing the log's next segment has found the disk full.
     lacks_segment_space: bool,
-    /// Whether writes to the raft log found the disk full, and wait to be repeated.
     log_write_waits_for_space: bool,
     /// When the log writes that found the disk full are repeated.
     repeat_writes_at: Option<Instant>,
-    /// The last checkpoint found no space.
     checkpoint_lacked_space: bool,
     /// The disk had no space for the reserve after the last checkpoint.
     is_reserve_missing: bool,
@@ -45,7 +45,6 @@ impl DiskSpace {
         self.is_preparing_segment
     }
 
-    /// Whether preparing the next log segment has failed, or log writes wait for free disk space.
     pub(super) fn is_log_io_failing(&self) -> bool {
         self.retry_segment_at.is_some() || self.log_write_waits_for_space
     }
@@ -55,13 +54,10 @@ impl DiskSpace {
         self.lacks_segment_space || self.log_write_waits_for_space
     }
 
-    /// Whether writes to the log wait for space.
     pub(super) fn log_write_waits_for_space(&self) -> bool {
         self.log_write_waits_for_space
     }
 
-    /// Whether the disk lacks space for the raft log to grow, or for the reserve: a file that holds space for the next
-    /// checkpoint.
     pub(super) fn is_full(&self) -> bool {
         self.is_log_full() || self.lacks_reserve()
     }
@@ -75,8 +71,6 @@ impl DiskSpace {
         self.checkpoint_lacked_space || self.is_reserve_missing
     }
 
-    /// Records whether the disk had space for the reserve, a file that holds space for the next checkpoint. If not, the disk
-    /// counts as full.
     pub(super) fn record_reserve(&mut self, has_reserve: bool) {
         let full_error: Option<&dyn Display> =
             if has_reserve { None } else { Some(&"no space is left for the next checkpoint") };
@@ -88,8 +82,8 @@ impl DiskSpace {
         self.set_or_clear_full_flag(full_error, |space| &mut space.checkpoint_lacked_space);
     }
 
-    /// Sets the disk-full flag that `select_flag` returns if there is a `full_error`, and clears it otherwise. The disk counts as
-    /// full while any such flag is set. Logs only when that changes.
+    /// Sets the selected flag if there is a `full_error`, and clears it otherwise. Logs only when
+    /// [`Self::is_full`] changes.
     fn set_or_clear_full_flag(
         &mut self,
         full_error: Option<&dyn Display>,
@@ -117,8 +111,6 @@ impl DiskSpace {
         world.spawn(async move { MemberEvent::SegmentPrepared(preparation.run().await) });
     }
 
-    /// Gives the log the result of preparing its next segment file. A success clears the flag
-    /// `lacks_segment_space`, and a full disk sets it and is logged. After any failure, schedules another attempt.
     pub(super) fn finish_segment_preparation<D: Disk>(
         &mut self,
         world: &impl World,

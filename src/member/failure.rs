@@ -1,11 +1,12 @@
-//! Errors that end a member.
+//! Errors that are fatal to a member.
 
 use urd_store::{Damage, storage};
 use urd_wal::WriteError;
 
 use crate::raft::Fatal;
 
-/// Why a member has to end. Its data on disk are unknown or unusable, so it must not respond any more.
+/// Why a member must exit. Its data on disk are unknown or unusable, so it must not respond any
+/// more.
 #[derive(Debug, thiserror::Error)]
 pub enum MemberFailure {
     #[error(transparent)]
@@ -14,7 +15,6 @@ pub enum MemberFailure {
     Write(#[from] WriteError),
     #[error("checkpoint: {0}")]
     Checkpoint(#[from] storage::EngineError),
-    /// A snapshot received from another member could not be installed in place of this member's data.
     #[error("install a snapshot: {0}")]
     Install(storage::EngineError),
     #[error("close the log: {0}")]

@@ -1,6 +1,8 @@
-//! Finds this member's [`Condition`], reports it to the peers, and decides whether clients are sent to other members.
+//! Finds this member's [`Condition`], reports it to the peers, and decides whether clients are sent
+//! to other members.
 //!
-//! A member sheds its clients only if it cannot serve them and another member can. So a stall of all disks sheds nobody.
+//! A member sheds its clients only if it cannot serve them and another member can. So a stall of
+//! all disks sheds nobody.
 
 use std::time::Instant;
 
@@ -16,10 +18,11 @@ use crate::upkeep::MemberUpkeep;
 use crate::waiters::MemberDriver;
 use crate::world::{PeerConnection, World, responsive_connection};
 
-/// Ticks in a row at which clients would be better off elsewhere, before they are shed. A shared disk recovers for one member
-/// first.
+/// Ticks in a row at which clients would be better off elsewhere, before they are shed. A shared
+/// disk recovers for one member first.
 const TICKS_TO_SHED: u32 = 2;
-/// Election timeouts for which a leader with a stuck disk keeps leading, provided that no request waits for that disk.
+/// Election timeouts for which a leader with a stuck disk keeps leading, provided that no request
+/// waits for that disk.
 const TOLERATED_STALL_TIMEOUTS: u32 = 5;
 
 #[derive(Default)]
@@ -32,23 +35,22 @@ pub(super) struct Health {
     is_out_of_memory: bool,
     /// A fault of this member has delayed its clients, and is not over.
     fault_delays_clients: bool,
-    /// Whether another member reports that it serves.
     has_serving_peer: bool,
-    /// Ticks in a row at which a fault of this member delayed its clients, and another member served.
+    /// Ticks in a row at which a fault of this member delayed its clients, and another member
+    /// served.
     should_shed_ticks: u32,
     /// Too few voters have their reserve of space for a majority that can take deletions.
     pub(super) refuses_growth: bool,
 }
 
 impl Health {
-    /// Whether this member sends its clients to others, by failing its readiness check and asking them to reconnect. It does so
-    /// once its own fault has delayed them for several ticks in a row, while another member could serve.
+    /// Whether this member fails its readiness check and asks its clients to reconnect.
     pub(super) fn sheds_clients(&self) -> bool {
         self.should_shed_ticks >= TICKS_TO_SHED
     }
 
-    /// Updates this member's condition (its disk, its space, and the number of voters that it reaches), and reports it to the
-    /// peers. Gives the driver the conditions of all members, by which a leader chooses a better one.
+    /// Updates this member's condition, reports it to the peers, and gives the driver the
+    /// conditions of all members.
     pub(super) fn update_condition<W: World>(
         &mut self,
         world: &W,
@@ -69,7 +71,8 @@ impl Health {
         let reached_voters = reached().count() as u32;
         let reached_without_reserve = reached().filter(lacks_reserve).count() as u32;
         let voters = driver.members().voters().count() as u32;
-        // Data may grow only while a majority has its reserve: the disk space with which deletions can still be committed.
+        // Data may grow only while a majority has its reserve, so that deletions can still be
+        // committed.
         self.refuses_growth =
             reached_without_reserve > 0 && reached_voters - reached_without_reserve <= voters / 2;
         let Condition { is_stopping, .. } = self.condition;
@@ -98,9 +101,8 @@ impl Health {
         });
     }
 
-    /// Decides at each tick whether to shed clients, that is, to send them to other members: only if a fault of this member
-    /// delays them, and another member serves. `oldest_request_at` is when the longest waiting request has arrived.
-    /// `defers_entries` is whether entries from other members wait for space here.
+    /// Called at each tick. `defers_entries` is whether entries from other members are waiting for
+    /// space here.
     pub(super) fn decide_shedding(
         &mut self,
         now: Instant,
@@ -112,8 +114,8 @@ impl Health {
         let is_disk_stuck = self.condition.disk == DiskState::Stuck;
         let has_overdue_request =
             oldest_request_at.is_some_and(|at| now >= at + settings.election_timeout / 2);
-        // A leader with a stuck disk still serves. If the stall lasts, or holds up its followers' writes, it transfers
-        // leadership, and then cannot write the next term.
+        // A leader with a stuck disk still serves. If the stall lasts, or holds up its followers'
+        // writes, it transfers leadership, and then cannot write the next term.
         let stall = settings.failover.heartbeat_interval * driver.disks().write_ticks();
         let must_transfer =
             defers_entries || stall >= settings.election_timeout * TOLERATED_STALL_TIMEOUTS;
@@ -125,7 +127,6 @@ impl Health {
         let was_shedding = self.sheds_clients();
         let should_shed =
             self.fault_delays_clients && self.has_serving_peer && settings.failover.sheds_clients;
-        // `sheds_clients` turns true only after several such ticks in a row: a shared disk recovers for one member first.
         self.should_shed_ticks =
             if should_shed { self.should_shed_ticks.saturating_add(1) } else { 0 };
         if self.sheds_clients() && !was_shedding {
@@ -137,8 +138,6 @@ impl Health {
         }
     }
 
-    /// Counts this member as out of memory once its unwritten changes have been at their limit (`is_full`) for an election
-    /// timeout. A shorter time only means that checkpoints lag.
     fn observe_memory(&mut self, now: Instant, settings: &MemberSettings, is_full: bool) {
         self.memory_full_since = if is_full { self.memory_full_since.or(Some(now)) } else { None };
         let was_out_of_memory = self.is_out_of_memory;
@@ -155,7 +154,8 @@ impl Health {
     }
 }
 
-/// Sorts the other members by whether they respond to pings. The caller adds this member's condition.
+/// Sorts the other members by whether they respond to pings. The caller adds this member's
+/// condition.
 fn survey_peers(world: &impl World, settings: &MemberSettings, members: &Members) -> PeerSurvey {
     let mut survey =
         PeerSurvey { own_priority: settings.failover.priority, ..PeerSurvey::default() };

@@ -1,4 +1,5 @@
-//! The leader writes the members' disks to the log, and gives a log of an earlier release or of etcd its history.
+//! The leader writes the members' directory ids to the log, and assigns a history to a log of an
+//! earlier release or of etcd.
 
 use urd_base::history::{ClusterHistory, DirectoryId, Origin, Timeline};
 use urd_base::ids::{Index, MemberId, Term};
@@ -16,19 +17,16 @@ use crate::world::World;
 #[derive(Debug, Default)]
 pub(super) struct Identifier {
     random: SplitMix64,
-    /// The last entry that this member has proposed for that.
     last_proposed: Option<(Term, Index)>,
 }
 
 impl Identifier {
-    /// Creates the proposer of entries that record the ids of the raft log and of the members' data directories. `seed` must be
-    /// unpredictable: a log without an id gets one that is drawn from it.
+    /// `seed` must be unpredictable, because a log id may be drawn from it.
     pub(super) fn new(seed: u64) -> Self {
         Self { random: SplitMix64::new(seed), ..Self::default() }
     }
 
-    /// On the leader, proposes the random ids that identify the raft log and each member's data directory, if the store lacks
-    /// any. Called at each tick, so a refused proposal is tried again. Waits until its last such entry of this term is applied.
+    /// Called at each tick, so a refused proposal is retried.
     pub(super) fn propose_missing_ids(
         &mut self,
         world: &impl World,
@@ -47,9 +45,7 @@ impl Identifier {
         }
     }
 
-    /// The request that records the ids that the store lacks: those of the members' disks (data directories) that this member has
-    /// met, and, if the raft log has no id, a random origin and timeline that name the cluster's history. `None` if nothing is
-    /// missing, or the cluster version is too low.
+    /// `None` if nothing is missing, or the cluster version is too low.
     fn request_for_missing_ids(
         &mut self,
         world: &impl World,
@@ -68,10 +64,11 @@ impl Identifier {
             }
             return Some(Identify::default().with_disks(new_disks));
         }
-        // The log has no id yet. The store may still have a history, if its data were restored from a backup.
+        // The log has no id yet. The store may still have a history, if its data were restored from
+        // a backup.
         let timeline = Timeline::from_random(self.random.draw());
         let new_history = match members.history() {
-            // Restored data keep their origin, which identifies the data, and get a new timeline, which identifies this cluster.
+            // Restored data keep their origin.
             Some(restored) => ClusterHistory { timeline, ..restored.clone() },
             None => ClusterHistory::new(Origin::from_random(self.random.draw()), timeline),
         };

@@ -1,8 +1,9 @@
-//! Lets a member go on while a write to its log is late.
+//! Lets a member keep working while a write to its log is late.
 //!
-//! Committed entries are on the disks of a quorum. So the member applies them, and responds to its clients, before they are on
-//! its own disk. No job of the engine begins meanwhile. So that jobs get their turn on a disk that is always slow, the member
-//! runs ahead for one write at a time, and lets the disk catch up in between.
+//! Committed entries are on the disks of a quorum, so the member may apply them and respond to its
+//! clients before they are on its own disk. No engine job begins meanwhile. To give jobs their turn
+//! on a disk that is always slow, the member runs ahead for one write at a time, and lets the disk
+//! catch up in between.
 
 use std::time::{Duration, Instant};
 
@@ -29,15 +30,17 @@ impl LateWrite {
         self.may_run_ahead_of_disk
     }
 
-    /// The time at which the oldest write will be late. `None` if there is none, or it is late already.
+    /// The time at which the oldest write will be late. `None` if there is none, or it is late
+    /// already.
     pub(super) fn late_at(&self) -> Option<Instant> {
         if self.is_late { None } else { self.late_at }
     }
 
-    /// When another log write becomes the oldest one in flight, restarts the timer after which it counts as late, and stops
-    /// applying entries ahead of the disk.
+    /// Restarts the timer, and stops running ahead, when another write becomes the oldest in
+    /// flight.
     pub(super) fn track_oldest_write(&mut self, now: Instant, driver: &MemberDriver<impl Disk>) {
-        // A sole member commits nothing without its disk, so it never runs ahead, and its writes are not timed.
+        // A sole member commits nothing without its disk, so it never runs ahead, and its writes
+        // are not timed.
         let oldest_write =
             if driver.node().is_alone() { None } else { driver.writer().oldest_write() };
         if oldest_write != self.oldest_write {
@@ -49,13 +52,13 @@ impl LateWrite {
         }
     }
 
-    /// Allows the member to apply committed entries before they are durable here, if the oldest log write is overdue. The
-    /// permission lasts until that write completes.
+    /// Permits running ahead if the oldest write is late, until that write completes.
     pub(super) fn decide_running_ahead(&mut self, now: Instant, driver: &MemberDriver<impl Disk>) {
         self.track_oldest_write(now, driver);
         self.is_late = self.late_at.is_some_and(|at| now >= at);
-        // Give no new permission while entries from the last one are not durable. Checkpoints and merges begin only when all
-        // applied entries are, so on a disk that is always slow they would never run.
+        // Give no new permission while entries from the last one are not durable. Checkpoints and
+        // merges begin only when all applied entries are, so on a disk that is always slow they
+        // would never run.
         self.may_run_ahead_of_disk |= self.is_late && !driver.is_ahead_of_disk();
     }
 }

@@ -1,16 +1,15 @@
-//! Requests about leases that only the leader can serve, since it alone knows the time that they have left.
+//! Requests about leases that only the leader can serve, since it alone knows the time that they
+//! have left.
 
 use urd_base::error::Unavailable;
 use urd_base::ids::LeaseId;
 
-/// A request about a lease, which only the leader can serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseRequest {
-    /// Renews the lease. The response is its TTL.
     Renew(LeaseId),
-    /// Asks for the lease's remaining TTL.
     Remaining(LeaseId),
 }
 
-/// The lease's TTL in seconds: the full one for `Renew`, the remaining one for `Remaining`. `None` if the lease does not exist.
+/// The lease's TTL in seconds: the full one for `Renew`, the remaining one for `Remaining`. `None`
+/// if the lease does not exist.
 pub type LeaseResponse = Result<Option<i64>, Unavailable>;

@@ -1,4 +1,5 @@
-//! The leader's part in leases: it proposes what its lessor finds due, and responds to requests about leases.
+//! The leader's part in leases: it proposes what its lessor finds due, and responds to requests
+//! about leases.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -19,15 +20,14 @@ use crate::raft::RaftNode;
 use crate::waiters::{BatchOwner, MemberDriver, RequestKey, Ticket};
 use crate::world::{Measurement, ShardResponse, World};
 
-/// The sender of a request about a lease.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum LeaseRequester {
     Shard {
         shard: usize,
         key: RequestKey,
     },
-    /// A follower that has forwarded a list of lease requests: the list's key in `LeaseService::peer_calls`, and this request's
-    /// position.
+    /// A follower that has forwarded a list of lease requests: the list's key in
+    /// `LeaseService::peer_calls`, and this request's position.
     Peer {
         call: usize,
         position: usize,
@@ -46,8 +46,8 @@ pub(super) struct LeaseService {
     peer_calls: Slab<PeerCall>,
 }
 
-/// The error for a lease request that timed out: `NoLeader` if there is no leader, because a client that uses etcd's "require
-/// leader" option gives up its leases only on that error.
+/// The error for a lease request that timed out: `NoLeader` if there is no leader, because a client
+/// that uses etcd's "require leader" option gives up its leases only on that error.
 #[must_use]
 pub fn timeout_error(has_leader: bool) -> Unavailable {
     if has_leader { Unavailable::TimedOut } else { Unavailable::NoLeader }
@@ -58,22 +58,21 @@ impl LeaseService {
         Self { lessor: Lessor::new(now, writes_checkpoints), peer_calls: Slab::new() }
     }
 
-    /// Notifies the lessor, which times the leases, that the raft entry which it proposed in `term` was applied.
     pub(super) fn proposal_applied(&mut self, now: Instant, term: Term) {
         if self.lessor.leads_in(term) {
             self.lessor.proposal_applied(now);
         }
     }
 
-    /// Notifies the lessor, which times the leases, that its entry of `term` was not proposed, or is lost.
+    /// The lessor's entry of `term` was not proposed, or is lost.
     pub(super) fn proposal_failed(&mut self, now: Instant, term: Term, unavailable: Unavailable) {
         if self.lessor.leads_in(term) {
             self.lessor.proposal_failed(now, unavailable);
         }
     }
 
-    /// Gives the lessor a follower's lease requests. Call it only if a quorum has confirmed this leader since they arrived. Their
-    /// responses are collected, and sent together for `ticket`.
+    /// Gives the lessor a follower's lease requests. Call it only if a quorum has confirmed this
+    /// leader since they arrived. Their responses are collected, and sent together for `ticket`.
     pub(super) fn handle_peer_requests(
         &mut self,
         now: Instant,
@@ -91,7 +90,8 @@ impl LeaseService {
         }
     }
 
-    /// Records the response to one lease request of a peer's call. Returns all responses once the call is complete.
+    /// Records the response to one lease request of a peer's call. Returns all responses once the
+    /// call is complete.
     fn record_peer_response(
         &mut self,
         call_key: usize,
@@ -107,8 +107,9 @@ impl LeaseService {
         Some((ticket, responses.into_iter().flatten().collect()))
     }
 
-    /// Queues a proposal with the expired leases and remaining TTLs that are due. True if the lessor has more timers to check.
-    /// Call [`Self::demote_if_deposed`] first, so that a running lessor is of the current term.
+    /// Queues a proposal with the expired leases and remaining TTLs that are due. True if the
+    /// lessor has more timers to check. Call [`Self::demote_if_deposed`] first, so that a running
+    /// lessor is of the current term.
     pub(super) fn queue_due_proposal(
         &mut self,
         world: &impl World,
@@ -118,8 +119,8 @@ impl LeaseService {
     ) -> Checked<bool> {
         let now = world.now();
         let has_more_timers = self.lessor.fire_due_timers(now);
-        // While another thread prefetches the expired leases' pages, nothing is queued. Its end wakes the member, which calls
-        // this again.
+        // While another thread prefetches the expired leases' pages, nothing is queued. Its end
+        // wakes the member, which calls this again.
         if self.lessor.wants_to_propose(now)
             && prefetch.ensure_leases_prefetched(
                 world,
@@ -133,7 +134,7 @@ impl LeaseService {
         Ok(has_more_timers)
     }
 
-    /// Starts the lessor, which times the leases, once this member leads. A running lessor gets the applied `changes` of leases.
+    /// Starts the lessor once this member leads, or passes the applied `changes` to a running one.
     pub(super) fn update_lessor(
         &mut self,
         now: Instant,
@@ -148,14 +149,13 @@ impl LeaseService {
                 self.lessor.apply_change(now, *change);
             }
         } else if driver.published().migration_record().is_none() {
-            // While this cluster mirrors an etcd cluster, etcd decides when the leases expire. So the lessor starts only
+            // During a migration the source cluster expires the leases, so the lessor starts only
             // afterwards.
             self.lessor.promote(now, driver.node().term(), driver.published())?;
         }
         Ok(())
     }
 
-    /// Sends the lessor's finished responses to the shards and peers that made the lease requests.
     pub(super) fn respond(&mut self, world: &impl World) {
         self.lessor.respond_to_late_renewals(world.now());
         let renewal_count = self.lessor.take_renewal_count();
@@ -182,8 +182,8 @@ impl LeaseService {
         }
     }
 
-    /// Demotes the lessor if this member does not lead any more, or leads in another term: another member may have led in
-    /// between. Returns whether it was demoted.
+    /// Demotes the lessor if this member does not lead any more, or leads in another term: another
+    /// member may have led in between. Returns whether it was demoted.
     pub(super) fn demote_if_deposed(&mut self, world: &impl World, node: &RaftNode) -> bool {
         let is_deposed =
             self.lessor.leads() && !(node.leads() && self.lessor.leads_in(node.term()));

@@ -1,47 +1,52 @@
 //! One member of the cluster: raft, the log and the store, and everything that it decides.
 //!
-//! The server and the simulator run the same code. Each gives it a [`World`]: time, disk, peers and shards. A [`Member`] does not
-//! wait, read a clock or open a socket itself. The crate may know the store, the engine, the log and raft-rs, but no executor,
-//! network or API.
+//! The server and the simulator run the same code. Each gives it a [`World`]: time, disk, peers and
+//! shards. A [`Member`] does not wait, read a clock or open a socket itself. The crate may know the
+//! store, the engine, the log and raft-rs, but no executor, network or API.
 //!
-//! Work outside the passes does wait. Jobs, a [`repair`] and the closing of the log await the disk or peers. The
-//! [replay](raft::replay) of the log at a start blocks its caller, and starts and joins threads that prefetch pages.
+//! Work outside the passes does wait. Jobs, a [`repair`] and the closing of the log await the disk
+//! or peers. The [replay](raft::replay) of the log at a start blocks its caller, and starts and
+//! joins threads that prefetch pages.
 //!
 //! # What always holds
 //!
-//! - An entry is durable on a quorum before it is applied, applied before it is published, and published before a response
-//!   depends on it. This gives the order of a pass.
-//! - Entries are applied once and without a gap. An applied entry is never replaced, and a part of one is never published.
-//! - The term never decreases, and a member votes once in a term. A vote or an acknowledgement leaves after it is durable.
+//! - An entry is durable on a quorum before it is applied, applied before it is published, and
+//!   published before a response depends on it. This gives the order of a pass.
+//! - Entries are applied once and without a gap. An applied entry is never replaced, and a part of
+//!   one is never published.
+//! - The term never decreases, and a member votes once in a term. A vote or an acknowledgement
+//!   leaves after it is durable.
 //! - The same events and the same responses of the [`World`] give the same run.
 //!
-//! Invalid input of a peer or a disk is ignored, refused, or ends the member with a [`MemberFailure`]. A failed assertion is a
-//! bug.
+//! Invalid input of a peer or a disk is ignored, refused, or ends the member with a
+//! [`MemberFailure`]. A failed assertion is a bug.
 //!
-//! [`Member`] only routes events and orders the steps. Each part owns its state, and gets the world, the settings and the
-//! [driver](raft) as arguments.
+//! [`Member`] only routes events and orders the steps. Each part owns its state, and gets the
+//! world, the settings and the [driver](raft) as arguments.
 //!
 //! # A pass
 //!
 //! The owner delivers events ([`Member::receive`]), then runs a pass ([`Member::pass`]):
 //!
-//! 1. Step the messages of peers, as far as the log has space for their entries ([`peers`]). Look for another leader if
-//!    the present one is gone ([`suspicion`]). Drive raft until it has nothing to do: send messages, write entries to the log,
-//!    apply what is committed.
+//! 1. Step the messages of peers, as far as the log has space for their entries ([`peers`]). Look
+//!    for another leader if the present one is gone ([`suspicion`]). Drive raft until it has
+//!    nothing to do: send messages, write entries to the log, apply what is committed.
 //! 2. Request one read index for all reads that wait ([`reads`]).
-//! 3. Queue what this member proposes itself: expired leases ([`leases`]) and expired nodes of v2 ([`v2_expiry`]). Propose
-//!    changes of the members ([`membership`]).
-//! 4. Replicate: join queued batches into one entry, if the disk is idle or the queue is worth another write ([`proposals`]).
-//!    Drive raft again, and repeat while there are such entries. Then start to [`prefetch`] for the unapplied entries.
+//! 3. Queue what this member proposes itself: expired leases ([`leases`]) and expired nodes of v2
+//!    ([`v2_expiry`]). Propose changes of the members ([`membership`]).
+//! 4. Replicate: join queued batches into one entry, if the disk is idle or the queue is worth
+//!    another write ([`proposals`]). Drive raft again, and repeat while there are such entries.
+//!    Then start to [`prefetch`] for the unapplied entries.
 //! 5. Decide whether the member may serve ([`serving`]), and publish that with the new data.
-//! 6. Update the connections to peers and the lessor. Respond: a client that has a response finds its write published on
-//!    every shard.
-//! 7. Start background work: prepare a segment of the log, install a snapshot ([`snapshots`]), run the engine's jobs
-//!    ([`upkeep`]).
+//! 6. Update the connections to peers and the lessor. Respond: a client that has a response finds
+//!    its write published on every shard.
+//! 7. Start background work: prepare a segment of the log, install a snapshot ([`snapshots`]), run
+//!    the engine's jobs ([`upkeep`]).
 //!
-//! A pass applies a bounded amount of work ([`WorkBounds::apply_work`]) for a bounded time, so a long entry takes many passes.
-//! These send heartbeats and write entries as usual, but publish no data, and skip the work on the store in step 7. While a
-//! snapshot is being installed, a pass does nothing.
+//! A pass applies a bounded amount of work ([`WorkBounds::apply_work`]) for a bounded time, so a
+//! long entry takes many passes. These send heartbeats and write entries as usual, but publish no
+//! data, and skip the work on the store in step 7. While a snapshot is being installed, a pass does
+//! nothing.
 
 pub mod admission;
 mod applied;
@@ -124,7 +129,8 @@ use crate::upkeep::MemberUpkeep;
 use crate::v2_expiry::V2Expiry;
 use crate::waiters::{BatchOwner, ProposalPart, ReadPurpose};
 
-/// One member of the cluster. Its owner calls [`Member::receive`], [`Member::pass`] and [`Member::tick`].
+/// One member of the cluster. Its owner calls [`Member::receive`], [`Member::pass`] and
+/// [`Member::tick`].
 pub struct Member<W: World> {
     world: W,
     settings: MemberSettings,
@@ -155,13 +161,12 @@ impl<W: World> Member<W> {
         disk: W::Disk,
         defragmentations: Arc<DefragmentationRequests>,
     ) -> Result<Self, MemberFailure> {
-        // From now on a full disk does not end the member: a log write waits for space, and is repeated at intervals.
+        // From now on a full disk is not fatal: a log write waits for space, and is retried.
         driver.log().let_writes_wait_for_space();
         match world.supersession() {
             Some(_) => driver.halt(),
             None => driver.campaign_if_alone()?,
         }
-        // Refuse connections to peers that do not understand the cluster version.
         world.require_version(driver.required_version());
         let now = world.now();
         let checkpoints =
@@ -183,17 +188,18 @@ impl<W: World> Member<W> {
             settings,
             driver,
         };
-        // A member that was removed before this start runs only until its peers know of the removal.
+        // A member that was removed before this start runs only until its peers know of the
+        // removal.
         if member.driver.node().is_leaving() {
             member.membership.mark_removed();
         }
         Ok(member)
     }
 
-    /// Delivers an event. Requests of shards and messages of peers are mostly just queued, so run a pass afterwards.
+    /// Delivers an event. Most are only queued, so run a pass afterwards.
     ///
     /// # Errors
-    /// The member has to end.
+    /// Any error is fatal.
     pub fn receive(&mut self, event: MemberEvent<W::Disk>) -> Result<(), MemberFailure> {
         let Self { world, driver, .. } = self;
         match event {
@@ -206,7 +212,6 @@ impl<W: World> Member<W> {
             MemberEvent::JobDone(done) => self.upkeep.finish_job(world, driver, *done)?,
             MemberEvent::CheckpointDone { done, has_reserve } => {
                 self.upkeep.finish_job(world, driver, *done)?;
-                // The reserve is a file that holds disk space for the next checkpoint.
                 self.upkeep.space.record_reserve(has_reserve);
             }
             MemberEvent::SnapshotArrived(arrived) => self.snapshots.queue_arrived(arrived),
@@ -218,7 +223,6 @@ impl<W: World> Member<W> {
                 // Raft did not want the received snapshot. Its sender gets this error.
                 world.end_snapshot(Err("this member has received the entries meanwhile".to_owned()))
             }
-            // A record or log entry was read for a peer that repairs its damaged files.
             MemberEvent::Prefetched(Prefetched::Piece { ticket, piece }) => {
                 world.respond_to_peer(ticket, PeerResponse::Repair(piece));
             }
@@ -230,7 +234,6 @@ impl<W: World> Member<W> {
         Ok(())
     }
 
-    /// Passes the request of a shard, a thread that serves clients, to the part that handles it, mostly in the next pass.
     fn queue_request(&mut self, shard: usize, request: ShardRequest) {
         let now = self.world.now();
         match request {
@@ -247,31 +250,30 @@ impl<W: World> Member<W> {
             ShardRequest::ReadIndex { key } => {
                 self.reads.push(now, ReadPurpose::Reads { shard, key })
             }
-            // Lease requests queue with the reads: a read index confirms that the leader, which serves them, still leads.
+            // Lease requests queue with the reads: a read index confirms that the leader, which
+            // serves them, still leads.
             ShardRequest::Leases(requests) => {
                 self.reads.push(now, ReadPurpose::Leases { shard, requests })
             }
-            // This message only wakes the member's loop, which reads pending defragmentations from
-            // `defragmentation::DefragmentationRequests`.
+            // Only a wake-up. The request itself is in `DefragmentationRequests`.
             ShardRequest::Defragment => {}
-            // During a shutdown, the shard has responded to all its calls and closed its connections.
             ShardRequest::Drained => self.stopping.drained_shards += 1,
         }
     }
 
-    /// Advances raft's clock by one heartbeat interval, fails the requests that have timed out, and starts the periodic work.
+    /// Advances raft's clock by one heartbeat interval, fails the requests that have timed out, and
+    /// starts the periodic work.
     pub fn tick(&mut self) {
-        // Raft must stay as it is until a received snapshot has replaced the store. Overdue requests fail at a later tick.
+        // Raft must stay as it is until a received snapshot has replaced the store. Overdue
+        // requests fail at a later tick.
         if self.snapshots.is_installing() {
             return;
         }
         let now = self.world.now();
-        // The condition is the state of this member's disk, space and connections. A leader in a bad condition transfers
-        // leadership in the driver's tick.
+        // The driver's tick uses the condition to decide on a leadership transfer.
         self.update_condition();
-        // Proposals that have timed out fail. Reads whose `ReadIndex` request has timed out send another.
         let (failed_proposals, reads_to_repeat) = self.driver.tick();
-        // The tick may have found the disk stuck. A member with such a fault sheds its clients: it sends them to other members.
+        // The tick may have found the disk stuck.
         self.update_condition();
         self.health.decide_shedding(
             now,
@@ -281,12 +283,10 @@ impl<W: World> Member<W> {
             self.peers.defers_entries(),
         );
         for (unavailable, proposal) in failed_proposals {
-            // Its parts are the shards' batches of requests.
             self.fail_batches(proposal.parts, unavailable);
         }
         self.world.measure(Measurement::ReadsRepeated(reads_to_repeat.len()));
         self.reads.extend(reads_to_repeat);
-        // An idle log gets a marker at its end, so that later damage to the last entry is not taken for a torn write.
         if let Some(write) = self.driver.write_sync_marker() {
             self.world.write(write);
         }
@@ -301,8 +301,6 @@ impl<W: World> Member<W> {
         self.run_periodic_work(now);
     }
 
-    /// The work of each tick on membership and space: fails overdue membership changes, raises the cluster version, records the
-    /// ids of the members' data directories, repeats log writes that found the disk full, disarms NOSPACE, and promotes learners.
     fn run_periodic_work(&mut self, now: Instant) {
         let Self { world, settings, driver, membership, upkeep, .. } = self;
         membership.fail_overdue_changes(now, world, settings);
@@ -316,19 +314,17 @@ impl<W: World> Member<W> {
         if !membership.has_queued_changes() {
             membership.promotion.promote(now, world, settings, driver);
         }
-        // Update how long this member waits for a silent leader before it suspects a failure.
         membership.suspicion.tick(world, settings, driver.node().leader());
     }
 
-    /// Updates this member's health report (its disk's speed, its free space, the voters that it reaches), and sends it to the
-    /// peers.
     fn update_condition(&mut self) {
         self.health.update_condition(&self.world, &self.settings, &mut self.driver, &self.upkeep);
     }
 
-    /// The arrival time of the oldest request that waits for raft: a queued write, a proposed write, or a read.
+    /// The arrival time of the oldest request that waits for raft: a queued write, a proposed
+    /// write, or a read.
     fn oldest_request_at(&self) -> Option<Instant> {
-        // Membership changes are skipped: only writes have an `origin`, which records their arrival.
+        // Membership changes have no `origin`, and are skipped.
         let proposal_queued_at =
             self.driver.proposals_oldest_first().find_map(|it| Some(it.origin.as_ref()?.queued_at));
         let read_arrived_at = self.driver.oldest_read().map(|it| it.arrived_at);
@@ -338,7 +334,6 @@ impl<W: World> Member<W> {
             .min()
     }
 
-    /// Measures a completed log write, and sends the raft messages that have waited for it.
     fn finish_log_write(&mut self, written: CompletedLogWrite) -> Result<(), MemberFailure> {
         let CompletedLogWrite { result, bytes, begun, ended } = written;
         let duration = ended.duration_since(begun);
@@ -349,7 +344,6 @@ impl<W: World> Member<W> {
         Ok(())
     }
 
-    /// Reports a failed proposal to the submitter of each of its batches.
     fn fail_batches(&mut self, parts: Vec<ProposalPart>, unavailable: Unavailable) {
         for ProposalPart { owner, request_count } in parts {
             self.world.measure(Measurement::RequestsFailed(request_count));
@@ -362,21 +356,22 @@ impl<W: World> Member<W> {
                 }
                 BatchOwner::V2Expiry => self.v2_expiry.failed(self.world.now()),
                 BatchOwner::Quota => self.upkeep.quota.end_disarm_attempt(self.world.now()),
-                // Nobody waits for the automatic promotion of a learner. A later tick tries it again.
+                // Nobody waits for the automatic promotion of a learner. A later tick tries it
+                // again.
                 BatchOwner::Promotion => {}
             }
         }
     }
 
-    /// Whether this member was removed from the cluster, and so must stop.
     #[must_use]
     pub fn is_removed(&self) -> bool {
         self.membership.is_removed()
     }
 
-    /// Advances the member's shutdown after a pass. Returns `None` until it is complete. A removed member waits until its peers
-    /// know of the removal. If a signal ends that wait, the result is [`MemberEnd::Stopped`] instead of `MemberEnd::Removed`,
-    /// since the peers may still need this member's data.
+    /// Advances the member's shutdown after a pass. Returns `None` until it is complete. A removed
+    /// member waits until its peers know of the removal. If a signal ends that wait, the result is
+    /// [`MemberEnd::Stopped`] instead of `MemberEnd::Removed`, since the peers may still need this
+    /// member's data.
     pub fn stop(&mut self, is_signalled: bool) -> Option<MemberEnd> {
         // Peers must know at once, so that none transfers leadership to this member.
         self.health.condition.is_stopping |= is_signalled;
@@ -386,14 +381,14 @@ impl<W: World> Member<W> {
             return None;
         }
         if self.membership.is_removed() {
-            // Either a peer has rejected this member as removed, or raft has stopped because enough voters know of the removal.
+            // Either a peer has rejected this member as removed, or raft has stopped because enough
+            // voters know of the removal.
             let may_leave =
                 self.membership.is_rejected_by_peer() || !self.driver.node().is_leaving();
             let is_complete = (is_signalled || may_leave) && self.is_disk_idle();
             if !is_complete {
                 return None;
             }
-            // Stop raft if it still runs, and send its last messages to the peers.
             self.world.send(self.driver.leave_now());
             return Some(if may_leave { MemberEnd::Removed } else { MemberEnd::Stopped });
         }
@@ -401,7 +396,8 @@ impl<W: World> Member<W> {
             return if self.is_disk_idle() { Some(MemberEnd::Stopped) } else { None };
         }
         let Self { world, settings, driver, stopping, upkeep, leases, .. } = self;
-        // The steps run in order, each once the one before it is done. Only a leader that can write saves the leases' TTLs.
+        // The steps run in order, each once the one before it is done. Only a leader that can write
+        // saves the leases' TTLs.
         let has_saved_leases = !driver.node().leads()
             || upkeep.space.log_write_waits_for_space()
             || stopping.poll_save_leases(driver, leases);
@@ -412,12 +408,14 @@ impl<W: World> Member<W> {
         if is_complete { Some(MemberEnd::Stopped) } else { None }
     }
 
-    /// Whether [`Member::stop`] has started work that needs another [`Member::pass`], since the last call of this method.
+    /// Whether [`Member::stop`] has started work that needs another [`Member::pass`], since the
+    /// last call of this method.
     pub fn needs_pass(&mut self) -> bool {
         std::mem::take(&mut self.stopping.needs_pass)
     }
 
-    /// Whether a shutdown has no disk I/O or proposals to wait for. Proposals do not count without a leader or on a full disk.
+    /// Whether a shutdown has no disk I/O or proposals to wait for. Proposals do not count without
+    /// a leader or on a full disk.
     fn has_no_pending_work(&self) -> bool {
         let has_proposals = !self.proposals.is_empty() || self.driver.pending_proposals() > 0;
         let cannot_commit =
@@ -425,9 +423,11 @@ impl<W: World> Member<W> {
         self.is_disk_idle() && (cannot_commit || !has_proposals)
     }
 
-    /// Whether a shutdown has no log write, preparation of a log segment or installation of a snapshot to wait for.
+    /// Whether a shutdown has no log write, preparation of a log segment or installation of a
+    /// snapshot to wait for.
     fn is_disk_idle(&self) -> bool {
-        // A stop does not wait for log writes that lack disk space. They are lost as in a crash: none was acknowledged.
+        // A stop does not wait for log writes that lack disk space. They are lost as in a crash:
+        // none was acknowledged.
         (self.driver.writer().writes_in_flight() == 0
             || self.upkeep.space.log_write_waits_for_space())
             && !self.upkeep.space.is_preparing_segment()
@@ -455,7 +455,6 @@ impl<W: World> Member<W> {
         &self.settings
     }
 
-    /// The member's interface to the clock, the network and other threads. The server and the simulator each implement it.
     pub fn world(&self) -> &W {
         &self.world
     }
@@ -465,7 +464,6 @@ impl<W: World> Member<W> {
         &self.driver
     }
 
-    /// Consumes the member and returns its raft driver, so that the caller can close the log.
     pub fn into_driver(self) -> MemberDriver<W::Disk> {
         self.driver
     }

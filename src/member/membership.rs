@@ -1,8 +1,9 @@
-//! Changes of the members that clients request, the cluster version, and this member's own removal.
+//! Membership changes, the cluster version, and this member's own removal.
 //!
-//! The leader checks and proposes changes, since only the leader knows how far the other members are. A follower names the
-//! proposal and asks the leader to make it; the outcome comes with the entry, as for any other. A leader that is to be removed
-//! transfers leadership first, and the changes that wait are then sent to the next leader.
+//! The leader checks and proposes changes, because only it knows the progress of the others. A
+//! follower assigns the proposal id and forwards the change, and then gets the outcome from the
+//! entry like any other. A leader that is to be removed transfers leadership first, and the waiting
+//! changes go to the next leader.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,23 +32,20 @@ use crate::world::{RequestId, ShardResponse, World};
 /// Membership changes that wait to be proposed, and whether this member was removed.
 #[derive(Default)]
 pub(super) struct Membership {
-    /// This member was removed from the cluster.
     is_removed: bool,
     /// Whether a peer has refused a connection because this member was removed from the cluster.
     is_rejected_by_peer: bool,
     /// The table of members that the peer connections follow.
     pub(super) connected: Arc<Members>,
-    /// Membership changes of this member's clients that are not proposed yet.
     client_changes: VecDeque<ClientChange>,
-    /// Membership changes forwarded to the leader, each with the `context` field that identifies its raft entry.
+    /// Membership changes forwarded to the leader, each with the `context` field that identifies
+    /// its raft entry.
     forwarded_to_leader: Slab<(ClientChange, Bytes)>,
-    /// Membership changes that followers have forwarded to this member.
     follower_changes: VecDeque<FollowerChange>,
     pub(super) transfers: Transfers,
     pub(super) promotion: Promotion,
     pub(super) suspicion: Suspicion,
     pub(super) identifier: Identifier,
-    /// Decides when the leader raises the cluster version.
     upgrade: Upgrade,
 }
 
@@ -56,9 +54,9 @@ struct ClientChange {
     queued_at: Instant,
     shard: usize,
     key: RequestKey,
-    /// The membership change, encoded as a batch of one command.
+    /// A batch of one command.
     batch: Bytes,
-    /// If a leader has refused this membership change: its term, and the earliest time to send it the change again.
+    /// The term of the leader that refused the change, and the earliest time to ask it again.
     last_refusal: Option<(Term, Instant)>,
 }
 
@@ -66,7 +64,8 @@ struct ClientChange {
 struct FollowerChange {
     queued_at: Instant,
     ticket: Ticket,
-    /// The `context` of the change's raft entry: the follower's proposal id, and the encoded change.
+    /// The `context` of the change's raft entry: the follower's proposal id, and the encoded
+    /// change.
     context: Bytes,
 }
 
@@ -84,20 +83,15 @@ impl ClientChange {
 }
 
 impl Membership {
-    /// A state without queued membership changes. `connected` is the table of members for which peer connections are set up.
     pub(super) fn new(settings: &MemberSettings, connected: Arc<Members>) -> Self {
-        // The cluster version is raised once all members have supported a higher one for `upgrade_after`.
         let upgrade = Upgrade::new(settings.upgrade_after);
-        // On a leader, the `Identifier` proposes the ids of the raft log and of the members' data directories.
         Self { connected, upgrade, identifier: Identifier::new(settings.random), ..Self::default() }
     }
 
-    /// Whether this member was removed from the cluster.
     pub(super) fn is_removed(&self) -> bool {
         self.is_removed
     }
 
-    /// Whether a peer has refused a connection because this member was removed from the cluster.
     pub(super) fn is_rejected_by_peer(&self) -> bool {
         self.is_rejected_by_peer
     }
@@ -109,7 +103,6 @@ impl Membership {
         }
     }
 
-    /// Records that a peer has refused a connection because this member was removed from the cluster.
     pub(super) fn mark_rejected_by_peer(&mut self) {
         self.is_rejected_by_peer = true;
         if !std::mem::replace(&mut self.is_removed, true) {
@@ -117,7 +110,6 @@ impl Membership {
         }
     }
 
-    /// Queues a membership change that a shard has requested.
     pub(super) fn queue(&mut self, now: Instant, shard: usize, key: RequestKey, batch: Bytes) {
         self.client_changes.push_back(ClientChange {
             queued_at: now,
@@ -128,13 +120,12 @@ impl Membership {
         });
     }
 
-    /// Queues a membership change that a follower has forwarded to this leader. `ticket` identifies the request, for the
-    /// response. `context`, the follower's proposal id and the encoded change, becomes the `context` of the raft entry.
     pub(super) fn queue_for_peer(&mut self, now: Instant, ticket: Ticket, context: Bytes) {
         self.follower_changes.push_back(FollowerChange { queued_at: now, ticket, context });
     }
 
-    /// Proposes the queued membership changes, one at a time. A follower forwards them to the leader instead.
+    /// Proposes the queued membership changes, one at a time. A follower forwards them to the
+    /// leader instead.
     pub(super) fn propose(
         &mut self,
         world: &impl World,
@@ -153,7 +144,8 @@ impl Membership {
                 respond_to_follower(world, ticket, Err(Unavailable::NoLeader));
             }
         }
-        // Without a leader that accepts proposals, the changes stay queued, unless they are sure to be refused.
+        // Without a leader that accepts proposals, the changes stay queued, unless they are sure to
+        // be refused.
         if !driver.node().can_propose() {
             self.refuse_hopeless_changes(world, settings, driver);
         } else if driver.node().leads() {
@@ -168,7 +160,8 @@ impl Membership {
         }
     }
 
-    /// Checks and proposes queued membership changes, those of followers first, until one is pending in the log or has to wait.
+    /// Checks and proposes queued membership changes, those of followers first, until one is
+    /// pending in the log or has to wait.
     fn propose_as_leader(
         &mut self,
         world: &impl World,
@@ -179,8 +172,7 @@ impl Membership {
         while !driver.node().has_pending_change()
             && let Some(FollowerChange { ticket, context, .. }) = self.follower_changes.pop_front()
         {
-            // `context` has the follower's proposal id, and then the change as a batch. The protocol has no error for a malformed
-            // one, so that gets `NoLeader`.
+            // The protocol has no error for a malformed change, so it gets `NoLeader`.
             let outcome = pending::batch_in_context(&context)
                 .ok_or(Unavailable::NoLeader)
                 .and_then(|batch| check_change(world, settings, driver, &batch))
@@ -196,7 +188,8 @@ impl Membership {
         }
     }
 
-    /// While there is no leader, fails the queued membership changes that a leader would refuse for too few active members.
+    /// While there is no leader, fails the queued membership changes that a leader would refuse for
+    /// too few active members.
     fn refuse_hopeless_changes(
         &mut self,
         world: &impl World,
@@ -226,15 +219,14 @@ impl Membership {
         let Some(leader) = driver.node().leader() else {
             return respond_with_failure(world, &change, Unavailable::NoLeader);
         };
-        // `context` has the proposal's id and the encoded change, which is all that the leader needs for the raft entry. The
-        // copy serves to unregister the proposal if the leader refuses it.
         let context = change.register(driver);
         let call_key = self.forwarded_to_leader.insert((change, context.clone()));
         let id = RequestId::ChangeMembers(call_key);
         world.request(leader, id, PeerRequest::ChangeMembers(context));
     }
 
-    /// Handles the leader's response to a forwarded change. After `NoLeader`, the change is queued to be forwarded again.
+    /// Handles the leader's response to a forwarded change. After `NoLeader`, the change is queued
+    /// to be forwarded again.
     pub(super) fn end_forwarded(
         &mut self,
         world: &impl World,
@@ -249,20 +241,18 @@ impl Membership {
         // A change that the leader has proposed gets its outcome when its entry is applied.
         let Err(unavailable) = outcome else { return };
         if driver.unregister_change(&context).is_none() {
-            // The membership change has failed already, so its client needs no further response.
+            // The change has already failed, and its client has a response.
             return;
         }
         if unavailable != Unavailable::NoLeader {
             return respond_with_failure(world, &change, unavailable);
         }
-        // Send the change again in a new term, or after an election timeout.
         let resend_at = world.now() + settings.election_timeout;
         change.last_refusal = Some((driver.node().term(), resend_at));
-        // Put the refused membership change at the front of the queue for its retry: it has waited longest.
+        // It has waited longest.
         self.client_changes.push_front(change);
     }
 
-    /// Fails the queued membership changes that are older than the request timeout.
     pub(super) fn fail_overdue_changes(
         &mut self,
         now: Instant,
@@ -281,7 +271,8 @@ impl Membership {
         }
     }
 
-    /// On the leader, raises the cluster version once all members have supported a higher one for `settings.upgrade_after`.
+    /// On the leader, raises the cluster version once all members have supported a higher one for
+    /// `settings.upgrade_after`.
     pub(super) fn raise_version(
         &mut self,
         now: Instant,
@@ -306,14 +297,13 @@ impl Membership {
         }
     }
 
-    /// Whether a client's membership change waits to be proposed. It takes precedence over automatic promotions.
     pub(super) fn has_queued_changes(&self) -> bool {
         !self.client_changes.is_empty() || !self.follower_changes.is_empty()
     }
 }
 
-/// Proposes a client's membership change. Returns the change if it must wait for the next log segment or for another leader.
-/// `None` if it was proposed, or its client got an error.
+/// Proposes a client's membership change. Returns the change if it must wait for the next log
+/// segment or for another leader. `None` if it was proposed, or its client got an error.
 fn propose_change(
     world: &impl World,
     settings: &MemberSettings,
@@ -328,7 +318,8 @@ fn propose_change(
     let context = change.register(driver);
     let Err(unavailable) = driver.propose_change(context.clone()) else { return None };
     driver.unregister_change(&context);
-    // A log without space usually gets its next segment soon. Fail the change only if that cannot be expected.
+    // A log without space usually gets its next segment soon. Fail the change only if that cannot
+    // be expected.
     if unavailable == Unavailable::DiskFull && space.is_log_io_failing() {
         respond_with_failure(world, &change, unavailable);
         return None;

@@ -21,13 +21,14 @@ use crate::stages::EntryStages;
 use crate::waiters::{BatchOwner, Proposal, ProposalPart, ReadPurpose};
 use crate::world::{Measurement, PeerEvent, RequestId, ShardResponse, World};
 
-/// Time that a pass may spend on applying entries. The clock is checked between slices of that work.
+/// How long a pass may spend on applying entries.
 const APPLY_TIME_PER_PASS: Duration = Duration::from_millis(5);
 
 /// When the next pass is due, if no event comes earlier.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NextPass {
-    /// Whether work is left. If so, the caller delivers the events that have arrived, and runs the next pass without waiting.
+    /// Whether work is left. If so, the caller delivers the events that have arrived, and runs the
+    /// next pass without waiting.
     pub is_now: bool,
     pub at: Option<Instant>,
 }
@@ -48,7 +49,7 @@ impl<W: World> Member<W> {
         let mut next_pass = NextPass::default();
         let mut results = PassResults::default();
         if self.snapshots.is_installing() {
-            // Skip the pass during the installation of a snapshot: a stepped message could make raft refuse that snapshot.
+            // A stepped message could make raft refuse the snapshot.
             return Ok(next_pass);
         }
         let pass_begun_at = self.world.now();
@@ -64,25 +65,24 @@ impl<W: World> Member<W> {
         self.respond(results, &mut next_pass)?;
         self.start_background_work(&mut next_pass)?;
         next_pass.is_now |= self.has_due_proposals()?;
-        // Also wake up when a log write becomes late, and when held-back messages with the commit index must be sent.
         next_pass.no_later_than(self.late_write_at());
         next_pass.no_later_than(self.peers.commit_notices.due_at());
         next_pass.no_later_than(self.leases.lessor.next_renewal_deadline());
-        // Writes are throttled by pauses. Compare with the pass's start: a pause that has ended since may have held back a
+        // Compare with the start of the pass: a pause that has ended since may have held back a
         // proposal.
         next_pass.no_later_than(self.proposals.paused_until(pass_begun_at));
         Ok(next_pass)
     }
 
-    /// Handles what peers have sent, campaigns if the leader seems lost, sets how much this pass may apply, and drives raft.
+    /// Handles what peers have sent, campaigns if the leader seems lost, sets how much this pass
+    /// may apply, and drives raft.
     fn step_peers(
         &mut self,
         results: &mut PassResults,
         next_pass: &mut NextPass,
     ) -> Result<(), MemberFailure> {
         self.peers.begin_pass();
-        // A leader's appends are deferred while this member has no space for their entries, or lags in applying. They may take as
-        // much memory as the changes that trigger a checkpoint.
+        // Deferred appends may take as much memory as the changes that trigger a checkpoint.
         let deferred_bytes_max =
             usize::try_from(self.settings.bounds.heap_bytes).unwrap_or(usize::MAX);
         while let Some(event) =
@@ -100,22 +100,20 @@ impl<W: World> Member<W> {
         next_pass.is_now |= self.peers.needs_another_pass();
         self.prefetch.limit_apply(&self.world, &mut self.driver);
         let now = self.world.now();
-        // If a log write is overdue, allow committed entries to be applied before they are durable here.
         self.timings.late_write.decide_running_ahead(now, &self.driver);
         self.timings.apply_deadline = now + APPLY_TIME_PER_PASS;
         self.driver.apply_queue().set_pass_budget(self.settings.bounds.apply_work);
         self.drive_raft(results)
     }
 
-    /// Queues the expiry of leases and of the v2 API's nodes, and proposes membership changes. A removed member fails all its
-    /// queued proposals.
+    /// Queues the expiry of leases and of the v2 API's nodes, and proposes membership changes. A
+    /// removed member fails all its queued proposals.
     fn queue_own_proposals(&mut self, next_pass: &mut NextPass) -> Checked<()> {
-        // Demote a deposed leader's lessor before it proposes. Its revocations would be forwarded to the new leader, and would
-        // end leases that were renewed there while this process was paused.
+        // Demote a deposed leader's lessor before it proposes. Its revocations would be forwarded
+        // to the new leader, and would end leases that were renewed there while this process was
+        // paused.
         self.demote_lessor_if_deposed();
         let Self { world, driver, prefetch, proposals, .. } = self;
-        // One iteration (pass) of the member's loop examines a limited number of lease timers. The next follows at once if more
-        // are due.
         let has_more_timers = self.leases.queue_due_proposal(world, driver, prefetch, proposals)?;
         next_pass.is_now |= has_more_timers;
         if driver.node().leads() {
@@ -133,8 +131,7 @@ impl<W: World> Member<W> {
         Ok(())
     }
 
-    /// Proposes the queued batches, and drives raft after each entry. Then starts to prefetch for the unapplied entries.
-    /// `next_pass` says when the member's loop must run again.
+    /// Proposes the queued batches, drives raft after each entry, and starts prefetches.
     fn replicate(
         &mut self,
         results: &mut PassResults,
@@ -142,7 +139,6 @@ impl<W: World> Member<W> {
     ) -> Result<(), MemberFailure> {
         loop {
             let Self { world, settings, driver, upkeep, timings, .. } = self;
-            // Small batches wait for the log write in flight, unless `late_write` shows that it is overdue.
             let attempt =
                 self.proposals.propose(world, settings, driver, upkeep, &timings.late_write);
             let has_dequeued = !matches!(attempt, ProposalAttempt::Postponed);
@@ -154,17 +150,16 @@ impl<W: World> Member<W> {
                 break;
             }
         }
-        // Entries wait for their prefetch, whose end wakes the member. `start_jobs` returns true if a waiting entry has nothing
-        // to prefetch: no wake-up will come, so the next pass must follow at once.
         next_pass.is_now |= self.prefetch.start_jobs(&self.world, &self.settings, &self.driver);
         next_pass.is_now |= self.driver.has_entry_to_apply();
         Ok(())
     }
 
-    /// Notifies the lessor, clients and peers of the entries that this iteration (pass) of the member's loop has made readable.
+    /// Notifies the lessor, clients and peers of the entries that this pass has published.
     fn respond(&mut self, mut results: PassResults, next_pass: &mut NextPass) -> Checked<()> {
-        // Responses come after the publication, so that a client with a response finds its write on every shard. While an entry
-        // is partly applied, nothing can be published; the entries before it were published before it began.
+        // Responses come after the publication, so that a client with a response finds its write on
+        // every shard. While an entry is partly applied, nothing can be published; the entries
+        // before it were published before it began.
         assert!(
             self.driver.store().is_applying()
                 || self.driver.published().applied() == self.driver.applied(),
@@ -178,26 +173,26 @@ impl<W: World> Member<W> {
         }
         self.demote_lessor_if_deposed();
         self.leases.update_lessor(self.world.now(), &self.driver, &results.lease_changes)?;
-        // Clients' proposals that were lost in a change of leader are queued again, for the next pass. Those with internal
-        // requests, such as a lease expiry, may be outdated, and are dropped.
+        // Proposals that were lost in a leader change are retried in the next pass.
         next_pass.is_now |= !results.not_applied.is_empty();
         let dropped = self.proposals.requeue(take(&mut results.not_applied));
         self.fail_batches(dropped, Unavailable::LeaderFailed);
         self.respond_to_waiters(results, published_at, apply_time);
         self.leases.respond(&self.world);
-        // Send the appends that only carry the commit index, if they have waited long enough for an entry to replace them.
         let commit_notices = self.peers.commit_notices.take_due(self.world.now());
         if !commit_notices.is_empty() {
             self.world.send(commit_notices);
         }
-        // A snapshot that was promised to a peer with damaged files waits for an index, which may be applied by now.
+        // A snapshot that was promised to a peer with damaged files waits for an index, which may
+        // be applied by now.
         self.snapshots.repair_offers.send_due_snapshots(&self.world, &mut self.driver);
         self.upkeep.defragmentation.report_end();
         self.membership.transfers.respond(&self.world, &self.settings, self.driver.node().leader());
         Ok(())
     }
 
-    /// Prepares the next log segment. Unless an entry is partly applied, installs a snapshot or starts the engine's jobs.
+    /// Prepares the next log segment. Unless an entry is partly applied, installs a snapshot or
+    /// starts the engine's jobs.
     fn start_background_work(&mut self, next_pass: &mut NextPass) -> Result<(), MemberFailure> {
         let Self { world, driver, upkeep, .. } = self;
         upkeep.space.prepare_segment(world, driver.log());
@@ -215,8 +210,6 @@ impl<W: World> Member<W> {
         Ok(())
     }
 
-    /// If this member has lost leadership, stops the lessor, which times the leases, and fails the batches that the lessor
-    /// has queued.
     fn demote_lessor_if_deposed(&mut self) {
         if self.leases.demote_if_deposed(&self.world, self.driver.node()) {
             let dropped = self.proposals.take_lessor_batches();
@@ -224,8 +217,8 @@ impl<W: World> Member<W> {
         }
     }
 
-    /// Updates the peer connections after a membership change. First sends the delayed raft messages that report the commit
-    /// index, so that a removed member learns of its removal before it is disconnected.
+    /// Sends the held commit notices first, so that a removed member learns of its removal before
+    /// it is disconnected.
     fn update_peer_connections(&mut self) {
         self.world.send(self.peers.commit_notices.take_all());
         let view = self.driver.published();
@@ -236,10 +229,9 @@ impl<W: World> Member<W> {
         }
     }
 
-    /// Passes a peer's message to raft. A request for a pre-vote may end this member's own campaign, and the commit of a
-    /// forwarded proposal must be reported without delay.
     fn step_peer_message(&mut self, message: Message) -> Result<(), MemberFailure> {
-        // A follower drops messages that only a leader handles: raft-rs would forward them in the original sender's name.
+        // A follower drops messages that only a leader handles: raft-rs would forward them in the
+        // original sender's name.
         let is_for_leader = matches!(
             message.get_msg_type(),
             MessageType::MsgPropose | MessageType::MsgReadIndex | MessageType::MsgTransferLeader
@@ -262,7 +254,6 @@ impl<W: World> Member<W> {
         Ok(())
     }
 
-    /// Passes a peer's raft message, request or response, or a report of the transport, to the part that handles it.
     fn handle_peer_event(&mut self, event: PeerEvent) -> Result<(), MemberFailure> {
         match event {
             PeerEvent::Message(message) => self.step_peer_message(message)?,
@@ -270,11 +261,13 @@ impl<W: World> Member<W> {
             PeerEvent::SnapshotSent { to, index, is_installed } => {
                 self.driver.report_snapshot(to, index, is_installed);
             }
-            // The data of a superseded member may be the only copy, so it must not exit with the advice to delete them.
+            // The data of a superseded member may be the only copy, so it must not exit with the
+            // advice to delete them.
             PeerEvent::Removed if self.world.supersession().is_some() => {}
             PeerEvent::Removed => self.membership.mark_rejected_by_peer(),
             PeerEvent::Request { ticket, request: PeerRequest::Leases(requests) } => {
-                // Lease requests queue with the reads: a read index confirms that this member still leads.
+                // Lease requests queue with the reads: a read index confirms that this member still
+                // leads.
                 self.reads.push(self.world.now(), ReadPurpose::PeerLeases { ticket, requests });
             }
             PeerEvent::Request { ticket, request: PeerRequest::ChangeMembers(encoded_change) } => {
@@ -298,7 +291,8 @@ impl<W: World> Member<W> {
                 self.reads.end_forwarded(&self.world, call_key, responses);
             }
             PeerEvent::Response { id: RequestId::ChangeMembers(call_key), response } => {
-                // Without a response the leader may still have proposed the membership change: await its entry or a timeout.
+                // Without a response the leader may still have proposed the membership change:
+                // await its entry or a timeout.
                 let outcome = match response {
                     Some(PeerResponse::ChangeMembers(outcome)) => outcome,
                     _ => Ok(()),
@@ -310,13 +304,13 @@ impl<W: World> Member<W> {
         Ok(())
     }
 
-    /// Drives raft until it has nothing to do. Leaves only the results of applied entries in `output`.
+    /// Drives raft until it has nothing to do. Leaves only the results of applied entries in
+    /// `output`.
     fn drive_raft(&mut self, output: &mut PassResults) -> Result<(), MemberFailure> {
         loop {
             if self.driver.node().committed() > self.driver.applied() {
                 self.timings.apply_timer.begin(|| self.world.now());
             }
-            // Entries are applied in slices of work. Another slice begins only while this pass has time left.
             if self.driver.apply_queue().is_slice_spent()
                 && self.driver.has_entry_to_apply()
                 && self.world.now() < self.timings.apply_deadline
@@ -324,7 +318,6 @@ impl<W: World> Member<W> {
                 self.driver.apply_queue().begin_slice();
             }
             if !self.driver.advance(output)? {
-                // While this member's log write is late, it applies committed entries without waiting: a quorum has them.
                 if self.timings.late_write.may_run_ahead_of_disk()
                     && self.driver.queue_committed_undurable()
                 {
@@ -332,11 +325,12 @@ impl<W: World> Member<W> {
                 }
                 return Ok(());
             }
-            // These messages, mostly a leader's appends, leave before the log write: they do not depend on this member's disk.
-            // Appends with only a new commit index are held back briefly, since the next entry may carry that index.
+            // These messages, mostly a leader's appends, leave before the log write because they do
+            // not depend on it.
             let messages =
                 self.peers.commit_notices.hold_back(take(&mut output.messages), self.world.now());
-            // An entry may have raised the cluster version. Refuse peers that do not understand it before they get that entry.
+            // An entry may have raised the cluster version. Refuse peers that do not understand it
+            // before they get that entry.
             self.world.require_version(self.driver.required_version());
             self.world.send(messages);
             if let Some(write) = output.write.take() {
@@ -345,12 +339,12 @@ impl<W: World> Member<W> {
             for (message, view) in output.snapshots.drain(..) {
                 self.world.send_snapshot(message, view);
             }
-            // Queue again the reads whose leader is gone: they request a read index from the next leader.
+            // Queue again the reads whose leader is gone: they request a read index from the next
+            // leader.
             self.reads.extend(take(&mut output.failed_reads));
         }
     }
 
-    /// Makes the applied entries, and this member's state of raft and disk, visible to the readers on all shards.
     fn publish(&mut self) {
         let view = self.driver.publish();
         let leader = self.membership.suspicion.presumed_leader(self.driver.node());
@@ -376,20 +370,21 @@ impl<W: World> Member<W> {
             is_disk_stalled: self.driver.disks().is_stalled(),
             slow_disks: self.driver.disks().slow().clone(),
             sheds_clients: self.health.sheds_clients(),
-            // A mark is the random number in a term's first entry. Peers compare them to notice that their logs have forked.
             unapplied_nonces: self.driver.unapplied_nonces(),
         };
         self.world.measure(Measurement::Pending(self.driver.pending_proposals()));
         self.world.publish(published);
     }
 
-    /// Returns how long committed entries have waited until `now` to be applied and published, and updates the metrics.
+    /// Returns how long committed entries have waited until `now` to be applied and published, and
+    /// updates the metrics.
     fn measure_apply_time(&mut self, now: Instant, results: &PassResults) -> Duration {
-        // If no entry was published, but one is being prefetched or is partly applied, the timer keeps running.
+        // If no entry was published, but one is being prefetched or is partly applied, the timer
+        // keeps running.
         let may_still_be_applying =
             self.prefetch.may_hold_back_entries() || self.driver.store().is_applying();
         let wait = self.timings.apply_timer.end(now, self.driver.applied(), may_still_be_applying);
-        // `Commit` feeds etcd's histogram of backend commits. `Applied` counts and times the requests in `results`.
+        // `Commit` feeds etcd's histogram of backend commits.
         if wait.has_published_entries {
             self.world.measure(Measurement::Commit(wait.duration));
         }
@@ -397,7 +392,8 @@ impl<W: World> Member<W> {
         wait.duration
     }
 
-    /// Responds for the proposals that were applied or lost, and for the reads whose read index is applied.
+    /// Responds for the proposals that were applied or lost, and for the reads whose read index is
+    /// applied.
     fn respond_to_waiters(
         &mut self,
         results: PassResults,
@@ -418,9 +414,8 @@ impl<W: World> Member<W> {
         }
     }
 
-    /// Gives each submitter of an applied entry its `outcomes`, and measures the stages of its latency: queue, log write,
-    /// replication (none if the member is alone) and apply. `origin` has the entry's bytes and start times; a membership change
-    /// has none.
+    /// Gives the owner of each batch in an applied entry its part of the `outcomes`, and measures
+    /// the entry's latency.
     fn respond_to_applied(
         &mut self,
         proposal: Proposal,
@@ -436,11 +431,9 @@ impl<W: World> Member<W> {
         if let Some(stages) = stages {
             self.world.measure(Measurement::Stages { stages, requests: outcomes.len() });
         }
-        // If the entry was slow, its requests are kept, so that the shards can log warnings about them.
         let slow_entry = origin
             .zip(stages)
             .and_then(|(it, stages)| SlowEntry::of(it, stages, self.settings.slow_request));
-        // The entry has joined several batches. The owner of each gets its part of the outcomes.
         let mut first_position = 0;
         let mut outcomes = outcomes.into_iter();
         for ProposalPart { owner, request_count } in parts {
@@ -457,15 +450,12 @@ impl<W: World> Member<W> {
                 BatchOwner::Lessor(term) => self.leases.proposal_applied(self.world.now(), term),
                 BatchOwner::V2Expiry => self.v2_expiry.applied(),
                 BatchOwner::Quota => self.upkeep.quota.end_disarm_attempt(self.world.now()),
-                // Nobody waits for the automatic promotion of a learner.
                 BatchOwner::Promotion => {}
             }
         }
     }
 
-    /// When the member must wake up because its oldest log write has taken too long. It then proposes and applies entries without
-    /// waiting for that write, since a quorum of other disks can commit them. `None` if no request or committed entry waits for
-    /// it.
+    /// When to wake up because the oldest log write becomes late. `None` if nothing waits for it.
     fn late_write_at(&mut self) -> Option<Instant> {
         self.timings.late_write.track_oldest_write(self.world.now(), &self.driver);
         let node = self.driver.node();
@@ -476,8 +466,8 @@ impl<W: World> Member<W> {
     /// Whether there are expired leases or v2 nodes whose removal is not proposed yet.
     fn has_due_proposals(&mut self) -> Checked<bool> {
         let now = self.world.now();
-        // Leases that are being prefetched do not count: the end of that job wakes the member. Leases need no check of
-        // leadership, since a deposed leader's lessor is emptied.
+        // Leases that are being prefetched do not count: the end of that job wakes the member.
+        // Leases need no check of leadership, since a deposed leader's lessor is emptied.
         let has_due_leases =
             !self.prefetch.is_reading_leases() && self.leases.lessor.wants_to_propose(now);
         if !self.driver.node().leads() {

@@ -1,7 +1,7 @@
 //! Requests that members send each other beside raft's messages, and their responses, as bytes.
 //!
-//! Little-endian. The sender may run a later release: a request of an unknown kind gets an error, and after an
-//! unknown reason the caller retries.
+//! Little-endian. The sender may run a later release: a request of an unknown kind gets an error,
+//! and after an unknown reason the caller retries.
 //!
 //! ```text
 //! leases      request:   (kind u8: 0 renew, 1 remaining | lease i64) ...
@@ -47,9 +47,10 @@ pub enum PeerRequestKind {
     Repair = 6,
     /// The leader reports that the receiver's data differ from those of a majority.
     Differs = 7,
-    /// Asks the leader to replace a member that has lost its directory. A process that is not a member sends it.
+    /// Asks the leader to replace a member that has lost its directory. A process that is not a
+    /// member sends it.
     Rejoin = 8,
-    /// Asks a founder or a running member for its state. A process that is not a member sends it.
+    /// Asks a bootstrap peer or a running member for its state. A newcomer sends it.
     Admission = 9,
 }
 
@@ -59,17 +60,17 @@ impl PeerRequestKind {
     }
 }
 
-/// A request from another member that this member's main loop (`Member::pass`) serves.
+/// A request from another member that is served in a pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerRequest {
     Leases(Vec<LeaseRequest>),
-    /// Asks the leader to propose a membership change. The bytes, a proposal id and a batch, become the raft entry's `context`.
+    /// Asks the leader to propose a membership change. The bytes, a proposal id and a batch, become
+    /// the raft entry's `context`.
     ChangeMembers(Bytes),
     /// The member with this id is under repair, and asks for data.
     Repair(MemberId, WantedPiece),
 }
 
-/// The response to a [`PeerRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerResponse {
     /// One response for each lease request, in order.
@@ -80,17 +81,16 @@ pub enum PeerResponse {
 }
 
 impl PeerRequest {
-    /// The request's kind and body for the wire. A membership change is sent as the `context` of its future raft entry.
     pub fn encode(self) -> (PeerRequestKind, Bytes) {
         match self {
             Self::Leases(requests) => (PeerRequestKind::Leases, encode_lease_requests(&requests)),
             Self::ChangeMembers(context) => (PeerRequestKind::ChangeMembers, context),
-            // A member with damaged files asks for a record, a log entry or a snapshot.
             Self::Repair(requester, piece) => (PeerRequestKind::Repair, piece.encode(requester)),
         }
     }
 
-    /// Decodes a peer's request. `None` if it is malformed, or of a kind that `Member::pass` does not serve, such as `Hash`.
+    /// Decodes a peer's request. `None` if it is malformed, or of a kind that `Member::pass` does
+    /// not serve, such as `Hash`.
     pub fn decode(kind: PeerRequestKind, body: Bytes) -> Option<Self> {
         match kind {
             PeerRequestKind::Leases => decode_lease_requests(body).map(Self::Leases),
@@ -109,7 +109,7 @@ impl PeerRequest {
 }
 
 impl PeerResponse {
-    /// The response's body for the wire. An empty one for a repair means that this member does not have the wanted data.
+    /// For a repair, an empty body means that this member lacks the data.
     pub fn encode(&self) -> Bytes {
         match self {
             Self::Leases(responses) => encode_lease_responses(responses),
@@ -118,7 +118,8 @@ impl PeerResponse {
         }
     }
 
-    /// Decodes the response to a request of `kind`. `None` if it is malformed, or if no `PeerRequest` has that kind.
+    /// Decodes the response to a request of `kind`. `None` if it is malformed, or if no
+    /// `PeerRequest` has that kind.
     pub fn decode(kind: PeerRequestKind, body: Bytes) -> Option<Self> {
         match kind {
             PeerRequestKind::Leases => decode_lease_responses(body).map(Self::Leases),
@@ -126,7 +127,6 @@ impl PeerResponse {
                 decode_change_response(&body).map(Self::ChangeMembers)
             }
             PeerRequestKind::Repair => {
-                // An empty body means that the peer does not have the wanted data.
                 Some(Self::Repair(Some(body).filter(|body| !body.is_empty())))
             }
             PeerRequestKind::Hash
@@ -141,7 +141,6 @@ impl PeerResponse {
 
 const PAIR_BYTES: usize = 9;
 
-/// Encodes lease requests or their responses, each as a type byte and an `i64`: a lease id, or a TTL in seconds.
 fn encode_pairs(pairs: impl ExactSizeIterator<Item = (u8, i64)>) -> Bytes {
     let mut bytes = BytesMut::with_capacity(pairs.len() * PAIR_BYTES);
     for (kind, number) in pairs {
@@ -151,8 +150,6 @@ fn encode_pairs(pairs: impl ExactSizeIterator<Item = (u8, i64)>) -> Bytes {
     bytes.freeze()
 }
 
-/// Splits `bytes` into pairs of a type byte and a little-endian `i64`, and converts each with `decode`. `None` if bytes are left
-/// over, or `decode` refuses a pair.
 fn decode_pairs<T>(bytes: &[u8], decode: impl Fn(u8, i64) -> Option<T>) -> Option<Vec<T>> {
     let (pairs, []) = bytes.as_chunks::<PAIR_BYTES>() else { return None };
     let mut decoded = Vec::with_capacity(pairs.len());
@@ -177,7 +174,8 @@ fn decode_lease_requests(bytes: Bytes) -> Option<Vec<LeaseRequest>> {
     })
 }
 
-/// Errors that a response to a peer can carry. An error's position in this array is its code on the wire.
+/// Errors that a response to a peer can carry. An error's position in this array is its code on the
+/// wire.
 const ERRORS_BY_CODE: [Unavailable; 9] = [
     Unavailable::NoLeader,
     Unavailable::LeaderChanged,
@@ -190,7 +188,6 @@ const ERRORS_BY_CODE: [Unavailable; 9] = [
     Unavailable::LearnerNotReady,
 ];
 
-/// Encodes each response as a type byte and seconds. Type 0: no such lease; 1: its TTL; from 2 on: 2 plus an error's code.
 fn encode_lease_responses(responses: &[LeaseResponse]) -> Bytes {
     encode_pairs(responses.iter().map(|response| match response {
         Ok(None) => (0, 0),
@@ -199,7 +196,6 @@ fn encode_lease_responses(responses: &[LeaseResponse]) -> Bytes {
     }))
 }
 
-/// Decodes pairs of a type byte and seconds. Type 0: no such lease; 1: its TTL; from 2 on: 2 plus an error's code.
 fn decode_lease_responses(bytes: Bytes) -> Option<Vec<LeaseResponse>> {
     decode_pairs(&bytes, |kind, seconds| match kind {
         0 => Some(Ok(None)),
@@ -212,19 +208,18 @@ fn error_of_code(code: u8) -> Unavailable {
     ERRORS_BY_CODE.get(usize::from(code)).copied().unwrap_or(Unavailable::NoLeader)
 }
 
-/// The code with which `error` is sent to a peer.
 fn code_of_error(error: Unavailable) -> u8 {
-    // Errors with an unknown outcome are all sent as `TimedOut`: earlier releases have no other code for them.
+    // Errors with an unknown outcome are all sent as `TimedOut`: earlier releases have no other
+    // code for them.
     let error = if error.leaves_outcome_open() { Unavailable::TimedOut } else { error };
     let position = ERRORS_BY_CODE.iter().position(|other| *other == error);
     // Errors without a wire code are sent as code 0, `NoLeader`, after which the peer retries.
     position.and_then(|position| u8::try_from(position).ok()).unwrap_or(0)
 }
 
-/// Whether a change of the members was proposed, or why not.
+/// Whether a membership change was proposed, or why not.
 pub type ChangeResponse = Result<(), Unavailable>;
 
-/// Encodes the leader's response to a forwarded membership change: empty if it was proposed, or else the error's code.
 fn encode_change_response(response: ChangeResponse) -> Bytes {
     match response {
         Ok(()) => Bytes::new(),
@@ -232,7 +227,6 @@ fn encode_change_response(response: ChangeResponse) -> Bytes {
     }
 }
 
-/// Decodes the leader's response to a forwarded membership change: empty if it was proposed, or else the error's code.
 fn decode_change_response(bytes: &[u8]) -> Option<ChangeResponse> {
     match *bytes {
         [] => Some(Ok(())),
@@ -252,7 +246,6 @@ pub struct HistoryHash {
 }
 
 impl HistoryHash {
-    /// Encodes the hash of the keys' history in 20 bytes, with the compaction revision and the last revision that it covers.
     pub fn encode(self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(20);
         bytes.put_u32_le(self.hash);
@@ -261,8 +254,6 @@ impl HistoryHash {
         bytes.freeze()
     }
 
-    /// Decodes a peer's hash of the keys' history, with the compaction revision and the last revision that it covers. `None`
-    /// unless there are exactly 20 bytes.
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         if bytes.len() != 20 {
             return None;

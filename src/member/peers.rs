@@ -1,9 +1,10 @@
 //! Queues the messages of other members, and decides which of them a pass handles.
 //!
-//! Appends are stepped in the order in which they arrived, as far as the log has space for their entries. The others wait for the
-//! next segment, for a checkpoint that frees memory, or until this member has applied more of the committed ones. If too many
-//! wait, further ones are dropped, and the leader sends them again. Other messages do not wait for them: a follower with a slow
-//! disk still responds to heartbeats and votes.
+//! Appends are stepped in the order in which they arrived, as far as the log has space for their
+//! entries. The others wait for the next segment, for a checkpoint that frees memory, or until this
+//! member has applied more of the committed ones. If too many wait, further ones are dropped, and
+//! the leader sends them again. Other messages do not wait for them: a follower with a slow disk
+//! still responds to heartbeats and votes.
 
 use std::collections::VecDeque;
 
@@ -15,16 +16,17 @@ use crate::upkeep::MemberUpkeep;
 use crate::waiters::MemberDriver;
 use crate::world::PeerEvent;
 
-/// Bytes of entries from other members that one pass handles. A single larger entry is handled alone.
+/// Bytes of entries from other members that one pass handles. A single larger entry is handled
+/// alone.
 const STEP_BYTES_PER_PASS: usize = 8 << 20;
 
 /// Events from other members that `Member::pass` has not handled yet.
 #[derive(Default)]
 pub(super) struct PeerEvents {
     events: VecDeque<PeerEvent>,
-    /// Raft messages that cannot be stepped yet, as when the log is full. They return to `events` for the next pass.
+    /// Raft messages that cannot be stepped yet, as when the log is full. They return to `events`
+    /// for the next pass.
     deferred: VecDeque<PeerEvent>,
-    /// Bytes of the messages in `deferred`.
     deferred_bytes: usize,
     /// Number of entries in the peer messages that the current pass has stepped.
     appended_entries: usize,
@@ -37,8 +39,7 @@ impl PeerEvents {
         self.events.push_back(event);
     }
 
-    /// Resets the counts that limit how many of the peers' entries one iteration (pass) of the member's loop appends. Messages
-    /// beyond the limits are set aside in `deferred`, and each pass puts them back into the event queue before it ends.
+    /// Resets the counts that limit how many entries a pass appends.
     pub(super) fn begin_pass(&mut self) {
         debug_assert!(self.deferred.is_empty(), "invariant: the last pass has seen all events");
         self.appended_entries = 0;
@@ -46,8 +47,8 @@ impl PeerEvents {
         self.deferred_bytes = 0;
     }
 
-    /// Whether the member's loop should run again at once, for peer messages that exceeded the limit of this iteration (pass). If
-    /// it appended nothing, they wait for log space, memory or applying instead, and the loop would only spin.
+    /// Whether messages exceeded the limit of this pass. If it appended nothing, they are waiting
+    /// for something else, and another pass would only spin.
     pub(super) fn needs_another_pass(&self) -> bool {
         self.appended_entries > 0 && !self.events.is_empty()
     }
@@ -57,9 +58,8 @@ impl PeerEvents {
         self.deferred_bytes > 0 && self.appended_entries == 0
     }
 
-    /// The next peer event that the current pass (one run of the member's loop) may handle. The caller handles each before the
-    /// next call, until `None`. Messages with entries wait in order for a later pass if this one is full, or while log space or
-    /// memory is short or applying lags. Beyond `deferred_bytes_max`, appends are dropped, and the leader sends them again.
+    /// The next event that this pass may handle. The caller handles each before the next call,
+    /// until `None`. Beyond `deferred_bytes_max`, appends are dropped.
     pub(super) fn next_to_handle(
         &mut self,
         driver: &MemberDriver<impl Disk>,
@@ -68,7 +68,8 @@ impl PeerEvents {
     ) -> Option<PeerEvent> {
         while let Some(event) = self.events.pop_front() {
             let PeerEvent::Message(message) = &event else { return Some(event) };
-            // Even an empty `MsgAppend` queues after deferred ones: if it overtook them, the leader would resend their entries.
+            // Even an empty `MsgAppend` queues after deferred ones: if it overtook them, the leader
+            // would resend their entries.
             let is_append = message.get_msg_type() == MessageType::MsgAppend;
             // Raft appends nothing from an older term, so such a message needs no space.
             let is_outdated = is_append && message.term < driver.node().term().0;
@@ -84,13 +85,15 @@ impl PeerEvents {
                 let has_space = driver.writer().has_space(pass_entries, pass_bytes);
                 let is_first_in_pass = self.appended_entries == 0;
                 if !has_space && is_first_in_pass && upkeep.space.is_log_io_failing() {
-                    // Drop the message: on a full disk no new log segment will come. The leader sends a `MsgAppend` again.
-                    // A `MsgPropose` that a follower has forwarded is lost, which raft allows for any proposal.
+                    // Drop the message: on a full disk no new log segment will come. The leader
+                    // sends a `MsgAppend` again. A `MsgPropose` that a follower has forwarded is
+                    // lost, which raft allows for any proposal.
                     continue;
                 }
                 let is_pass_full = !is_first_in_pass && pass_bytes > STEP_BYTES_PER_PASS;
-                // Entries without a proposal id in `context` come from the leader itself. They pass even if memory is full: the
-                // leader serves no reads before its first entry is committed.
+                // Entries without a proposal id in `context` come from the leader itself. They pass
+                // even if memory is full: the leader serves no reads before its first entry is
+                // committed.
                 let has_requests = message.entries.iter().any(|entry| !entry.context.is_empty());
                 let lacks_memory = has_requests && upkeep.is_memory_full(driver);
                 if has_space && !is_pass_full && !driver.is_apply_lagging() && !lacks_memory {

@@ -1,12 +1,13 @@
 //! Work that other threads do before the member's thread needs it.
 //!
-//! They *prepare* an entry while it is written and replicated: they decode it, and look up the keys of its puts in the published
-//! view. The entry is not applied before that is done. It happens in two cases:
+//! They *prepare* an entry while it is written and replicated: they decode it, and look up the keys
+//! of its puts in the published view. The entry is not applied before that is done. It happens in
+//! two cases:
 //!
 //! - The log shard is [dedicated](limits::is_log_shard_dedicated), and the entry is large.
-//! - There is memory pressure ([`World::is_under_memory_pressure`]), or the disk stalls. The engine's files are mapped, so a
-//!   page fault waits for the disk. Then several threads read all pages that the entry needs. Expired leases wait for their
-//!   pages, too.
+//! - There is memory pressure ([`World::is_under_memory_pressure`]), or the disk stalls. The
+//!   engine's files are mapped, so a page fault waits for the disk. Then several threads read all
+//!   pages that the entry needs. Expired leases wait for their pages, too.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -30,12 +31,12 @@ pub use crate::world::Prefetched;
 
 /// Limit of the bytes of the store that are prefetched for one request before it is applied.
 const PREFETCH_BYTES_PER_COMMAND: usize = 1 << 20;
-/// Most threads that prefetch the store's pages for one raft entry.
 const JOBS_PER_ENTRY_MAX: usize = 16;
-/// Number of a raft entry's puts that one prefetch job covers. Waking a thread for each put would cost more.
+/// Number of a raft entry's puts that one prefetch job covers. Waking a thread for each put would
+/// cost more.
 const PUTS_PER_JOB: usize = 128;
-/// Most raft entries that are prefetched and not applied yet. Each takes memory, and keys that were looked up far in advance save
-/// less work, since the store changes meanwhile.
+/// Most raft entries that are prefetched and not applied yet. Each takes memory, and keys that were
+/// looked up far in advance save less work, since the store changes meanwhile.
 const ENTRIES_MAX: usize = 64;
 
 /// State of the prefetch for the leases that expire next.
@@ -47,30 +48,26 @@ enum LeasePrefetch {
     Done,
 }
 
-/// Tracks the raft entries and expiring leases whose data other threads read ahead, before the member's thread needs them.
 #[derive(Debug, Default)]
 pub(super) struct Prefetch {
-    /// Whether the member prefetches the store's pages that each raft entry needs.
+    /// Set while a page fault could block the member's thread for long.
     prefetches_every_entry: bool,
     entries: PrefetchedEntries,
     lease_prefetch: LeasePrefetch,
 }
 
 impl Prefetch {
-    /// Whether the leases that expire next are being prefetched.
     pub(super) fn is_reading_leases(&self) -> bool {
         self.lease_prefetch == LeasePrefetch::UnderWay
     }
 
-    /// Whether committed entries may have to wait for a prefetch before they are applied: one is running, or every entry needs
-    /// one, as under memory pressure or while the disk stalls.
+    /// Whether committed entries may have to wait for a prefetch.
     #[inline]
     pub(super) fn may_hold_back_entries(&self) -> bool {
         self.prefetches_every_entry || self.entries.first_unfinished().is_some()
     }
 
-    /// Keeps the driver from applying entries whose prefetch is not done. Decides first whether the store's pages must be read
-    /// for each entry, because a page fault would block this thread for long.
+    /// Keeps the driver from applying entries whose prefetch is not done.
     pub(super) fn limit_apply(&mut self, world: &impl World, driver: &mut MemberDriver<impl Disk>) {
         self.prefetches_every_entry =
             world.is_under_memory_pressure(driver.published()) || driver.disks().is_stalled();
@@ -91,9 +88,8 @@ impl Prefetch {
             .set_limit(Index(first_held_back.map_or(u64::MAX, |index| index.0 - 1)));
     }
 
-    /// Starts prefetch jobs for the unapplied raft entries. `prefetches_every_entry` is set while a page fault could block for
-    /// long, and `limit_apply` then keeps each entry from being applied until its pages are read. Returns true if such an entry
-    /// has nothing to prefetch: no job will wake the member, so its loop must run again to apply the entry.
+    /// Starts jobs for the unapplied entries. Returns true if a held-back entry has nothing to
+    /// prefetch: no job will wake the member, so another pass must follow at once.
     pub(super) fn start_jobs(
         &mut self,
         world: &impl World,
@@ -102,7 +98,8 @@ impl Prefetch {
     ) -> bool {
         let mut has_entry_without_job = false;
         self.forget_applied_or_replaced_entries(driver);
-        // Even if all pages are in memory, other threads decode large entries if the member's thread is the bottleneck.
+        // Even if all pages are in memory, other threads decode large entries if the member's
+        // thread is the bottleneck.
         while (self.prefetches_every_entry || limits::is_log_shard_dedicated(settings.shards))
             && self.entries.begun.len() < ENTRIES_MAX
             && let index = self.entries.next_to_prefetch(driver.applied())
@@ -123,12 +120,12 @@ impl Prefetch {
         has_entry_without_job
     }
 
-    /// Records that the pages of the leases that expire next were read.
     pub(super) fn finish_lease_job(&mut self) {
         self.lease_prefetch = LeasePrefetch::Done;
     }
 
-    /// Records that a job for an entry has ended. Its key look-ups are kept, unless the entry was applied or replaced meanwhile.
+    /// Records that a job for an entry has ended. Its key look-ups are kept, unless the entry was
+    /// applied or replaced meanwhile.
     pub(super) fn finish_entry_job(
         &mut self,
         driver: &mut MemberDriver<impl Disk>,
@@ -143,8 +140,9 @@ impl Prefetch {
         }
     }
 
-    /// Whether the expired leases in `expired` can be revoked now. Under memory pressure, first prefetches their pages, and
-    /// returns false until that is done. The end of the prefetch wakes the member.
+    /// Whether the expired leases in `expired` can be revoked now. Under memory pressure, first
+    /// prefetches their pages, and returns false until that is done. The end of the prefetch wakes
+    /// the member.
     pub(super) fn ensure_leases_prefetched(
         &mut self,
         world: &impl World,
@@ -177,10 +175,10 @@ impl Prefetch {
     }
 }
 
-/// The unapplied raft entries for which a prefetch of the store's data has begun, in the log's order.
+/// The unapplied entries whose prefetch has begun.
 #[derive(Debug, Default)]
 struct PrefetchedEntries {
-    /// The entries whose prefetch has begun. Invariant: their indexes are consecutive.
+    /// Invariant: the indexes are consecutive.
     begun: VecDeque<BegunEntry>,
 }
 
@@ -188,25 +186,23 @@ struct PrefetchedEntries {
 struct BegunEntry {
     index: Index,
     term: Term,
-    /// Number of the entry's prefetch jobs that are still running.
     running_jobs: usize,
 }
 
 impl PrefetchedEntries {
-    /// Forgets the entries that are applied, or that another leader has replaced. `term_at` gives the term of an unapplied entry.
+    /// Forgets the entries that are applied, or that another leader has replaced. `term_at` gives
+    /// the term of an unapplied entry.
     fn forget_applied_or_replaced(&mut self, term_at: impl Fn(Index) -> Option<Term>) {
         let is_gone = |begun: &mut BegunEntry| term_at(begun.index) != Some(begun.term);
         while self.begun.pop_back_if(is_gone).is_some() {}
         while self.begun.pop_front_if(is_gone).is_some() {}
     }
 
-    /// The index after the last entry whose prefetch has begun, or after `applied` if there is none. Call
-    /// `forget_applied_or_replaced` first, so that `begun` has only entries after `applied`.
+    /// Call `forget_applied_or_replaced` first, so that `begun` has only entries after `applied`.
     fn next_to_prefetch(&self, applied: Index) -> Index {
         Index(self.begun.back().map_or(applied, |begun| begun.index).0 + 1)
     }
 
-    /// Records that one of an entry's prefetch jobs has ended.
     fn record_job_end(&mut self, index: Index, term: Term) {
         let mut entries = self.begun.iter_mut();
         if let Some(begun) = entries.find(|begun| begun.index == index && begun.term == term) {
@@ -214,18 +210,17 @@ impl PrefetchedEntries {
         }
     }
 
-    /// The first raft entry for which other threads are still reading the store's data in advance, if any.
     #[inline]
     fn first_unfinished(&self) -> Option<Index> {
         self.begun.iter().find(|begun| begun.running_jobs > 0).map(|begun| begun.index)
     }
 }
 
-/// Reads the store's pages that the requests at `positions` of `batch` will need, and looks up their keys. Runs on another
-/// thread.
+/// Reads the store's pages that the requests at `positions` of `batch` will need, and looks up
+/// their keys. Runs on another thread.
 fn prefetch_commands(view: &View, batch: Arc<Batch>, positions: Range<usize>) -> PreparedEntry {
-    // Look keys up with direct I/O only if all requests are puts. Other requests read the same pages again when they are applied,
-    // and so need them in the page cache.
+    // Look keys up with direct I/O only if all requests are puts. Other requests read the same
+    // pages again when they are applied, and so need them in the page cache.
     let are_all_puts = batch.commands()[positions.clone()].iter().all(is_put);
     let residence = if are_all_puts { Residence::uncached_if_possible() } else { Residence::Disk };
     let look_ups = store::look_up_puts(view, &batch, positions.clone(), residence);
@@ -235,7 +230,8 @@ fn prefetch_commands(view: &View, batch: Arc<Batch>, positions: Range<usize>) ->
     PreparedEntry { batch, look_ups }
 }
 
-/// Has another thread decode a large entry and look up its keys. Returns the number of jobs started: 0 or 1.
+/// Has another thread decode a large entry and look up its keys. Returns the number of jobs
+/// started: 0 or 1.
 fn start_look_ups(
     world: &impl World,
     settings: &MemberSettings,
@@ -250,8 +246,8 @@ fn start_look_ups(
     world.prefetch(move || {
         let index = Index(entry.index);
         let term = Term(entry.term);
-        // An invalid entry is not prepared. It fails when it is applied. `Residence::Memory` makes the look-ups assume that the
-        // key index is cached, so they prefetch nothing from the disk.
+        // An invalid entry is not prepared. It fails when it is applied. `Residence::Memory` makes
+        // the look-ups assume that the key index is cached, so they prefetch nothing from the disk.
         let prepared = decode_batch(entry).ok().map(|batch| PreparedEntry {
             look_ups: store::look_up_puts(&view, &batch, 0..batch.len(), Residence::Memory),
             batch: Arc::new(batch),
@@ -261,14 +257,15 @@ fn start_look_ups(
     1
 }
 
-/// Starts jobs on other threads that prefetch the store's pages for applying `entry`. Returns the number of jobs.
+/// Starts jobs on other threads that prefetch the store's pages for applying `entry`. Returns the
+/// number of jobs.
 fn start_page_reads(world: &impl World, view: &View, entry: &Entry) -> usize {
     let index = Index(entry.index);
     let term = Term(entry.term);
     // An invalid entry needs no pages. It fails when it is applied.
     let batch = Arc::new(decode_batch(entry.clone()).unwrap_or_default());
     let put_count = batch.commands().iter().filter(|command| is_put(command)).count();
-    // Puts share a job, since waking a thread for each would cost more. Every other request counts as one job.
+    // Puts share a job, and every other request gets its own.
     let wanted_jobs =
         (put_count.div_ceil(PUTS_PER_JOB) + batch.len() - put_count).min(JOBS_PER_ENTRY_MAX);
     let commands_per_job = batch.len().div_ceil(wanted_jobs.max(1)).max(1);

@@ -1,9 +1,11 @@
-//! Learners that become voters by themselves: those that were added so (`urdctl member add --learner --auto-promote`), and all
-//! of them with `--feature-gates=AutoPromoteLearners=true`.
+//! Learners that become voters by themselves: those that were added so
+//! (`urdctl member add --learner --auto-promote`), and all of them with
+//! `--feature-gates=AutoPromoteLearners=true`.
 //!
-//! The leader promotes one learner at a time, with the entry that `MemberPromote` proposes, and under the same conditions: the
-//! learner has caught up, and with its vote the cluster keeps a quorum. The learner must also have started, be connected, and
-//! have a disk that works. Changes that clients request come first. `--auto-promote` is stored in the member's record, so it
+//! The leader promotes one learner at a time, with the entry that `MemberPromote` proposes, and
+//! under the same conditions: the learner has caught up, and with its vote the cluster keeps a
+//! quorum. The learner must also have started, be connected, and have a disk that works. Changes
+//! that clients request come first. `--auto-promote` is stored in the member's record, so it
 //! survives a leader change.
 
 use std::time::{Duration, Instant};
@@ -20,18 +22,19 @@ use crate::settings::MemberSettings;
 use crate::waiters::{BatchOwner, MemberDriver, Proposal};
 use crate::world::World;
 
-/// Time between two attempts to promote a learner, so that a failing promotion is not proposed again in every pass.
+/// Time between two attempts to promote a learner, so that a failing promotion is not proposed
+/// again in every pass.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Paces the automatic promotion of learners.
 #[derive(Default)]
 pub(super) struct Promotion {
-    /// Earliest time of the next attempt to promote a learner.
     retry_at: Option<Instant>,
 }
 
 impl Promotion {
-    /// On the leader, proposes to promote one learner that has caught up, if automatic promotion is on for it.
+    /// On the leader, proposes to promote one learner that has caught up, if automatic promotion is
+    /// on for it.
     pub(super) fn promote(
         &mut self,
         now: Instant,
@@ -69,12 +72,10 @@ impl Promotion {
     }
 }
 
-/// The encoded membership change that makes the learner `id` a voter.
 fn promotion_batch(id: u64) -> Bytes {
     BatchBuilder::of_command(&Command::MemberPromote(MemberPromoteRequest { id })).finish()
 }
 
-/// Whether a learner has started, is connected, responds to the leader, and has no slow disk.
 fn is_healthy_learner(
     world: &impl World,
     driver: &MemberDriver<impl Disk>,

@@ -1,8 +1,8 @@
 //! Batches that wait to be proposed, and how they become entries.
 //!
-//! Several batches are joined into one entry, so that they share one write to the log. Without a leader, or while one
-//! transfers leadership, batches wait for the next leader, for as long as a request may take. Entries that a former leader has
-//! not committed are proposed again.
+//! Several batches are joined into one entry, so that they share one write to the log. Without a
+//! leader, or while one transfers leadership, batches wait for the next leader, for as long as a
+//! request may take. Entries that a former leader has not committed are proposed again.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -26,7 +26,6 @@ struct QueuedBatch {
     batch: BatchBuilder,
 }
 
-/// The result of [`Proposals::propose`].
 pub(super) enum ProposalAttempt {
     Proposed,
     /// The queue is empty, or its batches have to wait.
@@ -35,7 +34,8 @@ pub(super) enum ProposalAttempt {
     Refused(Unavailable, Vec<ProposalPart>),
 }
 
-/// The queue of batches that are not proposed yet. It is short, since each shard has only a few batches in flight.
+/// The queue of batches that are not proposed yet. It is short, since each shard has only a few
+/// batches in flight.
 #[derive(Default)]
 pub(super) struct Proposals {
     queue: VecDeque<QueuedBatch>,
@@ -49,12 +49,10 @@ impl Proposals {
         self.queue.push_back(QueuedBatch { queued_at: now, parts, batch });
     }
 
-    /// Number of requests in all batches that wait to be proposed.
     fn queued_requests(&self) -> usize {
         self.queue.iter().map(|queued| queued.batch.len()).sum()
     }
 
-    /// Total size of the batches that wait to be proposed.
     fn queued_bytes(&self) -> usize {
         self.queue.iter().map(|queued| queued.batch.byte_len()).sum()
     }
@@ -68,12 +66,13 @@ impl Proposals {
         self.queue.front().map(|queued| queued.queued_at)
     }
 
-    /// Whether the queue should become an entry now. A small queue waits for an idle disk: several small writes at once would
-    /// cost CPU that the requests need.
+    /// Whether the queue should become an entry now. A small queue waits for an idle disk: several
+    /// small writes at once would cost CPU that the requests need.
     fn is_worth_a_write(&self, writes_in_flight: usize, is_disk_stuck: bool) -> bool {
         match writes_in_flight {
             0 => true,
-            // If the local disk is stuck, allow one extra log write in flight: its entry shows which followers' disks still work.
+            // If the local disk is stuck, allow one extra log write in flight: its entry shows
+            // which followers' disks still work.
             _ if is_disk_stuck => writes_in_flight <= limits::LOG_WRITES_IN_FLIGHT,
             _ => {
                 writes_in_flight < limits::LOG_WRITES_IN_FLIGHT
@@ -83,8 +82,7 @@ impl Proposals {
         }
     }
 
-    /// Dequeues as many batches as fit into one raft entry, and joins them. `parts` lists their submitters in order, each with
-    /// its number of requests, so that each gets its outcomes. `None` if the queue is empty.
+    /// Dequeues and joins as many batches as fit into one entry.
     fn join(&mut self, bounds: WorkBounds) -> Option<QueuedBatch> {
         let mut joined = self.queue.pop_front()?;
         while let Some(next) = self.queue.pop_front_if(|next| {
@@ -97,8 +95,7 @@ impl Proposals {
         Some(joined)
     }
 
-    /// Dequeues every batch with a lease expiry or a TTL update from the lessor, whose decisions may be outdated after a change
-    /// of leader. Returns the submitters of all requests in those batches.
+    /// Dequeues the lessor's batches, whose decisions may be outdated after a leader change.
     pub(super) fn take_lessor_batches(&mut self) -> Vec<ProposalPart> {
         self.take_matching(|queued| {
             queued.parts.iter().any(|part| matches!(part.owner, BatchOwner::Lessor(_)))
@@ -109,12 +106,10 @@ impl Proposals {
         self.take_matching(|_| true)
     }
 
-    /// Dequeues the batches that have waited longer than `timeout`. Returns their submitters, which must get an error.
     pub(super) fn take_overdue(&mut self, now: Instant, timeout: Duration) -> Vec<ProposalPart> {
         self.take_matching(|queued| now.duration_since(queued.queued_at) > timeout)
     }
 
-    /// Dequeues the batches for which `is_taken` is true. Returns their submitters, each with its number of requests.
     fn take_matching(&mut self, is_taken: impl Fn(&QueuedBatch) -> bool) -> Vec<ProposalPart> {
         let mut taken = Vec::new();
         self.queue.retain_mut(|queued| {
@@ -127,14 +122,14 @@ impl Proposals {
         taken
     }
 
-    /// End of the pause that throttles writes while checkpoints lag. `None` if there is no pause, or no batch waits.
+    /// End of the pause that throttles writes while checkpoints lag. `None` if there is no pause,
+    /// or no batch waits.
     #[inline]
     pub(super) fn paused_until(&self, now: Instant) -> Option<Instant> {
         self.paused_until.filter(|until| now < *until && !self.queue.is_empty())
     }
 
-    /// Joins queued batches into one entry and proposes it, if they justify a log write now. A stuck local disk justifies an
-    /// extra write, which shows whose disks still work. While checkpoints lag, pauses slow the proposals before memory is full.
+    /// Joins queued batches into one entry and proposes it, if they justify a log write now.
     pub(super) fn propose(
         &mut self,
         world: &impl World,
@@ -146,8 +141,8 @@ impl Proposals {
         if self.queue.is_empty() || !driver.node().can_propose() {
             return ProposalAttempt::Postponed;
         }
-        // While a write to this member's log is overdue, entries are committed by the other members' disks alone. The next entry
-        // then follows when the last one has its outcome.
+        // While a write to this member's log is overdue, entries are committed by the other
+        // members' disks alone. The next entry then follows when the last one has its outcome.
         let may_skip_disk_wait =
             late_write.may_run_ahead_of_disk() && driver.pending_proposals() == 0;
         let is_due = may_skip_disk_wait
@@ -155,18 +150,17 @@ impl Proposals {
                 driver.writer().writes_in_flight(),
                 driver.disks().is_own_stuck(),
             );
-        // If a log write has found the disk full and waits for space, batches are not delayed. `is_log_full` is then true, so
-        // they go on to the checks below that refuse them with `DiskFull`.
+        // While the log waits for space, do not delay batches: they are refused with `DiskFull`
+        // below.
         let log_waits_for_space = upkeep.space.log_write_waits_for_space();
         if !log_waits_for_space
             && (!is_due || self.must_pause_for_checkpoints(world.now(), driver, upkeep))
         {
             return ProposalAttempt::Postponed;
         }
-        // While memory is full, batches wait for a checkpoint to free it. They fail if the disk lacks space for the log or for
-        // that checkpoint (`is_full`).
+        // While memory is full, batches wait for a checkpoint to free it, unless the disk is full
+        // too.
         let is_memory_full = upkeep.is_memory_full(driver);
-        // `RarePath` only records for tests that a rare case was reached.
         RarePath::MemoryFull.mark_test_coverage_if(is_memory_full);
         if is_memory_full && !upkeep.space.is_full() {
             return ProposalAttempt::Postponed;
@@ -175,8 +169,9 @@ impl Proposals {
         if is_memory_full {
             return ProposalAttempt::Refused(Unavailable::DiskFull, queued.parts);
         }
-        // A leader needs log space for the batch. A follower only forwards it, but refuses it if its own log is full: it could
-        // not append the resulting entry, and so would never learn the outcome.
+        // A leader needs log space for the batch. A follower only forwards it, but refuses it if
+        // its own log is full: it could not append the resulting entry, and so would never learn
+        // the outcome.
         let is_log_full = upkeep.space.is_log_full();
         let needs_space = driver.node().leads() || is_log_full;
         if needs_space && !driver.writer().has_space_for_entry(queued.batch.byte_len()) {
@@ -184,7 +179,7 @@ impl Proposals {
                 RarePath::RefusedOnFullLog.mark_test_coverage();
                 return ProposalAttempt::Refused(Unavailable::DiskFull, queued.parts);
             }
-            // The log has no space until its next segment is prepared: requeue the batch, to be proposed then.
+            // Wait for the next log segment.
             self.queue.push_front(queued);
             return ProposalAttempt::Postponed;
         }
@@ -207,9 +202,9 @@ impl Proposals {
         }
     }
 
-    /// Puts proposals that a former leader did not commit back at the front of the queue. Drops those with internal requests,
-    /// such as a lease expiry, which may be outdated by now. Also drops membership changes, which keep no `origin` (the entry's
-    /// bytes) to propose again. Returns the dropped ones' submitters, which must get an error.
+    /// Puts proposals that a former leader did not commit back at the front of the queue. Returns
+    /// those that must fail instead: internal requests, which may be outdated by now, and
+    /// membership changes, which keep no bytes to propose again.
     pub(super) fn requeue(&mut self, lost: Vec<Proposal>) -> Vec<ProposalPart> {
         let mut failed = Vec::new();
         for Proposal { parts, origin } in lost.into_iter().rev() {
@@ -228,7 +223,8 @@ impl Proposals {
         failed
     }
 
-    /// Returns true if the next entry has to wait, because checkpoints or merges do not keep up with the writes.
+    /// Returns true if the next entry has to wait, because checkpoints or merges do not keep up
+    /// with the writes.
     fn must_pause_for_checkpoints(
         &mut self,
         now: Instant,
@@ -238,7 +234,7 @@ impl Proposals {
         if self.paused_until.is_some_and(|until| now < until) {
             return true;
         }
-        // If checkpoints lag, throttle writes: let this entry through, and start a pause that delays the next one.
+        // Let this entry through. The pause delays the next one.
         let pause = upkeep.checkpoints.throttle_pause(&driver.statistics());
         RarePath::Throttled.mark_test_coverage_if(pause.is_some());
         self.paused_until = pause.map(|pause| now + pause);

@@ -1,15 +1,17 @@
-//! `--quota-backend-bytes`: warns before the quota is used up, and disarms the NOSPACE alarm once there is free space
-//! (`--auto-disarm`).
+//! `--quota-backend-bytes`: warns before the quota is used up, and disarms the NOSPACE alarm once
+//! there is free space (`--auto-disarm`).
 //!
-//! `api::quota` raises the alarm for the member whose data exceed its quota. Only that member knows its quota and its size,
-//! so it disarms the alarm itself. If it was removed or is not connected, the leader disarms the alarm as soon as it has space
-//! itself. If the absent member is still full when it returns, its next put raises the alarm again.
+//! `api::quota` raises the alarm for the member whose data exceed its quota. Only that member knows
+//! its quota and its size, so it disarms the alarm itself. If it was removed or is not connected,
+//! the leader disarms the alarm as soon as it has space itself. If the absent member is still full
+//! when it returns, its next put raises the alarm again.
 //!
-//! The alarm is disarmed a margin below the quota: at least as much as the largest request needs. So the request that raised
-//! the alarm does not raise it again. The entry is a client's request to disarm, which every release understands.
+//! The alarm is disarmed a margin below the quota: at least as much as the largest request needs.
+//! So the request that raised the alarm does not raise it again. The entry is a client's request to
+//! disarm, which every release understands.
 //!
-//! An alarm that a member finds at its start, although it has space, stays for a minute: scripts that restart a member look at
-//! its alarms then.
+//! An alarm that a member finds at its start, although it has space, stays for a minute: scripts
+//! that restart a member look at its alarms then.
 
 use std::time::{Duration, Instant};
 
@@ -24,14 +26,16 @@ use crate::settings::{MemberSettings, Quota};
 use crate::waiters::MemberDriver;
 use crate::world::{Measurement, World};
 
-/// Percentage of the quota at which the member warns. It warns again only after the use has fallen below `WARNING_END_PERCENT`.
+/// Percentage of the quota at which the member warns. It warns again only after the use has fallen
+/// below `WARNING_END_PERCENT`.
 const WARNING_PERCENT: u64 = 80;
 const WARNING_END_PERCENT: u64 = 75;
 /// The NOSPACE alarm is disarmed only when more than `1 / MARGIN_DIVISOR` of the quota is free.
 const MARGIN_DIVISOR: u64 = 20;
 /// Pause after a request to disarm the NOSPACE alarm, before the next one.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Least time for which a member keeps a NOSPACE alarm that it finds at startup despite free space, so that scripts can see it.
+/// Least time for which a member keeps a NOSPACE alarm that it finds at startup despite free space,
+/// so that scripts can see it.
 const STARTUP_ALARM_DURATION: Duration = Duration::from_secs(60);
 
 /// A change of the warning that the quota is nearly used up.
@@ -42,40 +46,39 @@ enum QuotaWarning {
 }
 
 impl Quota {
-    /// The quota in bytes. `None` if the store's size has no limit, which is any value that is not positive.
+    /// `None` if there is no limit.
     fn bytes(self) -> Option<u64> {
         u64::try_from(self.bytes).ok().filter(|bytes| *bytes > 0)
     }
 
-    /// Whether `in_use` bytes are far enough below the quota to disarm the NOSPACE alarm without it soon being raised again. Both
-    /// a fraction of the quota and `request_cost`, the most that any one request can add, must be free.
+    /// Whether `in_use` is far enough below the quota that the alarm would not soon be raised
+    /// again.
     fn has_space(self, in_use: u64) -> bool {
         let Some(bytes) = self.bytes() else { return true };
         in_use + self.request_cost.max(bytes / MARGIN_DIVISOR) < bytes
     }
 }
 
-/// Tracks the store's size against its quota, to decide when to log a warning and when to disarm the NOSPACE alarm.
 #[derive(Debug, Default)]
 pub(super) struct QuotaWatch {
     is_nearly_used: bool,
-    /// Time of the first check of the quota, shortly after the start.
     first_check_at: Option<Instant>,
-    /// Whether the store was too full to disarm the NOSPACE alarm at any check since this member started.
+    /// Whether the store was too full to disarm the NOSPACE alarm at any check since this member
+    /// started.
     was_full: bool,
     is_disarming: bool,
     next_disarm_at: Option<Instant>,
 }
 
 impl QuotaWatch {
-    /// Records that this member's proposal to disarm the NOSPACE alarm has ended, whether it was applied or not.
+    /// Records that this member's proposal to disarm the NOSPACE alarm has ended, whether it was
+    /// applied or not.
     pub(super) fn end_disarm_attempt(&mut self, now: Instant) {
         debug_assert!(self.is_disarming, "invariant: a request to disarm has one outcome");
         self.is_disarming = false;
         self.next_disarm_at = Some(now + RETRY_DELAY);
     }
 
-    /// Compares `bytes_in_use` with the quota's warning level. Returns `None` if the warning neither begins nor ends.
     /// The warning ends at a lower level than it begins, so that it does not flap.
     fn update_usage(&mut self, quota: Quota, bytes_in_use: u64) -> Option<QuotaWarning> {
         let percentage = if self.is_nearly_used { WARNING_END_PERCENT } else { WARNING_PERCENT };
@@ -88,15 +91,14 @@ impl QuotaWatch {
         Some(if is_nearly_used { QuotaWarning::Begins } else { QuotaWarning::Ends })
     }
 
-    /// Whether this member may propose to disarm the NOSPACE alarm now. An alarm that it has found at its start, although it had
-    /// space, stays for `STARTUP_ALARM_DURATION`: scripts that restart a member look at its alarms then.
     fn may_disarm(&mut self, now: Instant) -> bool {
         let first_check_at = *self.first_check_at.get_or_insert(now);
         let is_due = self.was_full || now.duration_since(first_check_at) >= STARTUP_ALARM_DURATION;
         is_due && !self.is_disarming && self.next_disarm_at.is_none_or(|at| now >= at)
     }
 
-    /// Warns if the quota is nearly used up. Once there is free space, returns a batch to propose that disarms the NOSPACE alarm.
+    /// Warns if the quota is nearly used up. Once there is free space, returns a batch to propose
+    /// that disarms the NOSPACE alarm.
     pub(super) fn check(
         &mut self,
         now: Instant,
@@ -117,11 +119,9 @@ impl QuotaWatch {
             }
         }
         if !quota.has_space(in_use) {
-            // This lets `may_disarm` skip the delay that applies to an alarm left from before this member's start.
             self.was_full = true;
             return None;
         }
-        // `disarms` is `--auto-disarm`.
         if !quota.disarms || !self.may_disarm(now) {
             return None;
         }
@@ -148,8 +148,9 @@ impl QuotaWatch {
     }
 }
 
-/// Whether this member should disarm the NOSPACE alarm of `member`. Each member disarms its own, and the leader also does it for
-/// removed or disconnected members. An alarm with an id that no member ever had was raised by a client, and stays.
+/// Whether this member should disarm the NOSPACE alarm of `member`. Each member disarms its own,
+/// and the leader also does it for removed or disconnected members. An alarm with an id that no
+/// member ever had was raised by a client, and stays.
 fn should_disarm_alarm_of(
     world: &impl World,
     settings: &MemberSettings,

@@ -1,7 +1,8 @@
 //! Read indexes: all reads that wait share one confirmation of the commit index by a quorum.
 //!
-//! Requests about leases wait for a read index too, since only a member that still leads may respond to them. A follower
-//! forwards them to its leader instead, and again if that leader fails: renewing a lease twice does no harm.
+//! Requests about leases wait for a read index too, since only a member that still leads may
+//! respond to them. A follower forwards them to its leader instead, and again if that leader fails:
+//! renewing a lease twice does no harm.
 
 use std::time::{Duration, Instant};
 
@@ -22,9 +23,11 @@ use crate::world::{RequestId, ShardResponse, World};
 pub(super) struct Reads {
     /// Those for which no read index was requested yet.
     waiting: Vec<ReadWaiter>,
-    /// Lease requests at `last_leader`, by the number of the call. `None` once they were taken back, until the call ends.
+    /// Lease requests at `last_leader`, by the number of the call. `None` once they were taken
+    /// back, until the call ends.
     forwarded_leases: Slab<Option<ReadWaiter>>,
-    /// Lease requests that `last_leader` has not served. They wait for the next tick, or for another leader.
+    /// Lease requests that `last_leader` has not served. They wait for the next tick, or for
+    /// another leader.
     leases_to_retry: Vec<ReadWaiter>,
     last_leader: Option<MemberId>,
 }
@@ -38,18 +41,17 @@ impl Reads {
         self.waiting.extend(readers);
     }
 
-    /// Takes the waiting reads and lease requests that are older than `timeout`. They share a queue, since both need a confirmed
-    /// leader. Called at each tick.
+    /// Called at each tick.
     pub(super) fn take_overdue(&mut self, now: Instant, timeout: Duration) -> Vec<ReadWaiter> {
-        // Lease requests that the leader has failed to serve are forwarded again, unless they are overdue too.
+        // Lease requests that the leader has failed to serve are forwarded again, unless they are
+        // overdue too.
         self.waiting.append(&mut self.leases_to_retry);
         self.waiting
             .extract_if(.., |reader| now.duration_since(reader.arrived_at) > timeout)
             .collect()
     }
 
-    /// Requests one read index for all of `waiting`: linearizable reads, and lease requests such as renewals, which only a
-    /// confirmed leader may serve. A follower first takes the lease requests out, and forwards them to its leader.
+    /// Requests one read index for all of `waiting`. A follower first forwards the lease requests.
     pub(super) fn request_index(
         &mut self,
         world: &impl World,
@@ -70,19 +72,18 @@ impl Reads {
         }
     }
 
-    /// After a change of the leader, lets all lease requests that the former one has not served wait again. Renewing a lease
-    /// twice does no harm.
+    /// After a leader change, requeues the lease requests that the former leader has not served.
     fn update_leader(&mut self, leader: Option<MemberId>) {
         if self.last_leader != leader {
             self.last_leader = leader;
             self.waiting.append(&mut self.leases_to_retry);
-            // Each slot stays until its call ends, so that a late response cannot meet another request there.
+            // Each slot stays until its call ends, so that a late response cannot meet another
+            // request there.
             self.waiting
                 .extend(self.forwarded_leases.iter_mut().filter_map(|(_, slot)| slot.take()));
         }
     }
 
-    /// Forwards the waiting lease requests, such as renewals, from this follower to `leader`.
     fn forward_lease_requests(&mut self, world: &impl World, leader: MemberId) {
         let is_read = |reader: &ReadWaiter| matches!(reader.purpose, ReadPurpose::Reads { .. });
         for reader in self.waiting.extract_if(.., |reader| !is_read(reader)) {
@@ -96,7 +97,8 @@ impl Reads {
                         PeerRequest::Leases(requests),
                     );
                 }
-                // Refuse lease requests of a peer that took this follower for the leader. The peer will retry.
+                // Refuse lease requests of a peer that took this follower for the leader. The peer
+                // will retry.
                 ReadPurpose::PeerLeases { ticket, requests } => {
                     refuse_peer_leases(world, *ticket, requests.len(), Unavailable::NoLeader);
                 }
@@ -105,8 +107,9 @@ impl Reads {
         }
     }
 
-    /// Passes the leader's responses to the forwarded lease requests `call_key` on to their shard. If responses are missing, or
-    /// the leader has lost leadership, keeps the requests for another attempt.
+    /// Passes the leader's responses to the forwarded lease requests `call_key` on to their shard.
+    /// If responses are missing, or the leader has lost leadership, keeps the requests for another
+    /// attempt.
     pub(super) fn end_forwarded(
         &mut self,
         world: &impl World,
@@ -171,7 +174,6 @@ pub(super) fn fail_overdue_read(world: &impl World, reader: ReadWaiter, has_lead
     }
 }
 
-/// Responds to a peer's batch of forwarded lease requests with the error `unavailable` for each request.
 fn refuse_peer_leases(
     world: &impl World,
     ticket: Ticket,

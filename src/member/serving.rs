@@ -1,13 +1,14 @@
-//! Decides whether a member may serve clients. Client ports, probes, systemd's status, metrics and the console all read the
-//! result from [`Published`](crate::published::Published).
+//! Decides whether a member may serve clients. Client ports, probes, systemd's status, metrics and
+//! the console all read the result from [`Published`](crate::published::Published).
 //!
 //! ```text
 //! AwaitingLeader <──> CatchingUp ──> Preparing ──> Serving <──> Outvoted        any state ──> Superseded
 //! ```
 //!
-//! Knowing a leader does not make a member's data current. So a starting member requests a read index, which covers everything
-//! that was committed before the start, and waits until it has applied that index. This needs no write, and every release
-//! responds to it. As in etcd, a member that has caught up once keeps its clients without a quorum, for serializable reads.
+//! Knowing a leader does not make a member's data current. So a starting member requests a read
+//! index, which covers everything that was committed before the start, and waits until it has
+//! applied that index. This needs no write, and every release responds to it. As in etcd, a member
+//! that has caught up once keeps its clients without a quorum, for serializable reads.
 
 use std::fmt;
 
@@ -25,7 +26,8 @@ pub enum ServingState {
     /// The member has caught up, and waits for the last steps of its startup.
     Preparing,
     Serving,
-    /// The member has served, but most voters now run with another history. Their own data may come back, so this can end.
+    /// The member has served, but most voters now run with another history. Their own data may come
+    /// back, so this can end.
     Outvoted,
     /// The cluster has continued with other data. The member has stopped raft, and keeps its files.
     Superseded(Supersession),
@@ -41,7 +43,8 @@ pub struct ServingFacts {
     pub applied: Index,
     /// See [`World::is_prepared`](crate::World::is_prepared).
     pub is_prepared: bool,
-    /// Handshakes with a majority of the voters fail, because their data conflict with this member's.
+    /// Handshakes with a majority of the voters fail, because their data conflict with this
+    /// member's.
     pub is_outvoted: bool,
     pub supersession: Option<Supersession>,
 }

@@ -27,9 +27,11 @@ pub struct MemberSettings {
     /// Number of log entries after which a checkpoint begins (`--snapshot-count`).
     pub checkpoint_entries: u64,
     pub quota: Quota,
-    /// All members must have understood a higher cluster version for this long before the leader raises it.
+    /// All members must have understood a higher cluster version for this long before the leader
+    /// raises it.
     pub upgrade_after: Duration,
-    /// An unpredictable number, from which a leader draws the history of a cluster that has none. It also staggers checkpoints.
+    /// An unpredictable number, from which a leader draws the history of a cluster that has none.
+    /// It also staggers checkpoints.
     pub random: u64,
     /// A request that takes longer than this is logged as slow.
     pub slow_request: Duration,
@@ -39,38 +41,49 @@ pub struct MemberSettings {
 /// The settings by which leadership and clients move to other members.
 #[derive(Clone, Copy, Debug)]
 pub struct FailoverSettings {
-    /// This member's `--leader-priority`. Leadership moves to the healthy voter with the highest one.
+    /// This member's `--leader-priority`. Leadership moves to the healthy voter with the highest
+    /// one.
     pub priority: u32,
     /// The time between two ticks.
     pub heartbeat_interval: Duration,
-    /// A follower suspects its leader after this much silence, or later if the leader is far away or alarms were false.
+    /// A follower suspects its leader after this much silence, or later if the leader is far away
+    /// or alarms were false.
     pub silence_min: Duration,
-    /// The feature gate `LeaseCheckpoint`: a leader saves the remaining TTLs of leases for its successor.
+    /// The feature gate `LeaseCheckpoint`: a leader saves the remaining TTLs of leases for its
+    /// successor.
     pub checkpoints_leases: bool,
     /// `--shed-clients`.
     pub sheds_clients: bool,
     /// False for an arbiter, to which no clients are sent.
     pub takes_clients: bool,
-    /// Whether the other members start at the same time, so that the first election need not wait for a timeout.
+    /// Whether the other members start at the same time, so that the first election need not wait
+    /// for a timeout.
     pub campaigns_at_start: bool,
 }
 
-/// Limits of the size of entries, of the work in a pass, and of what may pile up until a checkpoint or a merge.
+/// Limits of the size of entries, of the work in a pass, and of what may pile up until a checkpoint
+/// or a merge.
 #[derive(Clone, Copy, Debug)]
 pub struct WorkBounds {
     pub entry_bytes: usize,
     pub entry_requests: usize,
-    /// Units of work that a pass spends on applying entries ([`limits::APPLY_WORK_PER_PASS`]). At least 1.
+    /// Units of work that a pass spends on applying entries ([`limits::APPLY_WORK_PER_PASS`]). At
+    /// least 1.
     pub apply_work: usize,
-    /// A checkpoint begins once the store's changes that are not in its files yet take this much memory.
+    /// A checkpoint begins once the store's changes that are not in its files yet take this much
+    /// memory.
     pub heap_bytes: u64,
-    /// For a raft entry of at least this size, another thread [decodes it and looks up its keys](crate::prefetch) in advance.
+    /// For a raft entry of at least this size, another thread [decodes it and looks up its
+    /// keys](crate::prefetch) in advance.
     pub prepared_bytes: usize,
-    /// Log bytes after which a checkpoint begins. A restart replays up to this much, plus the log of an unfinished checkpoint.
+    /// Log bytes after which a checkpoint begins. A restart replays up to this much, plus the log
+    /// of an unfinished checkpoint.
     pub log_bytes: usize,
-    /// Only a checkpoint deletes the files that merges have replaced. From this many bytes of such files on, one is due soon.
+    /// Only a checkpoint deletes the files that merges have replaced. From this many bytes of such
+    /// files on, one is due soon.
     pub obsolete_bytes: u64,
-    /// Proposals are throttled while an index of the engine has more runs on disk, so that merges can catch up. At least 1.
+    /// Proposals are throttled while an index of the engine has more runs on disk, so that merges
+    /// can catch up. At least 1.
     pub runs: u64,
 }
 
@@ -79,29 +92,23 @@ impl Default for WorkBounds {
         Self {
             entry_bytes: limits::BATCH_BYTES,
             entry_requests: limits::BATCH_REQUESTS_MAX,
-            // The work on applying entries in one pass of the member's loop, in units of about one copied byte.
             apply_work: limits::APPLY_WORK_PER_PASS,
-            // A checkpoint begins once the changes that are only in memory have this size.
             heap_bytes: limits::CHECKPOINT_HEAP_BYTES,
-            // From this size on, another thread may decode an entry and look up its keys.
             prepared_bytes: 8 << 10,
-            // A checkpoint follows this much log, which bounds the replay at a restart.
             log_bytes: 24 << 20,
-            // With this many bytes in files that merges have replaced, a checkpoint soon deletes them.
             obsolete_bytes: 1 << 20,
-            // Beyond this many sorted runs in an index, writes slow down so that merges catch up.
             runs: 32,
         }
     }
 }
 
-/// The settings of a member's storage quota. They do not change while the member runs.
 #[derive(Clone, Copy, Debug)]
 pub struct Quota {
     /// `--quota-backend-bytes`. Not positive: no quota.
     pub bytes: i64,
     /// Most bytes that one request can count against the quota; see `api::quota`.
     pub request_cost: u64,
-    /// Whether the member disarms the NOSPACE alarm once the quota has free space (`--auto-disarm`).
+    /// Whether the member disarms the NOSPACE alarm once the quota has free space
+    /// (`--auto-disarm`).
     pub disarms: bool,
 }

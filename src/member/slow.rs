@@ -12,13 +12,15 @@ use crate::waiters::ProposalOrigin;
 #[derive(Clone, Debug)]
 pub struct SlowEntry {
     batch_bytes: Bytes,
-    /// Position of one shard's first request in the raft entry, which joins the batches of several shards.
+    /// Position of one shard's first request in the raft entry, which joins the batches of several
+    /// shards.
     first_position: usize,
     stages: EntryStages,
 }
 
 impl SlowEntry {
-    /// Decodes request `position` of one shard's batch in this slow raft entry. Returns it with the entry's latency breakdown.
+    /// Decodes request `position` of one shard's batch in this slow raft entry. Returns it with the
+    /// entry's latency breakdown.
     #[must_use]
     pub fn request(&self, position: usize) -> Option<(Command, EntryStages)> {
         let batch = Batch::decode(self.batch_bytes.clone()).ok()?;
@@ -26,26 +28,23 @@ impl SlowEntry {
         Some((command.clone(), self.stages))
     }
 
-    /// Copies this slow raft entry for one shard's warnings. `first_position` is the position of that shard's first request in
-    /// the entry.
+    /// A copy for the shard whose requests begin at `first_position`.
     pub(super) fn starting_at(&self, first_position: usize) -> Box<Self> {
         Box::new(Self { first_position, ..self.clone() })
     }
 
-    /// Keeps a raft entry for slow-request warnings, if it took over half of `slow_threshold` from being queued to being
-    /// published.
+    /// `None` if the entry was not slow.
     pub(super) fn of(
         origin: ProposalOrigin,
         stages: EntryStages,
         slow_threshold: Duration,
     ) -> Option<Self> {
-        // Use half of the slow-request threshold: `took` omits the time before a request reached the log shard's queue.
+        // Use half of the slow-request threshold: `took` omits the time before a request reached
+        // the log shard's queue.
         let took = stages.published.duration_since(origin.queued_at);
         if took <= slow_threshold / 2 {
             return None;
         }
-        // An entry joins the requests of several shards. `first_position` is where the requests of the shard that logs the
-        // warning begin; `starting_at` sets it for each shard later.
         Some(Self { batch_bytes: origin.batch_bytes, first_position: 0, stages })
     }
 }

@@ -1,20 +1,24 @@
 //! Snapshots of other members, for a member that lags behind the leader's window of entries.
 //!
-//! raft announces a snapshot by a message without data. The data themselves, the files of the view that was published when
-//! raft asked for it, are sent on a separate connection, so that neither puts nor heartbeats wait for them.
+//! raft announces a snapshot by a message without data. The data themselves, the files of the view
+//! that was published when raft asked for it, are sent on a separate connection, so that neither
+//! puts nor heartbeats wait for them.
 //!
 //! # Installing one
 //!
 //! 1. [`receive`] writes the files beside those of the store, makes them durable, and checks their
 //!    content. One snapshot arrives at a time.
-//! 2. The member asks the driver whether raft will install the snapshot. From then on no message is stepped.
-//! 3. When no write to the log and no job of the engine is under way, the received files replace the checkpoint in one step.
+//! 2. The member asks the driver whether raft will install the snapshot. From then on no message is
+//!    stepped.
+//! 3. When no write to the log and no job of the engine is under way, the received files replace
+//!    the checkpoint in one step.
 //! 4. The driver installs store and message. Only then the sender is informed.
 //!
-//! A transfer survives a broken connection. One that fails leaves nothing behind, and raft requests another one.
+//! A transfer survives a broken connection. One that fails leaves nothing behind, and raft requests
+//! another one.
 //!
-//! Views of the former data stay readable. Watchers continue from the new data by revision, or get the error that their revision
-//! was compacted.
+//! Views of the former data stay readable. Watchers continue from the new data by revision, or get
+//! the error that their revision was compacted.
 
 use bytes::Bytes;
 use raft::eraftpb::Message;
@@ -33,7 +37,8 @@ use crate::world::{Installed, Measurement, MemberEvent, World};
 
 pub use crate::world::ArrivedSnapshot;
 
-/// The snapshot that this member has received and not installed yet, and those that it has offered for repairs.
+/// The snapshot that this member has received and not installed yet, and those that it has offered
+/// for repairs.
 pub(super) struct Snapshots<D: Disk> {
     arrived: Option<Box<ArrivedSnapshot<D>>>,
     is_installing: bool,
@@ -51,17 +56,18 @@ impl<D: Disk> Snapshots<D> {
         self.arrived = Some(arrived);
     }
 
-    /// Whether a snapshot has arrived and is not installed yet. No job of the engine may begin meanwhile.
+    /// Whether a snapshot has arrived and is not installed yet. No job of the engine may begin
+    /// meanwhile.
     pub(super) fn has_uninstalled(&self) -> bool {
         self.arrived.is_some() || self.is_installing
     }
 
-    /// Whether a received snapshot is being installed: raft wants it, but it has not replaced the store yet.
     pub(super) fn is_installing(&self) -> bool {
         self.is_installing
     }
 
-    /// Begins to install a received snapshot once no log write or engine job runs. Discards it if raft does not want it.
+    /// Begins to install a received snapshot once no log write or engine job runs. Discards it if
+    /// raft does not want it.
     pub(super) fn begin_install(
         &mut self,
         world: &impl World<Disk = D>,
@@ -72,7 +78,8 @@ impl<D: Disk> Snapshots<D> {
         if self.arrived.is_some() {
             driver.store().engine().cancel(|_| true);
         }
-        // The installation waits for log writes and engine jobs. The end of each wakes the member, which calls this again.
+        // The installation waits for log writes and engine jobs. The end of each wakes the member,
+        // which calls this again.
         if driver.writer().writes_in_flight() > 0 || driver.store().engine().has_jobs() {
             return Ok(());
         }
@@ -80,10 +87,12 @@ impl<D: Disk> Snapshots<D> {
         let ArrivedSnapshot { message, incoming } = *arrived;
         if !driver.node().wants_snapshot(&message) {
             RarePath::UnwantedSnapshot.mark_test_coverage();
-            // raft will not install this snapshot, but must see the message to respond to the leader.
+            // raft will not install this snapshot, but must see the message to respond to the
+            // leader.
             driver.step(message)?;
             world.spawn(async move {
-                // Delete the unwanted snapshot before its transfer is reported as ended: the next one uses the same file names.
+                // Delete the unwanted snapshot before its transfer is reported as ended: the next
+                // one uses the same file names.
                 incoming.discard().await;
                 MemberEvent::SnapshotDiscarded
             });
@@ -91,7 +100,8 @@ impl<D: Disk> Snapshots<D> {
         }
         self.is_installing = true;
         world.measure(Measurement::Installing(true));
-        // A running defragmentation counts as completed: the snapshot replaces the files that it would merge.
+        // A running defragmentation counts as completed: the snapshot replaces the files that it
+        // would merge.
         defragmentation.end(world, driver, DefragmentationStatus::Done);
         world.spawn(async move {
             let installed = incoming.install().await;
@@ -101,7 +111,8 @@ impl<D: Disk> Snapshots<D> {
         Ok(())
     }
 
-    /// Opens the store from a snapshot that has replaced the checkpoint, passes it to raft, and notifies the sender.
+    /// Opens the store from a snapshot that has replaced the checkpoint, passes it to raft, and
+    /// notifies the sender.
     pub(super) fn finish_install(
         &mut self,
         world: &impl World,
@@ -125,8 +136,8 @@ impl<D: Disk> Snapshots<D> {
     }
 }
 
-/// Receives the snapshot that `message` announces into files beside the store's, and verifies it. `pause` is called after each
-/// chunk, so that the caller can leave the disk to other writes.
+/// Receives the snapshot that `message` announces into files beside the store's, and verifies it.
+/// `pause` is called after each chunk, so that the caller can leave the disk to other writes.
 ///
 /// # Errors
 /// The transfer broke, the disk failed, or the snapshot is not the announced one.
@@ -141,7 +152,8 @@ pub async fn receive<D: Disk>(
     let mut import = SnapshotImport::new(disk);
     loop {
         match next_chunk().await {
-            // A failed `SnapshotImport::write` deletes the received files itself, so its error needs no cleanup.
+            // A failed `SnapshotImport::write` deletes the received files itself, so its error
+            // needs no cleanup.
             Ok(Some(chunk)) => {
                 import = import.write(&chunk).await.map_err(|error| error.to_string())?;
                 pause().await;

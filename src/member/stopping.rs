@@ -1,6 +1,6 @@
-//! An orderly stop: connections drain, the remaining TTLs of leases are saved, leadership is transferred, and a checkpoint
-//! spares the next start most of the log. Each step has a time limit. Together they stay below the 30 s that Kubernetes gives
-//! a process.
+//! An orderly stop: connections drain, the remaining TTLs of leases are saved, leadership is
+//! transferred, and a checkpoint spares the next start most of the log. Each step has a time limit.
+//! Together they stay below the 30 s that Kubernetes gives a process.
 
 use std::time::{Duration, Instant};
 
@@ -14,10 +14,10 @@ use crate::upkeep::MemberUpkeep;
 use crate::waiters::MemberDriver;
 use crate::world::World;
 
-/// How long a shutdown waits for its checkpoint. With the limits for draining calls, transferring leadership and closing sockets,
-/// the sum is below 30 s, after which Kubernetes kills a process.
+/// How long a shutdown waits for its checkpoint.
 const LAST_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(12);
-/// How long a leader that shuts down waits until another member leads. Two election timeouts if that is less.
+/// How long a leader that shuts down waits until another member leads. Two election timeouts if
+/// that is less.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How a member ended.
@@ -34,17 +34,13 @@ pub enum MemberEnd {
 pub(super) struct Stopping {
     /// Number of shards that have responded to all their calls and closed their connections.
     pub(super) drained_shards: usize,
-    /// Whether the shutdown has asked the lessor to write the remaining TTLs of all leases to the log.
     has_begun_saving_leases: bool,
-    /// Deadline of the leadership transfer at shutdown. `None` until the transfer begins.
+    /// `None` until the transfer begins.
     transfer_deadline: Option<Instant>,
-    /// Deadline of the store's final checkpoint at shutdown.
     checkpoint_deadline: Option<Instant>,
-    /// Whether the shutdown has requested the store's final checkpoint.
     has_requested_checkpoint: bool,
-    /// Whether the shutdown has given up on the store's final checkpoint, for lack of time or disk space.
     has_given_up_checkpoint: bool,
-    /// Whether the shutdown has started work, such as a leadership transfer, for which `Member::pass` must run.
+    /// Set when a step starts work that only a pass carries out.
     pub(super) needs_pass: bool,
 }
 
@@ -54,27 +50,27 @@ impl Stopping {
         self.checkpoint_deadline.is_some()
     }
 
-    /// Saves the remaining TTLs of leases in the log at shutdown, for the next leader. Call it only on the raft leader, until it
-    /// returns true.
+    /// Saves the remaining TTLs of leases in the log at shutdown, for the next leader. Call it only
+    /// on the raft leader, until it returns true.
     pub(super) fn poll_save_leases(
         &mut self,
         driver: &MemberDriver<impl Disk>,
         leases: &mut LeaseService,
     ) -> bool {
         if !leases.lessor.leads() {
-            // A new leader's lessor starts its timers only after the predecessors' entries are applied, so the shutdown waits. A
-            // cluster that is copying another cluster has no TTLs to save, and need not wait.
+            // A new leader's lessor starts only after its predecessors' entries are applied, so the
+            // shutdown waits. During a migration there are no TTLs to save.
             return driver.published().migration_record().is_some();
         }
         if !std::mem::replace(&mut self.has_begun_saving_leases, true) {
             leases.lessor.checkpoint_all();
-            // Make the member's loop run again, to propose the TTLs.
             self.needs_pass = true;
         }
         leases.lessor.has_written_checkpoints()
     }
 
-    /// Transfers leadership at shutdown. True once this member no longer leads, no successor is available, or the time is up.
+    /// Transfers leadership at shutdown. True once this member no longer leads, no successor is
+    /// available, or the time is up.
     pub(super) fn poll_transfer_leadership(
         &mut self,
         world: &impl World,
@@ -88,14 +84,14 @@ impl Stopping {
         if !driver.node().is_transferring() && now < deadline {
             tracing::info!(%successor, "transferring leadership");
             driver.transfer_leader(successor);
-            // Make the member's loop run again, to send the transfer's messages.
             self.needs_pass = true;
         }
         now >= deadline
     }
 
-    /// Whether the shutdown's final checkpoint is done, is unneeded, or was given up for lack of time or space. Requests at most
-    /// one checkpoint: a follower may keep receiving entries, so waiting until all of them are in one might never end.
+    /// Whether the shutdown's final checkpoint is done, is unneeded, or was given up for lack of
+    /// time or space. Requests at most one checkpoint: a follower may keep receiving entries, so
+    /// waiting until all of them are in one might never end.
     pub(super) fn poll_last_checkpoint(
         &mut self,
         world: &impl World,
@@ -131,7 +127,6 @@ impl Stopping {
             tracing::info!(log_bytes, "writing a checkpoint for the next start");
             upkeep.wants_checkpoint = true;
             self.has_requested_checkpoint = true;
-            // Only an iteration (pass) of the member's loop starts the checkpoint, so one must run even without an event.
             self.needs_pass = true;
         }
         false

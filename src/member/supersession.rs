@@ -1,12 +1,14 @@
-//! The verdict that a member's cluster has continued with other data. [Admission](crate::admission) reaches it.
+//! The verdict that a member's cluster has continued with other data. [Admission](crate::admission)
+//! reaches it.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use urd_base::ids::MemberId;
 
-/// Why a member must not serve its data. The verdict stays in the data directory until a start with `--reinstate` or
-/// `--force-new-cluster`, because the other side may still serve while it is unreachable.
+/// Why a member must not serve its data. The verdict stays in the data directory until a start with
+/// `--reinstate` or `--force-new-cluster`, because the other side may still serve while it is
+/// unreachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Supersession {
     /// A member of the side that continues.

@@ -1,11 +1,13 @@
 //! Elects a leader before the election timeout, if the former one is gone or silent.
 //!
-//! A follower suspects its leader if that has closed its connection and accepts no new one, or has responded to no ping for
-//! some heartbeats. The follower then forgets the leader, and so grants pre-votes. The voters ask for them in the order of their
-//! [`Rank`], some round trips apart, and repeat the request, since a voter that does not suspect yet ignores it.
+//! A follower suspects its leader if that has closed its connection and accepts no new one, or has
+//! responded to no ping for some heartbeats. The follower then forgets the leader, and so grants
+//! pre-votes. The voters ask for them in the order of their [`Rank`], some round trips apart, and
+//! repeat the request, since a voter that does not suspect yet ignores it.
 //!
-//! Safety rests on none of this. An election still needs the pre-votes of a majority, so one wrong suspicion changes no term. If
-//! there is no leader after an election timeout, raft's own timers take over.
+//! Safety rests on none of this. An election still needs the pre-votes of a majority, so one wrong
+//! suspicion changes no term. If there is no leader after an election timeout, raft's own timers
+//! take over.
 
 use std::cmp::Ordering;
 use std::time::{Duration, Instant};
@@ -37,11 +39,12 @@ pub(super) struct Suspicion {
     search: Option<LeaderSearch>,
     /// Whether this process has known a leader, or has looked for its first one.
     has_known_or_sought_leader: bool,
-    /// The time of the last tick.
     last_tick_at: Option<Instant>,
-    /// The leader whose pongs are missing, and for how many ticks. Ticks count, and not time: this process may have been paused.
+    /// The leader whose pongs are missing, and for how many ticks. Ticks count, and not time: this
+    /// process may have been paused.
     missing_pongs: Option<(MemberId, u32)>,
-    /// The last leader that was suspected for its silence, and when it will be clear whether it lives.
+    /// The last leader that was suspected for its silence, and when it will be clear whether it
+    /// lives.
     silent_suspect: Option<(MemberId, Instant)>,
     /// The number of recent false alarms, up to [`DOUBLINGS_MAX`].
     false_alarms: u32,
@@ -57,16 +60,16 @@ struct LeaderSearch {
     deadline: Instant,
     campaign_at: Instant,
     turn_length: Duration,
-    /// The time for which another candidate's election is left alone. It doubles with each term that has no winner.
+    /// The time for which another candidate's election is left alone. It doubles with each term
+    /// that has no winner.
     wait_for_other_candidate: Duration,
     /// The voters that campaign before this member.
     better_voters: Vec<MemberId>,
 }
 
 impl LeaderSearch {
-    /// Plans the election after the loss of the leader `suspect`, or the first election after a start if that is `None`. The
-    /// voters campaign one after another (in turns), the best suited first, so that they do not split the votes. `own_condition`
-    /// is the state of this member's disk and space.
+    /// Plans an election. The voters campaign in turns, the highest rank first, so that they do not
+    /// split the votes.
     fn new(
         world: &impl World,
         settings: &MemberSettings,
@@ -74,8 +77,8 @@ impl LeaderSearch {
         suspect: Option<MemberId>,
         own_condition: Condition,
     ) -> Self {
-        // Ignore how many voters each member reaches: they notice the loss of the leader at different times, and so would compute
-        // different orders.
+        // Ignore how many voters each member reaches: they notice the loss of the leader at
+        // different times, and so would compute different orders.
         let order_key = |condition, priority, id| {
             (Rank::new(Condition { reached_voters: 0, ..condition }, priority), id)
         };
@@ -98,11 +101,11 @@ impl LeaderSearch {
         let mut search = Self {
             suspect: suspect.map(|id| (id, driver.node().term())),
             term: driver.node().term(),
-            // Then raft's own election timer takes over.
             deadline: now + settings.election_timeout,
             campaign_at: now,
             turn_length,
-            // An election takes two writes in a row, and a second candidate would split the votes meanwhile.
+            // An election takes two writes in a row, and a second candidate would split the votes
+            // meanwhile.
             wait_for_other_candidate: if has_slow_voter {
                 settings.election_timeout
             } else {
@@ -114,8 +117,6 @@ impl LeaderSearch {
         search
     }
 
-    /// Sets when this member campaigns. So that votes are not split, voters campaign `turn_length` apart from `first_turn_at` on,
-    /// the best suited leader first: by disk health, free space, priority, and then id.
     fn schedule_campaign_after_better_voters(&mut self, first_turn_at: Instant) {
         let turns =
             u32::try_from(self.better_voters.len()).expect("invariant: a cluster has few voters");
@@ -123,7 +124,6 @@ impl LeaderSearch {
     }
 }
 
-/// Whether this member and the voters that have lately responded to its pings are a majority.
 fn reaches_majority(
     world: &impl World,
     settings: &MemberSettings,
@@ -136,8 +136,8 @@ fn reaches_majority(
 }
 
 impl Suspicion {
-    /// The leader as clients see it. A suspected one still counts until the search ends or a new term begins, because calls that
-    /// require a leader must not fail on a mere suspicion.
+    /// The leader as clients see it. A suspected one still counts until the search ends or a new
+    /// term begins, because calls that require a leader must not fail on a mere suspicion.
     pub(super) fn presumed_leader(&self, node: &RaftNode) -> Option<MemberId> {
         node.leader().or_else(|| {
             let (suspect, term) = self.search.as_ref()?.suspect?;
@@ -145,9 +145,7 @@ impl Suspicion {
         })
     }
 
-    /// Replaces a lost leader before the election timeout: forgets a leader that is gone or silent, and asks for pre-votes after
-    /// the better suited voters have had time to. `own_condition`, the state of this member's disk and space, decides how suited
-    /// it is. Returns when to call again, if a search for a leader is under way.
+    /// Returns when to call again, if a search for a leader is under way.
     pub(super) fn campaign_if_leader_lost(
         &mut self,
         world: &impl World,
@@ -175,7 +173,8 @@ impl Suspicion {
             }
             // Without a known leader, this follower grants pre-votes at once.
             driver.forget_leader();
-            // The last messages of a leader may arrive after its connection has ended. They do not restart the search.
+            // The last messages of a leader may arrive after its connection has ended. They do not
+            // restart the search.
             if self.search.as_ref().is_none_or(|search| search.term != driver.node().term()) {
                 let cause =
                     if world.is_gone(leader) { "accepts no connections" } else { "is silent" };
@@ -187,8 +186,8 @@ impl Suspicion {
         self.continue_search(world, settings, driver, own_condition)
     }
 
-    /// Asks for pre-votes once `campaign_at` has come. That time is later for each voter that would lead better, by disk, space
-    /// and priority. Returns when to ask next, or `None` if no search for a leader is under way any more.
+    /// Asks for pre-votes once `campaign_at` has come. Returns when to ask next, or `None` if the
+    /// search is over.
     fn continue_search(
         &mut self,
         world: &impl World,
@@ -203,15 +202,17 @@ impl Suspicion {
             self.search = None;
             return Ok(None);
         }
-        // An election has begun in a new term. It gets time to end, and twice as much after each term without a winner.
+        // An election has begun in a new term. It gets time to end, and twice as much after each
+        // term without a winner.
         if search.term != driver.node().term() {
             search.term = driver.node().term();
             search.schedule_campaign_after_better_voters(now + search.wait_for_other_candidate);
             search.wait_for_other_candidate =
                 (2 * search.wait_for_other_candidate).min(settings.election_timeout);
         }
-        // If most voters seem gone, no election can succeed, and the likely cause is the restart of a shared proxy. The followers
-        // must not depose their leader just because they reconnect to each other first.
+        // If most voters seem gone, no election can succeed, and the likely cause is the restart of
+        // a shared proxy. The followers must not depose their leader just because they reconnect to
+        // each other first.
         if driver.members().has_majority(|id| world.is_gone(id)) {
             search.campaign_at = search.deadline;
             driver.withdraw_pre_vote_request();
@@ -223,8 +224,8 @@ impl Suspicion {
         Ok(Some(search.campaign_at))
     }
 
-    /// During a search for a new leader, postpones this member's campaign if it is about to grant `request`, another member's
-    /// request for a pre-vote.
+    /// During a search for a new leader, postpones this member's campaign if it is about to grant
+    /// `request`, another member's request for a pre-vote.
     pub(super) fn yield_to_pre_vote_request(
         &mut self,
         now: Instant,
@@ -237,8 +238,8 @@ impl Suspicion {
             return;
         }
         search.schedule_campaign_after_better_voters(now + search.wait_for_other_candidate);
-        // If two members ask at once, each grants the other's request. The one with the older log withdraws. With equal logs, the
-        // one that would lead worse does: all voters rank each other alike, by disk, space, priority and id.
+        // If two members ask at once, each grants the other's request. The one with the older log
+        // withdraws or, with equal logs, the one with the lower rank.
         if requester_log == Ordering::Greater
             || search.better_voters.contains(&MemberId(request.from))
         {
@@ -247,8 +248,6 @@ impl Suspicion {
         }
     }
 
-    /// Counts the ticks in a row for which the leader has responded to no ping, and checks whether an earlier suspicion of a
-    /// leader was a false alarm.
     pub(super) fn tick(
         &mut self,
         world: &impl World,
@@ -260,7 +259,8 @@ impl Suspicion {
             self.last_tick_at.replace(now).map_or(Duration::MAX, |last| now - last);
         let lacks_pong =
             |id: &MemberId| world.connection(*id).is_some_and(|it| it.silence > since_last_tick);
-        // A leader that receives nothing still sends heartbeats, so a member goes on counting after it has forgotten the leader.
+        // A leader that receives nothing still sends heartbeats, so a member goes on counting after
+        // it has forgotten the leader.
         let leader_without_pong =
             leader.or(self.missing_pongs.map(|(id, _)| id)).filter(lacks_pong);
         self.missing_pongs =
@@ -273,8 +273,7 @@ impl Suspicion {
         self.missing_pongs.filter(|(id, _)| *id == leader).map_or(0, |(_, ticks)| ticks)
     }
 
-    /// Counts a false alarm if a leader that was suspected for its silence responds to pings again. Each one doubles the
-    /// tolerated silence, up to a limit. The count starts over after a long time without one.
+    /// Counts a false alarm if a leader that was suspected for its silence responds to pings again.
     fn count_false_alarm(&mut self, world: &impl World, settings: &MemberSettings) {
         let now = world.now();
         if self.last_false_alarm_at.is_some_and(|at| now >= at + FALSE_ALARMS_RESET_AFTER) {
@@ -290,8 +289,8 @@ impl Suspicion {
         }
     }
 
-    /// Whether this follower takes `leader` for lost before the election timeout: it accepts no connections, or has been
-    /// silent for too long. That time grows with recent false alarms, and with the leader's distance.
+    /// Whether `leader` accepts no connections, or has been silent for too long. That time grows
+    /// with recent false alarms and with the round-trip time.
     fn suspects(
         &mut self,
         world: &impl World,
@@ -302,7 +301,8 @@ impl Suspicion {
         if world.is_gone(leader) {
             return true;
         }
-        // On an open connection only pings count: a live leader's heartbeats may wait behind a large entry, or for its disk.
+        // On an open connection only pings count: a live leader's heartbeats may wait behind a
+        // large entry, or for its disk.
         let silent_ticks = match driver.node().silent_ticks() {
             ticks @ 1.. if world.connection(leader).is_none() => ticks,
             _ => self.ticks_without_pong(leader),
@@ -312,14 +312,15 @@ impl Suspicion {
         if silence < silence_min {
             return false;
         }
-        // TCP needs about two round trips to replace a lost packet. `silence_min` already allows half a heartbeat interval for
-        // that.
+        // TCP needs about two round trips to replace a lost packet. `silence_min` already allows
+        // half a heartbeat interval for that.
         let round_trip = world.connection(leader).map_or(Duration::ZERO, |it| it.round_trip);
         let margin = (2 * round_trip).saturating_sub(settings.failover.heartbeat_interval / 2);
         if silence < silence_min * (1 << self.false_alarms) + margin {
             return false;
         }
-        // One election timeout from now, the suspicion counts as a false alarm if this leader then responds to pings.
+        // One election timeout from now, the suspicion counts as a false alarm if this leader then
+        // responds to pings.
         self.silent_suspect.get_or_insert((leader, world.now() + settings.election_timeout));
         true
     }

@@ -1,4 +1,4 @@
-//! Durations that the member measures: of writes to the log, and of commits.
+//! Measures how long committed entries wait to be published.
 
 use std::time::{Duration, Instant};
 
@@ -7,12 +7,10 @@ use urd_base::ids::Index;
 use super::late_write::LateWrite;
 use super::write_times::WriteTimes;
 
-/// Measurements of log writes and commits, and the time limit of the current pass.
 pub(super) struct Timings {
     pub(super) write_times: WriteTimes,
     pub(super) late_write: LateWrite,
     pub(super) apply_timer: ApplyTimer,
-    /// Deadline for applying entries in the current pass of the member's loop. No further slice of that work begins after it.
     pub(super) apply_deadline: Instant,
 }
 
@@ -27,33 +25,30 @@ impl Timings {
     }
 }
 
-/// Measures the time from the commit of raft entries until they are applied and published, including waits for prefetches. It is
-/// reported as `etcd_disk_backend_commit_duration_seconds`: like etcd's backend commit, and unlike a checkpoint, this time delays
-/// requests.
+/// Measures the time from the commit of raft entries until they are applied and published,
+/// including waits for prefetches. It is reported as `etcd_disk_backend_commit_duration_seconds`:
+/// like etcd's backend commit, and unlike a checkpoint, this time delays requests.
 #[derive(Default)]
 pub(super) struct ApplyTimer {
-    /// Since when committed entries wait to be applied and published.
     waiting_since: Option<Instant>,
-    /// The index of the last raft entry that was applied and made visible to readers.
     last_published: Index,
 }
 
-/// How long committed raft entries have waited to be applied and made visible to readers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ApplyWait {
     pub(super) duration: Duration,
-    /// Whether the committed entries were published, so that their wait counts for `etcd_disk_backend_commit_duration_seconds`.
+    /// Only then does the wait count for the metric.
     pub(super) has_published_entries: bool,
 }
 
 impl ApplyTimer {
-    /// Starts to time how long committed entries wait to be applied. If the timer already runs, does not even call `now`.
+    /// Starts the timer. If it is already running, `now` is not called.
     pub(super) fn begin(&mut self, now: impl FnOnce() -> Instant) {
         self.waiting_since.get_or_insert_with(now);
     }
 
-    /// Call it once the entries up to `applied` are published, that is, visible to readers. Returns how long committed entries
-    /// have waited for that, and whether any are new. Stops the timer, unless none are and `may_still_be_applying` is set.
+    /// Call this once the entries up to `applied` are published. Stops the timer, unless none of
+    /// them is new and `may_still_be_applying` is set.
     pub(super) fn end(
         &mut self,
         now: Instant,

@@ -16,7 +16,6 @@ pub(super) struct Transfers {
     waiting: Vec<Transfer>,
 }
 
-/// A transfer of leadership that a shard has requested.
 struct Transfer {
     begun_at: Instant,
     to: MemberId,
@@ -25,7 +24,7 @@ struct Transfer {
 }
 
 impl Transfers {
-    /// Begins the transfer of leadership that a shard has requested. Responds at once if none is needed or possible.
+    /// Responds at once if no transfer is needed or possible.
     pub(super) fn begin(
         &mut self,
         world: &impl World,
@@ -49,7 +48,6 @@ impl Transfers {
         world.respond(shard, ShardResponse::LeaderMoved { key, outcome });
     }
 
-    /// Responds to the `MoveLeader` requests whose transfer of leadership has completed or timed out.
     pub(super) fn respond(
         &mut self,
         world: &impl World,
@@ -60,7 +58,8 @@ impl Transfers {
             return;
         }
         let now = world.now();
-        // raft gives up after an election timeout. If the election has begun by then, slow disks may need longer to finish it.
+        // raft gives up after an election timeout. If the election has begun by then, slow disks
+        // may need longer to finish it.
         let timeout =
             if leader.is_some() { settings.election_timeout } else { settings.request_timeout };
         let is_over = |it: &mut Transfer| leader == Some(it.to) || now >= it.begun_at + timeout;

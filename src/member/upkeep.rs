@@ -19,7 +19,8 @@ use crate::reserve;
 use crate::waiters::MemberDriver;
 use crate::world::{Measurement, MemberEvent, World};
 
-/// Interval at which a compaction checks again whether watchers still need the changes that it removes.
+/// Interval at which a compaction checks again whether watchers still need the changes that it
+/// removes.
 const WATCHERS_RECHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 pub(super) struct MemberUpkeep<D> {
@@ -45,8 +46,6 @@ struct CompactionStartTimes {
 }
 
 impl<D: Disk> MemberUpkeep<D> {
-    /// The state of the background work on the store in the directory `disk`, before any checkpoint, merge or compaction has
-    /// begun.
     pub(super) fn new(
         disk: D,
         checkpoints: Checkpoints,
@@ -69,8 +68,8 @@ impl<D: Disk> MemberUpkeep<D> {
         self.checkpoints.is_memory_full(&driver.statistics())
     }
 
-    /// Starts the storage engine's due jobs, such as checkpoints. All applied entries must be published. If a compaction has to
-    /// wait for lagging watchers, returns when to call again.
+    /// Starts the storage engine's due jobs, such as checkpoints. All applied entries must be
+    /// published. If a compaction has to wait for lagging watchers, returns when to call again.
     pub(super) fn start_jobs(
         &mut self,
         world: &impl World<Disk = D>,
@@ -100,7 +99,6 @@ impl<D: Disk> MemberUpkeep<D> {
         if waits_for_watchers { Some(now + WATCHERS_RECHECK_INTERVAL) } else { None }
     }
 
-    /// Records the start of an engine's `job`, and runs it in the background. `view` and `bytes_in_use` are the store's now.
     fn spawn_job(
         &mut self,
         now: Instant,
@@ -119,14 +117,14 @@ impl<D: Disk> MemberUpkeep<D> {
                 world.spawn(async move {
                     directory_prepared.await;
                     let result = Box::new(job.run(&disk).await);
-                    // The reserve is a file that holds disk space for the next checkpoint.
                     let has_reserve = reserve::adjust(&disk, &result, bytes_in_use).await;
                     MemberEvent::CheckpointDone { done: result, has_reserve }
                 });
                 return;
             }
             JobKind::Compaction => {
-                // A compaction can take several jobs. Metrics time the whole from its first job, and each job alone.
+                // A compaction can take several jobs. Metrics time the whole from its first job,
+                // and each job alone.
                 let first = self.compaction_start_times.map_or(now, |starts| starts.first);
                 self.compaction_start_times = Some(CompactionStartTimes { first, latest: now });
             }
@@ -135,14 +133,13 @@ impl<D: Disk> MemberUpkeep<D> {
         world.spawn(async move { MemberEvent::JobDone(Box::new(job.run(&disk).await)) });
     }
 
-    /// Whether to begin a checkpoint: a stopping member has requested one, or the schedule calls for one.
     fn is_checkpoint_due(
         &mut self,
         now: Instant,
         log_since_checkpoint: LogSize,
         sizes: &EngineStatistics,
     ) -> bool {
-        // A checkpoint frees segments of the log, and brings back the reserve: the disk space that is held for the next one.
+        // A checkpoint frees log segments, and restores the reserve.
         let may_free_space = self.space.lacks_reserve()
             || self.space.is_log_full() && log_since_checkpoint.entries > 0;
         self.wants_checkpoint
@@ -151,14 +148,13 @@ impl<D: Disk> MemberUpkeep<D> {
 
     /// Whether the engine may begin to merge or rewrite files, which takes free disk space.
     fn may_merge(&self, now: Instant, sizes: &EngineStatistics) -> bool {
-        // If the disk has no space in reserve for the next checkpoint, a checkpoint must first delete the files that the last
-        // merge has replaced.
+        // Without a reserve, a checkpoint must first delete the files that the last merge replaced.
         let waits_for_checkpoint = self.space.lacks_reserve() && sizes.obsolete_bytes > 0;
         !waits_for_checkpoint && self.merges_paused_until.is_none_or(|until| now >= until)
     }
 
-    /// Takes the result of a job of the storage engine. A full disk only postpones the work, and fails a defragmentation. Any
-    /// other failure ends the member.
+    /// Takes the result of a job of the storage engine. A full disk only postpones the work, and
+    /// fails a defragmentation. Any other failure ends the member.
     pub(super) fn finish_job(
         &mut self,
         world: &impl World,
@@ -189,7 +185,8 @@ impl<D: Disk> MemberUpkeep<D> {
             Ok(_) | Err(storage::EngineError::Canceled) => {}
             Err(full @ storage::EngineError::Full { .. }) => {
                 if kind == JobKind::Checkpoint {
-                    // The first failure has released the disk space that was held in reserve, so another attempt follows at once.
+                    // The first failure has released the reserve, so another attempt follows at
+                    // once.
                     let is_first_failure = !self.space.checkpoint_lacked_space();
                     RarePath::CheckpointOnFullDisk.mark_test_coverage();
                     self.space.set_checkpoint_space_error(Some(&full));
@@ -203,7 +200,8 @@ impl<D: Disk> MemberUpkeep<D> {
             }
             Err(failure) => return Err(failure.into()),
         }
-        // This may have been the last job of a defragmentation. `end` does nothing if none runs, or if it has just failed.
+        // This may have been the last job of a defragmentation. `end` does nothing if none runs, or
+        // if it has just failed.
         if !driver.store().engine().is_defragmenting() {
             self.defragmentation.end(world, driver, DefragmentationStatus::Done);
         }

@@ -1,10 +1,12 @@
 //! The leader's clock for nodes of the v2 API: has them expire when their time is over.
 //!
-//! The store has the time at which a node expires, in Unix time by the clock of the member that proposed it. The leader compares
-//! the first of these times with its own clock, and proposes an entry in which a bounded number of nodes expire. One entry is
-//! under way at a time, so that a write waits for no more than one. All members remove the nodes whose time is not after the
-//! time in the entry; none reads its own clock. An entry that is applied late, or under another leader, does no harm: it removes
-//! only nodes whose time is over, and a node whose time was extended has the later time in the store.
+//! The store has the time at which a node expires, in Unix time by the clock of the member that
+//! proposed it. The leader compares the first of these times with its own clock, and proposes an
+//! entry in which a bounded number of nodes expire. One entry is under way at a time, so that a
+//! write waits for no more than one. All members remove the nodes whose time is not after the time
+//! in the entry; none reads its own clock. An entry that is applied late, or under another leader,
+//! does no harm: it removes only nodes whose time is over, and a node whose time was extended has
+//! the later time in the store.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +15,6 @@ use urd_store::command::{BatchBuilder, Command};
 use urd_store::v2::Expiry;
 use urd_store::{Checked, View};
 
-/// Pause before a failed proposal to expire v2 nodes is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Proposes the expiry of v2 nodes, one entry at a time.
@@ -21,16 +22,15 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(crate) struct V2Expiry {
     /// Number of v2 events that the store keeps (`--v2-history`).
     history_size: u64,
-    /// Cached earliest expiration time of any v2 node, in nanoseconds of Unix time. `None` if no node has a TTL.
+    /// Cached earliest expiration time of any v2 node, in nanoseconds of Unix time. `None` if no
+    /// node has a TTL.
     earliest_expiration: Option<i64>,
     cached_at_v2_index: Option<u64>,
     is_in_flight: bool,
-    /// After a failed proposal: the earliest time at which the expiry of v2 nodes is proposed again.
     retry_at: Option<Instant>,
 }
 
 impl V2Expiry {
-    /// Creates the expiry timer of v2 nodes. `history_size` is the number of v2 events that the store keeps (`--v2-history`).
     pub(crate) fn new(history_size: u64) -> Self {
         Self {
             history_size,
@@ -41,10 +41,10 @@ impl V2Expiry {
         }
     }
 
-    /// Refreshes the cached earliest expiration time of any v2 node from `view`.
     #[inline]
     pub(crate) fn update_earliest_expiration(&mut self, view: &View) -> Checked<()> {
-        // Skip the look-up while the v2 index is unchanged: every change of an expiration time raises that index.
+        // Skip the look-up while the v2 index is unchanged: every change of an expiration time
+        // raises that index.
         if self.cached_at_v2_index != Some(view.v2_index()) {
             self.earliest_expiration = view.v2_first_expiration()?;
             self.cached_at_v2_index = Some(view.v2_index());
@@ -52,7 +52,6 @@ impl V2Expiry {
         Ok(())
     }
 
-    /// Whether [`V2Expiry::propose`] would expire v2 nodes now.
     pub(crate) fn wants_to_propose(&self, now: Instant, unix_nanoseconds: i64) -> bool {
         let waits_for_retry = self.retry_at.is_some_and(|retry_at| now < retry_at);
         !self.is_in_flight
@@ -60,7 +59,8 @@ impl V2Expiry {
             && self.earliest_expiration.is_some_and(|expiration| expiration <= unix_nanoseconds)
     }
 
-    /// The batch that expires v2 nodes, if any are due. Report its outcome to [`V2Expiry::applied`] or [`V2Expiry::failed`].
+    /// The batch that expires v2 nodes, if any are due. Report its outcome to [`V2Expiry::applied`]
+    /// or [`V2Expiry::failed`].
     pub(crate) fn propose(&mut self, now: Instant, unix_nanoseconds: i64) -> Option<BatchBuilder> {
         if !self.wants_to_propose(now, unix_nanoseconds) {
             return None;
@@ -70,20 +70,19 @@ impl V2Expiry {
         let expiry = Expiry {
             cutoff: unix_nanoseconds,
             nodes_max: limits::V2_NODES_PER_EXPIRY,
-            // Expiries add watch events. The entry says how many events to keep, since members' flags may differ.
+            // Expiries add watch events. The entry says how many events to keep, since members'
+            // flags may differ.
             history: self.history_size,
         };
         Some(BatchBuilder::of_command(&Command::V2Expiry(expiry)))
     }
 
-    /// Records that the entry that expires v2 nodes was applied, so that the next one may be proposed.
     pub(crate) fn applied(&mut self) {
         debug_assert!(self.is_in_flight, "invariant: an expiry of v2 has one outcome");
         self.is_in_flight = false;
     }
 
-    /// Records that the proposal to expire v2 nodes has failed or has an unknown outcome, and delays the next one by
-    /// `RETRY_DELAY`.
+    /// The proposal has failed, or its outcome is unknown.
     pub(crate) fn failed(&mut self, now: Instant) {
         debug_assert!(self.is_in_flight, "invariant: an expiry of v2 has one outcome");
         self.is_in_flight = false;

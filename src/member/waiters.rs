@@ -11,10 +11,10 @@ use crate::raft::Driver;
 /// The id that a shard gives to a batch or a request, to match the member's response to it.
 pub type RequestKey = usize;
 
-/// The id that the server gives to a request from a peer. The member's response carries the same id.
+/// The id that the server gives to a request from a peer. The member's response carries the same
+/// id.
 pub type Ticket = usize;
 
-/// The driver of a member's raft.
 pub type MemberDriver<D> = Driver<D, Proposal, ReadWaiter>;
 
 /// Consecutive requests in an entry that were submitted as one batch.
@@ -30,7 +30,6 @@ pub(super) enum BatchOwner {
         shard: usize,
         key: RequestKey,
     },
-    /// The lessor proposed this batch of lease expiries and TTL checkpoints, in the given term.
     Lessor(Term),
     V2Expiry,
     /// This member's own request to disarm the NOSPACE alarm.
@@ -42,7 +41,7 @@ pub(super) enum BatchOwner {
 /// An entry of this member whose outcome is not known yet.
 pub struct Proposal {
     pub(super) parts: Vec<ProposalPart>,
-    /// The proposed entry's bytes, with the times at which it was queued and proposed. `None` for a membership change.
+    /// `None` for a membership change, which is neither retried after a leader change nor timed.
     pub(super) origin: Option<ProposalOrigin>,
 }
 
@@ -55,8 +54,6 @@ pub(super) struct ProposalOrigin {
 }
 
 impl Proposal {
-    /// Creates the proposal for a membership change, whose outcome goes to `owner`. It keeps no `origin` (the entry's bytes and
-    /// submission times), so it is neither proposed again after a change of leader nor timed for the metrics.
     pub(super) fn of_change(owner: BatchOwner) -> Self {
         Self { parts: vec![ProposalPart { owner, request_count: 1 }], origin: None }
     }

@@ -1,7 +1,7 @@
 //! The interface between a member and its surroundings, and the messages between them.
 //!
-//! The server's world has an executor, sockets and disks. The simulator's has queues, a seed and faults. Both run the same
-//! [`Member`](super::Member).
+//! The server's world has an executor, sockets and disks. The simulator's has queues, a seed and
+//! faults. Both run the same [`Member`](super::Member).
 
 use std::time::{Duration, Instant};
 
@@ -31,14 +31,15 @@ use crate::stages::EntryStages;
 use crate::supersession::Supersession;
 use crate::waiters::{RequestKey, Ticket};
 
-/// Identifies a request that this member has sent to a peer, so that the response can be matched to it.
+/// Identifies a request that this member has sent to a peer, so that the response can be matched to
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestId {
     Leases(usize),
     ChangeMembers(usize),
 }
 
-/// A request to the member from a shard, which is a thread that serves clients.
+/// A request from a shard to the member.
 pub enum ShardRequest {
     /// Propose a batch. The response is [`ShardResponse::Applied`] or [`ShardResponse::Failed`].
     Propose {
@@ -47,15 +48,18 @@ pub enum ShardRequest {
         since: Instant,
         batch: BatchBuilder,
     },
-    /// Propose a change of the members: a batch of one command. It has the same responses as a proposal.
+    /// Propose a membership change, as a batch of one command. It has the same responses as a
+    /// proposal.
     ChangeMembers { key: RequestKey, change: Bytes },
-    /// Confirm a read index for all reads that wait in the shard. The response is [`ShardResponse::Readable`].
+    /// Confirm a read index for all reads that wait in the shard. The response is
+    /// [`ShardResponse::Readable`].
     ReadIndex { key: RequestKey },
     /// Requests about leases. Each has one response, in a [`ShardResponse::Leases`].
     Leases(Vec<(RequestKey, LeaseRequest)>),
     /// Transfer leadership. The response is [`ShardResponse::LeaderMoved`].
     MoveLeader { key: RequestKey, to: MemberId },
-    /// A defragmentation was added to [`DefragmentationRequests`](crate::defragmentation::DefragmentationRequests).
+    /// A defragmentation was added to
+    /// [`DefragmentationRequests`](crate::defragmentation::DefragmentationRequests).
     Defragment,
     /// The shard has responded to all its calls and closed its connections.
     Drained,
@@ -63,26 +67,33 @@ pub enum ShardRequest {
 
 /// A response to a shard. The data that a response depends on were published before.
 pub enum ShardResponse {
-    /// A batch was applied.
     Applied {
         key: RequestKey,
         /// One outcome for each request of the batch, in order.
         outcomes: Vec<CommandOutcome>,
-        /// A view that includes the applied batch. [Draft](urd_store::ResponseDraft) responses read their key-values from it.
+        /// A view that includes the applied batch. [Draft](urd_store::ResponseDraft) responses read
+        /// their key-values from it.
         view: View,
-        /// How long the batch took to be proposed, written, replicated and applied. `None` for a membership change.
+        /// `None` for a membership change.
         stages: Option<EntryStages>,
-        /// Details of the batch's raft entry, for the warning about slow requests. `None` if the entry was not slow.
         slow: Option<Box<SlowEntry>>,
     },
     /// A batch was not proposed, or its outcome will never be known.
-    Failed { key: RequestKey, unavailable: Unavailable },
-    /// The read index that a shard requested is applied, so its linearizable reads can be served; or the request has failed.
-    Readable { key: RequestKey, outcome: Result<(), Unavailable> },
-    /// Responses to requests about leases.
+    Failed {
+        key: RequestKey,
+        unavailable: Unavailable,
+    },
+    /// The read index that a shard requested is applied, so its linearizable reads can be served;
+    /// or the request has failed.
+    Readable {
+        key: RequestKey,
+        outcome: Result<(), Unavailable>,
+    },
     Leases(Vec<(RequestKey, LeaseResponse)>),
-    /// The outcome of a requested leadership transfer.
-    LeaderMoved { key: RequestKey, outcome: Result<(), Error> },
+    LeaderMoved {
+        key: RequestKey,
+        outcome: Result<(), Error>,
+    },
 }
 
 /// An input for the member: a request, a peer's message, or the result of background work.
@@ -101,9 +112,7 @@ pub enum MemberEvent<D: Disk> {
         done: Box<urd_engine::JobResult>,
         has_reserve: bool,
     },
-    /// A peer's snapshot was received. Its files are durable, but have not replaced the store's checkpoint yet.
     SnapshotArrived(Box<ArrivedSnapshot<D>>),
-    /// A received snapshot has replaced the store's checkpoint, or its installation has failed with the given error.
     SnapshotInstalled(Result<Box<Installed>, EngineError>),
     /// A snapshot that this member does not need was deleted.
     SnapshotDiscarded,
@@ -126,26 +135,38 @@ pub struct Installed {
 /// The result of a prefetch on another thread.
 #[derive(Debug)]
 pub enum Prefetched {
-    /// A job has read store pages that a raft entry needs. `prepared` is `None` for an invalid entry, which fails when applied.
+    /// A job has read store pages that a raft entry needs. `prepared` is `None` for an invalid
+    /// entry, which fails when applied.
     Entry { index: Index, term: Term, prepared: Option<crate::raft::PreparedEntry> },
     /// The store's pages for the leases that expire next were read into memory.
     Leases,
-    /// A record or an entry was read for a member under repair. `piece` is `None` if this member does not have it.
+    /// A record or an entry was read for a member under repair. `piece` is `None` if this member
+    /// does not have it.
     Piece { ticket: Ticket, piece: Option<Bytes> },
 }
 
 /// A message or a request of another member, or the outcome of one that was sent to it.
 pub enum PeerEvent {
-    /// A raft message from the peer.
     Message(Message),
     /// Messages to the peer were lost.
     Unreachable(MemberId),
     /// A peer sends a request. The response goes to [`World::respond_to_peer`].
-    Request { ticket: Ticket, request: PeerRequest },
-    /// A peer's response to a request of this member. `response` is `None` if no valid one has arrived in time.
-    Response { id: RequestId, response: Option<PeerResponse> },
+    Request {
+        ticket: Ticket,
+        request: PeerRequest,
+    },
+    /// A peer's response to a request of this member. `response` is `None` if no valid one has
+    /// arrived in time.
+    Response {
+        id: RequestId,
+        response: Option<PeerResponse>,
+    },
     /// The transfer of a snapshot to a peer has ended, with or without its installation.
-    SnapshotSent { to: MemberId, index: Index, is_installed: bool },
+    SnapshotSent {
+        to: MemberId,
+        index: Index,
+        is_installed: bool,
+    },
     /// A peer reports that this member was removed from the cluster.
     Removed,
 }
@@ -189,14 +210,14 @@ pub enum Measurement<'a> {
         applied: &'a PassResults,
         took: Duration,
     },
-    /// How long an entry that this member proposed took to be queued, written, replicated and applied.
     Stages {
         stages: EntryStages,
         requests: usize,
     },
     /// A checkpoint is durable, and has taken this long.
     Checkpoint(Duration),
-    /// One job of a compaction has ended. `ended`: how long the whole compaction took, if this job was the last.
+    /// One job of a compaction has ended. `ended`: how long the whole compaction took, if this job
+    /// was the last.
     Compaction {
         took: Duration,
         changes: u64,
@@ -215,36 +236,41 @@ pub enum Measurement<'a> {
     Installing(bool),
     /// Number of this member's proposals that wait for their outcome.
     Pending(usize),
-    /// The store's size has reached the quota's warning level (`true`), or has fallen again (`false`).
+    /// The store's size has reached the quota's warning level (`true`), or has fallen again
+    /// (`false`).
     QuotaNearlyUsed(bool),
 }
 
-/// A member's access to clocks, disk, peers and shards. The server and the simulator each implement it.
+/// A member's access to clocks, disk, peers and shards. The server and the simulator each implement
+/// it.
 pub trait World: 'static {
     type Disk: Disk;
 
     /// The monotonic clock.
     fn now(&self) -> Instant;
-    /// The current wall-clock time, in nanoseconds since the Unix epoch.
     fn unix_nanoseconds(&self) -> i64;
     /// Runs `job` in the background, and delivers the event that it returns to the member.
     fn spawn(&self, job: impl Future<Output = MemberEvent<Self::Disk>> + 'static);
 
     /// Starts a WAL write. [`MemberEvent::Written`] follows.
     fn write(&self, write: PendingLogWrite);
-    /// Prepares the data directory for a checkpoint of `view`. The future must complete before the checkpoint is written.
+    /// Prepares the data directory for a checkpoint of `view`. The future must complete before the
+    /// checkpoint is written.
     fn prepare_checkpoint(&self, view: &View) -> impl Future<Output = ()> + 'static;
 
-    /// Whether the pages of `view` do not fit into memory, so that the member must prefetch them before it applies entries.
+    /// Whether the pages of `view` do not fit into memory, so that the member must prefetch them
+    /// before it applies entries.
     fn is_under_memory_pressure(&self, view: &View) -> bool;
-    /// Runs `work`, which reads pages, on another thread. [`MemberEvent::Prefetched`] follows with its result.
+    /// Runs `work`, which reads pages, on another thread. [`MemberEvent::Prefetched`] follows with
+    /// its result.
     fn prefetch(&self, work: impl FnOnce() -> Prefetched + Send + 'static);
 
-    /// Sends a response to a shard.
     fn respond(&self, shard: usize, response: ShardResponse);
-    /// Makes the member's newest view of the store, and its raft status, visible to readers on all shards.
+    /// Makes the member's newest view of the store, and its raft status, visible to readers on all
+    /// shards.
     fn publish(&self, published: Published);
-    /// Applies the logins and token invalidations of published entries. Called before the responses that depend on them.
+    /// Applies the logins and token invalidations of published entries. Called before the responses
+    /// that depend on them.
     fn update_tokens(&self, changes: Vec<auth::TokenChange>);
     /// Whether a watcher may still need changes before `revision`.
     fn has_watchers_before(&self, revision: Revision) -> bool;
@@ -257,31 +283,32 @@ pub trait World: 'static {
     fn end_snapshot(&self, outcome: Result<(), String>);
     /// Sends a request to a member. [`PeerEvent::Response`] follows.
     fn request(&self, to: MemberId, id: RequestId, request: PeerRequest);
-    /// Responds to a request of a peer.
     fn respond_to_peer(&self, ticket: Ticket, response: PeerResponse);
-    /// The connection to `member`, if there is one.
     fn connection(&self, member: MemberId) -> Option<PeerConnection>;
-    /// Whether `member` has closed its connection, and has neither accepted nor made one since. [`PeerEvent::Unreachable`]
-    /// comes when that begins.
+    /// Whether `member` has closed its connection, and has neither accepted nor made one since.
+    /// [`PeerEvent::Unreachable`] comes when that begins.
     fn is_gone(&self, member: MemberId) -> bool;
-    /// Reports this member's condition to all peers, now and on later connections, unless they have it.
+    /// Reports this member's condition to all peers, now and on later connections, unless they have
+    /// it.
     fn report_condition(&self, condition: Condition);
-    /// The disk of `member`, if this member is that one or [has met it](crate::admission).
+    /// The directory id of `member`, if this member is that one or [has met it](crate::admission).
     fn disk_of(&self, member: MemberId) -> Option<DirectoryId>;
     /// The members have changed: connects to new ones, and disconnects from removed ones.
     fn update_connections(&self, members: &Members, leads: bool);
     /// Refuses connections to members that do not understand this version.
     fn require_version(&self, version: Version);
 
-    /// Whether the owner's steps of the startup are complete in `view`, such as publishing the member's URLs.
+    /// Whether the owner's steps of the startup are complete in `view`, such as publishing the
+    /// member's URLs.
     fn is_prepared(&self, _view: &View) -> bool {
         true
     }
-    /// Whether the recent handshakes with `member` have failed because the cards disagree.
+    /// Whether recent handshakes with `member` have failed because of an identity mismatch.
     fn has_conflict_with(&self, _member: MemberId) -> bool {
         false
     }
-    /// The verdict in this member's [`Encounters`](crate::admission::Encounters). Each pass begins by asking for it.
+    /// The verdict in this member's [`Encounters`](crate::admission::Encounters). Each pass begins
+    /// by asking for it.
     fn supersession(&self) -> Option<Supersession> {
         None
     }
@@ -289,8 +316,8 @@ pub trait World: 'static {
     fn measure(&self, measurement: Measurement<'_>);
 }
 
-/// The connection to `member`, if that peer has responded to a ping within three quarters of an election timeout. At least
-/// three pings are sent in that time.
+/// The connection to `member`, if that peer has responded to a ping within three quarters of an
+/// election timeout. At least three pings are sent in that time.
 pub(super) fn responsive_connection(
     world: &impl World,
     settings: &MemberSettings,

@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Instant;
 
-/// Number of recent log writes whose times are kept: more than can be in flight while an entry waits to become durable.
+/// Number of recent log writes whose times are kept: more than can be in flight while an entry
+/// waits to become durable.
 const WRITES_KEPT: usize = 16;
 
 /// The begin and the end of each recent log write.
@@ -14,7 +15,6 @@ pub(super) struct WriteTimes {
 }
 
 impl WriteTimes {
-    /// Records when a log write began and ended, for the latency breakdown of entries. Only the newest writes are kept.
     pub(super) fn record(&mut self, write: Range<Instant>) {
         if self.recent.len() == WRITES_KEPT {
             self.recent.pop_front();
@@ -22,7 +22,6 @@ impl WriteTimes {
         self.recent.push_back(write);
     }
 
-    /// The end time of the first recent log write that began at `since` or later. `None` if no such write has ended.
     pub(super) fn end_of_first_write_since(&self, since: Instant) -> Option<Instant> {
         self.recent.iter().find(|write| write.start >= since).map(|write| write.end)
     }

@@ -11,20 +11,17 @@ use urd_base::url::join_host_port;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     pub id: MemberId,
-    /// The addresses at which the member listens for peers.
     pub addresses: Vec<PeerAddress>,
 }
 
 /// An address at which a member accepts connections of other members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerAddress {
-    /// The TCP host and port, or the unix socket, at which the peer listens.
     pub endpoint: PeerEndpoint,
     /// Whether connections use TLS, as in `https` and `unixs` URLs.
     pub is_encrypted: bool,
 }
 
-/// A TCP port or a unix socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerEndpoint {
     Tcp {
@@ -42,7 +39,8 @@ impl PeerAddress {
         matches!(&self.endpoint, PeerEndpoint::Tcp { host, .. } if host.parse::<IpAddr>().is_err())
     }
 
-    /// The host name that the member's certificate must have. For a unix socket it is the file's name, as in etcd.
+    /// The host name that the member's certificate must have. For a unix socket it is the file's
+    /// name, as in etcd.
     pub(super) fn server_name(&self) -> &str {
         match &self.endpoint {
             PeerEndpoint::Tcp { host, .. } => host.trim_end_matches('.'),

@@ -12,7 +12,8 @@ use super::shared::TransportState;
 impl TransportState {
     /// The process that responds as `member` at one of `addresses`.
     ///
-    /// This member asks as a non-member, because the admission of a member would make the other side ask in return.
+    /// This member asks as a non-member, because the admission of a member would make the other
+    /// side ask in return.
     pub(super) async fn process_at(
         &self,
         member: MemberId,
@@ -27,8 +28,8 @@ impl TransportState {
         Some(self.process_at(self.options.member, addresses).await.ok()? == self.process)
     }
 
-    /// Shows this process's card to any other one at its recorded address, for that one's [floor](super::vote_floor). Ends when
-    /// this process responds there itself.
+    /// Sends this process's identity to any other process at its recorded address, for that one's
+    /// [vote floor](super::vote_floor). Ends when this process responds there itself.
     pub(super) async fn introduce_to_original(&self) {
         let hello = self.hello(self.options.member, ConnectionPurpose::Request);
         let greeting = Greeting { hello, introduction: &|| self.introduction() };

@@ -17,13 +17,14 @@ use super::frame::{self, ConnectionPurpose, Hello, PeerFrameKind};
 use super::occupant::ProcessId;
 use super::remote::{RemotePeer, RemotePeers, Standing};
 
-/// Most connections that are accepted at a time from processes that are not members.
 const NON_MEMBER_CONNECTIONS_MAX: usize = 64;
-/// Most peers at a time that are not in this member's list.
+/// Limits the peers that are not in this member's list.
 const UNLISTED_PEERS_MAX: usize = 32;
-/// How long a new process waits while this member asks who is at the recorded address. Earlier releases give up after 3 s.
+/// How long a new process waits while this member asks who is at the recorded address. Earlier
+/// releases give up after 3 s.
 const ADDRESS_CHECK_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The most time that slow name lookups add to this. It spans a resolver's usual 5 s for a dead name server.
+/// The most time that slow name lookups add to this. It spans a resolver's usual 5 s for a dead
+/// name server.
 const ADDRESS_LOOKUP_MAX: Duration = Duration::from_secs(7);
 
 const _: () = assert!(HandshakeIdentity::BYTES_MAX <= limits::UNKNOWN_PEER_REQUEST_BYTES_MAX);
@@ -38,7 +39,8 @@ pub(super) enum Caller {
 }
 
 impl RemotePeers {
-    /// Decides whether to accept a connection. Two members first exchange cards, and the disk of an accepted member is recorded.
+    /// Decides whether to accept a connection. Two members first exchange identities, and an
+    /// accepted member's directory id is recorded.
     pub(super) async fn admit(
         self: &Rc<Self>,
         hello: &Hello,
@@ -54,7 +56,7 @@ impl RemotePeers {
         if handshake_identity.is_none() {
             self.check_hello(hello)?;
         }
-        // A clone is refused before its card counts, so that it leaves no trace.
+        // A clone is refused before its identity is judged, so that it leaves no trace.
         let mut is_at_recorded_address = false;
         if hello.from == self.shared.options.member {
             // A wrong peer URL, such as one with `localhost`, may have led this member to itself.
@@ -72,8 +74,9 @@ impl RemotePeers {
         }
         let handshake_identity = handshake_identity.unwrap_or_default();
         let comparison = self.shared.compare_identity(hello.from, &handshake_identity);
-        // Check the membership only if the raft logs agree, as they do if just one of the two has a new disk. A member with
-        // another log must not be refused as removed: it would stop, and its data would seem worthless.
+        // Check the membership only if the raft logs agree, as they do if just one of the two has a
+        // new disk. A member with another log must not be refused as removed: it would stop, and
+        // its data would seem worthless.
         if matches!(comparison, Ok(()) | Err(IdentityMismatch::Disk { .. })) {
             self.check_hello(hello)?;
             if self.get(hello.from).is_none() && !self.may_have_missed(hello, &handshake_identity) {
@@ -81,7 +84,8 @@ impl RemotePeers {
                 return Err((RefusalReason::Unknown, text));
             }
         }
-        // Refuse only this connection: in an earlier release, the process may be a second one with the member's id.
+        // Refuse only this connection: in an earlier release, the process may be a second one with
+        // the member's id.
         comparison.map_err(|mismatch| {
             (RefusalReason::History, self.shared.report_mismatch(hello.from, mismatch))
         })?;
@@ -96,7 +100,8 @@ impl RemotePeers {
         Ok(Caller::Member(peer, process))
     }
 
-    /// Sends this member's card, and reads the process id and the card of the dialling member, as far as its release has them.
+    /// Sends this member's identity, and reads the dialling member's process id and identity, if
+    /// its release sends them.
     async fn exchange_identities(
         &self,
         hello: &Hello,
@@ -124,7 +129,6 @@ impl RemotePeers {
         }
     }
 
-    /// Whether both this member and the sender of `hello` understand `feature`.
     pub(super) fn shares_feature(&self, hello: &Hello, feature: Feature) -> bool {
         let common_version =
             self.shared.options.supported_versions.common(hello.supported_versions);
@@ -143,7 +147,8 @@ impl RemotePeers {
         if let Some(at_address) = at_address {
             peer.found_at_recorded_address(at_address);
         } else if peer.is_connected() && !peer.occupant.borrow().is(process) {
-            // The connections of a machine that has lost power stay open, so only a pong proves that the occupant runs.
+            // The connections of a machine that has lost power stay open, so only a pong proves
+            // that the occupant runs.
             self.shared.host.sleep_until(claimed_at + ADDRESS_CHECK_TIMEOUT).await;
         }
         let has_sent_pong = peer.is_connected() && peer.liveness.last_pong.get() > Some(claimed_at);
@@ -153,7 +158,8 @@ impl RemotePeers {
         counts
     }
 
-    /// The refusal of a second process with the id `member`. Only the applied index of its card counts, as a floor for votes.
+    /// Refuses a second process with the id `member`. Only its applied index counts, for the vote
+    /// floor.
     fn refuse_clone(
         &self,
         member: MemberId,
@@ -173,9 +179,9 @@ impl RemotePeers {
         (RefusalReason::Duplicate, text)
     }
 
-    /// Waits for [`ADDRESS_CHECK_TIMEOUT`], plus the time that a lookup of the peer's names takes. Otherwise a slow resolver
-    /// would make the real member seem gone, and let a clone in. If the caller gives up meanwhile, its next attempt finds the
-    /// verdict.
+    /// Waits for [`ADDRESS_CHECK_TIMEOUT`], plus the time that a lookup of the peer's names takes.
+    /// Otherwise a slow resolver would make the real member seem gone, and let a clone in. If the
+    /// caller gives up meanwhile, its next attempt finds the verdict.
     async fn address_check_expired(&self, peer: &RemotePeer) {
         self.shared.host.sleep(ADDRESS_CHECK_TIMEOUT).await;
         let addresses = peer.addresses.borrow().clone();
@@ -189,8 +195,9 @@ impl RemotePeers {
         self.shared.host.within(ADDRESS_LOOKUP_MAX, lookups).await;
     }
 
-    /// Whether the unknown sender of `hello` may have been added by an entry that this member lacks. The sender may then need
-    /// this member's vote, or be its leader. With a listed leader there is no such need: that leader will send the entry.
+    /// Whether the unknown sender of `hello` may have been added by an entry that this member
+    /// lacks. The sender may then need this member's vote, or be its leader. With a listed leader
+    /// there is no such need: that leader will send the entry.
     fn may_have_missed(&self, hello: &Hello, handshake_identity: &HandshakeIdentity) -> bool {
         let own_id = self.shared.options.member;
         let is_listed = |id| id == own_id || self.get(id).is_some_and(|peer| peer.is_listed());
@@ -204,8 +211,8 @@ impl RemotePeers {
             && unlisted_peers < UNLISTED_PEERS_MAX
     }
 
-    /// Refuses all connections while this member stops, and members of other clusters. Member id 0 means a process that is not a
-    /// member yet, and cluster id 0 one that would join any cluster.
+    /// Refuses all connections while this member stops, and members of other clusters. Member id 0
+    /// means a process that is not a member yet, and cluster id 0 one that would join any cluster.
     fn check_cluster(&self, hello: &Hello) -> Result<(), Refused> {
         if self.shared.is_stopping.get() {
             return Err((RefusalReason::Stopping, "this member is stopping".to_owned()));
@@ -218,17 +225,20 @@ impl RemotePeers {
             return Err((RefusalReason::Cluster, text));
         }
         if hello.is_from_member() && self.shared.options.member == MemberId(0) {
-            // With the reason `Stopping`, neither side logs a warning, and the member dials again later.
+            // With the reason `Stopping`, neither side logs a warning, and the member dials again
+            // later.
             return Err((RefusalReason::Stopping, "this process is not a member yet".to_owned()));
         }
         Ok(())
     }
 
-    /// Checks the ids and the versions of a process of this cluster, or of one that is not a member.
+    /// Checks the ids and the versions of a process of this cluster, or of one that is not a
+    /// member.
     fn check_hello(&self, hello: &Hello) -> Result<(), Refused> {
         let own_id = self.shared.options.member;
-        // Check the sender's removal before the addressee's id (`hello.to`). A removed member must learn of its removal even if
-        // it meant to reach a former member that had this member's URL.
+        // Check the sender's removal before the addressee's id (`hello.to`). A removed member must
+        // learn of its removal even if it meant to reach a former member that had this member's
+        // URL.
         if hello.is_from_member() && self.shared.handler.was_removed(hello.from) {
             let text = format!("member {} was removed from the cluster", hello.from);
             return Err((RefusalReason::Removed, text));
@@ -239,8 +249,9 @@ impl RemotePeers {
         // The addressee 0 means whichever member listens at this address.
         if hello.to != MemberId(0) && hello.to != own_id {
             let text = format!("this is member {own_id}, not {}", hello.to);
-            // Keep etcd's wording: container entrypoint scripts delete the member's data when they find this text in its log. As
-            // in etcd, it is logged only if the sender is a known member.
+            // Keep etcd's wording: container entrypoint scripts delete the member's data when they
+            // find this text in its log. As in etcd, it is logged only if the sender is a known
+            // member.
             const ID_MISMATCH: &str = "ignored streaming request; ID mismatch";
             if self.get(hello.from).is_some() && self.shared.should_log(ID_MISMATCH) {
                 tracing::warn!("remote-peer-id" = %hello.from, "{ID_MISMATCH}: {text}");
@@ -252,7 +263,6 @@ impl RemotePeers {
                 let text = "only members may open this kind of connection".to_owned();
                 return Err((RefusalReason::NotAllowed, text));
             }
-            // Each open connection of a non-member holds a clone of this `Rc`.
             if Rc::strong_count(&self.shared.non_member_connections) > NON_MEMBER_CONNECTIONS_MAX {
                 let text = "too many connections of processes that are not members".to_owned();
                 return Err((RefusalReason::Busy, text));

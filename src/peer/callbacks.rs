@@ -1,7 +1,8 @@
 //! Connections to a peer that this member cannot dial, but that can dial this member.
 //!
-//! This member asks for a *callback* on a connection that the peer has made. The peer opens a new connection, and after its
-//! handshake the two swap roles. From then on, the stream is used exactly as if this member had dialled it.
+//! This member asks for a *callback* on a connection that the peer has made. The peer opens a new
+//! connection, and after its handshake the two swap roles. From then on, the stream is used exactly
+//! as if this member had dialled it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -53,7 +54,8 @@ impl Callbacks {
         }
     }
 
-    /// Asks for a callback, and waits for it. Returns `None` if the connection ends on which this member has asked.
+    /// Asks for a callback, and waits for it. Returns `None` if the connection ends on which this
+    /// member has asked.
     pub(super) async fn request(&self) -> Option<FrameStream> {
         let channel = self.channels.borrow().last().cloned()?;
         let (waiter, stream) = oneshot::channel();

@@ -1,6 +1,7 @@
 //! A connection that carries frames, as a half to read and a half to write.
 //!
-//! Timeouts measure the time without progress. A large frame may take any time on a narrow link, as long as its bytes flow.
+//! Timeouts measure the time without progress. A large frame may take any time on a narrow link, as
+//! long as its bytes flow.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -24,7 +25,8 @@ const RECEIPT_INTERVAL: Duration = Duration::from_millis(500);
 const RECEIVE_BUFFER_BYTES: usize = 64 * 1024;
 
 thread_local! {
-    /// The buffer for reads from sockets. Connections share it, so that an idle one costs little memory.
+    /// The buffer for reads from sockets. Connections share it, so that an idle one costs little
+    /// memory.
     static RECEIVE_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; RECEIVE_BUFFER_BYTES]);
 }
 
@@ -52,7 +54,6 @@ pub(super) enum BrokenConnection {
 }
 
 impl BrokenConnection {
-    /// The error for a frame that the peer protocol does not allow in the connection's current state.
     pub(super) fn unexpected_frame() -> Self {
         MalformedFrame::Body("an unexpected frame").into()
     }
@@ -67,7 +68,7 @@ struct SharedStream {
 pub(super) struct PeerFrameReader {
     shared: Rc<SharedStream>,
     deframer: PeerDeframer,
-    /// Most bytes that the body of the next frame may have.
+    /// The limit for the next frame.
     pub(super) body_bytes_max: usize,
     /// When the last ping arrived, or the last receipt was due.
     confirmed_at: Instant,
@@ -79,7 +80,6 @@ pub(super) struct PeerFrameWriter {
 
 pub(super) type FrameStream = (PeerFrameReader, PeerFrameWriter);
 
-/// Splits a connection into a reader and a writer of frames. The reader refuses a body of more than `body_bytes_max`.
 pub(super) fn split_stream(
     host: &Rc<dyn PeerHost>,
     stream: Box<dyn ByteStream>,
@@ -109,12 +109,10 @@ impl PeerFrameReader {
         if kind != PeerFrameKind::Hello {
             return Ok(None);
         }
-        // The sender's highest protocol version is in two bytes of the frame's head, which the deframer has kept.
         Ok(Some(Hello::decode(self.deframer.highest_version_bytes(), &body)?))
     }
 
-    /// Waits for the next frame, and returns its kind and body. Fails if no byte arrives for `silence_max`, at EOF, or if the
-    /// frame is too long or damaged.
+    /// Waits for the next frame. Fails if no byte arrives for `silence_max`.
     pub(super) async fn read_frame(
         &mut self,
         silence_max: Duration,
@@ -127,8 +125,9 @@ impl PeerFrameReader {
         }
     }
 
-    /// Like `read_frame`, but returns `None` when the caller should send a *receipt*, which is an empty PONG. The sender cannot
-    /// see through socket buffers and proxies, and would otherwise take a slow connection for a dead one.
+    /// Like `read_frame`, but returns `None` when the caller should send a *receipt*, which is an
+    /// empty PONG. The sender cannot see through socket buffers and proxies, and would otherwise
+    /// take a slow connection for a dead one.
     pub(super) async fn read_frame_or_owe_receipt(
         &mut self,
         silence_max: Duration,
@@ -149,7 +148,8 @@ impl PeerFrameReader {
         }
     }
 
-    /// The next frame of a handshake. It must be complete within `timeout`, so that no client can drag it out.
+    /// The next frame of a handshake. It must be complete within `timeout`, so that no client can
+    /// drag it out.
     pub(super) async fn read_frame_within(
         &mut self,
         timeout: Duration,
@@ -159,8 +159,8 @@ impl PeerFrameReader {
         frame.ok_or(BrokenConnection::Silent(timeout))?
     }
 
-    /// Passes the received bytes to `parse` until it returns a value and the number of bytes that it has used. This reads what
-    /// precedes the frames.
+    /// Passes the received bytes to `parse` until it returns a value and the number of bytes that
+    /// it has used. This reads what precedes the frames.
     pub(super) async fn read_preamble<T>(
         &mut self,
         timeout: Duration,
@@ -230,7 +230,8 @@ impl PeerFrameWriter {
                 });
                 let written = written.await?;
                 if written == unwritten.len() {
-                    // Flush, since TLS may still buffer encrypted bytes. On a plain connection the flush does nothing.
+                    // Flush, since TLS may still buffer encrypted bytes. On a plain connection the
+                    // flush does nothing.
                     poll_fn(|context| {
                         Pin::new(&mut *self.shared.stream.borrow_mut()).poll_flush(context)
                     })
@@ -247,7 +248,8 @@ impl PeerFrameWriter {
         Ok(())
     }
 
-    /// Waits for one write. A full socket takes bytes only in large steps, so the peer's receipts count as progress, too.
+    /// Waits for one write. A full socket takes bytes only in large steps, so the peer's receipts
+    /// count as progress, too.
     async fn unless_stalled(
         &self,
         stall_max: Duration,
@@ -265,7 +267,8 @@ impl PeerFrameWriter {
         }
     }
 
-    /// Shuts down the write direction, if that is possible without waiting. The socket closes when reader and writer are dropped.
+    /// Shuts down the write direction, if that is possible without waiting. The socket closes when
+    /// reader and writer are dropped.
     pub(super) async fn close(&self) {
         let closed =
             poll_fn(|context| Pin::new(&mut *self.shared.stream.borrow_mut()).poll_close(context));

@@ -28,7 +28,8 @@ pub(super) struct Dialler<'a> {
     pub(super) host: &'a Rc<dyn PeerHost>,
     /// Needed for addresses with TLS.
     pub(super) identity: Option<&'a TlsIdentity>,
-    /// The limit for a TCP connection to one address. Name lookups have only the resolver's own limit.
+    /// The limit for a TCP connection to one address. Name lookups have only the resolver's own
+    /// limit.
     pub(super) connect_timeout: Duration,
     /// The limit for each later step.
     pub(super) timeout: Duration,
@@ -37,8 +38,9 @@ pub(super) struct Dialler<'a> {
 impl Dialler<'_> {
     /// Connects to `address`, with TLS if the address requires it.
     ///
-    /// The first release accepted `https://` in peer URLs, but did not encrypt. So that such a cluster can be upgraded, a member
-    /// without any certificate file for peers connects without TLS if the peer does not support TLS.
+    /// The first release accepted `https://` in peer URLs, but did not encrypt. So that such a
+    /// cluster can be upgraded, a member without any certificate file for peers connects without
+    /// TLS if the peer does not support TLS.
     pub(super) async fn connect(self, address: &PeerAddress) -> io::Result<DialledStream> {
         let stream = self.connect_socket(address).await?;
         if !address.is_encrypted {
@@ -60,8 +62,8 @@ impl Dialler<'_> {
         }
     }
 
-    /// Connects directly, or else through the forward proxy. Machines often have a proxy for other purposes, so the direct
-    /// route comes first.
+    /// Connects directly, or else through the forward proxy. Machines often have a proxy for other
+    /// purposes, so the direct route comes first.
     async fn connect_socket(self, address: &PeerAddress) -> io::Result<Box<dyn ByteStream>> {
         let (host, port) = match &address.endpoint {
             PeerEndpoint::Unix(path) => return self.host.connect_unix(path),
@@ -109,7 +111,8 @@ impl Dialler<'_> {
         })
     }
 
-    /// Does the client's TLS handshake. A member chooses the peer protocol by ALPN, and a proxy chooses HTTP or nothing.
+    /// Does the client's TLS handshake. A member chooses the peer protocol by ALPN, and a proxy
+    /// chooses HTTP or nothing.
     async fn start_tls(
         self,
         stream: Box<dyn ByteStream>,
@@ -126,8 +129,8 @@ impl Dialler<'_> {
         encrypted.ok_or_else(|| timed_out("the TLS handshake took too long"))?
     }
 
-    /// Returns the first of `attempts` that succeeds, or else all errors. The next attempt starts when one fails, or after
-    /// [`HEAD_START`], so an address that drops packets costs little time.
+    /// Returns the first of `attempts` that succeeds, or else all errors. The next attempt starts
+    /// when one fails, or after [`HEAD_START`], so an address that drops packets costs little time.
     pub(super) async fn first_success<T, E>(
         self,
         attempts: impl Iterator<Item = impl Future<Output = Result<T, E>>>,
@@ -151,7 +154,8 @@ impl Dialler<'_> {
     }
 }
 
-/// Returns the status of the proxy's response. No byte of the member can follow it, because the dialling side sends first.
+/// Returns the status of the proxy's response. No byte of the member can follow it, because the
+/// dialling side sends first.
 async fn request_tunnel(stream: &mut impl ByteStream, tunnel: &Tunnel) -> io::Result<u16> {
     stream.write_all(&tunnel.request).await?;
     let mut head = Vec::new();
@@ -171,7 +175,8 @@ fn timed_out(text: &str) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, text)
 }
 
-/// Whether a TLS handshake failed because the peer does not support TLS: it has sent other bytes, or closed the connection.
+/// Whether a TLS handshake failed because the peer does not support TLS: it has sent other bytes,
+/// or closed the connection.
 fn is_without_tls(error: &io::Error) -> bool {
     match tls::TlsFailure::of(error) {
         Some(tls::TlsFailure(cause)) => matches!(cause, rustls::Error::InvalidMessage(_)),
@@ -181,7 +186,8 @@ fn is_without_tls(error: &io::Error) -> bool {
     }
 }
 
-/// Completes the TLS handshake of a member or an HTTP client on a peer address. The caller limits the time.
+/// Completes the TLS handshake of a member or an HTTP client on a peer address. The caller limits
+/// the time.
 ///
 /// # Errors
 /// The client does not support TLS, has no valid certificate, or has closed the connection.

@@ -8,20 +8,22 @@ use urd_base::ids::MemberId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum RefusalReason {
-    /// The two members' binaries support no common version, or the connecting binary is too old for the cluster version.
+    /// The two members' binaries support no common version, or the connecting binary is too old for
+    /// the cluster version.
     Version = 0,
     /// The refused member is of another cluster.
     Cluster = 1,
     /// The connection was meant for another member.
     WrongMember = 2,
-    /// The connecting member is not in the cluster, or the refusing member has not applied its addition yet.
+    /// The connecting member is not in the cluster, or the refusing member has not applied its
+    /// addition yet.
     Unknown = 3,
     /// The connecting member was removed from the cluster.
     Removed = 4,
-    /// A non-member has opened a kind of connection that only members may open, or the peer's certificate is not accepted.
+    /// A non-member has opened a kind of connection that only members may open, or the peer's
+    /// certificate is not accepted.
     NotAllowed = 5,
     Busy = 6,
-    /// The member that refuses the connection is shutting down.
     Stopping = 7,
     /// The first frame of the refused connection was damaged or invalid.
     Malformed = 8,
@@ -29,12 +31,14 @@ pub enum RefusalReason {
     History = 9,
     /// Another process counts as the connecting member.
     Duplicate = 10,
-    /// The peer refused the connection for a reason that only a later release knows. `PeerRefusal::text` explains it.
+    /// The peer refused the connection for a reason that only a later release knows.
+    /// `PeerRefusal::text` explains it.
     Other = 255,
 }
 
 impl RefusalReason {
-    /// Whether the refusal may come from another process that has the member's address, or concern only that address.
+    /// Whether the refusal may come from another process that has the member's address, or concern
+    /// only that address.
     pub(super) fn depends_on_route(self) -> bool {
         matches!(self, Self::Cluster | Self::WrongMember | Self::NotAllowed | Self::Stopping)
     }
@@ -46,9 +50,7 @@ pub struct PeerRefusal {
     /// The id of the member that the refused connection was meant for; 0 for any member.
     pub peer: MemberId,
     pub address: String,
-    /// Why the peer refused the connection, in a form that code can match.
     pub reason: RefusalReason,
-    /// The peer's explanation of why it refused the connection, for logs and error messages.
     pub text: String,
 }
 

@@ -13,10 +13,9 @@ use super::occupant::ProcessId;
 
 /// Bytes before a frame's body: length, kind, checksum.
 pub(super) const HEAD_BYTES: usize = 12;
-/// Bytes in the body of a ping or pong.
 pub(super) const PING_BYTES: usize = 8;
-/// Offset of the sender's highest protocol version in the head of a HELLO frame. The frame's checksum does not cover this byte,
-/// so the next byte repeats it with inverted bits as a check.
+/// Offset of the sender's highest protocol version in the head of a HELLO frame. The frame's
+/// checksum does not cover this byte, so the next byte repeats it with inverted bits as a check.
 const HIGHEST_VERSION_OFFSET: usize = 5;
 const MAGIC: [u8; 8] = *b"urd-peer";
 
@@ -64,7 +63,7 @@ fn checksum(kind: u8, body: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Appends a frame of the peer protocol to `out`: a head with length, kind and checksum, and the body that `fill` writes.
+/// Appends a frame whose body `fill` writes.
 pub(super) fn put(out: &mut Vec<u8>, kind: PeerFrameKind, fill: impl FnOnce(&mut Vec<u8>)) {
     let frame_start = out.len();
     out.resize(frame_start + HEAD_BYTES, 0);
@@ -89,12 +88,13 @@ pub(super) enum ConnectionPurpose {
     Callback = 5,
 }
 
-/// Appends a HELLO, the first frame of a connection. Its body has the sender's lowest protocol version.
+/// Appends a HELLO, the first frame of a connection. Its body has the sender's lowest protocol
+/// version.
 pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello) {
     let frame_start = out.len();
     put(out, PeerFrameKind::Hello, |out| hello.encode(out));
-    // The highest version goes into spare bytes of the head, because the first release refuses a longer body. The checksum does
-    // not cover them, so the second byte is the inverted first one.
+    // The highest version goes into spare bytes of the head, because the first release refuses a
+    // longer body.
     let Version(highest) = hello.supported_versions.highest;
     out[frame_start + HIGHEST_VERSION_OFFSET..][..2].copy_from_slice(&[highest, !highest]);
 }
@@ -112,7 +112,8 @@ pub(super) struct Hello {
     pub(super) purpose: ConnectionPurpose,
 }
 
-/// Size of a HELLO frame's body. It cannot grow while peers may run the first protocol version, which refuses longer bodies.
+/// Size of a HELLO frame's body. It cannot grow while peers may run the first protocol version,
+/// which refuses longer bodies.
 pub(super) const HELLO_BYTES: usize = 40;
 
 impl Hello {
@@ -121,7 +122,6 @@ impl Hello {
         self.from != MemberId(0)
     }
 
-    /// Appends the body of a HELLO frame. It has only the lowest protocol version: `put_hello` puts the highest into the head.
     fn encode(&self, out: &mut Vec<u8>) {
         out.put_slice(&MAGIC);
         out.put_u32_le(self.supported_versions.lowest.0.into());
@@ -131,8 +131,9 @@ impl Hello {
         out.put_u64_le(self.to.0);
     }
 
-    /// Decodes a HELLO frame's body, which has the sender's lowest protocol version. `highest_version_bytes` are from the frame's
-    /// head: the highest version and a check byte, or zeros if the sender supports only one version.
+    /// Decodes a HELLO frame's body, which has the sender's lowest protocol version.
+    /// `highest_version_bytes` are from the frame's head: the highest version and a check byte, or
+    /// zeros if the sender supports only one version.
     pub(super) fn decode(
         highest_version_bytes: [u8; 2],
         mut body: &[u8],
@@ -159,7 +160,8 @@ impl Hello {
 
 /// The status byte of an OUTCOME or a RESPONSE without an error.
 pub(super) const SUCCEEDED: u8 = 0;
-/// The status byte that is sent before an error text. A receiver takes all but [`SUCCEEDED`] for an error.
+/// The status byte that is sent before an error text. A receiver takes all but [`SUCCEEDED`] for an
+/// error.
 pub(super) const FAILED: u8 = 1;
 
 /// The body of an OUTCOME frame, which ends a snapshot transfer.
@@ -191,8 +193,8 @@ impl Welcome {
         body
     }
 
-    /// An empty body means only the first version, and a missing priority is the default. Extra bytes are ignored, so that later
-    /// releases can add fields.
+    /// An empty body means only the first version, and a missing priority is the default. Extra
+    /// bytes are ignored, so that later releases can add fields.
     pub(super) fn decode(mut body: &[u8]) -> Result<Self, MalformedFrame> {
         let supported_versions = match body {
             [] => VersionRange { lowest: version::FIRST, highest: version::FIRST },
@@ -209,8 +211,6 @@ impl Welcome {
     }
 }
 
-/// Reads the body of a CARD frame, in which a member shows the id of its raft log, and the id of each member's disk as it knows
-/// them.
 pub(super) fn decode_identity(body: &[u8]) -> Result<HandshakeIdentity, MalformedFrame> {
     HandshakeIdentity::decode(body)
         .ok_or(MalformedFrame::Body("a card that is cut short or invalid"))
@@ -221,17 +221,15 @@ pub(super) fn decode_process(mut body: &[u8]) -> Result<ProcessId, MalformedFram
     id.map_err(|_| MalformedFrame::Body("a process id that is cut short"))
 }
 
-/// Reads the body of a CONDITION frame, in which a member reports its health.
 pub(super) fn decode_condition(body: &[u8]) -> Result<Condition, MalformedFrame> {
     Condition::decode(body).ok_or(MalformedFrame::Body("a condition that is cut short"))
 }
 
-/// The body of a REFUSAL frame, which rejects a peer's connection: the code of `reason`, and `text`.
 pub(super) fn encode_refusal(reason: RefusalReason, text: &str) -> Vec<u8> {
     [&[reason as u8], text.as_bytes()].concat()
 }
 
-/// Reads from a REFUSAL frame why a peer rejected the connection. A reason that a later version has added becomes `Other`.
+/// A reason that a later version has added becomes `Other`.
 pub(super) fn decode_refusal(body: &[u8]) -> Result<(RefusalReason, String), MalformedFrame> {
     let malformed = MalformedFrame::Body("a refusal without a reason");
     let (number, text) = body.split_first().ok_or(malformed)?;
@@ -239,7 +237,8 @@ pub(super) fn decode_refusal(body: &[u8]) -> Result<(RefusalReason, String), Mal
     Ok((reason, String::from_utf8_lossy(text).into_owned()))
 }
 
-/// A request to a peer or its response, matched by `number`. In a response, `kind` is [`SUCCEEDED`] or [`FAILED`].
+/// A request to a peer or its response, matched by `number`. In a response, `kind` is [`SUCCEEDED`]
+/// or [`FAILED`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RequestOrResponse {
     pub(super) number: u64,
@@ -248,7 +247,7 @@ pub(super) struct RequestOrResponse {
 }
 
 impl RequestOrResponse {
-    /// Bytes before the body of a peer request or its response: the number that pairs the two, and one byte for `kind`.
+    /// The size of `number` and `kind`.
     pub(super) const HEAD_BYTES: usize = 9;
 
     /// The body of a successful response, or else the peer's error text.
@@ -259,14 +258,12 @@ impl RequestOrResponse {
         }
     }
 
-    /// Appends the body of a REQUEST or RESPONSE frame. `number` pairs a response with its request.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.number);
         out.put_u8(self.kind);
         out.put_slice(&self.body);
     }
 
-    /// Reads the body of a REQUEST or RESPONSE frame. `number` pairs a response with its request.
     pub(super) fn decode(mut body: Bytes) -> Result<Self, MalformedFrame> {
         if body.len() < Self::HEAD_BYTES {
             return Err(MalformedFrame::Body("a request or a response without a number"));
@@ -279,8 +276,8 @@ impl RequestOrResponse {
 #[derive(Debug, Default)]
 pub(super) struct PeerDeframer {
     received: BytesMut,
-    /// The peer's highest protocol version and a check byte, if the last frame was a HELLO. Zeros after any other frame, and if
-    /// the peer runs the first release.
+    /// The peer's highest protocol version and a check byte, if the last frame was a HELLO. Zeros
+    /// after any other frame, and if the peer runs the first release.
     highest_version_bytes: [u8; 2],
 }
 
@@ -298,20 +295,21 @@ impl PeerDeframer {
         self.received.advance(bytes);
     }
 
-    /// The bytes that the next frame lacks, after [`PeerDeframer::next_frame`] has returned `None`. `None` until its head has
-    /// arrived. Read no more than these: the frame would else move to a buffer of twice the size, which its entries then keep.
+    /// The bytes that the next frame lacks, after [`PeerDeframer::next_frame`] has returned `None`.
+    /// `None` until its head has arrived. Read no more than these: the frame would else move to a
+    /// buffer of twice the size, which its entries then keep.
     pub(super) fn missing_bytes(&self) -> Option<usize> {
         let length = self.received.get(..HEAD_BYTES)?.get_u32_le() as usize;
         Some(HEAD_BYTES + length - self.received.len())
     }
 
-    /// The peer's highest protocol version and its inverse as a check byte, from a HELLO frame's head, for [`Hello::decode`].
     pub(super) fn highest_version_bytes(&self) -> [u8; 2] {
         self.highest_version_bytes
     }
 
-    /// The next frame's kind and body (not copied), or `None` until it is complete. A body of over `body_bytes_max` is an error.
-    /// Frames of unknown kinds are skipped: a peer of a later version may send them.
+    /// The next frame's kind and body (not copied), or `None` until it is complete. A body of over
+    /// `body_bytes_max` is an error. Frames of unknown kinds are skipped: a peer of a later version
+    /// may send them.
     pub(super) fn next_frame(
         &mut self,
         body_bytes_max: usize,
@@ -320,7 +318,7 @@ impl PeerDeframer {
             let Some(mut head) = self.received.get(..HEAD_BYTES) else { return Ok(None) };
             let length = head.get_u32_le() as usize;
             let kind = head.get_u8();
-            // Only a HELLO uses these two bytes, for the sender's highest protocol version. The byte after them is unused.
+            // Only a HELLO uses these two bytes. The byte after them is unused.
             let highest_version_bytes = [head.get_u8(), head.get_u8()];
             head.advance(1);
             let crc = head.get_u32_le();
@@ -335,7 +333,8 @@ impl PeerDeframer {
             }
             let frame_bytes = HEAD_BYTES + length;
             if self.received.capacity() < frame_bytes {
-                // `reserve` could double the old buffer. `with_capacity` would set a minimum size for all later buffers.
+                // `reserve` could double the old buffer. `with_capacity` would set a minimum size
+                // for all later buffers.
                 let begun = std::mem::take(&mut self.received);
                 self.received.reserve(frame_bytes);
                 self.received.extend_from_slice(&begun);
@@ -432,7 +431,8 @@ mod tests {
         };
         let mut wire = Vec::new();
         put_hello(&mut wire, &hello);
-        // The first release refuses a longer body and any version but 2. It ignores three bytes of the head.
+        // The first release refuses a longer body and any version but 2. It ignores three bytes of
+        // the head.
         assert_eq!(wire.len(), HEAD_BYTES + 40);
         assert_eq!(wire[HEAD_BYTES..][8..12], [2, 0, 0, 0]);
         let mut deframer = PeerDeframer::default();
@@ -478,7 +478,8 @@ mod tests {
             damaged[bit / 8] ^= 1 << (bit % 8);
             let mut deframer = PeerDeframer::default();
             deframer.extend(&damaged);
-            // Bytes 5 to 7 are not covered by the checksum. With a greater length, the rest is still awaited.
+            // Bytes 5 to 7 are not covered by the checksum. With a greater length, the rest is
+            // still awaited.
             let is_ignored = matches!(bit / 8, 5..8);
             match deframer.next_frame(1 << 20) {
                 Ok(Some((kind, body))) => {

@@ -1,4 +1,4 @@
-//! The dialling side of a handshake: the HTTP upgrade, the HELLO, the cards and the verdict.
+//! The dialling side of a handshake: the HTTP upgrade, the HELLO, the identities and the verdict.
 
 use std::time::Duration;
 
@@ -55,7 +55,8 @@ impl From<ConnectionEnd> for RequestError {
 /// The listening side's part of a handshake.
 pub(super) struct HandshakeReply {
     pub(super) stream: FrameStream,
-    /// `None` if the peer runs an earlier release or has refused at once, or if the dialling side is not a member.
+    /// `None` if the peer runs an earlier release or has refused at once, or if the dialling side
+    /// is not a member.
     pub(super) handshake_identity: Option<HandshakeIdentity>,
     pub(super) verdict: Result<Welcome, PeerRefusal>,
 }
@@ -64,12 +65,13 @@ pub(super) struct HandshakeReply {
 #[derive(Clone, Copy)]
 pub(super) struct Greeting<'a> {
     pub(super) hello: Hello,
-    /// Encodes the frames with which a member responds to the other's card.
+    /// Encodes the frames with which a member responds to the other's identity.
     pub(super) introduction: &'a dyn Fn() -> Vec<u8>,
 }
 
 impl Greeting<'_> {
-    /// Does the handshake on a stream that is ready for frames. `address` only names the stream in a refusal.
+    /// Does the handshake on a stream that is ready for frames. `address` only names the stream in
+    /// a refusal.
     pub(super) async fn exchange(
         self,
         (mut reader, writer): FrameStream,
@@ -120,7 +122,8 @@ impl Dialler<'_> {
             other => other.ok(),
         };
         drop(stream);
-        // An earlier release responds with an error or closes the connection. It expects frames from the first byte.
+        // An earlier release responds with an error or closes the connection. It expects frames
+        // from the first byte.
         let (stream, _) = self.open(address).await.map_err(broken)?;
         exchange(stream).await.map_err(|error| match status {
             Some(status) => no_upgrade(status),
@@ -128,7 +131,8 @@ impl Dialler<'_> {
         })
     }
 
-    /// Connects to the first of `addresses` that accepts `hello`, as a process that is not a member.
+    /// Connects to the first of `addresses` that accepts `hello`, as a process that is not a
+    /// member.
     pub(super) async fn greet_as_non_member(
         self,
         addresses: &[PeerAddress],
@@ -141,7 +145,8 @@ impl Dialler<'_> {
         self.first_success(attempts).await.map_err(ConnectionEnd::of_all)
     }
 
-    /// Connects, and also returns whether the stream needs an upgrade. It does not if TLS has negotiated the peer protocol.
+    /// Connects, and also returns whether the stream needs an upgrade. It does not if TLS has
+    /// negotiated the peer protocol.
     async fn open(self, address: &PeerAddress) -> Result<(FrameStream, bool), BrokenConnection> {
         let stream = Box::new(self.connect(address).await?);
         let needs_upgrade = stream.protocol() != Some(PROTOCOL.as_bytes());

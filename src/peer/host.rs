@@ -1,4 +1,5 @@
-//! The clock, tasks and sockets of the transport. The server provides real ones, and the simulator its own.
+//! The clock, tasks and sockets of the transport. The server provides real ones, and the simulator
+//! its own.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -22,7 +23,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ByteStream for S {}
 pub trait PeerHost {
     fn now(&self) -> Instant;
 
-    /// When a periodic task should run next, at most `interval` from now. A host may align these times to save wake-ups.
+    /// When a periodic task should run next, at most `interval` from now. A host may align these
+    /// times to save wake-ups.
     fn next_tick(&self, interval: Duration) -> Instant {
         self.now() + interval
     }

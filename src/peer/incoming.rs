@@ -28,15 +28,15 @@ use super::shared::{ResponseFuture, TransportOptions};
 use super::snapshot_reader::accept::accept_snapshot;
 use super::upgrade::{self, Opening};
 
-/// Most bytes in the body of the first frame on a connection from a peer.
 const PEER_HELLO_BYTES_MAX: usize = 4 * 1024;
-/// Most bytes in a frame's body on a peer's control connection, which carries the raft messages without entries.
+/// Limits a frame's body on the control connection, which carries no entries.
 const PEER_CONTROL_BYTES_MAX: usize = 64 * 1024;
 
 const _: () = assert!(HandshakeIdentity::BYTES_MAX <= PEER_CONTROL_BYTES_MAX);
 
 impl RemotePeers {
-    /// Serves a connection from `address` to the peer port until it ends. If `refusal_text` is set, refuses the handshake.
+    /// Serves a connection from `address` to the peer port until it ends. If `refusal_text` is set,
+    /// refuses the handshake.
     pub(super) async fn serve(
         self: &Rc<Self>,
         stream: Box<dyn ByteStream>,
@@ -108,7 +108,6 @@ impl RemotePeers {
         }
     }
 
-    /// Welcomes a connection whose HELLO was accepted, and serves it by its purpose until it ends.
     async fn serve_admitted(
         &self,
         hello: &Hello,
@@ -128,7 +127,6 @@ impl RemotePeers {
                 ConnectionPurpose::Request,
                 "invariant: a process that is not a member is admitted only for requests"
             );
-            // The reference count of `non_member_connections` limits the connections of non-members. This clone counts this one.
             let _counted = Rc::clone(&self.shared.non_member_connections);
             let reading = self.serve_requests(None, &mut reader, &replies);
             return or(reading, replies.write_to(&writer, stall_max)).await;
@@ -192,8 +190,6 @@ impl RemotePeers {
         end
     }
 
-    /// Sends a REFUSAL frame, and closes the connection. Logs the refusal, unless this member is stopping or has logged it
-    /// lately.
     async fn refuse(&self, address: &str, writer: &PeerFrameWriter, (reason, text): Refused) {
         if reason != RefusalReason::Stopping && self.shared.should_log(&text) {
             tracing::warn!(address, ?reason, "refused a connection: {text}");
@@ -207,7 +203,8 @@ impl RemotePeers {
         writer.close().await;
     }
 
-    /// Passes the raft messages on a connection from `peer` to the handler, until the connection ends.
+    /// Passes the raft messages on a connection from `peer` to the handler, until the connection
+    /// ends.
     async fn receive_messages(
         &self,
         peer: &RemotePeer,
@@ -236,7 +233,7 @@ impl RemotePeers {
                         self.shared.handler.message(message);
                     }
                 }
-                // The peer's card has changed. It must still agree.
+                // The peer's identity has changed. It must still agree with ours.
                 PeerFrameKind::HandshakeIdentity => {
                     let handshake_identity = frame::decode_identity(&body)?;
                     let is_at_recorded_address = peer.occupant.borrow().is_at_recorded_address;
@@ -248,7 +245,6 @@ impl RemotePeers {
                         return Err(BrokenConnection::IdentityMismatch);
                     }
                 }
-                // The peer reports its health, such as a slow or full disk.
                 PeerFrameKind::Condition => {
                     peer.liveness.condition.set(Some(frame::decode_condition(&body)?))
                 }
@@ -258,8 +254,8 @@ impl RemotePeers {
         }
     }
 
-    /// Reads requests from a connection until it ends, and responds to them, not necessarily in their order. `peer` is `None` for
-    /// a process that is not a member.
+    /// Reads requests from a connection until it ends, and responds to them, not necessarily in
+    /// their order. `peer` is `None` for a process that is not a member.
     async fn serve_requests(
         &self,
         peer: Option<MemberId>,

@@ -12,11 +12,14 @@ pub(super) struct Liveness {
     pub(super) outgoing_since: Cell<Option<Instant>>,
     /// Since when there has been a control connection from the peer. `None` while there is none.
     incoming_since: Cell<Option<Instant>>,
-    /// The number of these connections. A new one may arrive before the end of the former is noticed.
+    /// The number of these connections. A new one may arrive before the end of the former is
+    /// noticed.
     incoming_connections: Cell<usize>,
-    /// The control connection to the peer has ended, none of its addresses has accepted another, and it has made none since.
+    /// The control connection to the peer has ended, none of its addresses has accepted another,
+    /// and it has made none since.
     pub(super) is_gone: Cell<bool>,
-    /// Notified when the peer connects, so that this member does not wait out its pause before it connects too.
+    /// Notified when the peer connects, so that this member does not wait out its pause before it
+    /// connects too.
     pub(super) peer_connected: Notify,
     /// The peer's last report on the current connection from it.
     pub(super) condition: Cell<Option<Condition>>,
@@ -26,12 +29,12 @@ pub(super) struct Liveness {
 }
 
 impl Liveness {
-    /// Since when there are control connections both to and from the peer. `None` while either is missing.
+    /// Since when there are control connections both to and from the peer. `None` while either is
+    /// missing.
     pub(super) fn connected_since(&self) -> Option<Instant> {
         Some(self.outgoing_since.get()?.max(self.incoming_since.get()?))
     }
 
-    /// Records that this member has made a control connection to the peer. The peer then no longer counts as gone.
     pub(super) fn record_outgoing_connection(&self, now: Instant) {
         let former = self.outgoing_since.replace(Some(now));
         debug_assert!(
@@ -41,12 +44,10 @@ impl Liveness {
         self.is_gone.set(false);
     }
 
-    /// Records that the peer has made a control connection.
     pub(super) fn record_incoming_connection(&self, now: Instant) {
         self.incoming_connections.update(|count| count + 1);
         self.incoming_since.update(|since| since.or(Some(now)));
         self.is_gone.set(false);
-        // End this member's backoff, so that it dials the peer at once.
         self.peer_connected.notify_waiters();
     }
 
@@ -59,8 +60,8 @@ impl Liveness {
         }
     }
 
-    /// Records a pong that arrived `measured` after its ping. The estimate of the round trip falls at once and rises slowly: a
-    /// pong that a busy or paused peer delays says little of the link.
+    /// Records a pong that arrived `measured` after its ping. The estimate of the round trip falls
+    /// at once and rises slowly: a pong that a busy or paused peer delays says little of the link.
     pub(super) fn record_round_trip(&self, measured: Duration) {
         let next_estimate =
             |estimate: Duration| measured.min(estimate + estimate / 8 + Duration::from_micros(100));

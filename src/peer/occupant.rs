@@ -1,15 +1,15 @@
 //! Decides which process counts as a given member.
 //!
-//! A copy of a data directory has all the ids of its original, so only the address tells the two apart. The process that responds
-//! at the member's recorded address always wins. If none does, the member may have moved, and the first process that connects
-//! counts for as long as it responds.
+//! A copy of a data directory has all the ids of its original, so only the address tells the two
+//! apart. The process that responds at the member's recorded address always wins. If none does, the
+//! member may have moved, and the first process that connects counts for as long as it responds.
 
 use std::collections::VecDeque;
 use std::fmt;
 
 use urd_base::random::SplitMix64;
 
-/// Most clones of one member that are remembered.
+/// How many clones of one member are remembered.
 const CLONES_MAX: usize = 16;
 
 /// A random number that is new with each start of a member.
@@ -46,7 +46,8 @@ impl Occupant {
         self.process == Some(process)
     }
 
-    /// Records that `process` has responded at the recorded address. `is_connected` is about the present occupant.
+    /// Records that `process` has responded at the recorded address. `is_connected` is about the
+    /// present occupant.
     pub(super) fn found_at_recorded_address(&mut self, process: ProcessId, is_connected: bool) {
         // Two processes behind one load balancer must not take turns.
         if is_connected && self.is_at_recorded_address && self.clones.contains(&process) {
@@ -61,8 +62,8 @@ impl Occupant {
         self.clones.retain(|clone| *clone != process);
     }
 
-    /// Decides whether a process that has connected to this member counts. `has_responded` says whether the occupant has shown
-    /// since then that it runs.
+    /// Decides whether a process that has connected to this member counts. `has_responded` says
+    /// whether the occupant has shown since then that it runs.
     pub(super) fn claim(&mut self, claimant: ProcessId, has_responded: bool) -> bool {
         if self.is(claimant) {
             return true;

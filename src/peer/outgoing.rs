@@ -33,7 +33,8 @@ struct Outgoing {
 }
 
 impl RemotePeers {
-    /// Adds a peer, and starts a task for each connection to it: one for requests and, except during a repair, two for raft.
+    /// Adds a peer, and starts a task for each connection to it: one for requests and, except
+    /// during a repair, two for raft.
     pub(super) fn add(
         self: &Rc<Self>,
         id: MemberId,
@@ -62,8 +63,9 @@ impl RemotePeers {
 }
 
 impl RemotePeer {
-    /// Keeps the connection for `purpose` open, with backoff between attempts, until the peer is removed. For
-    /// `ConnectionPurpose::Request`, connects only with the control connection, or when a request waits to be sent.
+    /// Keeps the connection for `purpose` open, with backoff between attempts, until the peer is
+    /// removed. For `ConnectionPurpose::Request`, connects only with the control connection, or
+    /// when a request waits to be sent.
     async fn stay_connected(
         self: &Rc<Self>,
         shared: &Rc<TransportState>,
@@ -82,7 +84,8 @@ impl RemotePeer {
             let end = match Box::pin(self.connect(shared, purpose)).await {
                 Ok((stream, process)) => {
                     backoff = limits::PEER_RETRY_MIN;
-                    // The connection works, so the next error is logged even if it repeats an earlier one.
+                    // The connection works, so the next error is logged even if it repeats an
+                    // earlier one.
                     self.logged_errors.clear();
                     match self.serve(shared, peers, purpose, stream, process).await {
                         Ok(()) => ConnectionEnd::Broken("closed".to_owned()),
@@ -106,18 +109,21 @@ impl RemotePeer {
             let jitter = shared.jitter_source.borrow_mut().draw() % 100;
             let pause = shared.host.sleep(backoff.mul_f64(0.75 + jitter as f64 / 200.0));
             or(pause, self.liveness.peer_connected.notified()).await;
-            // The pause grows slowly, so that a short outage, such as the restart of a proxy, ends before an election begins.
+            // The pause grows slowly, so that a short outage, such as the restart of a proxy, ends
+            // before an election begins.
             backoff = (backoff * 5 / 4).min(limits::PEER_RETRY_MAX);
         }
     }
 
-    /// Records that the control connection has ended, or could not be made. Returns whether to retry without a pause, as is done
-    /// once after a connection has ended. If that retry fails, the peer counts as gone, and is reported to raft as unreachable.
+    /// Records that the control connection has ended, or could not be made. Returns whether to
+    /// retry without a pause, as is done once after a connection has ended. If that retry fails,
+    /// the peer counts as gone, and is reported to raft as unreachable.
     fn record_control_failure(&self, shared: &TransportState, was_immediate_retry: bool) -> bool {
         if let Some(since) = self.liveness.outgoing_since.take() {
             self.traffic.borrow_mut().disconnects += 1;
-            // A peer that closes each connection at once must not be dialled in a tight loop. It does not count as gone either:
-            // that only speeds up a failover, and its silence is still noticed.
+            // A peer that closes each connection at once must not be dialled in a tight loop. It
+            // does not count as gone either: that only speeds up a failover, and its silence is
+            // still noticed.
             return shared.host.now() >= since + limits::PEER_RETRY_MIN;
         }
         if was_immediate_retry {
@@ -127,12 +133,12 @@ impl RemotePeer {
         false
     }
 
-    /// Whether the peer was removed from the cluster, and no message waits for the connection with this purpose.
     fn is_removed_and_flushed(&self, purpose: ConnectionPurpose) -> bool {
         self.is_removed() && self.queue(purpose).is_none_or(MessageQueue::is_idle)
     }
 
-    /// Drops the messages and fails the requests of a connection that ended or could not be made. Logs and reports the loss.
+    /// Drops the messages and fails the requests of a connection that ended or could not be made.
+    /// Logs and reports the loss.
     fn handle_connection_loss(
         &self,
         shared: &TransportState,
@@ -156,11 +162,11 @@ impl RemotePeer {
         }
     }
 
-    /// Logs why a connection to the peer has ended or could not be made. A refusal is a warning, unless the peer is stopping.
     fn log_loss(&self, purpose: ConnectionPurpose, end: &ConnectionEnd) {
         match end {
             ConnectionEnd::Refused(refusal) if refusal.reason != RefusalReason::Stopping => {
-                // A refusal by another cluster is logged with etcd's `error` field, because entrypoint scripts search for it.
+                // A refusal by another cluster is logged with etcd's `error` field, because
+                // entrypoint scripts search for it.
                 let error = if refusal.reason == RefusalReason::Cluster {
                     Some("cluster ID mismatch")
                 } else {
@@ -175,10 +181,9 @@ impl RemotePeer {
         }
     }
 
-    /// Sends and receives on a connection until it ends, or until the queue for a removed peer is empty.
-    ///
-    /// `Control` and `Bulk` connections each have a queue of raft messages. `Control` carries the heartbeats, so it alone shows
-    /// whether the peer is connected. A `Request` connection carries requests outside raft.
+    /// Sends and receives on a connection until it ends, or until the queue for a removed peer is
+    /// empty. Only the control connection, which carries the heartbeats, decides whether the peer
+    /// counts as connected.
     async fn serve(
         self: &Rc<Self>,
         shared: &Rc<TransportState>,
@@ -189,9 +194,11 @@ impl RemotePeer {
     ) -> Result<(), BrokenConnection> {
         if purpose == ConnectionPurpose::Control {
             self.liveness.record_outgoing_connection(shared.host.now());
-            // Open the connection for requests now, since a firewall may later let only established ones through.
+            // Open the connection for requests now, since a firewall may later let only established
+            // ones through.
             self.requests.wake_writer.notify_one();
-            // A new connection is logged in etcd's words, because entrypoint scripts wait for that line.
+            // A new connection is logged in etcd's words, because entrypoint scripts wait for that
+            // line.
             tracing::info!(
                 "local-member-id" = %shared.options.member,
                 "remote-peer-id" = %self.id,
@@ -238,7 +245,8 @@ impl RemotePeer {
         }
     }
 
-    /// A pong repeats the body of its ping, which is the time at which this member sent it. A receipt is empty.
+    /// A pong repeats the body of its ping, which is the time at which this member sent it. A
+    /// receipt is empty.
     fn record_pong(&self, shared: &TransportState, outgoing: &Outgoing, body: &[u8]) {
         self.liveness.last_pong.set(Some(shared.host.now()));
         let Some(ping_time) = body.first_chunk().copied().map(u64::from_le_bytes) else { return };
@@ -251,12 +259,11 @@ impl RemotePeer {
         }
     }
 
-    /// Writes the queued raft messages to the peer, many in one write, and sends a ping every `ping_interval`. The control
-    /// connection also reports changes of this member's health (its condition), and of the ids from its handshake. Returns `Ok`
+    /// Writes the queued raft messages in batches, and a ping every `ping_interval`. Returns `Ok`
     /// once the peer is removed and the queue is empty.
     ///
-    /// On the control connection, a ping joins other frames three times as often. So with each heartbeat, a follower finds out
-    /// whether its leader still receives.
+    /// On the control connection, a ping joins other frames three times as often. So with each
+    /// heartbeat, a follower finds out whether its leader still receives.
     async fn send_messages(
         &self,
         shared: &TransportState,
@@ -297,7 +304,8 @@ impl RemotePeer {
             let early_by =
                 if can_piggyback { shared.options.ping_interval * 2 / 3 } else { Duration::ZERO };
             if now + early_by >= next_ping_at {
-                // A ping without other frames waits for a tick that all connections share, which saves wake-ups.
+                // A ping without other frames waits for a tick that all connections share, which
+                // saves wake-ups.
                 next_ping_at = match can_piggyback {
                     true => now + shared.options.ping_interval,
                     false => shared.host.next_tick(shared.options.ping_interval),
@@ -321,9 +329,7 @@ impl RemotePeer {
         }
     }
 
-    /// Appends this member's card (the id of its raft log, and the id of each member's disk as it knows them) and its condition
-    /// (its health), each if it has changed. Only releases with `Feature::Histories` know these two frames. `sent_condition` is
-    /// the last one that this connection has carried.
+    /// Appends this member's handshake identity and its condition, each if it has changed.
     fn put_changed_reports(
         &self,
         shared: &TransportState,
@@ -343,8 +349,8 @@ impl RemotePeer {
         }
     }
 
-    /// Writes the queued requests until the peer is removed, or its release or its raft log turns out to be incompatible. An idle
-    /// connection gets pings, or both sides would close it as silent.
+    /// Writes the queued requests. An idle connection gets pings, or both sides would close it as
+    /// silent.
     async fn send_requests(
         &self,
         shared: &TransportState,

@@ -8,7 +8,6 @@ use urd_member::raft::message;
 
 use super::frame::{self, Hello, MalformedFrame, PeerDeframer, PeerFrameKind, RequestOrResponse};
 
-/// The kind of a frame with a raft message.
 pub const MESSAGE: u8 = PeerFrameKind::Message as u8;
 pub const REQUEST: u8 = PeerFrameKind::Request as u8;
 pub const PING: u8 = PeerFrameKind::Ping as u8;
@@ -16,16 +15,19 @@ pub const PING: u8 = PeerFrameKind::Ping as u8;
 pub const SNAPSHOT: u8 = PeerFrameKind::Header as u8;
 pub const HEAD_BYTES: usize = frame::HEAD_BYTES;
 
-/// A valid peer frame, decoded for the simulator or a fuzzer. Unlike on a real connection, any kind may come in any order.
+/// A valid peer frame, decoded for the simulator or a fuzzer. Unlike on a real connection, any kind
+/// may come in any order.
 #[derive(Debug)]
 pub enum Received {
     Message(Message),
     /// The first frame of a snapshot transfer, with raft's `MsgSnapshot`.
     Snapshot(Message),
-    /// A frame with a peer's request or response: the request's kind or the response's status (0: success), and the body.
+    /// A frame with a peer's request or response: the request's kind or the response's status (0:
+    /// success), and the body.
     Request(u8, Bytes),
     Ping(Bytes),
-    /// A valid frame without its content. Holds the frame's kind as a number; for a HELLO, the connection's purpose instead.
+    /// A valid frame without its content. Holds the frame's kind as a number; for a HELLO, the
+    /// connection's purpose instead.
     Other(u8),
 }
 
@@ -37,12 +39,13 @@ pub fn frame(kind: u8, body: &[u8]) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// Decodes the frames that member `from` has sent to `to`. Stops at the first invalid frame, and returns its error as well.
+/// Decodes the frames that member `from` has sent to `to`. Stops at the first invalid frame, and
+/// returns its error as well.
 pub fn receive(received: &[u8], from: MemberId, to: MemberId) -> (Vec<Received>, Option<String>) {
     receive_chunks([received], from, to)
 }
 
-/// Decodes the frames from member `from` to `to`, split over `chunks`. Stops at the first invalid frame, and returns its error.
+/// Like [`receive`], for bytes that arrive in `chunks`.
 pub fn receive_chunks<'a>(
     chunks: impl IntoIterator<Item = &'a [u8]>,
     from: MemberId,
@@ -67,9 +70,8 @@ pub fn receive_chunks<'a>(
     (frames, None)
 }
 
-/// Decodes a frame's body by its kind, as a connection from member `from` to `to` would, and fails if it is invalid. Some bodies
-/// are only validated, such as a CARD (log and disk ids) or a CONDITION (health). They yield `Received::Other`, whose number is
-/// only a label in the fuzzer's statistics.
+/// Some bodies are only validated. They yield `Received::Other`, whose number is just a label in
+/// the fuzzer's statistics.
 fn decode(
     kind: PeerFrameKind,
     body: Bytes,
@@ -89,7 +91,8 @@ fn decode(
             Received::Snapshot(message::read_snapshot_message(&body, from, to)?)
         }
         PeerFrameKind::Ping => Received::Ping(body),
-        // The frame's head is not at hand. Zeros in its place mean that the sender supports only one version.
+        // The frame's head is not at hand. Zeros in its place mean that the sender supports only
+        // one version.
         PeerFrameKind::Hello => Received::Other(Hello::decode([0; 2], &body)?.purpose as u8),
         PeerFrameKind::HandshakeIdentity => {
             frame::decode_identity(&body).map(|_| Received::Other(kind as u8))?

@@ -1,4 +1,5 @@
-//! Queues for the connections to a peer: raft messages, and requests with the callers that wait for responses.
+//! Queues for the connections to a peer: raft messages, and requests with the callers that wait for
+//! responses.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -76,13 +77,14 @@ type Response = Result<Bytes, RequestError>;
 pub(super) struct RequestQueue {
     last_number: Cell<u64>,
     unsent: RefCell<VecDeque<RequestOrResponse>>,
-    /// The channels on which callers wait for responses, by the numbers of their requests.
+    /// By request number.
     response_senders: RefCell<BTreeMap<u64, oneshot::Sender<Response>>>,
     pub(super) wake_writer: Notify,
 }
 
 impl RequestQueue {
-    /// Queues a request. Returns its number, for [`RequestQueue::cancel`], and the channel on which the response arrives.
+    /// Queues a request. Returns its number, for [`RequestQueue::cancel`], and the channel on which
+    /// the response arrives.
     pub(super) fn push(
         &self,
         kind: u8,
@@ -117,7 +119,6 @@ impl RequestQueue {
         self.unsent.borrow_mut().retain(|request| request.number != number);
     }
 
-    /// Passes `response` to the caller that waits for request `number`. Drops it if that request was cancelled.
     pub(super) fn deliver_response(&self, number: u64, response: Response) {
         if let Some(sender) = self.response_senders.borrow_mut().remove(&number) {
             // An error is ignored: it only means that the caller has stopped waiting.
@@ -125,7 +126,6 @@ impl RequestQueue {
         }
     }
 
-    /// Drops the unsent requests, and passes `error` to every caller that waits for a response.
     pub(super) fn fail_all(&self, error: &RequestError) {
         self.unsent.borrow_mut().clear();
         for (_, sender) in self.response_senders.take() {

@@ -1,4 +1,5 @@
-//! Log lines about failed connections: the cause and remedy of a TLS error, and how often an error is logged.
+//! Log lines about failed connections: the cause and remedy of a TLS error, and how often an error
+//! is logged.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -10,18 +11,19 @@ use urd_client::tls::TlsFailure;
 
 /// An error that has not occurred for this long is logged again.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
-/// Most distinct errors that are logged within `FORGET_AFTER`, so that unknown clients cannot fill the log.
+/// Limits the distinct errors within `FORGET_AFTER`, so that unknown clients cannot fill the log.
 const DISTINCT_ERRORS_MAX: usize = 256;
 
-/// Recently logged connection errors. Members reconnect all the time, so a repeated error is logged only once.
+/// Recently logged connection errors. Members reconnect all the time, so a repeated error is logged
+/// only once.
 #[derive(Default)]
 pub(super) struct LoggedErrors {
-    /// The text of each error, with the time when it occurred last.
     last_occurrences: RefCell<HashMap<String, Instant>>,
 }
 
 impl LoggedErrors {
-    /// Records an error, and returns whether to log it: not if it occurred lately, or if too many different errors did.
+    /// Records an error, and returns whether to log it: not if it occurred lately, or if too many
+    /// different errors did.
     pub(super) fn should_log(&self, text: &str, now: Instant) -> bool {
         let mut last_occurrences = self.last_occurrences.borrow_mut();
         if let Some(last) = last_occurrences.get_mut(text) {
@@ -35,13 +37,13 @@ impl LoggedErrors {
         has_space
     }
 
-    /// Forgets which connection errors were logged, so that a repeated one is logged again. Called when a connection works again.
     pub(super) fn clear(&self) {
         self.last_occurrences.borrow_mut().clear();
     }
 }
 
-/// The cause and remedy of a TLS error on a connection to another member. `None` if `error` is not from TLS.
+/// The cause and remedy of a TLS error on a connection to another member. `None` if `error` is not
+/// from TLS.
 pub(super) fn explain_outgoing(error: &io::Error) -> Option<String> {
     let failure = TlsFailure::of(error)?;
     let remedy = match &failure.0 {
@@ -73,7 +75,8 @@ pub(super) fn explain_outgoing(error: &io::Error) -> Option<String> {
     Some(format!("{failure} ({remedy})"))
 }
 
-/// The cause and remedy of a TLS error on an incoming connection to the peer address. `None` if `error` is not from TLS.
+/// The cause and remedy of a TLS error on an incoming connection to the peer address. `None` if
+/// `error` is not from TLS.
 pub(super) fn explain_incoming(error: &io::Error) -> Option<String> {
     let failure = TlsFailure::of(error)?;
     let remedy = match &failure.0 {

@@ -22,12 +22,11 @@ use super::queue::{MessageQueue, RequestQueue};
 use super::refused::LoggedErrors;
 use super::shared::TransportState;
 
-/// How far the cards of this member and a peer are known to agree.
 #[derive(Default)]
 pub(super) struct HistoryCheck {
-    /// This member's card has changed since it was last sent on the control connection.
+    /// This member's identity has changed since it was last sent on the control connection.
     pub(super) is_own_identity_unsent: Cell<bool>,
-    /// The cards have disagreed since the last handshake that succeeded.
+    /// The identities have disagreed since the last successful handshake.
     is_mismatched: Cell<bool>,
 }
 
@@ -46,27 +45,24 @@ pub(super) enum Standing {
 pub(super) struct RemotePeer {
     pub(super) id: MemberId,
     pub(super) addresses: RefCell<Vec<PeerAddress>>,
-    /// Small raft messages, such as heartbeats and votes, that wait for the control connection.
     pub(super) control_queue: MessageQueue,
-    /// Raft messages queued for the peer's bulk connection: those with entries, and those that must not overtake them.
     pub(super) bulk_queue: MessageQueue,
     pub(super) requests: RequestQueue,
     pub(super) traffic: Rc<RefCell<PeerTraffic>>,
     pub(super) liveness: Liveness,
-    /// The protocol versions that the peer's release understands, from its last handshake. `None` before the first one.
+    /// The protocol versions that the peer's release understands, from its last handshake. `None`
+    /// before the first one.
     pub(super) supported_versions: Cell<Option<VersionRange>>,
     pub(super) leader_priority: Cell<u32>,
     pub(super) history_check: HistoryCheck,
     pub(super) standing: Cell<Standing>,
     pub(super) occupant: RefCell<Occupant>,
     pub(super) callbacks: Callbacks,
-    /// Wakes the peer's incoming connections, so that they end if the peer was removed or its release is too old.
     wake_incoming_connections: Notify,
     pub(super) logged_errors: LoggedErrors,
 }
 
 impl RemotePeer {
-    /// The state of another member that is not connected yet.
     pub(super) fn new(id: MemberId, addresses: Vec<PeerAddress>, standing: Standing) -> Rc<Self> {
         Rc::new(Self {
             id,
@@ -118,7 +114,6 @@ impl RemotePeer {
         if self.occupant.borrow().is(process) { Ok(()) } else { Err(BrokenConnection::Replaced) }
     }
 
-    /// Whether the peer's release can resume a broken snapshot transfer on a new connection.
     pub(super) fn can_resume_snapshot(&self) -> bool {
         self.supports(Feature::FileSnapshots)
     }
@@ -128,9 +123,11 @@ impl RemotePeer {
         self.supported_versions.get().is_some_and(|range| range.highest.has(feature))
     }
 
-    /// Queues a raft message, or drops it if the queue is full. Returns false only if it dropped a `MsgAppend`.
+    /// Queues a raft message, or drops it if the queue is full. Returns false only if it dropped a
+    /// `MsgAppend`.
     pub(super) fn send(&self, shared: &TransportState, message: Message) -> bool {
-        // Even an empty `MsgAppend` takes the bulk connection, which carries entries, so that it cannot overtake earlier appends.
+        // Even an empty `MsgAppend` takes the bulk connection, which carries entries, so that it
+        // cannot overtake earlier appends.
         let is_append = message.get_msg_type() == MessageType::MsgAppend;
         let is_bulk = is_append || message.get_msg_type() == MessageType::MsgPropose;
         let queue = if is_bulk { &self.bulk_queue } else { &self.control_queue };
@@ -145,7 +142,6 @@ impl RemotePeer {
         !is_append
     }
 
-    /// The queue of raft messages for the connection with `purpose`. `None` if that connection carries no raft messages.
     pub(super) fn queue(&self, purpose: ConnectionPurpose) -> Option<&MessageQueue> {
         match purpose {
             ConnectionPurpose::Control => Some(&self.control_queue),
@@ -160,8 +156,9 @@ impl RemotePeer {
         self.control_queue.is_idle() && self.bulk_queue.is_idle()
     }
 
-    /// Ends the connections for raft messages and requests to and from a removed peer, and fails the requests that wait for it.
-    /// The peer learns of its removal when its next handshake is refused.
+    /// Ends the connections for raft messages and requests to and from a removed peer, and fails
+    /// the requests that wait for it. The peer learns of its removal when its next handshake is
+    /// refused.
     pub(super) fn mark_removed(&self) {
         let former = self.standing.replace(Standing::Removed);
         debug_assert_ne!(former, Standing::Removed, "invariant: a peer is removed once");
@@ -170,15 +167,14 @@ impl RemotePeer {
         self.wake_connections();
     }
 
-    /// Wakes the tasks that send raft messages to this peer, and those that receive its messages and requests. They end if the
-    /// peer was removed, or its release or its raft log has turned out to be incompatible.
+    /// Wakes the connections' tasks, so that they end if the peer is removed or incompatible.
     pub(super) fn wake_connections(&self) {
         self.control_queue.wake_writer.notify_one();
         self.bulk_queue.wake_writer.notify_one();
         self.wake_incoming_connections.notify_waiters();
     }
 
-    /// Waits until the peer is removed (`Ok`), or its release or its raft log turns out to be incompatible (`Err`).
+    /// Returns `Ok` for a removal.
     pub(super) async fn wait_until_removed_or_incompatible(
         &self,
         shared: &TransportState,
@@ -191,12 +187,12 @@ impl RemotePeer {
         Ok(())
     }
 
-    /// Durably records the id of the peer's disk from `handshake_identity`, its description of itself in a handshake. The caller has checked
-    /// that both members have the same raft log, which clears an earlier mismatch. Await this before accepting any message from
-    /// the peer.
+    /// Durably records the peer's directory id. The caller has checked `handshake_identity`, which
+    /// clears an earlier mismatch. Await this before accepting any message from the peer.
     ///
-    /// If the record cannot be written, it is kept in memory, and the peer is accepted anyway: moving to a new member may be the
-    /// operator's way out of a full disk. The log will have the id, too.
+    /// If the record cannot be written, it is kept in memory, and the peer is accepted anyway:
+    /// moving to a new member may be the operator's way out of a full disk. The log will have the
+    /// id, too.
     pub(super) async fn record_disk(
         &self,
         shared: &TransportState,
@@ -211,8 +207,8 @@ impl RemotePeer {
         }
     }
 
-    /// Ends the connections for raft messages and requests with the peer, because the two members have different raft logs, or
-    /// know different data directories for one member. Logs and reports the mismatch, and returns a short text for it.
+    /// Ends the connections for raft messages and requests, reports the mismatch, and returns a
+    /// short text for it.
     pub(super) fn disconnect_for_mismatch(
         &self,
         shared: &TransportState,
@@ -223,8 +219,8 @@ impl RemotePeer {
         shared.report_mismatch(self.id, mismatch)
     }
 
-    /// Fails if a connection with `process` must end: another process has replaced it, the cluster version was raised beyond its
-    /// release, or the two members' cards no longer agree.
+    /// Fails if a connection with `process` must end: another process has replaced it, the cluster
+    /// version was raised beyond its release, or the identities no longer agree.
     pub(super) fn check_still_compatible(
         &self,
         shared: &TransportState,

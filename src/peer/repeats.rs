@@ -1,8 +1,8 @@
 //! Keeps raft's retransmissions from flooding a narrow link.
 //!
-//! While raft probes a follower, it repeats its append after every heartbeat. If that append takes longer than a heartbeat to
-//! cross the link, the copies pile up faster than they drain. A connection loses nothing, so a copy is useless until the original
-//! has arrived.
+//! While raft probes a follower, it repeats its append after every heartbeat. If that append takes
+//! longer than a heartbeat to cross the link, the copies pile up faster than they drain. A
+//! connection loses nothing, so a copy is useless until the original has arrived.
 
 use std::cell::Cell;
 
@@ -13,7 +13,8 @@ use super::queue::estimated_bytes;
 /// Smaller appends are always sent, because their copies cost little.
 const LARGE_APPEND_BYTES: usize = 4096;
 
-/// The last large append on one connection, until the pong of a later ping shows that it has arrived.
+/// The last large append on one connection, until the pong of a later ping shows that it has
+/// arrived.
 #[derive(Default)]
 pub(super) struct RepeatFilter {
     /// The append's term and index.
@@ -28,7 +29,8 @@ impl RepeatFilter {
             return true;
         }
         if estimated_bytes(message) < LARGE_APPEND_BYTES {
-            // An earlier append means that the follower has rejected the large one, which will be needed again.
+            // An earlier append means that the follower has rejected the large one, which will be
+            // needed again.
             self.in_flight.update(|append| append.filter(|(_, index)| *index <= message.index));
             return true;
         }

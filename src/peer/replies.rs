@@ -1,4 +1,5 @@
-//! The frames that go back on a connection from a peer: pongs, responses and requests for a callback.
+//! The frames that go back on a connection from a peer: pongs, responses and requests for a
+//! callback.
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -18,7 +18,7 @@ use super::shared::TransportState;
 
 /// How long an attempt to dial a peer runs alone, before this member also asks for a callback.
 const CALLBACK_DELAY: Duration = Duration::from_millis(500);
-/// Most callbacks to one peer that are being dialled. A peer needs one for each purpose.
+/// Limits the callbacks being dialled to one peer, which needs one for each purpose.
 const CALLBACKS_MAX: usize = 16;
 /// How often the recorded address of a peer that has connected from elsewhere is checked.
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -33,7 +33,8 @@ enum Route {
 }
 
 impl RemotePeer {
-    /// Makes a connection for `purpose` by the route that works first. If none does, returns why dialling has failed.
+    /// Makes a connection for `purpose` by the route that works first. If none does, returns why
+    /// dialling has failed.
     pub(super) async fn connect(
         &self,
         shared: &TransportState,
@@ -46,7 +47,8 @@ impl RemotePeer {
                 decided => return decided,
             };
             has_dial_failed.set(true);
-            // A callback may still come. However, the peer may be unable to dial too, so this member keeps trying.
+            // A callback may still come. However, the peer may be unable to dial too, so this
+            // member keeps trying.
             let redialling = Box::pin(self.dial_until_connected(shared, purpose));
             let timeout = 2 * shared.options.handshake_timeout();
             let hopeless = or(self.callbacks.wait_until_impossible(), shared.host.sleep(timeout));
@@ -99,7 +101,8 @@ impl RemotePeer {
         purpose: ConnectionPurpose,
     ) -> Option<Connected> {
         let timeout = shared.options.handshake_timeout();
-        // A callback that comes later, for example after a slow name lookup, serves the next request.
+        // A callback that comes later, for example after a slow name lookup, serves the next
+        // request.
         let stream = shared.host.within(timeout / 2, self.callbacks.request()).await??;
         let greeting = Greeting {
             hello: shared.hello(self.id, purpose),
@@ -109,7 +112,7 @@ impl RemotePeer {
         Some(self.check_reply(shared, reply, Route::CalledBack).await)
     }
 
-    /// Checks the peer's verdict, versions and card, and records its process and its disk.
+    /// Checks the peer's verdict, versions and identity, and records its process and directory ids.
     async fn check_reply(
         &self,
         shared: &TransportState,
@@ -122,7 +125,8 @@ impl RemotePeer {
         }
         let handshake_identity = handshake_identity.unwrap_or_default();
         let comparison = shared.compare_identity(self.id, &handshake_identity);
-        // If this member finds the mismatch too, it reports it, and ends its other connections with the peer.
+        // If this member finds the mismatch too, it reports it, and ends its other connections with
+        // the peer.
         if verdict.as_ref().is_err_and(|refusal| refusal.reason == RefusalReason::History)
             && let Err(mismatch) = comparison
         {
@@ -171,8 +175,9 @@ impl RemotePeer {
         shared.process_at(self.id, &addresses).await
     }
 
-    /// Keeps checking the recorded address while the connected process is not known to be there. The real member may come back
-    /// to it, and be unable to dial this one. Also removes an unlisted peer that has disconnected.
+    /// Keeps checking the recorded address while the connected process is not known to be there.
+    /// The real member may come back to it, and be unable to dial this one. Also removes an
+    /// unlisted peer that has disconnected.
     pub(super) async fn watch_address(&self, shared: &TransportState, peers: &RemotePeers) {
         loop {
             shared.host.sleep_until(shared.host.next_tick(ADDRESS_CHECK_INTERVAL)).await;

@@ -1,4 +1,5 @@
-//! The server's [`PeerHost`]: the executor of the current thread, and the system's sockets and resolver.
+//! The server's [`PeerHost`]: the executor of the current thread, and the system's sockets and
+//! resolver.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -45,7 +46,8 @@ impl PeerHost for RuntimeHost {
     ) -> LocalFuture<io::Result<Box<dyn ByteStream>>> {
         Box::pin(async move {
             let stream = connect_from(local, remote).await?;
-            // Nagle's algorithm could delay a heartbeat until the previous one is acknowledged. An error does no harm.
+            // Nagle's algorithm could delay a heartbeat until the previous one is acknowledged. An
+            // error does no harm.
             stream.set_nodelay(true).ok();
             Ok(Box::new(stream) as _)
         })
@@ -69,7 +71,8 @@ impl PeerHost for RuntimeHost {
     }
 }
 
-/// Connects to `remote`. The source address is `local` if this machine has it and both are IPv4, or both IPv6.
+/// Connects to `remote`. The source address is `local` if this machine has it and both are IPv4, or
+/// both IPv6.
 async fn connect_from(local: Option<IpAddr>, remote: SocketAddr) -> io::Result<TcpStream> {
     static WARN_ONCE: Once = Once::new();
     if let Some(local) = local.filter(|local| local.is_ipv4() == remote.is_ipv4()) {

@@ -1,9 +1,11 @@
-//! Shared by all connections: their options, the handler, and the versions that peers must understand.
+//! Shared by all connections: their options, the handler, and the versions that peers must
+//! understand.
 //!
-//! Each side of a new connection sends the versions that it understands, in the HELLO or the WELCOME. The first release
-//! ignores them there. So both sides know the highest common version without another round trip. A peer that does not
-//! understand the cluster version is refused, and its connections are closed when the cluster version is raised: the peer
-//! would stop at the first entry that it does not know.
+//! Each side of a new connection sends the versions that it understands, in the HELLO or the
+//! WELCOME. The first release ignores them there. So both sides know the highest common version
+//! without another round trip. A peer that does not understand the cluster version is refused, and
+//! its connections are closed when the cluster version is raised: the peer would stop at the first
+//! entry that it does not know.
 
 use std::cell::{Cell, RefCell};
 use std::pin::Pin;
@@ -32,11 +34,13 @@ use super::refused::LoggedErrors;
 use super::snapshot_reader::{ResumableSnapshot, SnapshotReader};
 use super::vote_floor::VoteFloor;
 
-/// Most messages that are queued for one connection to a peer: far more than raft-rs leaves unacknowledged.
+/// Far more than raft-rs leaves unacknowledged.
 const PEER_QUEUE_MESSAGES_MAX: usize = 4096;
-/// The longest time between two pings. A peer's election timeout may be much shorter than this member's.
+/// The longest time between two pings. A peer's election timeout may be much shorter than this
+/// member's.
 const PING_INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// The shortest default for the tolerated silence, as in etcd. On a congested link, TCP alone pauses for seconds.
+/// The shortest default for the tolerated silence, as in etcd. On a congested link, TCP alone
+/// pauses for seconds.
 const SILENCE_MIN: Duration = Duration::from_secs(5);
 
 /// This member's identity, and the limits of its connections.
@@ -44,34 +48,34 @@ const SILENCE_MIN: Duration = Duration::from_secs(5);
 pub struct TransportOptions {
     /// 0 in a process that is not a member yet, and would join any cluster.
     pub cluster: ClusterId,
-    /// 0 in a process that is not a member yet. It refuses members, and serves requests of others like itself.
+    /// 0 in a process that is not a member yet. It refuses members, and serves requests of others
+    /// like itself.
     pub member: MemberId,
     /// The cluster versions that this release understands: [`SUPPORTED_VERSIONS`], except in tests.
     pub supported_versions: VersionRange,
     /// This member's `--leader-priority`, which it sends to each peer that connects.
     pub leader_priority: u32,
-    /// This member takes no part in raft. It makes no connections for messages, so its peers count it as not connected.
+    /// This member takes no part in raft. It makes no connections for messages, so its peers count
+    /// it as not connected.
     pub skips_raft_connections: bool,
-    /// A new random number at each start. It gives the process its id, and the pauses between attempts to connect their jitter.
+    /// A new random number at each start. It gives the process its id, and the pauses between
+    /// attempts to connect their jitter.
     pub seed: u64,
-    /// Time between two pings on a connection.
     pub ping_interval: Duration,
-    /// A connection for raft messages or requests is closed if no byte arrives from the peer for this long. One that the peer
-    /// has made may get longer: see `incoming_silence_max`.
+    /// A connection for raft messages or requests is closed if no byte arrives from the peer for
+    /// this long. One that the peer has made may get longer: see `incoming_silence_max`.
     pub silence_max: Duration,
     /// A connection ends if the peer reads nothing for this long.
     pub stall_max: Duration,
-    /// Most messages that may be queued for one connection.
+    /// The queue limits apply to each connection.
     pub queue_messages_max: usize,
-    /// Most bytes of messages that may be queued for one connection.
     pub queue_bytes_max: usize,
     /// This member's TLS certificates. Without them it cannot dial peer addresses that need TLS.
     pub identity: Option<Arc<TlsIdentity>>,
 }
 
 impl TransportOptions {
-    /// Options with the default limits. An outgoing connection ends if the peer sends nothing for `silence_max`, or reads nothing
-    /// for `stall_max`.
+    /// Options with the default limits.
     pub fn new(
         cluster: ClusterId,
         member: MemberId,
@@ -83,7 +87,6 @@ impl TransportOptions {
             member,
             supported_versions: SUPPORTED_VERSIONS,
             leader_priority: PRIORITY_DEFAULT,
-            // Only a member that takes no part in raft sets this.
             skips_raft_connections: false,
             seed,
             ping_interval: PING_INTERVAL_MAX.min(election_timeout / 4),
@@ -91,7 +94,6 @@ impl TransportOptions {
             stall_max: limits::PEER_STALL_MAX,
             queue_messages_max: PEER_QUEUE_MESSAGES_MAX,
             queue_bytes_max: limits::PEER_QUEUE_BYTES_MAX,
-            // No TLS certificates.
             identity: None,
         }
     }
@@ -101,12 +103,14 @@ impl TransportOptions {
         self.ping_interval.max(PING_INTERVAL_MAX.min(self.silence_max / 4))
     }
 
-    /// The limit for each step of a handshake. It grows with the election timeout, which operators raise for slow networks.
+    /// The limit for each step of a handshake. It grows with the election timeout, which operators
+    /// raise for slow networks.
     pub(super) fn handshake_timeout(&self) -> Duration {
         self.silence_max.max(limits::PEER_HANDSHAKE_TIMEOUT)
     }
 
-    /// How long a connection that the peer has made may be silent. It spans two pings, whatever the peer's election timeout is.
+    /// How long a connection that the peer has made may be silent. It spans two pings, whatever the
+    /// peer's election timeout is.
     pub(super) fn incoming_silence_max(&self) -> Duration {
         self.silence_max.max(2 * PING_INTERVAL_MAX)
     }
@@ -115,25 +119,29 @@ impl TransportOptions {
 /// The response to a request, or the text of an error for the caller.
 pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Bytes, String>>>>;
 
-/// Handles what other members send. [`super::PeerTransport`] may call `unreachable` from within its own methods, such as `send`.
+/// Handles what other members send. [`super::PeerTransport`] may call `unreachable` from within its
+/// own methods, such as `send`.
 ///
 /// A handler that holds the transport must hold it weakly.
 pub trait Handler {
     /// Handles a raft message that was received from a peer and validated.
     fn message(&self, message: Message);
-    /// Called when the connection for entries to `peer` fails, or an append to it is dropped because the queue is full.
-    /// Also called when the peer [is gone](super::PeerTransport::is_gone).
+    /// Called when the connection for entries to `peer` fails, or an append to it is dropped
+    /// because the queue is full. Also called when the peer [is
+    /// gone](super::PeerTransport::is_gone).
     fn unreachable(&self, peer: MemberId);
-    /// Responds to a request. `from` is `None` if it comes from a process that is not a member. The future is dropped when
-    /// the connection ends.
+    /// Responds to a request. `from` is `None` if it comes from a process that is not a member. The
+    /// future is dropped when the connection ends.
     fn request(&self, from: Option<MemberId>, kind: u8, body: Bytes) -> ResponseFuture;
-    /// Receives a snapshot. `header` is the encoded raft message that announces it, and `reader` yields its chunks.
+    /// Receives a snapshot. `header` is the encoded raft message that announces it, and `reader`
+    /// yields its chunks.
     fn snapshot(&self, from: MemberId, header: Bytes, reader: SnapshotReader);
     /// A peer refused a connection of this member.
     fn refused(&self, refusal: &PeerRefusal);
     /// Whether `member` was removed from the cluster. Its connections are refused with this reason.
     fn was_removed(&self, member: MemberId) -> bool;
-    /// The leader that this member knows, which may be itself. Without one, it accepts members that it does not know yet.
+    /// The leader that this member knows, which may be itself. Without one, it accepts members that
+    /// it does not know yet.
     fn leader(&self) -> Option<MemberId> {
         None
     }
@@ -151,7 +159,8 @@ pub(super) struct TransportState {
     pub(super) is_stopping: Cell<bool>,
     /// The cluster version that a peer must understand, or else its connections are refused.
     pub(super) required_version: Cell<Version>,
-    /// Each open connection from a process that is not a member holds a clone. So their number is the strong count minus one.
+    /// Each open connection from a process that is not a member holds a clone. So their number is
+    /// the strong count minus one.
     pub(super) non_member_connections: Rc<()>,
     /// The condition that this member reports to its peers. `None` until it has one.
     pub(super) condition: Cell<Option<Condition>>,
@@ -163,8 +172,6 @@ pub(super) struct TransportState {
 }
 
 impl TransportState {
-    /// The state that all connections with peers share. `records` has the ids of the raft log and of the members' disks, which
-    /// handshakes compare. `condition` is this member's health as it is reported to peers, and is not known yet.
     pub(super) fn new(
         options: TransportOptions,
         host: Rc<dyn PeerHost>,
@@ -221,7 +228,8 @@ impl TransportState {
         }
     }
 
-    /// The frames with this member's process id and card, for a peer that has sent its card. Version 12 ignores the first.
+    /// The frames with this member's process id and identity, for a peer that has sent its own.
+    /// Version 12 ignores the first.
     pub(super) fn introduction(&self) -> Vec<u8> {
         let mut out = Vec::new();
         frame::put(&mut out, PeerFrameKind::Process, |out| {
@@ -238,16 +246,12 @@ impl TransportState {
         Hello { supported_versions, cluster, from, to, purpose }
     }
 
-    /// The body of this member's CARD frame, by which a peer checks that both have the same history. It has the id of the raft
-    /// log, a random number for each of the newest terms, and the known disk id of each member, this member's first.
     pub(super) fn encode_identity(&self) -> Vec<u8> {
         let mut body = Vec::new();
         self.records.handshake_identity().encode(self.options.member, &mut body);
         body
     }
 
-    /// Checks by `handshake_identity`, which `peer` has sent, that both members have the same raft log, and know the same disk id for each
-    /// member.
     pub(super) fn compare_identity(
         &self,
         peer: MemberId,
@@ -256,8 +260,7 @@ impl TransportState {
         self.records.handshake_identity().check(self.options.member, peer, handshake_identity)
     }
 
-    /// Logs that this member and `peer` must not exchange messages, because they disagree about the raft log or a member's disk
-    /// id. Records the conflict for the metrics. Returns a short text for the refusal.
+    /// Logs the mismatch and records it for the metrics. Returns a short text for the refusal.
     pub(super) fn report_mismatch(&self, peer: MemberId, mismatch: IdentityMismatch) -> String {
         let explanation = mismatch.explain(self.options.member, peer);
         if self.should_log(&explanation) {
@@ -265,11 +268,9 @@ impl TransportState {
         }
         self.records.conflict(peer, &explanation);
         match mismatch {
-            // One of the two runs on another disk than the other has recorded for it.
             IdentityMismatch::Disk { member, .. } => {
                 format!("member {member} is known with another disk")
             }
-            // In this order: different log ids, different entries in one log, and different disk ids for a third member.
             IdentityMismatch::History { .. }
             | IdentityMismatch::Fork { .. }
             | IdentityMismatch::Split { .. } => "the members have different histories".to_owned(),
@@ -285,8 +286,9 @@ impl TransportState {
         frame::put(out, PeerFrameKind::Ping, |out| out.extend_from_slice(&now.to_le_bytes()));
     }
 
-    /// Checks that the versions which `peer` supports (`theirs`) reach the cluster version and overlap with this member's. The
-    /// error is a text that both sides log. `peer` is 0 if it is not a member.
+    /// Checks that the versions which `peer` supports (`theirs`) reach the cluster version and
+    /// overlap with this member's. The error is a text that both sides log. `peer` is 0 if it is
+    /// not a member.
     pub(super) fn check_versions(
         &self,
         peer: MemberId,

@@ -1,6 +1,8 @@
-//! The receiving end of a snapshot transfer. If the connection breaks, it waits for the sender's next one and continues there.
+//! The receiving end of a snapshot transfer. If the connection breaks, it waits for the sender's
+//! next one and continues there.
 //!
-//! A new transfer aborts the one under way: the former leader may hang, and the majority may need this member.
+//! A new transfer aborts the one under way: the former leader may hang, and the majority may need
+//! this member.
 
 pub(super) mod accept;
 
@@ -19,11 +21,13 @@ use super::frame::{self, PeerFrameKind};
 use super::host::PeerHost;
 use super::transfer::CountedTransfer;
 
-/// One connection on which a snapshot's chunks arrive. The transfer can resume on another if this one breaks.
+/// One connection on which a snapshot's chunks arrive. The transfer can resume on another if this
+/// one breaks.
 struct SnapshotConnection {
     reader: PeerFrameReader,
     writer: PeerFrameWriter,
-    /// Position in the whole snapshot, counted in chunks from 0, of the next chunk that arrives on this connection.
+    /// Position in the whole snapshot, counted in chunks from 0, of the next chunk that arrives on
+    /// this connection.
     next_chunk_index: u64,
     /// Whether the last chunk that arrived on this connection is not acknowledged yet.
     owes_ack: bool,
@@ -31,7 +35,8 @@ struct SnapshotConnection {
     sends_receipts: bool,
 }
 
-/// Sender and header of the newest incoming snapshot, and a channel that passes a reconnect to its reader to resume the transfer.
+/// Sender and header of the newest incoming snapshot, and a channel that passes a reconnect to its
+/// reader to resume the transfer.
 #[derive(Default)]
 pub(super) struct ResumableSnapshot {
     newest: RefCell<Option<(MemberId, Bytes, mpsc::Sender<SnapshotConnection>)>>,
@@ -54,7 +59,6 @@ impl SnapshotConnection {
         }
     }
 
-    /// Sends the outcome of the snapshot transfer to its sender, and closes the connection.
     async fn close_with_outcome(
         &self,
         outcome: &Result<(), String>,
@@ -70,11 +74,13 @@ impl SnapshotConnection {
     }
 }
 
-/// Receives a snapshot from a peer in chunks. If it is dropped without [`finish`](Self::finish), the transfer fails.
+/// Receives a snapshot from a peer in chunks. If it is dropped without [`finish`](Self::finish),
+/// the transfer fails.
 pub struct SnapshotReader {
     host: Rc<dyn PeerHost>,
     connection: SnapshotConnection,
-    /// New connections on which the sender resumes the transfer. The channel is closed when another transfer begins.
+    /// New connections on which the sender resumes the transfer. The channel is closed when another
+    /// transfer begins.
     new_connections: mpsc::Receiver<SnapshotConnection>,
     can_resume_snapshot: bool,
     traffic: Rc<RefCell<PeerTraffic>>,
@@ -85,10 +91,12 @@ pub struct SnapshotReader {
 }
 
 impl SnapshotReader {
-    /// The next chunk as it was sent, or `None` after the last one. Call it once the chunk before is processed.
+    /// The next chunk as it was sent, or `None` after the last one. Call it once the chunk before
+    /// is processed.
     ///
     /// # Errors
-    /// The connection ended and the sender did not reconnect, or the sender gave up or broke the protocol.
+    /// The connection ended and the sender did not reconnect, or the sender gave up or broke the
+    /// protocol.
     pub async fn next(&mut self) -> Result<Option<Bytes>, SnapshotError> {
         while !self.is_complete {
             let (kind, body) = self.read_frame().await?;
@@ -99,7 +107,8 @@ impl SnapshotReader {
                 {
                     self.connection.next_chunk_index += 1;
                     self.connection.owes_ack = true;
-                    // Skip duplicates: after a reconnect, the sender repeats a chunk whose acknowledgement was lost.
+                    // Skip duplicates: after a reconnect, the sender repeats a chunk whose
+                    // acknowledgement was lost.
                     if self.connection.next_chunk_index > self.chunks_received {
                         self.chunks_received += 1;
                         debug_assert_eq!(
@@ -125,7 +134,8 @@ impl SnapshotReader {
         Ok(None)
     }
 
-    /// Reads the next frame. Switches to a new connection as soon as the sender makes one, even if the old one seems alive.
+    /// Reads the next frame. Switches to a new connection as soon as the sender makes one, even if
+    /// the old one seems alive.
     async fn read_frame(&mut self) -> Result<(PeerFrameKind, Bytes), SnapshotError> {
         loop {
             let new_connection = tokio::select! {
@@ -136,13 +146,13 @@ impl SnapshotReader {
                     Err(broken) => self.wait_for_sender(broken).await?,
                 },
             };
-            // `None`: the channel of new connections was closed, because another snapshot transfer has replaced this one.
             self.connection = new_connection
                 .ok_or_else(|| SnapshotError::Broken("another one has begun".to_owned()))?;
         }
     }
 
-    /// Waits for the connection on which the sender resumes after `broken`. `None` if another transfer has begun.
+    /// Waits for the connection on which the sender resumes after `broken`. `None` if another
+    /// transfer has begun.
     async fn wait_for_sender(
         &mut self,
         broken: BrokenConnection,

@@ -1,7 +1,9 @@
-//! The sending end of a snapshot transfer. Each transfer has a separate connection, so that neither entries nor heartbeats
-//! wait for it. The receiver acknowledges each chunk once it has processed it, and only then is the next one sent.
+//! The sending end of a snapshot transfer. Each transfer has a separate connection, so that neither
+//! entries nor heartbeats wait for it. The receiver acknowledges each chunk once it has processed
+//! it, and only then is the next one sent.
 //!
-//! If the connection breaks, the sender makes another one and repeats the frame that had no response.
+//! If the connection breaks, the sender makes another one and repeats the frame that had no
+//! response.
 
 use std::time::{Duration, Instant};
 
@@ -29,14 +31,12 @@ struct SnapshotSender<'a> {
     header: Bytes,
     reader: PeerFrameReader,
     writer: PeerFrameWriter,
-    /// The number of chunks that the receiver has acknowledged.
     acknowledged_chunks: u64,
     /// How often the control connection had ended when this connection was made.
     disconnects: u64,
 }
 
 impl SnapshotSender<'_> {
-    /// Writes one frame of the snapshot transfer, and counts its bytes in the traffic with the peer.
     async fn write_frame(&self, kind: PeerFrameKind, body: &[u8]) -> Result<(), BrokenConnection> {
         let bytes = self.writer.write_frame(kind, body, limits::PEER_SNAPSHOT_STALL_MAX).await?;
         self.peer.traffic.borrow_mut().sent_bytes += bytes as u64;
@@ -45,7 +45,8 @@ impl SnapshotSender<'_> {
 
     /// The next frame other than a receipt. Each receipt starts the timeout again.
     ///
-    /// The timeout allows for a slow disk, and there are no pings here. So only the control connection shows a lost link soon.
+    /// The timeout allows for a slow disk, and there are no pings here. So only the control
+    /// connection shows a lost link soon.
     async fn read_response(
         &mut self,
         timeout: Duration,
@@ -64,8 +65,9 @@ impl SnapshotSender<'_> {
         }
     }
 
-    /// Sends a frame, and waits up to `timeout` for a response of kind `expected`. If the connection breaks, reconnects with
-    /// backoff and sends the frame again, provided that the peer's release can resume a transfer.
+    /// Sends a frame, and waits up to `timeout` for a response of kind `expected`. If the
+    /// connection breaks, reconnects with backoff and sends the frame again, provided that the
+    /// peer's release can resume a transfer.
     async fn exchange(
         &mut self,
         kind: PeerFrameKind,
@@ -77,7 +79,8 @@ impl SnapshotSender<'_> {
         let mut backoff = limits::PEER_RETRY_MIN;
         loop {
             let written = self.write_frame(kind, body).await;
-            // Read briefly even after a failed write: a receiver that rejects the snapshot sends its reason before it closes.
+            // Read briefly even after a failed write: a receiver that rejects the snapshot sends
+            // its reason before it closes.
             let timeout = if written.is_ok() { timeout } else { limits::PEER_RETRY_MIN };
             let broken = match self.read_response(timeout).await {
                 // The reason of a rejection follows the status byte.
@@ -106,8 +109,9 @@ impl SnapshotSender<'_> {
         }
     }
 
-    /// Tries to resume the transfer after the error `broken`. Each attempt follows a pause of `backoff`, which it doubles. Gives
-    /// up at `deadline`, if the peer refuses or was removed, or if this member stops.
+    /// Tries to resume the transfer after the error `broken`. Each attempt follows a pause of
+    /// `backoff`, which it doubles. Gives up at `deadline`, if the peer refuses or was removed, or
+    /// if this member stops.
     async fn resume_before(
         &mut self,
         deadline: Instant,
@@ -129,7 +133,8 @@ impl SnapshotSender<'_> {
         Err(resume_timeout_error(&broken))
     }
 
-    /// Connects again, and asks the receiver to continue this transfer after the chunks that it has acknowledged.
+    /// Connects again, and asks the receiver to continue this transfer after the chunks that it has
+    /// acknowledged.
     async fn resume(&mut self) -> Result<(), ConnectionEnd> {
         let (reader, writer) = connect(self.shared, self.peer).await?;
         self.reader = reader;
@@ -140,11 +145,7 @@ impl SnapshotSender<'_> {
     }
 }
 
-/// Sends a snapshot, and waits until the receiver has installed it. `next_chunk` is called for each chunk, after the receiver has
-/// processed the one before.
-///
-/// # Errors
-/// Fails with a [`SnapshotError`] if the transfer does not complete.
+/// Implements `PeerTransport::send_snapshot`.
 pub(super) async fn send(
     shared: &TransportState,
     peer: &RemotePeer,
@@ -173,7 +174,8 @@ pub(super) async fn send(
             Ok(Some(chunk)) => chunk,
             Ok(None) => break,
             Err(text) => {
-                // Notify the receiver that reading the snapshot failed, or it would wait for the transfer to resume.
+                // Notify the receiver that reading the snapshot failed, or it would wait for the
+                // transfer to resume.
                 let failed = frame::encode_outcome(&Err(text.clone()));
                 sender.write_frame(PeerFrameKind::Outcome, &failed).await.ok();
                 return Err(SnapshotError::Source(text));

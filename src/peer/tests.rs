@@ -41,7 +41,7 @@ struct Recorder {
     /// The reader of a snapshot with the header "hold", which the test reads itself.
     held_reader: RefCell<Option<SnapshotReader>>,
     leader: Cell<Option<MemberId>>,
-    /// The applied index on the card.
+    /// The applied index in the handshake identity.
     applied: Cell<u64>,
     is_disk_full: Cell<bool>,
 }
@@ -150,7 +150,8 @@ async fn ask_once(address: &PeerAddress, kind: u8, body: Bytes) -> Result<Bytes,
     request_once(&host(), std::slice::from_ref(address), None, kind, body, PATIENCE).await
 }
 
-/// Skips receipts and requests for callbacks, and fails unless the other side then ends the connection.
+/// Skips receipts and requests for callbacks, and fails unless the other side then ends the
+/// connection.
 async fn until_closed(reader: &mut PeerFrameReader) {
     loop {
         match reader.read_frame(PATIENCE).await {
@@ -779,7 +780,8 @@ fn damaged_frames_end_the_connection() {
                 protobuf::Message::write_to_vec(&append(2, 1, 4, 500), out).unwrap();
             });
             let at = usize::try_from(random.draw() % out.len() as u64).unwrap();
-            // The checksum does not cover all of the head, and with a greater length the rest is awaited.
+            // The checksum does not cover all of the head, and with a greater length the rest is
+            // awaited.
             if at < frame::HEAD_BYTES {
                 continue;
             }

@@ -20,8 +20,7 @@ pub(super) struct CountedTransfer {
 }
 
 impl CountedTransfer {
-    /// Counts the start of a snapshot transfer, which counts as failed unless `succeeded` is called. `select_counters` selects
-    /// the counters in `traffic`: for sent or for received snapshots.
+    /// `select_counters` picks the counters for sent or for received snapshots.
     pub(super) fn begin(
         traffic: &Rc<RefCell<PeerTraffic>>,
         select_counters: fn(&mut PeerTraffic) -> &mut TransferCounters,
@@ -36,7 +35,6 @@ impl CountedTransfer {
         }
     }
 
-    /// Counts the snapshot transfer as successful, and records its duration.
     pub(super) fn succeeded(mut self, now: Instant) {
         self.duration_if_succeeded = Some(now - self.started_at);
     }

@@ -27,22 +27,23 @@ use super::remote::{RemotePeer, RemotePeers, Standing};
 use super::shared::{Handler, TransportOptions, TransportState};
 use super::{refused, snapshot_sender};
 
-/// How long a shutdown, or the removal of a peer, waits until the messages queued for a peer are written.
+/// How long a shutdown, or the removal of a peer, waits until the messages queued for a peer are
+/// written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a shutdown checks whether the queued messages are written.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often the removal of a peer checks whether the messages queued for it are written.
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// This member's connections with its peers. Everything runs on the executor on which it was started.
+/// This member's connections with its peers. Everything runs on the executor on which it was
+/// started.
 pub struct PeerTransport {
     shared: Rc<TransportState>,
     peers: Rc<RemotePeers>,
 }
 
 impl PeerTransport {
-    /// Creates the transport without peers. [`PeerTransport::set_peers`] adds them. `records` has the ids of the raft log and of
-    /// the members' disks. Handshakes compare them, to refuse a peer that has another log or has lost its data.
+    /// Creates the transport without peers. [`PeerTransport::set_peers`] adds them.
     pub fn start(
         options: TransportOptions,
         host: Rc<dyn PeerHost>,
@@ -54,11 +55,12 @@ impl PeerTransport {
         Rc::new(Self { shared, peers })
     }
 
-    /// Sets the list of peers, ignoring this member's own entry, and connects to new ones. A removed peer still gets its queued
-    /// messages, so that it learns of its removal.
+    /// Sets the list of peers, ignoring this member's own entry, and connects to new ones. A
+    /// removed peer still gets its queued messages, so that it learns of its removal.
     pub fn set_peers(&self, peers: &[Peer]) {
         let has_left = |id: &MemberId, known: &mut Rc<RemotePeer>| {
-            // An unlisted peer stays while this member applies the changes that precede its addition.
+            // An unlisted peer stays while this member applies the changes that precede its
+            // addition.
             let was_member = known.is_listed() || self.shared.handler.was_removed(*id);
             was_member && !peers.iter().any(|peer| peer.id == *id)
         };
@@ -79,8 +81,9 @@ impl PeerTransport {
         }
     }
 
-    /// Queues raft messages for sending to peers. Messages to unknown members are dropped. A peer whose full queue drops an
-    /// append is reported to the handler as unreachable, once, before this returns.
+    /// Queues raft messages for sending to peers. Messages to unknown members are dropped. A peer
+    /// whose full queue drops an append is reported to the handler as unreachable, once, before
+    /// this returns.
     pub fn send(&self, messages: Vec<Message>) {
         let mut unreachable = Vec::new();
         for message in messages.into_iter().filter(|it| self.shared.passes_vote_floor(it)) {
@@ -93,15 +96,15 @@ impl PeerTransport {
         }
     }
 
-    /// Serves a connection to the peer port in a new task. `origin` names its other end in the log. If `refusal_text` is set,
-    /// refuses the handshake with that text.
+    /// Serves a connection to the peer port in a new task. `origin` names its other end in the log.
+    /// If `refusal_text` is set, refuses the handshake with that text.
     pub fn serve(&self, stream: Box<dyn ByteStream>, origin: String, refusal_text: Option<String>) {
         let peers = Rc::clone(&self.peers);
         self.shared.spawn(async move |_| peers.serve(stream, &origin, refusal_text).await);
     }
 
-    /// Whether the process that responds as this member at `addresses` is this very one. `None` if none does.
-    /// Unless it is, the transport keeps showing its card there from now on.
+    /// Whether the process that responds as this member at `addresses` is this very one. `None` if
+    /// none does. Unless it is, the transport keeps sending its identity there from now on.
     pub async fn is_own_address(&self, addresses: &[PeerAddress]) -> Option<bool> {
         let is_own = self.shared.is_own_address(addresses).await;
         if self.shared.unconfirmed_addresses.replace(Some(addresses.to_vec())).is_none() {
@@ -110,7 +113,8 @@ impl PeerTransport {
         is_own
     }
 
-    /// Logs a failed TLS handshake with a client on a peer address, unless the same error was logged lately.
+    /// Logs a failed TLS handshake with a client on a peer address, unless the same error was
+    /// logged lately.
     pub fn log_tls_failure(&self, client: Option<IpAddr>, error: &io::Error) {
         let address = client.map_or_else(|| "a unix socket".to_owned(), |ip| ip.to_string());
         match refused::explain_incoming(error) {
@@ -122,11 +126,8 @@ impl PeerTransport {
         }
     }
 
-    /// Sends a request to a member, and waits for the response. `kind` is a `PeerRequestKind`, which only the receiver's handler
-    /// interprets.
-    ///
-    /// # Errors
-    /// Fails with a [`RequestError`] if there is no response, or if the member responds with an error.
+    /// Sends a request to a member, and waits for the response. `kind` is a `PeerRequestKind`,
+    /// which only the receiver's handler interprets.
     pub async fn request(
         &self,
         to: MemberId,
@@ -137,18 +138,14 @@ impl PeerTransport {
         let peer = self.peers.get(to).ok_or(RequestError::UnknownPeer(to))?;
         let (number, response) = peer.requests.push(kind, body)?;
         let Some(response) = self.shared.host.within(timeout, response).await else {
-            // Forget the request, and do not send it if it is still queued.
             peer.requests.cancel(number);
             return Err(RequestError::TimedOut);
         };
         response.expect("invariant: each request that is not cancelled gets a response or an error")
     }
 
-    /// Sends a snapshot, and waits until the receiver has installed it. `next_chunk` is called for each chunk, after the receiver
-    /// has processed the one before.
-    ///
-    /// # Errors
-    /// Fails with a [`SnapshotError`] if the transfer does not complete.
+    /// Sends a snapshot, and waits until the receiver has installed it. `next_chunk` is called for
+    /// each chunk, after the receiver has processed the one before.
     pub async fn send_snapshot(
         &self,
         to: MemberId,
@@ -159,8 +156,8 @@ impl PeerTransport {
         snapshot_sender::send(&self.shared, &peer, header, next_chunk).await
     }
 
-    /// From now on, talks only to peers that understand `version`. Wakes the connections, which end if their peer does not. Call
-    /// it before sending entries that need this version.
+    /// From now on, talks only to peers that understand `version`. Wakes the connections, which end
+    /// if their peer does not. Call it before sending entries that need this version.
     pub fn require_version(&self, version: Version) {
         if self.shared.required_version.replace(version) != version {
             for peer in self.peers.by_id.borrow().values() {
@@ -169,8 +166,7 @@ impl PeerTransport {
         }
     }
 
-    /// Sends this member's changed card, the ids of its raft log and of the members' data directories, to all peers. Each
-    /// compares it with its own, to notice a member that has another log or has lost its data.
+    /// Sends this member's changed handshake identity to all peers.
     pub fn show_identity(&self) {
         for peer in self.peers.by_id.borrow().values() {
             peer.history_check.is_own_identity_unsent.set(true);
@@ -193,8 +189,7 @@ impl PeerTransport {
         self.peers.get(peer).is_some_and(|peer| peer.liveness.outgoing_since.get().is_some())
     }
 
-    /// The state of the incoming and the outgoing control connection with `peer`. `None` unless both are open. `condition` is the
-    /// health that the peer last reported, and `understands` its highest protocol version.
+    /// `None` unless the control connections in both directions are open.
     pub fn connection(&self, peer: MemberId) -> Option<PeerConnection> {
         let peer = self.peers.get(peer)?;
         let now = self.shared.host.now();
@@ -213,8 +208,7 @@ impl PeerTransport {
         self.peers.get(peer).is_some_and(|peer| peer.liveness.is_gone.get())
     }
 
-    /// Reports this member's condition (its disk, its space and the voters that it reaches) to all peers. The writer of each
-    /// control connection sends it, now and on later connections.
+    /// Reports this member's condition to all peers, now and on later connections.
     pub fn report_condition(&self, condition: Condition) {
         if self.shared.condition.replace(Some(condition)) != Some(condition) {
             for peer in self.peers.by_id.borrow().values() {
@@ -223,15 +217,16 @@ impl PeerTransport {
         }
     }
 
-    /// A copy of the counters of the traffic with a peer. `None` for this member and for unknown ones.
+    /// A copy of the counters of the traffic with a peer. `None` for this member and for unknown
+    /// ones.
     pub fn traffic(&self, peer: MemberId) -> Option<PeerTraffic> {
         let peer = self.peers.get(peer)?;
         let counters = peer.traffic.borrow().clone();
         Some(PeerTraffic { is_active: peer.liveness.connected_since().is_some(), ..counters })
     }
 
-    /// Refuses new peer connections, and waits up to `FLUSH_TIMEOUT` until queued messages are written. Existing connections stay
-    /// open until the executor ends.
+    /// Refuses new peer connections, and waits up to `FLUSH_TIMEOUT` until queued messages are
+    /// written. Existing connections stay open until the executor ends.
     pub async fn stop(&self) {
         self.shared.is_stopping.set(true);
         wait_for_flush(&self.shared.host, STOP_POLL_INTERVAL, || {
@@ -245,7 +240,6 @@ impl PeerTransport {
     }
 }
 
-/// Waits for the send queues to drain: checks `is_flushed` at each `poll_interval`, for [`FLUSH_TIMEOUT`] at most.
 async fn wait_for_flush(
     host: &Rc<dyn PeerHost>,
     poll_interval: Duration,
@@ -257,11 +251,8 @@ async fn wait_for_flush(
     }
 }
 
-/// Sends one request to the member that listens at one of `addresses`. The caller need not be a member. An address with TLS
-/// needs `identity`. `kind` is the request's type, which only the receiver's [`Handler::request`] interprets.
-///
-/// # Errors
-/// Fails with a [`RequestError`] if there is no response, or if the member responds with an error.
+/// Sends one request to the member at one of `addresses`. The caller need not be a member. An
+/// address with TLS needs `identity`.
 pub async fn request_once(
     host: &Rc<dyn PeerHost>,
     addresses: &[PeerAddress],

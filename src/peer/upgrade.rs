@@ -1,4 +1,5 @@
-//! The HTTP upgrade with which a connection begins, so that HTTP proxies between members pass it on.
+//! The HTTP upgrade with which a connection begins, so that HTTP proxies between members pass it
+//! on.
 
 use httparse::Status;
 
@@ -7,7 +8,8 @@ use super::frame::MalformedFrame;
 
 /// The name of the peer protocol, in HTTP's `Upgrade` header and in ALPN.
 pub const PROTOCOL: &str = "urd-peer";
-/// The first bytes of the request. The path is below `/raft`, because proxies that were set up for etcd forward that.
+/// The first bytes of the request. The path is below `/raft`, because proxies that were set up for
+/// etcd forward that.
 pub const UPGRADE_REQUEST_START: &str = "GET /raft/urd ";
 
 pub(super) const SWITCHING_PROTOCOLS: u16 = 101;
@@ -18,7 +20,8 @@ pub(super) const REJECTED: &[u8] =
 pub(super) const PROXY_REMEDY: &str = "an HTTP proxy between members must use HTTP/1.1 and pass the headers `Upgrade: urd-peer` \
     and `Connection: Upgrade`. Otherwise, use a TCP proxy. See docs/network.md";
 
-/// Limits for the head of a request or response. Proxies add headers, and some of them contain whole certificates.
+/// Limits for the head of a request or response. Proxies add headers, and some of them contain
+/// whole certificates.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 const HEADERS_MAX: usize = 128;
 
@@ -41,7 +44,8 @@ pub(super) fn request(address: &PeerAddress) -> String {
     )
 }
 
-/// The opening of a connection that begins with `bytes`, and its length. `None` if more bytes are needed.
+/// The opening of a connection that begins with `bytes`, and its length. `None` if more bytes are
+/// needed.
 pub(super) fn parse_opening(bytes: &[u8]) -> Result<Option<(Opening, usize)>, MalformedFrame> {
     if !bytes.iter().zip(UPGRADE_REQUEST_START.as_bytes()).all(|(one, other)| one == other) {
         return Ok(Some((Opening::Frames, 0)));
@@ -57,7 +61,8 @@ pub(super) fn parse_opening(bytes: &[u8]) -> Result<Option<(Opening, usize)>, Ma
     Ok(length.map(|length| (opening, length)))
 }
 
-/// The status of the response that `bytes` begin with, and the length of its head. `None` if more bytes are needed.
+/// The status of the response that `bytes` begin with, and the length of its head. `None` if more
+/// bytes are needed.
 pub(super) fn parse_status(bytes: &[u8]) -> Result<Option<(u16, usize)>, MalformedFrame> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut response = httparse::Response::new(&mut headers);
@@ -76,7 +81,8 @@ fn head_length(
     }
 }
 
-/// Whether only a proxy causes this status. Any other one may come from an earlier release, which knows no upgrade.
+/// Whether only a proxy causes this status. Any other one may come from an earlier release, which
+/// knows no upgrade.
 pub(super) fn is_caused_by_proxy(status: u16) -> bool {
     matches!(status, 426 | 502 | 504)
 }

@@ -1,8 +1,9 @@
 //! Protects the writes that a refused copy of a member has acknowledged.
 //!
-//! A copy that runs while its original is down counts as that member. When the original returns, it wins, although it lacks the
-//! entries of that time. A leader sends them again. Without a leader, however, the original and a lagging member could elect one
-//! that lacks them. So while a refused copy runs, only a candidate whose log reaches the copy's applied index gets votes. Every
+//! A copy that runs while its original is down counts as that member. When the original returns, it
+//! wins, although it lacks the entries of that time. A leader sends them again. Without a leader,
+//! however, the original and a lagging member could elect one that lacks them. So while a refused
+//! copy runs, only a candidate whose log reaches the copy's applied index gets votes. Every
 //! rightful leader has those entries, so an outdated clone holds nothing up.
 
 use std::cell::Cell;
@@ -10,7 +11,8 @@ use std::time::{Duration, Instant};
 
 use raft::eraftpb::{Message, MessageType};
 
-/// How long an index counts after a copy has shown it. A running copy shows it about once per second.
+/// How long an index counts after a copy has shown it. A running copy shows it about once per
+/// second.
 const LIFETIME: Duration = Duration::from_secs(10);
 
 #[derive(Default)]

@@ -1,12 +1,15 @@
-//! The card that two members show each other before they exchange a message, and its comparison.
+//! The identity that two members compare before they exchange any message.
 //!
 //! ```text
-//! card    length of the log's id 1 (0: none) | the id | number of disks 4 | for each: member 8 | disk 8
-//!         | applied 8 | raft term 8 | number of marks 4 | for each: index 8 | term 8 | number 8
-//!         | from version 13, if the store is open: standing
+//! identity   length of the log id 1 (0: none) | log id
+//!            | number of directories 4 | for each: member 8 | directory 8
+//!            | applied 8 | raft term 8
+//!            | number of nonces 4 | for each: index 8 | term 8 | number 8
+//!            | from version 13, if the store is open: standing
 //! ```
 //!
-//! Numbers are little-endian. Bytes after the [`Standing`] are ignored, so that a later release can append.
+//! Numbers are little-endian. Bytes after the [`Standing`] are ignored, so that a later release can
+//! append.
 
 use std::collections::BTreeMap;
 
@@ -20,10 +23,11 @@ use urd_store::history::{TERM_NONCES_MAX, TermNonce};
 use super::nonces::TermNonces;
 use super::standing::Standing;
 
-/// Most disks on an encoded card. A cluster has one for each member that it has ever had.
+/// Limits the directory ids that are encoded. A cluster has one for each member it has ever had.
 const DISKS_MAX: usize = 2048;
 
-/// A member's log, and the disks that it knows, its own among them. A member of an earlier release has an empty card.
+/// Identifies a member's log and the data directories that it knows, including its own. Empty for a
+/// member of an earlier release.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HandshakeIdentity {
     pub log: Option<LogId>,
@@ -40,25 +44,21 @@ pub struct HandshakeIdentity {
 pub enum IdentityMismatch {
     /// They have different logs. `None` is a log that has no id yet.
     History { own: Option<LogId>, other: Option<LogId> },
-    /// They have one log, and different entries at `index`, or before it.
+    /// They have the same log id, but different entries at or before `index`.
     Fork { index: Index },
-    /// They know different disks of `member`, which is a third one. So each may have committed entries that the other lacks.
+    /// They know a third `member` by different directories, so each may have committed entries that
+    /// the other lacks.
     Split { member: MemberId, own: DirectoryId, other: DirectoryId },
-    /// `member`, which is one of the two, has another disk than the other one knows.
+    /// One of the two, `member`, runs on a different directory than the other has recorded for it.
     Disk { member: MemberId, known: DirectoryId, found: DirectoryId },
 }
 
 impl HandshakeIdentity {
-    /// Most bytes of an encoded card.
+    /// The maximum encoded size.
     pub const BYTES_MAX: usize =
         1 + LogId::BYTES + 4 + 16 * DISKS_MAX + 20 + 24 * TERM_NONCES_MAX + Standing::BYTES_MAX;
 
-    /// Decides in a handshake whether the members `own_id` and `peer_id` may exchange messages. Their cards, `self` and
-    /// `peer_identity`, must have the same id of the raft log, and the same disk id (the random id of a data directory) for each
-    /// member that both know. Both get the same verdict.
-    ///
-    /// # Errors
-    /// The members must not exchange messages.
+    /// Checks whether the two members may exchange messages. Both sides reach the same verdict.
     pub fn check(
         &self,
         own_id: MemberId,
@@ -68,11 +68,10 @@ impl HandshakeIdentity {
         if !may_be_same_log(self.log, peer_identity.log) {
             return Err(IdentityMismatch::History { own: self.log, other: peer_identity.log });
         }
-        // A mark is a random number in a term's first entry. Different marks show that the logs have forked.
         if let Some(index) = self.nonces.fork(&peer_identity.nonces) {
             return Err(IdentityMismatch::Fork { index });
         }
-        // A mismatch in the disk of one of the two is only remembered, since a `Split` over a third member takes precedence.
+        // Do not return early on a `Disk` mismatch, because a `Split` takes precedence.
         let mut verdict = Ok(());
         for (&member, &peer_knows) in &peer_identity.disks {
             let Some(&self_knows) = self.disks.get(&member) else { continue };
@@ -92,14 +91,12 @@ impl HandshakeIdentity {
         verdict
     }
 
-    /// Appends the handshake card of the member `own`: the ids of its raft log and of each member's data directory (disk), its
-    /// applied index and current term, and the random numbers (marks) that identify its newest terms.
     pub fn encode(&self, own: MemberId, out: &mut Vec<u8>) {
         let log_id = self.log.map(|log_id| log_id.encode()).unwrap_or_default();
         out.put_u8(u8::try_from(log_id.len()).expect("invariant: the id of a log is short"));
         out.put_slice(&log_id);
         let other_disks = self.disks.iter().filter(|(member, _)| **member != own);
-        // Its own disk comes first, so that the limit never drops it.
+        // Our own directory comes first, so that the limit never drops it.
         let own_disk = self.disks.get_key_value(&own);
         let disks: Vec<_> = own_disk.into_iter().chain(other_disks).take(DISKS_MAX).collect();
         out.put_u32_le(u32::try_from(disks.len()).expect("invariant: there are DISKS_MAX at most"));
@@ -120,8 +117,6 @@ impl HandshakeIdentity {
         }
     }
 
-    /// Decodes a peer's handshake card: the ids of its raft log and of each member's data directory (disk), its applied index and
-    /// current term, and the random numbers (marks) that identify its newest terms. `None` if the bytes are malformed.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = ByteReader { unread: bytes };
@@ -154,8 +149,8 @@ impl HandshakeIdentity {
     }
 }
 
-/// Whether two members can have the same log, judging by their ids of it. A member without an id matches only a log that got its
-/// id from an entry (`assigned_by_upgrade`), since that member may not have the entry yet.
+/// A member without a log id matches only an id that was assigned by an upgrade, because it may not
+/// have received that entry yet.
 pub(super) fn may_be_same_log(one: Option<LogId>, other: Option<LogId>) -> bool {
     match (one, other) {
         (Some(one), Some(other)) => one == other,
@@ -164,15 +159,13 @@ pub(super) fn may_be_same_log(one: Option<LogId>, other: Option<LogId>) -> bool 
     }
 }
 
-/// Names a raft log in a message to operators. `log` is its random id, which includes the id of the data, their "origin". `None`
-/// is a log that has no id yet, such as one from etcd or an earlier release.
+/// Names a log for operators. A log from etcd or an earlier release may have no id yet.
 pub(super) fn describe_log(log: Option<LogId>) -> String {
     log.map_or_else(|| "data without an origin".to_owned(), |log| log.to_string())
 }
 
 impl IdentityMismatch {
-    /// Explains to an operator why this member, `own`, and `peer` exchange no messages, and how to go on. A disk is the id of a
-    /// data directory.
+    /// Explains the mismatch to an operator, and how to resolve it.
     #[must_use]
     pub fn explain(&self, own: MemberId, peer: MemberId) -> String {
         const WAYS_OUT: &str = "They exchange no vote, entry or snapshot, and each keeps its data. To go on with the data of the \

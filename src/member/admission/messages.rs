@@ -13,11 +13,12 @@ use super::nonces::TermNonces;
 use super::record::DirectoryIdentity;
 use crate::published::Published;
 
-/// A request of a [`Newcomer`](super::Newcomer). A running member responds to each one with [`AdmissionResponse::Running`].
+/// A request of a [`Newcomer`](super::Newcomer). A running member responds to each one with
+/// [`AdmissionResponse::Running`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdmissionRequest {
     Status,
-    /// The first phase of [founding](super::bootstrap) `cluster`.
+    /// The first phase of the [bootstrap](super::bootstrap) of `cluster`.
     Prepare {
         cluster: ClusterId,
         ballot: Ballot,
@@ -38,23 +39,22 @@ pub enum AdmissionResponse {
     BootstrapPeer(BootstrapPeer),
     /// The process has no data, and restores a backup if the cluster does not run.
     Restoring,
-    /// The process has no data, and founds no cluster.
+    /// The process has no data, and only joins an existing cluster.
     Joining,
     Running(RunningMember),
 }
 
-/// A process that waits to found a cluster.
+/// A process that is waiting to bootstrap a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BootstrapPeer {
     pub disk: DirectoryId,
-    /// The founder's restored data. `None` if it is empty.
+    /// `None` if its directory is empty.
     #[serde(rename = "seed")]
     pub restored_from: Option<DataFingerprint>,
     pub vote: Vote,
 }
 
 impl BootstrapPeer {
-    /// The member id that this process will have in the new cluster.
     pub(super) fn id(&self) -> MemberId {
         self.vote.identity.member
     }
@@ -64,7 +64,8 @@ impl BootstrapPeer {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RunningMember {
     pub cluster: ClusterId,
-    /// The responding member. 0 if it runs an earlier release, which sends only its list of members.
+    /// The responding member. 0 if it runs an earlier release, which sends only its list of
+    /// members.
     pub member: MemberId,
     #[serde(rename = "card")]
     pub handshake_identity: HandshakeIdentity,
@@ -76,22 +77,21 @@ pub struct RunningMember {
     pub is_superseded: bool,
     /// The cluster version, or 0 if it is not known.
     pub version: u8,
-    /// Empty until a member that has joined gets its snapshot. The list is sent in the form that all releases know.
+    /// Empty until a member that has joined gets its snapshot. The list is sent in the form that
+    /// all releases know.
     #[serde(skip)]
     pub members: Vec<Member>,
 }
 
 impl RunningMember {
-    /// The index of the last entry that the member has applied.
     pub(super) fn applied_index(&self) -> u64 {
         self.handshake_identity.nonces.applied
     }
 
-    /// Whether the running `members` include a majority of the voters of `log`. Then that cluster is not lost, and
-    /// `--force-new-cluster` must not replace it.
+    /// Whether the running `members` include a majority of the voters of `log`. Then that cluster
+    /// is not lost, and `--force-new-cluster` must not replace it.
     #[must_use]
     pub fn have_majority(members: &[Self], log: LogId) -> bool {
-        // `handshake_identity.log` is the id of the raft log in which a member takes part.
         let members_of_log = || {
             members.iter().filter(|it| it.handshake_identity.log == Some(log) && !it.is_superseded)
         };
@@ -105,9 +105,6 @@ impl RunningMember {
         2 * running_voters.count() > voters().count()
     }
 
-    /// The status that a running member reports to a process that wants to join. It has the cluster version, the `bootstrap` (the
-    /// log id and initial data on which the first members agreed), and a `handshake_identity`, by which peers check that they share one raft
-    /// log.
     #[must_use]
     pub fn new(
         identity: MemberIdentity,
@@ -118,7 +115,6 @@ impl RunningMember {
         Self {
             cluster: identity.cluster,
             member: identity.member,
-            // `TermNonces` are the random numbers in the first entries of recent terms. They differ if logs have forked.
             handshake_identity: record
                 .handshake_identity(identity.member, TermNonces::of(published)),
             bootstrap: record.bootstrap.clone(),

@@ -1,8 +1,10 @@
-//! Decides how a directory becomes a member: as a founder, as a member that was added, or in place of a lost disk.
+//! Decides how a data directory becomes a member: by bootstrapping a cluster, by joining one, or by
+//! replacing a member that has lost its disk.
 //!
-//! The caller runs attempts. Each begins with [`Newcomer::begin`], and goes on with [`Newcomer::receive`] while the step is a
-//! request. Meanwhile [`Newcomer::respond`] serves the requests of other newcomers. After each of these calls, a changed
-//! [record](Newcomer::record) must be durable before anything is sent.
+//! The caller runs attempts. Each starts with [`Newcomer::begin`], and continues with
+//! [`Newcomer::receive`] as long as the step is a request. Meanwhile [`Newcomer::respond`] serves
+//! other newcomers. After each of these calls, a changed [record](Newcomer::record) must be durable
+//! before anything is sent.
 
 mod joining;
 mod wait;
@@ -22,12 +24,12 @@ use super::messages::{AdmissionRequest, AdmissionResponse, BootstrapPeer, Runnin
 use super::record::DirectoryIdentity;
 use super::rejoin::RejoinRequest;
 
-/// The action of a newcomer if no member of its cluster runs.
+/// What a newcomer does if no member of its cluster is running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewcomerRole {
-    /// It founds the cluster with the others.
+    /// It bootstraps the cluster with the others.
     BootstrapPeer,
-    /// It first restores a backup (`--restore-from`), and then comes again as a founder.
+    /// It restores a backup (`--restore-from`), and then starts over as a bootstrap peer.
     Restorer,
     /// It gives up (`--initial-cluster-state=existing`).
     Joiner,
@@ -36,14 +38,15 @@ pub enum NewcomerRole {
 /// A newcomer's settings, from its flags or from its restored directory.
 #[derive(Clone, Debug)]
 pub struct NewcomerPlan {
-    /// The ids of the cluster and of this member, if they are founded now.
+    /// The cluster and member ids to use if the cluster is bootstrapped now.
     pub identity: MemberIdentity,
     /// The members of `--initial-cluster`, this one included.
     pub bootstrap_peers: Vec<InitialMember>,
     pub role: NewcomerRole,
     /// `--auto-rejoin`: silence proves nothing, and a lost disk is replaced.
     pub rejoins: bool,
-    /// How long a majority of the founders waits for the others. One of them may run an earlier release, or have data.
+    /// How long a majority waits for the other bootstrap peers, which may have data or run an
+    /// earlier release.
     pub patience: Duration,
 }
 
@@ -53,7 +56,8 @@ pub type AdmissionReply = Result<AdmissionResponse, String>;
 /// The caller's next action.
 #[derive(Clone, Debug, PartialEq)]
 pub enum NewcomerStep {
-    /// Send `request` to each of these peers, by any of its URLs. Pass the replies to [`Newcomer::receive`], in the same order.
+    /// Send `request` to each of these peers, by any of its URLs. Pass the replies to
+    /// [`Newcomer::receive`], in the same order.
     Ask {
         peers: Vec<Vec<String>>,
         request: AdmissionRequest,
@@ -67,12 +71,12 @@ pub enum NewcomerStep {
     Wait(Wait),
     /// No member runs: restore the backup.
     Restore,
-    /// The cluster runs: do not restore, and come again as a founder, to join it.
+    /// The cluster is running: do not restore, and start over as a bootstrap peer to join it.
     SkipRestore,
     Admitted(Admitted),
     /// A joiner has reached no running member.
     NothingToJoin,
-    /// The cluster knows this member with another disk, and it must not replace itself.
+    /// The cluster knows this member by another directory, and it must not replace itself.
     KnownWithOtherDisk(MemberId),
     /// The cluster runs, and has no member with this one's id or peer URLs.
     NotInCluster(Box<RunningMember>),
@@ -82,7 +86,8 @@ pub enum NewcomerStep {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Admitted {
     pub identity: MemberIdentity,
-    /// The members of the running cluster, from which this one needs a snapshot. `None` if it has the cluster's first state.
+    /// The members of the running cluster, from which this one needs a snapshot. `None` if it has
+    /// the cluster's first state.
     pub snapshot_sources: Option<Vec<Member>>,
 }
 
@@ -90,7 +95,7 @@ pub struct Admitted {
 #[derive(Clone, Debug)]
 enum Phase {
     Status,
-    /// The founders that have responded to `Status` were asked for a promise.
+    /// The peers that responded to `Status` were asked for a promise.
     Prepare {
         ballot: Ballot,
         responders: Vec<BootstrapPeer>,
@@ -108,23 +113,20 @@ pub struct Newcomer {
     record: DirectoryIdentity,
     phase: Phase,
     random: SplitMix64,
-    /// When enough founders had responded for the first time.
+    /// When enough bootstrap peers first responded.
     enough_peers_since: Option<Duration>,
-    /// The founders that have reported to a restorer that they do not run.
+    /// Peers that have reported that they do not run raft. A restorer does not wait for them again.
     known_not_running: BTreeSet<MemberId>,
     has_met_cluster: bool,
 }
 
 impl Newcomer {
-    /// A process that seeks admission to a raft log. It first asks its peers for their status. `random` must be unpredictable:
-    /// the id of a new log is drawn from it.
+    /// `random` must be unpredictable, because the id of a new log is drawn from it.
     #[must_use]
     pub fn new(plan: NewcomerPlan, mut record: DirectoryIdentity, random: u64) -> Self {
         let is_own = |vote: &Vote| vote.identity == plan.identity;
         let vote = record.vote.take().filter(is_own).unwrap_or_else(|| Vote::new(plan.identity));
-        // Keep the data directory's id (`disk`), the fingerprint of a restored backup (`restored_from`), and the Paxos vote on founding
-        // this cluster. Drop the log id and the peers' disk ids from an interrupted start: it never ran raft, so this one asks
-        // for admission again.
+        // Forget any admission from an interrupted startup. It never ran raft, so we ask again.
         let record = DirectoryIdentity {
             restored_from: record.restored_from,
             vote: Some(vote),
@@ -141,14 +143,12 @@ impl Newcomer {
         }
     }
 
-    /// The data directory's ids, and its Paxos vote on founding the cluster. The caller must store a changed record durably
-    /// before it sends anything.
     pub fn record(&self) -> &DirectoryIdentity {
         &self.record
     }
 
-    /// The only cluster that this newcomer would join. `None` if any will do, as with `--initial-cluster-state=existing` or
-    /// `--auto-rejoin`: `--initial-cluster` may have changed since the founding. Restored data (`restored_from`) fix the cluster.
+    /// The only cluster that this newcomer would join. `None` if any will do, because
+    /// `--initial-cluster` may have changed since the bootstrap.
     pub fn cluster(&self) -> Option<ClusterId> {
         let joins_any_cluster = self.plan.role == NewcomerRole::Joiner || self.plan.rejoins;
         if joins_any_cluster && self.record.restored_from.is_none() {
@@ -157,15 +157,12 @@ impl Newcomer {
         Some(self.plan.identity.cluster)
     }
 
-    /// Begins an attempt to get this process admitted to a raft log: asks all other members of `--initial-cluster` for their
-    /// state.
     pub fn begin(&mut self) -> NewcomerStep {
         self.phase = Phase::Status;
         let peers = self.other_bootstrap_peers().map(|other| other.peer_urls.clone()).collect();
         NewcomerStep::Ask { peers, request: AdmissionRequest::Status }
     }
 
-    /// Responds to another process that is not a member yet. Only a founder of the cluster votes on the id of the new log.
     pub fn respond(&mut self, request: &AdmissionRequest) -> AdmissionResponse {
         match self.plan.role {
             NewcomerRole::BootstrapPeer => {
@@ -177,9 +174,9 @@ impl Newcomer {
         }
     }
 
-    /// Continues an attempt at admission with the replies to its last request: for the peers' state, or for a phase of the Paxos
-    /// by which founders agree on a new log. `now` is the time since any fixed moment. `find_own_id` finds this member in the
-    /// list of a running cluster, for a joiner whose peer URLs are not there word for word.
+    /// Continues an attempt with the replies to its last request. `now` is the time since any fixed
+    /// moment. `find_own_id` finds a joiner in the member list even if its peer URLs do not match
+    /// literally.
     pub fn receive(
         &mut self,
         replies: Vec<AdmissionReply>,
@@ -202,19 +199,16 @@ impl Newcomer {
             .filter(|bootstrap_peer| bootstrap_peer.id != self.plan.identity.member.0)
     }
 
-    /// The quorum of the founders, the members in `--initial-cluster`.
     fn majority(&self) -> usize {
         self.plan.bootstrap_peers.len() / 2 + 1
     }
 
-    /// How many members of `--initial-cluster` must respond before they create a new cluster. With `--auto-rejoin` all must: the
-    /// cluster may exist already, with its only data on a member that is down.
+    /// How many peers must respond to bootstrap a cluster. With `--auto-rejoin` all must, because
+    /// the cluster may already exist, with its only data on a member that is down.
     fn peers_needed(&self) -> usize {
         if self.plan.rejoins { self.plan.bootstrap_peers.len() } else { self.majority() }
     }
 
-    /// Acts as a Paxos acceptor in the founders' agreement on the id of the new log. `Status` and the requests of other
-    /// clusters leave the vote as it is.
     fn vote_on(&mut self, request: &AdmissionRequest) {
         let own_identity = self.plan.identity;
         let vote = self.record.vote.get_or_insert_with(|| Vote::new(own_identity));
@@ -231,16 +225,12 @@ impl Newcomer {
         }
     }
 
-    /// The status that this process reports to the other founders of a new cluster: its state as a Paxos acceptor in their
-    /// agreement on the log's id (`vote`), its data directory's id (`disk`), and the fingerprint of its restored backup (`restored_from`).
     fn own_state(&self) -> BootstrapPeer {
         let vote = self.record.vote.clone().expect("invariant: a newcomer's record has a vote");
         BootstrapPeer { vote, disk: self.record.disk, restored_from: self.record.restored_from }
     }
 
-    /// Decides on the states of the other members of `--initial-cluster`, the founders. If one of them runs, this process joins
-    /// its cluster. Otherwise it waits, gives up, restores its backup, or begins to agree with them on a new cluster's log by
-    /// Paxos. `now` is the time since any fixed moment: only differences count.
+    /// Joins the cluster if any member is running. Otherwise the [`NewcomerRole`] decides.
     fn after_status(
         &mut self,
         replies: Vec<AdmissionReply>,
@@ -292,7 +282,6 @@ impl Newcomer {
                 }
             };
         }
-        // With `--auto-rejoin` all founders must respond, since a silent one may have the cluster's data.
         let needs_all = self.plan.rejoins;
         match self.plan.role {
             NewcomerRole::Joiner if self.has_met_cluster => {
@@ -300,7 +289,6 @@ impl Newcomer {
             }
             NewcomerRole::Joiner => NewcomerStep::NothingToJoin,
             NewcomerRole::Restorer => {
-                // A founder that has reported once that it does not run is not waited for again.
                 missing.retain(|(other, _)| !self.known_not_running.contains(&MemberId(other.id)));
                 if needs_all && !missing.is_empty() {
                     return NewcomerStep::Wait(Wait::BootstrapPeers { missing, needs_all });
@@ -311,7 +299,6 @@ impl Newcomer {
                 NewcomerStep::Wait(Wait::BootstrapPeers { missing, needs_all })
             }
             NewcomerRole::BootstrapPeer => {
-                // Enough founders respond. They wait a while for the others, which may have data or run an earlier release.
                 let since = *self.enough_peers_since.get_or_insert(now);
                 if !missing.is_empty() && now < since + self.plan.patience {
                     return NewcomerStep::Wait(Wait::Briefly);
@@ -321,8 +308,7 @@ impl Newcomer {
         }
     }
 
-    /// Begins the first phase of Paxos, by which the founders agree on the id of the new log. Asks `responders`, the founders
-    /// that have responded to the `Status` request, for a promise, with a ballot above all that they have promised.
+    /// Begins the first phase, with a ballot above all that the `responders` have promised.
     fn begin_paxos(&mut self, responders: Vec<BootstrapPeer>) -> NewcomerStep {
         let own_state = self.own_state();
         let promised = responders
@@ -330,19 +316,16 @@ impl Newcomer {
             .chain([&own_state])
             .filter_map(|bootstrap_peer| bootstrap_peer.vote.promised);
         let round = promised.map(|ballot| ballot.round).max().unwrap_or(0).saturating_add(1);
-        // The data directory's random id makes the ballot unique among the proposers.
         let ballot = Ballot { round, proposer: self.record.disk };
         let request = AdmissionRequest::Prepare { cluster: self.plan.identity.cluster, ballot };
-        // This founder is an acceptor too.
+        // We are an acceptor too.
         self.vote_on(&request);
         let peers = self.peer_urls_of(&responders);
         self.phase = Phase::Prepare { ballot, responders };
         NewcomerStep::Ask { peers, request }
     }
 
-    /// Begins the second phase of Paxos, if enough founders (members of `--initial-cluster`) have promised `ballot`. It proposes
-    /// the founding (the id and first data of the new log) that was accepted with the highest ballot, or else a new one. No new
-    /// one can be drawn if the founders were restored from different backups.
+    /// Begins the second phase of Paxos, if enough peers have promised `ballot`.
     fn after_prepare(
         &mut self,
         ballot: Ballot,
@@ -350,9 +333,9 @@ impl Newcomer {
         replies: Vec<AdmissionReply>,
     ) -> NewcomerStep {
         let mut promised = distinct_peers(replies);
-        // `disk` is the random id of a data directory, which responds as a founder only until it first runs raft. It counts only
-        // if it has responded to both `Status` (`responders`) and `Prepare` (`replies`). So at one moment in between, all these
-        // directories existed and none had run: none is the replacement of a directory that ran meanwhile.
+        // A directory responds as a bootstrap peer only until it first runs raft, and counts only
+        // if it responded to both `Status` and `Prepare`. So at some moment in between, all these
+        // directories existed and none had run: none replaces a directory that ran meanwhile.
         promised.retain(|bootstrap_peer| {
             responders.iter().any(|responder| responder.disk == bootstrap_peer.disk)
         });
@@ -374,14 +357,12 @@ impl Newcomer {
         };
         let cluster = self.plan.identity.cluster;
         let request = AdmissionRequest::Accept { cluster, ballot, bootstrap: bootstrap.clone() };
-        // This founder is an acceptor too.
         self.vote_on(&request);
         self.phase = Phase::Accept { ballot, bootstrap };
         NewcomerStep::Ask { peers, request }
     }
 
-    /// Draws the id of a new raft log, and lists the disk id of each founder. The log begins with a restored backup if any
-    /// founder has one; `restored_from` is its fingerprint. `None` if two founders have different backups.
+    /// The log begins with a restored backup if any peer has one. `None` if their backups differ.
     fn draw_decision(&mut self, bootstrap_peers: &[BootstrapPeer]) -> Option<BootstrapDecision> {
         let mut fingerprints =
             bootstrap_peers.iter().filter_map(|bootstrap_peer| bootstrap_peer.restored_from);
@@ -389,20 +370,17 @@ impl Newcomer {
         if fingerprints.any(|other| Some(other) != fingerprint) {
             return None;
         }
-        // The origin identifies the data, and survives a restore. The timeline is new for each cluster that is formed.
+        // The origin survives a restore, while each new cluster gets its own timeline.
         let random_origin = Origin::from_random(self.random.draw());
         let origin = fingerprint.and_then(|it| it.origin).unwrap_or(random_origin);
         let timeline = Timeline::from_random(self.random.draw());
         let disks =
             bootstrap_peers.iter().map(|bootstrap_peer| (bootstrap_peer.id(), bootstrap_peer.disk));
-        // `assigned_by_upgrade` is for the log of an earlier release or of etcd, which has entries before it gets an id.
         let log = LogId { origin, timeline, assigned_by_upgrade: false };
         Some(BootstrapDecision { log, restored_from: fingerprint, disks: disks.collect() })
     }
 
-    /// Ends the Paxos agreement of a new cluster's first members (founders). Its value, `bootstrap`, has the new log's id, the
-    /// fingerprint of its initial data (`restored_from`), and the id of each founder's data directory (`disks`). This process is admitted
-    /// if a majority has accepted the value, and if it has those initial data.
+    /// Admits this process if a majority has accepted `bootstrap`, and it has the initial data.
     fn after_accept(
         &mut self,
         ballot: Ballot,
@@ -415,13 +393,14 @@ impl Newcomer {
         let own_identity = self.plan.identity;
         let names_other_disk =
             bootstrap.disks.get(&own_identity.member).is_some_and(|it| *it != self.record.disk);
-        // If the value names a former directory of this member, this process may not found the cluster. It retries until the
-        // others run, and then takes the path for joining them.
+        // If the decision names a former directory of this member, retry until the others are
+        // running, and then join them.
         if accepted.len() < self.majority() || names_other_disk {
             return NewcomerStep::Wait(Wait::Briefly);
         }
         if bootstrap.restored_from != self.record.restored_from {
-            // An empty founder of a restored cluster needs a snapshot, so it joins once the others run.
+            // An empty member of a restored cluster needs a snapshot, so it joins once the others
+            // run.
             let is_restored = self.record.restored_from.is_some();
             return NewcomerStep::Wait(if is_restored {
                 Wait::DifferentBackups
@@ -429,12 +408,10 @@ impl Newcomer {
                 Wait::Briefly
             });
         }
-        // This process has the initial data, so it needs no snapshot.
         self.record.admit(Some(bootstrap.log), bootstrap.disks.clone(), Some(bootstrap));
         NewcomerStep::Admitted(Admitted { identity: own_identity, snapshot_sources: None })
     }
 
-    /// The peer URLs of each of `bootstrap_peers` but this one, from `--initial-cluster`.
     fn peer_urls_of(&self, bootstrap_peers: &[BootstrapPeer]) -> Vec<Vec<String>> {
         let is_among = |other: &&InitialMember| {
             bootstrap_peers.iter().any(|bootstrap_peer| bootstrap_peer.id().0 == other.id)
@@ -443,7 +420,6 @@ impl Newcomer {
     }
 }
 
-/// The founders (processes that wait to found the cluster) among `replies`. Replies with the same disk id count once.
 fn distinct_peers(replies: Vec<AdmissionReply>) -> Vec<BootstrapPeer> {
     let mut bootstrap_peers: Vec<BootstrapPeer> = Vec::new();
     for reply in replies {

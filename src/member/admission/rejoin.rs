@@ -1,9 +1,12 @@
-//! The leader's side of `--auto-rejoin`: replaces a member that has lost its disk, or records the first disk of a member.
+//! The leader's side of `--auto-rejoin`: replaces a member that has lost its disk, or records the
+//! first disk of a member.
 //!
-//! One entry removes the former member, and adds a learner with its peer URLs and the new disk. So a kill at any moment leaves
-//! either of the two, and the newcomer finds itself by its disk. The learner promotes itself if the former member was a voter.
+//! One entry removes the former member, and adds a learner with its peer URLs and the new disk. So
+//! a kill at any moment leaves either of the two, and the newcomer finds itself by its disk. The
+//! learner promotes itself if the former member was a voter.
 //!
-//! The request needs no membership. So the leader must have the flag too, and it adds no address that the cluster did not have.
+//! The request needs no membership. So the leader must have the flag too, and it adds no address
+//! that the cluster did not have.
 
 use urd_base::history::DirectoryId;
 use urd_base::identity::added_member_id;
@@ -16,20 +19,23 @@ use urd_store::members::{Member, Members, is_started};
 
 use super::handshake_identity::HandshakeIdentity;
 
-/// A newcomer's request to the leader. Its first three fields are those of `Member`, which earlier releases send and expect.
+/// A newcomer's request to the leader. Its first three fields are those of `Member`, which earlier
+/// releases send and expect.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct RejoinRequest {
-    /// The member that the newcomer has found with its peer URLs, or 0. A request that arrives late replaces no successor.
+    /// The member that the newcomer has found with its peer URLs, or 0. A request that arrives late
+    /// replaces no successor.
     #[prost(uint64, tag = "1")]
     pub member: u64,
     #[prost(string, tag = "2")]
     pub name: String,
     #[prost(string, repeated, tag = "3")]
     pub peer_urls: Vec<String>,
-    /// The newcomer's disk. 0 if it runs an earlier release.
+    /// The newcomer's directory id, or 0 if it runs an earlier release.
     #[prost(fixed64, tag = "2001")]
     pub disk: u64,
-    /// No member that responds knows a disk of `member`, and the newcomer asks for that id.
+    /// No reachable member knows a directory of `member`, so the newcomer asks to keep that id and
+    /// have its directory recorded.
     #[prost(bool, tag = "2002")]
     pub is_first_disk: bool,
 }
@@ -37,7 +43,7 @@ pub struct RejoinRequest {
 /// The change that the leader must propose.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RejoinChange {
-    /// The disk of a member that has had none.
+    /// Record the first directory of a member.
     Record(Identify),
     Replace(MemberAdd),
     /// Below `Feature::Histories`: remove the member, and then add the learner.
@@ -62,26 +68,19 @@ pub struct RejoinLeader<'a> {
 }
 
 impl RejoinLeader<'_> {
-    /// Decides on the request of a process with an empty directory and `--auto-rejoin`. Usually the member with its peer URLs is
-    /// replaced by a learner with a new id, which promotes itself if that member was a voter.
-    ///
-    /// # Errors
-    /// The reason to refuse the request now. In these texts, "it" is the member that decides.
     pub fn decide(&self, request: &RejoinRequest) -> Result<RejoinChange, String> {
         if !self.leads {
             return Err("it does not lead".to_owned());
         }
         let Some(former) = find_by_peer_urls(self.members.iter(), &request.peer_urls) else {
-            // If an earlier request has removed the member with these URLs, this leader goes on to add its replacement.
+            // If an earlier request has removed the member with these URLs, this leader goes on to
+            // add its replacement.
             return Ok(RejoinChange::Vacant);
         };
         let id = MemberId(former.id);
-        // `request.member` is the id under which the process has found itself in the member list, or 0.
         if request.member != 0 && request.member != former.id {
             return Err(format!("member {id} has these peer URLs now"));
         }
-        // No member that the process has reached knows a data directory (disk) of this id. So it asks to keep the id, and only to
-        // have its disk recorded.
         if request.is_first_disk {
             return self.record_first_disk(id, request.disk);
         }
@@ -89,8 +88,9 @@ impl RejoinLeader<'_> {
             return Err("it runs without --auto-rejoin".to_owned());
         }
         let is_from_earlier_release = request.disk == 0;
-        // A newcomer sends no member id if it found no member with its URLs. So `former` was added since, and the newcomer will
-        // find it at its next attempt. An earlier release never sends an id, and replaces only a member that has started.
+        // A newcomer sends no member id if it found no member with its URLs. So `former` was added
+        // since, and the newcomer will find it at its next attempt. An earlier release never sends
+        // an id, and replaces only a member that has started.
         if request.member == 0 && !(is_from_earlier_release && is_started(former)) {
             return Ok(RejoinChange::Nothing);
         }
@@ -111,14 +111,11 @@ impl RejoinLeader<'_> {
             return Err("it has added this member less than a second ago".to_owned());
         }
         if !self.members.version().has(Feature::Histories) {
-            // At this cluster version, a replacement takes two entries.
             return Ok(RejoinChange::RemoveAndAdd(id, add));
         }
         Ok(RejoinChange::Replace(MemberAdd { replaces: former.id, disk: request.disk, ..add }))
     }
 
-    /// The change that writes `disk`, the id of a data directory, to the log as the first disk of the member `id`. Fails if this
-    /// leader's `handshake_identity`, which lists the disk ids that it knows, has one for that member. In the error, "it" is this leader.
     fn record_first_disk(&self, id: MemberId, disk: u64) -> Result<RejoinChange, String> {
         let disk = DirectoryId::unless_zero(disk).ok_or("the request names no disk")?;
         if self.handshake_identity.disks.contains_key(&id) {
@@ -130,7 +127,8 @@ impl RejoinLeader<'_> {
         Ok(RejoinChange::Record(Identify::default().with_disks([(id, disk)])))
     }
 
-    /// Checks that `former` may be replaced by the process `name`, which claims to be that member with a new disk.
+    /// Checks that `former` may be replaced by the process `name`, which claims to be that member
+    /// with a new disk.
     fn check_replaceable(&self, former: &Member, name: &str) -> Result<(), String> {
         let id = MemberId(former.id);
         let is_up = |voter: MemberId| voter == self.own || self.connected.contains(&voter);
@@ -153,7 +151,6 @@ impl RejoinLeader<'_> {
     }
 }
 
-/// Finds the member whose peer URLs are `urls`.
 pub(super) fn find_by_peer_urls<'a>(
     mut members: impl Iterator<Item = &'a Member>,
     urls: &[String],

@@ -1,13 +1,18 @@
-//! Decides which of two sides that have met stops serving. Each member judges only itself, from its own card and the peer's.
+//! Decides which of two sides that have met stops serving. Each member judges only itself, from its
+//! own handshake identity and the peer's.
 //!
-//! Terms and indexes prove nothing here, because an old copy can overtake the cluster. Neither do ids, because a clone has them
-//! too. What a clone or a restore drill lacks is a member's address, so each rule rests on one of two facts:
+//! Terms and indexes prove nothing here, because an old copy can overtake the cluster. Neither do
+//! ids, because a clone has them too. What a clone or a restore drill lacks is a member's address,
+//! so each rule rests on one of two facts:
 //!
-//! - The peer is *in place*: this member has dialled it at the address that its list has for a started member.
-//! - The peer has a *sighting*: it has earlier worked with a process at this member's address, and remembers its member list.
+//! - The peer is *in place*: this member has dialled it at the address that its list has for a
+//!   started member.
+//! - The peer has a *sighting*: it has earlier worked with a process at this member's address, and
+//!   remembers its member list.
 //!
-//! A verdict is never passed on: the operator may have abandoned the winning side since, and it would stop a healthy cluster.
-//! Sides with nearly the same voters need no rule, since only one of them can have a quorum.
+//! A verdict is never passed on: the operator may have abandoned the winning side since, and it
+//! would stop a healthy cluster. Sides with nearly the same voters need no rule, since only one of
+//! them can have a quorum.
 
 #[cfg(test)]
 mod tests;
@@ -24,17 +29,17 @@ use super::standing::{AddressHash, Seat, Standing, Whereabouts};
 use crate::published::Published;
 use crate::supersession::{Supersession, SupersessionCause};
 
-/// Most timelines of other sides that a member remembers.
 const RIVALS_MAX: usize = 16;
 
-/// A peer has run at `address` with a member list of this `generation`, which included the member that saw it.
+/// A peer has run at `address` with a member list of this `generation`, which included the member
+/// that saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Sighting {
     address: AddressHash,
     generation: u64,
 }
 
-/// What a data directory remembers of the cards that its member has seen.
+/// What a data directory remembers of its member's handshakes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Encounters {
     pub superseded: Option<Supersession>,
@@ -43,12 +48,14 @@ pub struct Encounters {
     rivals: BTreeSet<Timeline>,
     /// The sightings at the time of `--force-new-cluster`.
     former_members: BTreeMap<MemberId, Sighting>,
-    /// The timelines against which the operator has decided: the rivals at that time, or the source of a restored backup.
+    /// The timelines against which the operator has decided: the rivals at that time, or the source
+    /// of a restored backup.
     overruled: BTreeSet<Timeline>,
 }
 
 impl Encounters {
-    /// For a backup of `timeline` that etcd's tools have restored. Its store records no parent, since its log is etcd's.
+    /// For a backup of `timeline` that etcd's tools have restored. Its store records no parent,
+    /// since its log is etcd's.
     #[must_use]
     pub fn after_restoring(timeline: Timeline) -> Self {
         Self { overruled: BTreeSet::from([timeline]), ..Self::default() }
@@ -99,8 +106,9 @@ impl Encounters {
         self.sightings.get(&id).filter(|it| it.address == address).map(|it| it.generation)
     }
 
-    /// Judges a card that the transport has received, whether or not it admits the sender. `is_at_recorded_address` means that
-    /// the sender responds at the address which this member has for `peer_id`.
+    /// Judges an identity that the transport has received, whether or not it admits the sender.
+    /// `is_at_recorded_address` means that the sender responds at the address which this member has
+    /// for `peer_id`.
     pub fn meet(
         &mut self,
         own_identity: &HandshakeIdentity,
@@ -117,8 +125,8 @@ impl Encounters {
         let dialled_seat = if is_at_recorded_address { own.seat(peer_id) } else { None };
         // A member that was only added proves nothing: anything may still run at its address.
         let place = dialled_seat.filter(|seat| seat.is_started && !own.has_removed(peer));
-        // The peer's own check of its address is enough for a sighting. It does not put the peer in place, because a drill in
-        // another network may have the same address.
+        // The peer's own check of its address is enough for a sighting. It does not put the peer in
+        // place, because a drill in another network may have the same address.
         let is_verified = |seat: &&Seat| peer.whereabouts.verified == Some(seat.address);
         let peer_seat = dialled_seat.or_else(|| own.seats.iter().find(is_verified));
         let meeting = Meeting { own, peer, own_identity, place };
@@ -160,7 +168,8 @@ struct Meeting<'a> {
 }
 
 impl Meeting<'_> {
-    /// Whether this member's list is not a successor of one that had `generation` and included `member`.
+    /// Whether this member's list is not a successor of one that had `generation` and included
+    /// `member`.
     fn lacks_changes(&self, generation: u64, member: MemberId) -> bool {
         self.own.generation < generation || !self.own.knows(member)
     }
@@ -175,8 +184,8 @@ impl Meeting<'_> {
         })
     }
 
-    /// The peer's sighting at this member's address, if that speaks against this whole side. It does not if a cluster has only
-    /// reused a machine of the peer's side for a new member.
+    /// The peer's sighting at this member's address, if that speaks against this whole side. It
+    /// does not if a cluster has only reused a machine of the peer's side for a new member.
     fn claim(&self) -> Option<&Seat> {
         let sighting = self.sighting_at(self.own.seat(self.own.member)?)?;
         let sighted_voters = self.own.voters().filter_map(|it| self.sighting_at(it)).count();
@@ -185,20 +194,23 @@ impl Meeting<'_> {
         if covers_quorum || is_missed { Some(sighting) } else { None }
     }
 
-    /// Finds out whether this side runs on old copies that have elected their own leader. Until then a copy can catch up.
+    /// Finds out whether this side runs on old copies that have elected their own leader. Until
+    /// then a copy can catch up.
     fn judge_same_log(&self, has_forked: bool) -> Option<SupersessionCause> {
         let Self { own, peer, .. } = *self;
         if own.outvotes(peer) {
             return None;
         }
-        // The marks of a very old copy show no fork. However, with the real leader it would have caught up on the changes.
+        // The nonces of a very old copy show no fork. However, with the real leader it would have
+        // caught up on the changes.
         if let Some(&Seat { id, sighted: Some(generation), .. }) = self.claim()
             && (has_forked || (own.has_caught_up && id == own.member))
             && self.lacks_changes(generation, peer.member)
         {
             return Some(SupersessionCause::OldCopy { generation });
         }
-        // The cluster keeps no sighting of a removed member, and after a fork the transport does not report the removal.
+        // The cluster keeps no sighting of a removed member, and after a fork the transport does
+        // not report the removal.
         let is_left_behind = self.place.is_some()
             && peer.has_removed(own)
             && peer.generation > own.generation
@@ -214,16 +226,19 @@ impl Meeting<'_> {
         former_members: &BTreeMap<MemberId, Sighting>,
     ) -> Option<SupersessionCause> {
         let Self { own, peer, .. } = *self;
-        // Members that were forced independently have removed each other, and meet if one adds a member at the other's address.
+        // Members that were forced independently have removed each other, and meet if one adds a
+        // member at the other's address.
         let former_address = former_members.get(&peer.member).map(|it| it.address);
         let is_other_survivor = own.has_removed(peer)
             && peer.has_removed(own)
             && former_address.is_some_and(|it| peer.whereabouts.verified == Some(it));
         let is_recovery = if peer.descends_from(own) {
-            // A restored member without a timeline has never had a quorum, and so is not a cluster yet.
+            // A restored member without a timeline has never had a quorum, and so is not a cluster
+            // yet.
             peer.timeline.is_some() && (self.place.is_some() || is_other_survivor)
         } else if own.descends_from(peer) && (is_other_survivor || !peer.has_removed(own)) {
-            // The peer yields, unless its side has replaced this member, and so has abandoned this recovery.
+            // The peer yields, unless its side has replaced this member, and so has abandoned this
+            // recovery.
             false
         } else if peer.has_leader && own.has_leader && self.claim().is_some() {
             return Some(SupersessionCause::ForeignData);
@@ -233,7 +248,8 @@ impl Meeting<'_> {
             };
             peer.has_leader && rank(peer, own) > rank(own, peer)
         } else {
-            // This side was founded without the peer, as by a majority that lost its disks, and the peer was then forced.
+            // This side was bootstrapped without the peer, for example by a majority that lost its
+            // disks, and the peer was then forced.
             let has_never_joined = |seat: &Seat| !self.own_identity.disks.contains_key(&seat.id);
             peer.has_removed(own) && self.place.is_some_and(has_never_joined)
         };

@@ -1,4 +1,4 @@
-//! The part of a card that describes its member's side of the cluster, from which two sides decide which one serves.
+//! The part of a handshake identity from which two sides of a cluster decide which one serves.
 //!
 //! ```text
 //! standing   member | flags | advertised address | verified address | generation | timeline
@@ -7,7 +7,8 @@
 //! seat       id | address | flags (1 voter, 2 started) | sighted generation
 //! ```
 //!
-//! Each number has 8 bytes, little-endian, and 0 means none. Each of the three lists begins with its length.
+//! Each number has 8 bytes, little-endian, and 0 means none. Each of the three lists begins with
+//! its length.
 
 use serde::{Deserialize, Serialize};
 use urd_base::history::Timeline;
@@ -15,10 +16,11 @@ use urd_base::ids::MemberId;
 use urd_base::numbers::{ByteReader, put_numbers};
 use urd_base::random::SplitMix64;
 
-/// Most items in each list of an encoded standing.
+/// The maximum length of each encoded list.
 const ITEMS_MAX: usize = 512;
 
-/// A hash of a member's peer URLs, in any order. It is stored and sent, so the function must not change.
+/// A hash of a member's peer URLs, in any order. It is stored and sent, so the function must not
+/// change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddressHash(u64);
 
@@ -34,10 +36,11 @@ impl AddressHash {
 /// What a process knows about its own peer address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Whereabouts {
-    /// From `--initial-advertise-peer-urls`. The member list of an old copy may still have an earlier address.
+    /// From `--initial-advertise-peer-urls`. The member list of an old copy may still have an
+    /// earlier address.
     pub advertised: Option<AddressHash>,
-    /// The listed address of the member, once the process has dialled it and reached itself. Never set for a host name,
-    /// which the machine of a restore drill may resolve to itself.
+    /// The listed address of the member, once the process has dialled it and reached itself. Never
+    /// set for a host name, which the machine of a restore drill may resolve to itself.
     pub verified: Option<AddressHash>,
 }
 
@@ -48,7 +51,8 @@ pub(super) struct Seat {
     pub(super) address: AddressHash,
     pub(super) is_voter: bool,
     pub(super) is_started: bool,
-    /// The highest generation that this member has shown to the card's owner while it ran at `address`.
+    /// The highest generation that this member has shown to the list's owner while it ran at
+    /// `address`.
     pub(super) sighted: Option<u64>,
 }
 
@@ -63,7 +67,8 @@ pub struct Standing {
     pub(super) generation: u64,
     pub(super) timeline: Option<Timeline>,
     pub(super) is_superseded: bool,
-    /// The timelines from which this one descends, and those that an operator has overruled by forcing it.
+    /// The timelines from which this one descends, and those that an operator has overruled by
+    /// forcing it.
     pub(super) ancestors: Vec<Timeline>,
     pub(super) removed: Vec<MemberId>,
     pub(super) seats: Vec<Seat>,
@@ -80,7 +85,8 @@ impl Standing {
         self.seats.iter().filter(|seat| seat.is_voter)
     }
 
-    /// Whether these voters are a majority in the list of `other` too, and any quorum of theirs leaves that side without one.
+    /// Whether these voters are a majority in the list of `other` too, and any quorum of theirs
+    /// leaves that side without one.
     pub(super) fn outvotes(&self, other: &Self) -> bool {
         let quorum = |side: &Self| side.voters().count() / 2 + 1;
         let common = self.voters().filter(|own| other.voters().any(|it| it.id == own.id)).count();
@@ -125,7 +131,6 @@ impl Standing {
         });
     }
 
-    /// `None` if the untrusted bytes are too few.
     pub(super) fn decode(reader: &mut ByteReader<'_>) -> Option<Self> {
         let unless_zero = |number: u64| if number == 0 { None } else { Some(number) };
         let [member, flags, advertised, verified, generation, timeline] = reader.numbers()?;

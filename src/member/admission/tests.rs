@@ -29,7 +29,7 @@ fn nonces(applied: u64, term: u64, newest: &[(u64, u64, u64)]) -> TermNonces {
     TermNonces { applied, term, newest: newest.collect() }
 }
 
-/// The plan of the founder `id` of three.
+/// The plan of member `id` in a cluster of three.
 fn plan(id: u64, rejoins: bool) -> NewcomerPlan {
     let bootstrap_peer = |id| InitialMember { id, name: format!("m{id}"), peer_urls: urls(id) };
     NewcomerPlan {
@@ -41,12 +41,11 @@ fn plan(id: u64, rejoins: bool) -> NewcomerPlan {
     }
 }
 
-/// The founder `id` of three, with the disk `disk`.
 fn newcomer(id: u64, disk: u64, rejoins: bool) -> Newcomer {
     Newcomer::new(plan(id, rejoins), DirectoryIdentity::new(DirectoryId(disk)), disk)
 }
 
-/// Sends the request of `step` to those of `others` that it names. `others` are the founders 2 and 3.
+/// Sends the request of `step` to those of `others` (members 2 and 3) that it names.
 fn ask(own: &mut Newcomer, step: NewcomerStep, others: &mut [Newcomer]) -> NewcomerStep {
     let NewcomerStep::Ask { peers, request } = step else { panic!("{step:?}") };
     let reply = |peer: &Vec<String>| {
@@ -199,7 +198,7 @@ fn a_second_attempt_keeps_the_log_that_a_majority_has_accepted() {
     let mut others = [newcomer(2, 20, false)];
     let mut first = newcomer(1, 10, false);
     attempt(&mut first, &mut others);
-    // The founder has lost its disk, so it finds the accepted founding with its former one.
+    // The member has lost its disk, so the accepted decision names its former directory.
     let mut second = newcomer(1, 11, false);
     assert_eq!(attempt(&mut second, &mut others), NewcomerStep::Wait(Wait::Briefly));
     let accepted = second.record().vote.clone().unwrap().accepted.unwrap().1;

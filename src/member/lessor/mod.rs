@@ -1,40 +1,47 @@
 //! The leader's clock for leases: when each expires, and what is proposed because of it.
 //!
-//! The store knows which leases there are and how long their TTLs are. *When* a lease expires is decided here, by the monotonic
-//! clock of the leader. The expiry takes effect through the log.
+//! The store knows which leases there are and how long their TTLs are. *When* a lease expires is
+//! decided here, by the monotonic clock of the leader. The expiry takes effect through the log.
 //!
 //! # Proposals
 //!
-//! The lessor has one entry under way at most ([`Lessor::take_next_batch`]), so it knows the outcome before the next one, and a
-//! put waits for no more than one of them. An entry revokes a bounded number of expired leases and has a bounded number of
-//! checkpoints. If it fails, the lessor proposes the same again after a while.
+//! The lessor has one entry under way at most ([`Lessor::take_next_batch`]), so it knows the
+//! outcome before the next one, and a put waits for no more than one of them. An entry revokes a
+//! bounded number of expired leases and has a bounded number of checkpoints. If it fails, the
+//! lessor proposes the same again after a while.
 //!
 //! # A new leader
 //!
-//! A new leader, also this member after a restart, gives each lease the time that the store has for it: its whole TTL, or the
-//! remaining TTL of its last *checkpoint*. A lease must not end earlier than its holder was promised. So:
+//! A new leader, also this member after a restart, gives each lease the time that the store has for
+//! it: its whole TTL, or the remaining TTL of its last *checkpoint*. A lease must not end earlier
+//! than its holder was promised. So:
 //!
-//! - A checkpoint has the time that was left when it was proposed, rounded up. A later leader counts that time from its own
-//!   beginning, so the lease ends later than here, never earlier.
-//! - A renewal gives the lease its whole TTL again. While the store has a checkpoint of the lease, or one is under way, a later
-//!   leader would give it less. So the holder gets its response when an entry that clears the checkpoint is applied, and thus
-//!   durable. Without a checkpoint, the response comes from memory.
-//! - A renewal must not depend on disks. If the clearing is late or fails, the holder is promised the checkpoint's remaining TTL,
-//!   which any later leader grants too. This leader still counts the whole TTL.
-//! - No new checkpoint can be written between the clearing and the response, since one entry is under way at a time.
-//! - An entry is about the leases *as of* the index that was applied when it was proposed. It does not affect a lease that was
-//!   revoked and granted again with the same ID meanwhile.
+//! - A checkpoint has the time that was left when it was proposed, rounded up. A later leader
+//!   counts that time from its own beginning, so the lease ends later than here, never earlier.
+//! - A renewal gives the lease its whole TTL again. While the store has a checkpoint of the lease,
+//!   or one is under way, a later leader would give it less. So the holder gets its response when
+//!   an entry that clears the checkpoint is applied, and thus durable. Without a checkpoint, the
+//!   response comes from memory.
+//! - A renewal must not depend on disks. If the clearing is late or fails, the holder is promised
+//!   the checkpoint's remaining TTL, which any later leader grants too. This leader still counts
+//!   the whole TTL.
+//! - No new checkpoint can be written between the clearing and the response, since one entry is
+//!   under way at a time.
+//! - An entry is about the leases *as of* the index that was applied when it was proposed. It does
+//!   not affect a lease that was revoked and granted again with the same ID meanwhile.
 //!
-//! So a lease may live longer after a crash: by the time since its last checkpoint, and the time without a leader. (etcd adds an
-//! election timeout.)
+//! So a lease may live longer after a crash: by the time since its last checkpoint, and the time
+//! without a leader. (etcd adds an election timeout.)
 //!
-//! Checkpoints are cheap: a lease that is renewed before its first checkpoint is due has none, and the interval grows with the
-//! number of leases. After a renewal, none is due for half the TTL, because clients renew after a third of it.
+//! Checkpoints are cheap: a lease that is renewed before its first checkpoint is due has none, and
+//! the interval grows with the number of leases. After a renewal, none is due for half the TTL,
+//! because clients renew after a third of it.
 //!
 //! # Held leases
 //!
-//! After a migration, etcd may still renew a [held](urd_store::migration::Hold) lease. Such a lease has no timer: it neither
-//! expires nor gets checkpoints, and it can be renewed after its time has run out.
+//! After a migration, etcd may still renew a [held](urd_store::migration::Hold) lease. Such a lease
+//! has no timer: it neither expires nor gets checkpoints, and it can be renewed after its time has
+//! run out.
 
 #[cfg(test)]
 mod tests;
@@ -52,28 +59,29 @@ use urd_store::{Checked, View};
 
 use crate::lease_request::{LeaseRequest, LeaseResponse};
 
-/// Minimum time between two checkpoints of one lease's remaining TTL. A tenth of the TTL if that is longer.
+/// Minimum time between two checkpoints of one lease's remaining TTL. A tenth of the TTL if that is
+/// longer.
 const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
-/// Limit of lease checkpoints in a second, on average. With many leases, each one is checkpointed less often.
+/// Limit of lease checkpoints in a second, on average. With many leases, each one is checkpointed
+/// less often.
 const LEASE_CHECKPOINTS_PER_SECOND: usize = 5000;
-/// Most lease timers that one pass of the member examines.
 const LEASE_TIMERS_PER_PASS: usize = 4096;
-/// Timers fire at multiples of this time, so that their leases share an entry. A lease may expire this much too late, plus the
-/// time until the next pass; never too early.
+/// Timers fire at multiples of this time, so that their leases share an entry. A lease may expire
+/// this much too late, plus the time until the next pass; never too early.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(100);
-/// Pause before the lessor proposes again after a failed entry.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How long a renewal waits for its checkpoint to be cleared, before it is confirmed with a shorter TTL.
+/// How long a renewal waits for its checkpoint to be cleared, before it is confirmed with a shorter
+/// TTL.
 const CLEARING_WAIT: Duration = Duration::from_millis(250);
 
-/// Whether the store has a remaining TTL for a lease. One that is proposed and not applied yet counts, too.
+/// Whether the store has a checkpoint of a lease. One that is only proposed counts too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StoredTtl {
-    /// No remaining TTL is stored for the lease: a new leader gives it the whole TTL.
+    /// No checkpoint, so a new leader gives the lease its whole TTL.
     Full,
-    /// A remaining TTL is stored or proposed for the lease: a new leader gives it only that time.
+    /// A new leader gives the lease only the checkpoint's remaining TTL.
     Partial,
-    /// The lease was renewed, and an entry that clears its stored remaining TTL is proposed.
+    /// The lease was renewed, and an entry that clears its checkpoint is proposed.
     Clearing,
 }
 
@@ -82,15 +90,16 @@ struct TimedLease {
     ttl: Duration,
     expires_at: Instant,
     stored_ttl: StoredTtl,
-    /// The least TTL that a new leader would give the lease, whichever of the proposed checkpoints it finds.
+    /// The least TTL that a new leader would give the lease, whichever of the proposed checkpoints
+    /// it finds.
     assured_ttl: Duration,
-    /// Whether a renewal has waited in vain for the stored TTL to be cleared. Further ones do not wait.
+    /// Whether a renewal has waited in vain for the stored TTL to be cleared. Further ones do not
+    /// wait.
     is_clearing_late: bool,
     was_renewed: bool,
-    /// The time at which the lease expires, or its remaining TTL is due to be stored. `None` if the lease has expired, or was
-    /// migrated from an etcd that may still renew it.
+    /// When the lease expires or its next checkpoint is due. `None` if it has expired or is held.
     timer_at: Option<Instant>,
-    /// Whether the lease was migrated from an etcd that may still renew it. Such a lease does not expire.
+    /// Whether the lease is held.
     etcd_may_renew: bool,
 }
 
@@ -109,14 +118,12 @@ impl TimedLease {
         }
     }
 
-    /// Whether the lease's time is over, so that it will be revoked, and cannot be renewed. A migrated lease does not expire
-    /// while its client may still renew it at the former etcd cluster.
     fn has_expired(&self, now: Instant) -> bool {
         self.expires_at <= now && !self.etcd_may_renew
     }
 }
 
-/// The lessor's proposal in flight. It revokes the leases `expired`, and clears the stored remaining TTL of those in `cleared`.
+/// Revokes the leases in `expired`, and clears the checkpoints of those in `cleared`.
 #[derive(Debug)]
 struct ProposalInFlight {
     cleared: Vec<LeaseId>,
@@ -128,25 +135,23 @@ struct ProposalInFlight {
 pub(crate) struct Lessor<A> {
     /// If false, the lessor only honours and clears the checkpoints of earlier leaders.
     writes_checkpoints: bool,
-    /// The term in which this member, as the leader, has started the timers. `None` while they do not run.
+    /// The term in which this member, as the leader, has started the timers. `None` while they do
+    /// not run.
     term: Option<Term>,
     /// The time from which ticks are counted.
     tick_origin: Instant,
-    /// The timers of all leases, the earliest first.
     timers: BTreeSet<(Instant, LeaseId)>,
     leases: BTreeMap<LeaseId, TimedLease>,
-    /// Expired leases, to be revoked.
     to_revoke: VecDeque<LeaseId>,
-    /// Renewed leases that still have a stored remaining TTL. It must be cleared, so that a new leader gives the whole TTL.
     checkpoints_to_clear: VecDeque<LeaseId>,
-    /// Leases that are due to have their remaining TTL written to the log.
     to_checkpoint: VecDeque<LeaseId>,
-    /// For each lease, the senders of requests that wait until its TTL checkpoint is cleared, or until it is revoked.
+    /// Renewals that wait until their lease's checkpoint is cleared, or the lease is revoked.
     waiting_renewals: BTreeMap<LeaseId, Vec<A>>,
-    /// When the renewals of each lease stop waiting for its checkpoint to be cleared, the earliest first.
+    /// When the renewals of each lease stop waiting for its checkpoint to be cleared, the earliest
+    /// first.
     renewal_deadlines: VecDeque<(Instant, LeaseId)>,
     in_flight: Option<ProposalInFlight>,
-    /// After a failed proposal: the earliest time at which the lessor proposes expiries or lease checkpoints again.
+    /// Set after a failed proposal.
     retry_at: Option<Instant>,
     responses: Vec<(A, LeaseResponse)>,
     renewal_count: u64,
@@ -173,32 +178,30 @@ impl<A> Lessor<A> {
         }
     }
 
-    /// Whether this member leads and has started the timers that expire leases.
     pub(crate) fn leads(&self) -> bool {
         self.term.is_some()
     }
 
-    /// Whether the timers run, and were started in `term`. Outcomes of entries from other terms must not reach the lessor.
+    /// Whether the timers run, and were started in `term`. Outcomes of entries from other terms
+    /// must not reach the lessor.
     pub(crate) fn leads_in(&self, term: Term) -> bool {
         self.term == Some(term)
     }
 
-    /// Starts timers for all leases of `view`, because this member leads in `term`. Does nothing until an entry of `term` is
-    /// applied: entries of earlier leaders may still change leases.
+    /// Starts timers for all leases of `view`, because this member leads in `term`. Does nothing
+    /// until an entry of `term` is applied: entries of earlier leaders may still change leases.
     pub(crate) fn promote(&mut self, now: Instant, term: Term, view: &View) -> Checked<()> {
         if view.term() < term {
             return Ok(());
         }
-        // Begin from an empty state.
         self.demote(now);
         self.term = Some(term);
         view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
             let time_left = seconds(lease.seconds_left());
-            // A `remaining` of 0 means that the store has no checkpoint of the lease's remaining TTL.
+            // 0 means that there is no checkpoint.
             let stored_ttl =
                 if lease.remaining == 0 { StoredTtl::Full } else { StoredTtl::Partial };
             let ttl = seconds(lease.ttl);
-            // A lease that was migrated from etcd is held, and does not expire, while etcd may still renew it.
             let etcd_may_renew = view.lease_hold().is_some_and(|hold| hold.covers(lease.granted));
             let lease = TimedLease::new(now, ttl, time_left, stored_ttl);
             self.leases.insert(id, TimedLease { etcd_may_renew, ..lease });
@@ -222,7 +225,6 @@ impl<A> Lessor<A> {
         };
     }
 
-    /// Updates the timers after an applied entry has changed a lease.
     pub(crate) fn apply_change(&mut self, now: Instant, change: LeaseChange) {
         match change {
             LeaseChange::Granted { id, ttl } => {
@@ -235,14 +237,15 @@ impl<A> Lessor<A> {
                 if let Some(timer_at) = lease.and_then(|lease| lease.timer_at) {
                     self.timers.remove(&(timer_at, id));
                 }
-                // `None` means that the lease does not exist.
                 self.respond_to_waiting_renewals(id, Ok(None));
             }
-            // A migration began or ended, so any lease may have changed. Drop all timers: `promote` rebuilds them.
+            // A migration began or ended, so any lease may have changed. Drop all timers: `promote`
+            // rebuilds them.
             LeaseChange::Replaced => self.demote(now),
             // A migrated lease has expired at etcd, so it may expire here too.
             LeaseChange::Released { id } => self.end_hold(id, now),
-            // Migrated leases may expire from now on. Their TTLs start over, since etcd may have just renewed them.
+            // Migrated leases may expire from now on. Their TTLs start over, since etcd may have
+            // just renewed them.
             LeaseChange::HoldEnded => {
                 let mut held_ids = Vec::new();
                 for (id, lease) in self.leases.iter_mut().filter(|(_, lease)| lease.etcd_may_renew)
@@ -257,7 +260,6 @@ impl<A> Lessor<A> {
         }
     }
 
-    /// Lets a lease that was migrated from etcd expire from now on. It had no timer while etcd could still renew it.
     fn end_hold(&mut self, id: LeaseId, now: Instant) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.etcd_may_renew = false;
@@ -265,8 +267,8 @@ impl<A> Lessor<A> {
         }
     }
 
-    /// Renews a lease or reads its remaining TTL; `take_responses` returns the result. A quorum must have confirmed this member's
-    /// leadership since `request` arrived.
+    /// Renews a lease or reads its remaining TTL; `take_responses` returns the result. A quorum
+    /// must have confirmed this member's leadership since `request` arrived.
     pub(crate) fn handle_request(&mut self, now: Instant, sender: A, request: LeaseRequest) {
         let response = match request {
             _ if !self.leads() => Err(Unavailable::NoLeader),
@@ -280,11 +282,10 @@ impl<A> Lessor<A> {
         self.responses.push((sender, response));
     }
 
-    /// Gives a lease its whole TTL again. If the store has a remaining TTL for it, a new leader would give it only that time. So
-    /// the response then waits briefly for an entry that clears the stored value.
+    /// Gives a lease its whole TTL again. If it has a checkpoint, the response waits briefly for
+    /// that to be cleared.
     fn renew(&mut self, now: Instant, sender: A, id: LeaseId) {
         let Some(lease) = self.leases.get_mut(&id) else {
-            // `None` means that the lease does not exist.
             self.responses.push((sender, Ok(None)));
             return;
         };
@@ -303,8 +304,7 @@ impl<A> Lessor<A> {
             return;
         }
         let waiting = self.waiting_renewals.entry(id).or_default();
-        // Only the first waiting renewal queues the lease for clearing. In the third state, `Clearing`, that entry is in flight
-        // already.
+        // Queue the lease only once. In the state `Clearing`, the entry is already in flight.
         if waiting.is_empty() && stored_ttl == StoredTtl::Partial {
             self.checkpoints_to_clear.push_back(id);
         }
@@ -319,7 +319,8 @@ impl<A> Lessor<A> {
         self.renewal_deadlines.front().map(|(deadline, _)| *deadline)
     }
 
-    /// Confirms the renewals that have waited too long for the disks, with the TTL that a new leader would give them.
+    /// Confirms the renewals that have waited too long for the disks, with the TTL that a new
+    /// leader would give them.
     pub(crate) fn respond_to_late_renewals(&mut self, now: Instant) {
         while let Some(&(deadline, id)) = self.renewal_deadlines.front() {
             if self.waiting_renewals.contains_key(&id) {
@@ -334,7 +335,8 @@ impl<A> Lessor<A> {
 
     /// Responds to the waiting renewals of a lease with the TTL that is assured now.
     fn confirm_renewals(&mut self, now: Instant, id: LeaseId) {
-        // If the lease has expired meanwhile, a TTL would be a false promise. The renewals then wait for the revocation.
+        // If the lease has expired meanwhile, a TTL would be a false promise. The renewals then
+        // wait for the revocation.
         if let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.has_expired(now)) {
             lease.is_clearing_late = lease.stored_ttl != StoredTtl::Full;
             let ttl = whole_seconds(lease.assured_ttl);
@@ -342,12 +344,10 @@ impl<A> Lessor<A> {
         }
     }
 
-    /// Takes the responses to lease requests that became ready since the last call.
     pub(crate) fn take_responses(&mut self) -> Vec<(A, LeaseResponse)> {
         std::mem::take(&mut self.responses)
     }
 
-    /// Returns the number of lease renewals since the last call, and resets it.
     pub(crate) fn take_renewal_count(&mut self) -> u64 {
         std::mem::take(&mut self.renewal_count)
     }
@@ -357,10 +357,8 @@ impl<A> Lessor<A> {
         self.responses.extend(waiting.map(|sender| (sender, response)));
     }
 
-    /// Sets a lease's timer to its expiry, or to the next write of its remaining TTL to the log if that is earlier. A lease that
-    /// etcd may still renew after a migration gets no timer.
+    /// Sets a lease's timer to its expiry or its next checkpoint, whichever is earlier.
     fn set_timer(&mut self, id: LeaseId, now: Instant) {
-        // With many leases the interval grows, to limit the number of remaining TTLs that are written in a second.
         let rate_limit_interval =
             Duration::from_secs((self.leases.len() / LEASE_CHECKPOINTS_PER_SECOND) as u64);
         let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.etcd_may_renew) else {
@@ -379,9 +377,8 @@ impl<A> Lessor<A> {
         self.timers.insert((fires_at, id));
     }
 
-    /// Queues a bounded number of leases that are due to expire or to have their remaining TTL stored. True if more may be due.
+    /// Fires a bounded number of timers. Returns whether more may be due.
     pub(crate) fn fire_due_timers(&mut self, now: Instant) -> bool {
-        // Timers fire only at multiples of `TIMER_RESOLUTION`, so that their leases share an entry.
         let nanos_since_tick = now.saturating_duration_since(self.tick_origin).as_nanos()
             % TIMER_RESOLUTION.as_nanos();
         let last_tick = now - Duration::from_nanos(nanos_since_tick as u64);
@@ -407,12 +404,11 @@ impl<A> Lessor<A> {
         true
     }
 
-    /// Queues the remaining TTLs of all leases for writing to the log, because this member is stopping.
+    /// Queues checkpoints of all leases, for a shutdown.
     pub(crate) fn checkpoint_all(&mut self) {
         self.to_checkpoint = self.leases.keys().copied().collect();
     }
 
-    /// Whether no lease waits for a checkpoint of its remaining TTL, and no entry of the lessor is in flight.
     pub(crate) fn has_written_checkpoints(&self) -> bool {
         self.in_flight.is_none() && self.to_checkpoint.is_empty()
     }
@@ -422,8 +418,6 @@ impl<A> Lessor<A> {
         self.to_revoke.iter().copied().take(limits::LEASES_PER_EXPIRY).collect()
     }
 
-    /// Whether leases wait to be revoked, or to have a checkpoint of their remaining TTL written or cleared, and neither an entry
-    /// in flight nor a retry delay holds them back.
     pub(crate) fn wants_to_propose(&self, now: Instant) -> bool {
         let waits_for_retry = self.retry_at.is_some_and(|retry_at| now < retry_at);
         let has_work = !(self.to_revoke.is_empty()
@@ -432,8 +426,8 @@ impl<A> Lessor<A> {
         has_work && !waits_for_retry && self.in_flight.is_none()
     }
 
-    /// The next batch of lease checkpoints and expiries, if any. `view` must be the newest. Call `proposal_applied` or
-    /// `proposal_failed` later.
+    /// The next batch of lease checkpoints and expiries, if any. `view` must be the newest. Call
+    /// `proposal_applied` or `proposal_failed` later.
     pub(crate) fn take_next_batch(
         &mut self,
         now: Instant,
@@ -442,11 +436,10 @@ impl<A> Lessor<A> {
         if !self.wants_to_propose(now) {
             return Ok(None);
         }
-        // The commands carry this index, so that they do not affect a lease that is revoked and granted again after it.
+        // The commands carry this index, so that they do not affect a lease that is revoked and
+        // granted again after it.
         let applied_index = view.applied().0;
         let mut batch = BatchBuilder::default();
-        // `cleared` are the renewed leases whose stored remaining TTL this batch clears. They are kept with the proposal, because
-        // their renewals wait for its outcome. Nothing waits for the other checkpoints.
         let (cleared, checkpoints) = self.take_checkpoints(now);
         if !checkpoints.is_empty() {
             let command = LeaseCheckpoints { as_of: applied_index, checkpoints };
@@ -467,8 +460,9 @@ impl<A> Lessor<A> {
         Ok(Some(batch))
     }
 
-    /// Selects the TTL checkpoints for the next entry. Those that clear a stored TTL come first, because renewals wait for them.
-    /// Returns the ids of the cleared leases, and all selected checkpoints.
+    /// Selects the TTL checkpoints for the next entry. Those that clear a stored TTL come first,
+    /// because renewals wait for them. Returns the ids of the cleared leases, and all selected
+    /// checkpoints.
     fn take_checkpoints(&mut self, now: Instant) -> (Vec<LeaseId>, Vec<LeaseCheckpoint>) {
         let mut cleared = Vec::new();
         let mut checkpoints = Vec::new();
@@ -479,7 +473,7 @@ impl<A> Lessor<A> {
                 {
                     lease.stored_ttl = StoredTtl::Clearing;
                     cleared.push(id);
-                    // A remaining TTL of 0 clears the stored one: a new leader then gives the lease its whole TTL.
+                    // 0 clears the checkpoint.
                     checkpoints.push(LeaseCheckpoint { id: id.0, remaining_ttl: 0 });
                 }
                 continue;
@@ -492,7 +486,7 @@ impl<A> Lessor<A> {
             let is_worth_storing = self.writes_checkpoints
                 && time_left > Duration::ZERO
                 && remaining_ttl < whole_seconds(lease.ttl);
-            // A migrated lease that the former etcd cluster may still renew has no known remaining TTL.
+            // The remaining TTL of a held lease is unknown.
             if is_worth_storing && lease.stored_ttl != StoredTtl::Clearing && !lease.etcd_may_renew
             {
                 lease.stored_ttl = StoredTtl::Partial;
@@ -503,14 +497,16 @@ impl<A> Lessor<A> {
         (cleared, checkpoints)
     }
 
-    /// Takes the expired leases that the next entry revokes. Their number and keys are limited, since puts wait for that entry.
+    /// Takes the expired leases that the next entry revokes. Their number and keys are limited,
+    /// since puts wait for that entry.
     fn take_expired(&mut self, now: Instant, view: &View) -> Checked<Vec<LeaseId>> {
         let mut expired = Vec::new();
         let mut key_count = 0;
         while expired.len() < limits::LEASES_PER_EXPIRY && key_count < limits::LEASE_KEYS_PER_EXPIRY
         {
             let Some(id) = self.to_revoke.pop_front() else { break };
-            // Check the expiry again: the lease may have been revoked, and even granted anew, since its timer fired.
+            // Check the expiry again: the lease may have been revoked, and even granted anew, since
+            // its timer fired.
             if self.leases.get(&id).is_some_and(|lease| lease.expires_at <= now) {
                 key_count += view.count_attached(id, limits::LEASE_KEYS_PER_EXPIRY)?;
                 expired.push(id);
@@ -519,27 +515,24 @@ impl<A> Lessor<A> {
         Ok(expired)
     }
 
-    /// Records that the batch from `Lessor::take_next_batch` was applied. It has removed the stored remaining TTLs of the renewed
-    /// leases `cleared`. Their renewals get a response only now: before, a new leader would have expired them early.
+    /// The batch in flight was applied.
     pub(crate) fn proposal_applied(&mut self, now: Instant) {
         let Some(ProposalInFlight { cleared, .. }) = self.in_flight.take() else { return };
         self.end_clearing(now, cleared, Ok(()));
     }
 
-    /// Records that the batch from `Lessor::take_next_batch` was refused or lost. Its expiries are retried, and so is
-    /// the clearing of the stored remaining TTLs of renewed leases.
+    /// The batch in flight was refused or lost. Its expiries and clearings are retried.
     pub(crate) fn proposal_failed(&mut self, now: Instant, unavailable: Unavailable) {
         let Some(ProposalInFlight { cleared, expired }) = self.in_flight.take() else { return };
         self.retry_at = Some(now + RETRY_DELAY);
         self.to_revoke.extend(expired);
-        // Drop the queued writes of remaining TTLs: each lease is queued again when its timer next fires.
+        // Each lease is queued again when its timer next fires.
         self.to_checkpoint.clear();
         self.end_clearing(now, cleared, Err(unavailable));
     }
 
-    /// Records the `outcome` of the entry that clears the checkpoints of the renewed leases `cleared`, and responds to their
-    /// renewals. Without a checkpoint, a new leader gives a lease its whole TTL (`Full`). After a failure, it may still give only
-    /// the checkpoint's remaining TTL (`Partial`).
+    /// Records the `outcome` of clearing checkpoints, and responds to the renewals that waited for
+    /// it.
     fn end_clearing(
         &mut self,
         now: Instant,
@@ -570,7 +563,7 @@ impl<A> Lessor<A> {
     }
 }
 
-/// Converts a TTL to a duration. A negative TTL becomes zero.
+/// A negative TTL becomes zero.
 fn seconds(seconds: i64) -> Duration {
     Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
 }

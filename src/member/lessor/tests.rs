@@ -10,7 +10,7 @@ use super::*;
 
 type Answer = (u32, LeaseResponse);
 
-/// A member that leads, with a store and a log of one entry after the other.
+/// A leader's lessor, and a store to which entries are applied directly.
 struct Bench {
     start: Instant,
     now: Instant,
@@ -33,7 +33,7 @@ impl Bench {
         bench
     }
 
-    /// Another leader, who knows no more than the store.
+    /// Switches to a new leader, which knows only what is in the store.
     fn restart(&mut self) {
         self.lessor = Lessor::new(self.now, true);
         let view = self.store.publish();
@@ -88,7 +88,6 @@ impl Bench {
         answers[0].1.expect("it leads")
     }
 
-    /// The next entry, if there is one.
     fn propose(&mut self) -> Option<BatchBuilder> {
         while self.lessor.fire_due_timers(self.now) {}
         self.lessor.take_next_batch(self.now, &self.store.view()).unwrap()
@@ -236,7 +235,8 @@ fn no_lease_ends_before_its_holder_was_told() {
     }
 }
 
-/// A checkpoint that a leader to come would read must be gone before the holder relies on the renewal.
+/// A checkpoint that a later leader would read must be gone before the holder relies on the
+/// renewal.
 #[test]
 fn a_renewal_after_a_checkpoint_is_answered_when_that_is_cleared() {
     let mut bench = Bench::new();
@@ -448,12 +448,13 @@ fn who_does_not_lead_knows_nothing() {
     assert_eq!(bench.renew(2, 7), [(2, Err(Unavailable::NoLeader))]);
     bench.live(100);
     assert!(bench.exists(7));
-    // An outcome from before says nothing any more.
+    // Outcomes of earlier proposals are ignored.
     bench.lessor.proposal_applied(bench.now);
     bench.lessor.proposal_failed(bench.now, Unavailable::LeaderChanged);
 }
 
-/// A committed entry may not be applied yet. Without it, a lease would end earlier than its holder was promised.
+/// A committed entry may not be applied yet. Without it, a lease would end earlier than its holder
+/// was promised.
 #[test]
 fn a_leader_waits_for_what_earlier_ones_did() {
     let mut bench = Bench::new();

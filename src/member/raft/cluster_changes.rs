@@ -1,8 +1,9 @@
-//! Tracks three kinds of entries in the log: unapplied membership changes, raises of the cluster version, and unapplied marks.
+//! Tracks three kinds of log entries: unapplied membership changes, raises of the cluster version,
+//! and unapplied term nonces.
 //!
-//! A membership change is applied, and its commit reported to other members, only once the commit is durable here; see
-//! "Membership" in [`crate::raft`]. A leader requires a new cluster version of the other members as soon as the
-//! entry that raises it is in its log.
+//! A membership change is applied, and its commit reported to other members, only once the commit
+//! is durable here; see "Membership" in [`crate::raft`]. A leader requires a new cluster version of
+//! the other members as soon as the entry that raises it is in its log.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,16 +17,15 @@ use urd_wal::WriteNumber;
 
 use super::replay;
 
-/// The log's membership changes, raises of the cluster version and marks, each in the log's order.
+/// Each list is in log order.
 #[derive(Debug, Default)]
 pub(super) struct ClusterChanges {
     membership_changes: VecDeque<UnappliedChange>,
-    /// Indexes of the entries that raise the cluster version, each with the new version. Applied ones are kept.
+    /// Includes applied entries.
     version_raises: Vec<(Index, Version)>,
     unapplied_nonces: Arc<[TermNonce]>,
 }
 
-/// A membership change that is in the log, and not applied yet.
 #[derive(Debug)]
 struct UnappliedChange {
     index: Index,
@@ -34,8 +34,7 @@ struct UnappliedChange {
 }
 
 impl ClusterChanges {
-    /// Records the membership changes, the raises of the cluster version, and the marks (the random number that begins a term) in
-    /// new log entries. Forgets those in the entries that they replace.
+    /// Tracks new `entries`, and forgets those that they replace.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         self.membership_changes.retain(|change| change.index.0 < first.index);
@@ -49,7 +48,7 @@ impl ClusterChanges {
             |entry: &Entry| Some((Index(entry.index), raised_version(&entry.data)?));
         self.version_raises.extend(entries.iter().filter_map(version_raise));
         let mut new_nonces = entries.iter().filter_map(|entry| nonce_of(&entry.data)).peekable();
-        // Readers share the list of marks, so it is rebuilt only if it changes.
+        // Readers share the list, so it is rebuilt only if it changes.
         if new_nonces.peek().is_some()
             || self.unapplied_nonces.last().is_some_and(|last| last.index >= first.index)
         {
@@ -58,13 +57,10 @@ impl ClusterChanges {
         }
     }
 
-    /// The marks in the unapplied entries. A mark is the random number in a term's first entry, by which peers notice forked
-    /// logs.
     pub(super) fn nonces(&self) -> Arc<[TermNonce]> {
         Arc::clone(&self.unapplied_nonces)
     }
 
-    /// Forgets the marks (the random number that begins a term) up to the index `applied`. The store has them from then on.
     pub(super) fn forget_applied_nonces(&mut self, applied: Index) {
         if self.unapplied_nonces.first().is_some_and(|first| first.index <= applied.0) {
             self.unapplied_nonces = self
@@ -81,13 +77,13 @@ impl ClusterChanges {
         self.version_raises.iter().map(|(_, version)| *version).max().unwrap_or_default()
     }
 
-    /// Whether a membership change is committed, but no log write contains a commit index that covers it.
+    /// Whether a membership change is committed, but no log write contains a commit index that
+    /// covers it.
     pub(super) fn needs_commit_write(&self, committed: Index) -> bool {
         self.membership_changes.iter().any(|it| it.index <= committed && it.commit_write.is_none())
     }
 
-    /// Records that the log write `write`, or an earlier one, contains the commit index `committed`. Each membership change up to
-    /// that index keeps the first such write: it is applied only once that write is durable.
+    /// Records that `write`, or an earlier one, contains the commit index `committed`.
     pub(super) fn record_commit_write(&mut self, committed: Index, write: WriteNumber) {
         for UnappliedChange { index, commit_write } in &mut self.membership_changes {
             if *index <= committed {
@@ -96,7 +92,8 @@ impl ClusterChanges {
         }
     }
 
-    /// The index of the first membership change whose commit is still being written to the log, and the number of that write.
+    /// The index of the first membership change whose commit is still being written to the log, and
+    /// the number of that write.
     pub(super) fn first_with_undurable_commit(
         &self,
         last_durable_write: WriteNumber,
@@ -106,7 +103,8 @@ impl ClusterChanges {
         with_commit_write.find(|(_, write)| *write > last_durable_write)
     }
 
-    /// Whether the committed entry at `index` may be applied. Only a membership change must wait, until its commit is durable.
+    /// Whether the committed entry at `index` may be applied. Only a membership change must wait,
+    /// until its commit is durable.
     pub(super) fn may_apply(&self, index: Index, durable: WriteNumber) -> bool {
         match self.membership_changes.front() {
             Some(change) if change.index == index => {
@@ -116,7 +114,6 @@ impl ClusterChanges {
         }
     }
 
-    /// Stops tracking the oldest membership change, which the caller has applied. Returns its raft index.
     pub(super) fn pop_applied(&mut self) -> Option<Index> {
         self.membership_changes.pop_front().map(|change| change.index)
     }

@@ -20,7 +20,8 @@ pub(super) fn snapshot_metadata(view: &View) -> SnapshotMetadata {
     }
 }
 
-/// The first change that `conf` needs to match the table of members, if any. raft-rs changes one member at a time.
+/// The first change that `conf` needs to match the table of members, if any. raft-rs changes one
+/// member at a time.
 pub(super) fn next_change(members: &Members, conf: &ConfState) -> Option<ConfChangeV2> {
     let wanted = of_members(members);
     let all_wanted = [&wanted.voters[..], &wanted.learners].concat();
@@ -37,8 +38,8 @@ pub(super) fn next_change(members: &Members, conf: &ConfState) -> Option<ConfCha
     })
 }
 
-/// The `ConfChangeV2` with which a membership change is proposed. raft-rs uses it only to allow one pending change at a time: the
-/// change that it applies later comes from [`next_change`].
+/// The `ConfChangeV2` with which a membership change is proposed. raft-rs uses it only to allow one
+/// pending change at a time: the change that it applies later comes from [`next_change`].
 pub(super) fn proposed_change(command: &Command) -> Option<ConfChangeV2> {
     let (change_type, id) = match command {
         Command::MemberAdd(request) if request.is_learner => {

@@ -61,8 +61,9 @@ use super::{conf_state, logging};
 
 /// Drives raft-rs, writes its entries to the log, and applies them to the store.
 ///
-/// Callers read raft's state through [`Driver::node`], the state of log writes through [`Driver::writer`], and the health of
-/// disks through [`Driver::disks`]. `P` is the caller's data for a proposal, `R` for a read.
+/// Callers read raft's state through [`Driver::node`], the state of log writes through
+/// [`Driver::writer`], and the health of disks through [`Driver::disks`]. `P` is the caller's data
+/// for a proposal, `R` for a read.
 pub struct Driver<D: Disk, P, R> {
     node: RaftNode,
     writer: LogWriter<D>,
@@ -81,8 +82,8 @@ pub struct Driver<D: Disk, P, R> {
     clock: Clock,
 }
 
-/// Loads the unapplied log entries into memory (`window`), and applies the committed ones. Returns the bytes loaded. `observer`
-/// archives applied entries. It first gets those that `store` has already and the archive lacks, and then the replayed ones.
+/// Loads the unapplied entries into `window`, and applies the committed ones. Returns the bytes
+/// loaded.
 fn replay_log<D: Disk>(
     entries: &LogEntries<'_, D>,
     committed: Index,
@@ -101,7 +102,7 @@ fn replay_log<D: Disk>(
         if entry.index <= committed.0 {
             replay::apply(store, entry.clone())?;
             replay::report_applied_entry(store, &entry, observer);
-            // Drop applied entries from memory, except for the newest ones, which lagging followers may need.
+            // Keep the newest applied entries for lagging followers.
             window.shrink(store.applied(), window_entries_max, WINDOW_BYTES_MAX);
         }
         Ok(())
@@ -110,8 +111,8 @@ fn replay_log<D: Disk>(
 }
 
 impl<D: Disk, P, R> Driver<D, P, R> {
-    /// Starts a member from its log and `store`. The store is the member's checkpoint, the initial store of a new cluster, or
-    /// empty if the member joins a cluster.
+    /// Starts a member from its log and `store`. The store is the member's checkpoint, the initial
+    /// store of a new cluster, or empty if the member joins a cluster.
     pub fn open(
         options: &DriverOptions,
         log: Log<D>,
@@ -121,8 +122,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Self::open_with_observer(options, log, recovered, store, None)
     }
 
-    /// Starts a member from its log and `store`. `observer` first gets the log's applied entries that it has not seen yet, and
-    /// then each newly applied entry.
+    /// Like [`Self::open`]. `observer` first gets the applied entries in the log that it has not
+    /// seen, and then each newly applied one.
     pub fn open_with_observer(
         options: &DriverOptions,
         mut log: Log<D>,
@@ -134,14 +135,16 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let mut hard_state = replay::hard_state(&entries, recovered.hard_state.as_deref(), &store)?;
         let checkpoint_index = store.applied();
         if !replay::follows(&entries, &store)? {
-            // The member crashed just after it installed a snapshot, so its log is older than its store. Restart the log after
-            // the snapshot's index. The next log write makes that restart durable.
+            // The member crashed just after it installed a snapshot, so its log is older than its
+            // store. Restart the log after the snapshot's index. The next log write makes that
+            // restart durable.
             RarePath::LogOlderThanSnapshot.mark_test_coverage_if(recovered.last > 0);
             log.restart(checkpoint_index.0);
         }
         let entries = log.entries();
         let last_index = log.last_index();
-        // With `--force-new-cluster`, all durable entries are applied now, so that none can change the members afterwards.
+        // With `--force-new-cluster`, all durable entries are applied now, so that none can change
+        // the members afterwards.
         if options.force_new_cluster {
             hard_state.commit = hard_state.commit.max(last_index);
         }
@@ -179,13 +182,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             apply_queue,
             since_checkpoint: LogSinceCheckpoint::new(checkpoint_index.next(), log_size),
             retention: Retention::new(options.window_entries),
-            // `start_id` differs at each start of the process, so that ids of proposals and reads are never used twice.
             pending_proposals: PendingProposals::new(options.member, options.start_id),
             reads: ReadIndex::new(options.member, options.start_id, committed),
             cluster_changes,
             removal: Removal::default(),
             election_timeout: ElectionTimeout::new(options),
-            // Draws the random number that a leader puts into its term's first entry, by which peers notice forked logs.
             nonce_source: NonceSource::new(options),
             leadership: Leadership::default(),
             clock: Clock::new(options),
@@ -194,9 +195,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(driver)
     }
 
-    /// Implements `--force-new-cluster` at a start: makes `own`, this member, the only member, with its stored peer URLs. The
-    /// raft log gets a new id, drawn from `random`, so that former members cannot take it for theirs. See
-    /// [`Store::force_new_cluster`].
+    /// Implements `--force-new-cluster` at a start: makes `own`, this member, the only member, with
+    /// its stored peer URLs. The raft log gets a new id, drawn from `random`, so that former
+    /// members cannot take it for theirs. See [`Store::force_new_cluster`].
     pub fn force_new_cluster(&mut self, own: &Member, random: u64) -> Result<(), Fatal> {
         let stored = self.members().get(MemberId(own.id)).unwrap_or(own);
         let own = Member { peer_urls: stored.peer_urls.clone(), ..own.clone() };
@@ -206,13 +207,13 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(())
     }
 
-    /// Advances all timeouts by a tick. Returns the proposals that have timed out with an unknown outcome, and the reads whose
-    /// read index request has timed out and must be repeated.
+    /// Advances all timeouts by a tick. Returns the proposals that have timed out with an unknown
+    /// outcome, and the reads whose read index request has timed out and must be repeated.
     pub fn tick(&mut self) -> (Vec<UnknownOutcome<P>>, Vec<R>) {
-        // A tick may start a campaign, in which raft-rs panics if a snapshot, or a sole voter's entries, are not durable yet.
+        // A tick may start a campaign, in which raft-rs panics if a snapshot, or a sole voter's
+        // entries, are not durable yet.
         if !self.node.has_stopped() && !self.node.would_campaign_panic() {
-            // This ticks raft-rs, unless the disk stalls. It also times the followers' disks, except for those of `unreached`
-            // peers, which do not respond to pings.
+            // This also ticks raft-rs, unless the disk stalls.
             self.disks.tick(
                 &mut self.node,
                 &self.writer,
@@ -221,11 +222,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             );
             self.node.forget_silent_leader_if_learner();
             self.repeat_late_read_index();
-            // The tick may have won an election. A new leader puts a random number, its mark, into its term's first entry, so
-            // that peers can notice forked logs.
+            // The tick may have won an election.
             self.write_term_nonce();
             let members = self.state.store().members();
-            // A leader transfers leadership if another voter is better suited.
             self.leadership.tick(&mut self.node, &mut self.disks, members, self.clock.now_tick);
         }
         self.update_election_timeout();
@@ -239,7 +238,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Handles a message of another member.
     ///
     /// # Errors
-    /// Where raft-rs would panic: the leader's log contradicts a committed entry, or this member has lost acknowledged entries.
+    /// Where raft-rs would panic: the leader's log contradicts a committed entry, or this member
+    /// has lost acknowledged entries.
     pub fn step(&mut self, message: Message) -> Result<(), Fatal> {
         // A snapshot with `reject` set belongs to a repair of damaged files, and not to raft.
         let is_for_repair = message.get_msg_type() == MessageType::MsgSnapshot && message.reject;
@@ -255,19 +255,18 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             tracing::warn!(%from, "rejected a forwarded proposal: {reason}");
             return Ok(());
         }
-        // A removed member leaves once voters report its removal as committed. Learners do not count: they cannot inform voters.
+        // A removed member leaves once voters report its removal as committed. Learners do not
+        // count: they cannot inform voters.
         if self.node.raw.raft.prs().conf().voters().contains(message.from) {
             self.removal.record_commit(Index(message.commit));
         }
-        // A heartbeat reports which entries all members have. Fewer of those are kept in memory.
         self.retention.record_heartbeat(&message);
-        // Step raft-rs, and drop the acknowledgement of an append for which the leader wants none.
         let stepped = unanswered::step(&mut self.node, message);
-        // If the message has won an election, put a random number into the term's first entry, by which peers notice forked logs.
         self.write_term_nonce();
         self.update_election_timeout();
         match stepped {
-            // A message of a removed member, or a proposal without a leader, is dropped. The sender's request times out.
+            // A message of a removed member, or a proposal without a leader, is dropped. The
+            // sender's request times out.
             Ok(()) | Err(raft::Error::StepPeerNotFound | raft::Error::ProposalDropped) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -280,28 +279,32 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
     }
 
-    /// Sets the state of this member and of its peers, by which a leader chooses its successor. Call it before a tick.
+    /// Sets the state of this member and of its peers, by which a leader chooses its successor.
+    /// Call it before a tick.
     pub(crate) fn set_peer_survey(&mut self, survey: PeerSurvey) {
         self.leadership.survey = survey;
     }
 
-    /// The best voter for a leader that must go. `None` if none can take over, or this member does not lead.
+    /// The best voter for a leader that must go. `None` if none can take over, or this member does
+    /// not lead.
     pub(crate) fn successor(&self) -> Option<MemberId> {
         self.leadership.successor(&self.node, &self.disks)
     }
 
-    /// Starts a leadership transfer. raft-rs gives up after an election timeout. [`RaftNode::leader`] shows the result.
+    /// Starts a leadership transfer. raft-rs gives up after an election timeout.
+    /// [`RaftNode::leader`] shows the result.
     pub fn transfer_leader(&mut self, to: MemberId) {
         self.node.raw.transfer_leader(to.0);
     }
 
-    /// The index that this member must apply to have all that was committed before its start, once a quorum has confirmed it.
+    /// The index that this member must apply to have all that was committed before its start, once
+    /// a quorum has confirmed it.
     pub(crate) fn startup_index(&self) -> Option<Index> {
         self.reads.startup_index
     }
 
-    /// Requests that index once per tick until it is known. Messages get lost, and a leader may drop a request that arrives
-    /// before its first commit.
+    /// Requests that index once per tick until it is known. Messages get lost, and a leader may
+    /// drop a request that arrives before its first commit.
     pub(crate) fn request_startup_index(&mut self) {
         let tick = Some(self.clock.now_tick);
         if self.reads.startup_index.is_none()
@@ -312,7 +315,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
     }
 
-    /// Stops raft for the rest of this process: the member no longer votes, leads or appends, and knows no leader.
+    /// Stops raft for the rest of this process: the member no longer votes, leads or appends, and
+    /// knows no leader.
     pub(crate) fn halt(&mut self) {
         if !self.node.has_stopped() {
             let term = self.node.raw.raft.term;
@@ -321,7 +325,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
     }
 
-    /// Makes this removed member leave the raft group without waiting until others know of the removal. Returns messages to send.
+    /// Makes this removed member leave the raft group without waiting until others know of the
+    /// removal. Returns messages to send.
     pub(crate) fn leave_now(&mut self) -> Vec<Message> {
         let mut output = DriverOutput::default();
         if self.node.is_leaving() {
@@ -330,13 +335,14 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         output.messages
     }
 
-    /// Handles one `Ready` of raft-rs and applies committed entries. Stops raft if this member was removed from the cluster, once
-    /// enough voters know that. Returns false if there was nothing to do.
+    /// Handles one `Ready` of raft-rs and applies committed entries. Stops raft if this member was
+    /// removed from the cluster, once enough voters know that. Returns false if there was nothing
+    /// to do.
     ///
-    /// Adds the effects to `output`. Before the next call, the caller must take out its messages, snapshots and write.
+    /// Adds the effects to `output`. Before the next call, the caller must take out its messages,
+    /// snapshots and write.
     pub fn advance(&mut self, output: &mut DriverOutput<P, R>) -> Result<bool, Fatal> {
         let has_ready = !self.node.has_stopped() && self.node.raw.has_ready();
-        // The caller grants the work of applying entries in slices, and looks at the clock between them.
         let can_apply = || self.apply_queue.has_slice_budget() && self.has_entry_to_apply();
         if !has_ready && !can_apply() && !self.removal.may_leave(&self.node) {
             return Ok(false);
@@ -351,7 +357,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         self.handle_change_of_leader(output);
         self.reads.release(self.state.store().applied(), &mut output.released_reads);
-        // `retention` decides how long applied entries stay in memory for followers.
         self.retention.drop_old_entries(&mut self.node, &self.state);
         assert!(
             self.applied() <= self.node.committed(),
@@ -360,27 +365,27 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(true)
     }
 
-    /// Stops raft after this member's removal. A leader sends a last message, which makes a successor campaign.
     fn stop_raft(&mut self, output: &mut DriverOutput<P, R>) {
         let last_messages = self.node.leave();
-        // All outgoing messages pass through `retention`, which keeps entries in memory for the receivers of snapshots.
         self.retention.route_messages(last_messages, &self.state, output);
     }
 
-    /// Drops what depends on the former leader, if raft has lost it since the last call. Also returns the reads that a new
-    /// leader may have dropped.
+    /// Drops what depends on the former leader, if raft has lost it since the last call. Also
+    /// returns the reads that a new leader may have dropped.
     fn handle_change_of_leader(&mut self, output: &mut DriverOutput<P, R>) {
         let leader = self.node.leader();
         let former_leader = std::mem::replace(&mut self.node.last_leader, leader);
         if former_leader.is_some() && former_leader != leader {
-            // Fail the unconfirmed reads, since the former leader will not respond. Proposals stay pending: the new leader has
-            // their entries, or replaces them.
+            // Fail the unconfirmed reads, since the former leader will not respond. Proposals stay
+            // pending: the new leader has their entries, or replaces them.
             output.failed_reads.extend(self.reads.take_unconfirmed());
-            // If this member was that leader, it need no longer keep entries for the followers to which it sent a snapshot.
+            // If this member was that leader, it need no longer keep entries for the followers to
+            // which it sent a snapshot.
             self.retention.forget_snapshot_receivers();
         }
-        // raft-rs drops the read index requests that reach a leader before its first commit. The follower repeats them when it
-        // learns of that commit, which also works with leaders of earlier releases.
+        // raft-rs drops the read index requests that reach a leader before its first commit. The
+        // follower repeats them when it learns of that commit, which also works with leaders of
+        // earlier releases.
         let term = self.node.term();
         if self.node.last_commit_term < term && self.node.raw.raft.commit_to_current_term() {
             self.node.last_commit_term = term;
@@ -390,12 +395,12 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
     }
 
-    /// Handles one `Ready`: sends or holds its messages, begins its log write, and queues its committed entries.
+    /// Handles one `Ready`: sends or holds its messages, begins its log write, and queues its
+    /// committed entries.
     fn handle_ready(&mut self, output: &mut DriverOutput<P, R>) -> Result<(), Fatal> {
         self.node.drop_outdated_snapshot_messages();
         let mut ready = self.node.raw.ready();
         let mut messages = ready.take_messages();
-        // Appends that only report the commit index ask for no acknowledgement, which saves the leader a wake-up.
         unanswered::mark_needless_responses(&self.node, &mut messages);
         let snapshot_index = ready.snapshot().get_metadata().index;
         let applied = self.applied();
@@ -413,7 +418,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let has_new_term_or_vote =
             ready.hs().is_some_and(|state| self.writer.set_hard_state(state));
         let committed = self.node.committed();
-        // A new commit index alone is written only if it commits a membership change, which is applied after that write.
+        // A new commit index alone is written only if it commits a membership change, which is
+        // applied after that write.
         let must_write = ready.must_sync()
             || self.writer.has_unwritten_hard_state()
                 && self.cluster_changes.needs_commit_write(committed);
@@ -427,7 +433,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         );
         let newest_write = self.writer.newest_write();
         self.cluster_changes.record_commit_write(committed, newest_write);
-        // Some messages must wait for a write in flight: one with a new term or vote, or with the commit of a membership change.
         let barriers = Barriers {
             vote_write: if has_new_term_or_vote {
                 Some(newest_write)
@@ -438,8 +443,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
                 .cluster_changes
                 .first_with_undurable_commit(self.writer.durable_write()),
         };
-        // `route_messages` adds the other messages to `output`. It pairs a `MsgSnapshot` with the data from `state`, and makes
-        // `retention` keep the entries after that snapshot in memory.
         let (held_messages, messages): (Vec<_>, Vec<_>) =
             messages.into_iter().partition(|message| barriers.awaited_write(message).is_some());
         self.retention.route_messages(messages, &self.state, output);
@@ -460,11 +463,13 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             self.retention.route_messages(persisted_messages, &self.state, output);
             return Ok(());
         }
-        // Some of a follower's messages need not wait for its disk, so that a slow disk does not delay reads on other members.
+        // Some of a follower's messages need not wait for its disk, so that a slow disk does not
+        // delay reads on other members.
         let (sendable_now, persisted_messages): (_, Vec<_>) =
             persisted_messages.into_iter().partition(|message| barriers.may_send_now(message));
         self.retention.route_messages(sendable_now, &self.state, output);
-        // A leader with a stuck disk falls silent instead. It cannot complete the membership change, and must be replaced.
+        // A leader with a stuck disk falls silent instead. It cannot complete the membership
+        // change, and must be replaced.
         if !self.disks.is_own_stuck() || self.node.raw.raft.state != StateRole::Leader {
             let waiting = held_messages.iter().chain(&persisted_messages);
             let heartbeats = waiting.filter_map(|it| barriers.early_heartbeat(it)).collect();
@@ -480,10 +485,12 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Gives the waiting reads the read index that a quorum has confirmed.
     ///
     /// # Errors
-    /// The index is below the commit index with which this member started, so the leader lacks committed entries.
+    /// The index is below the commit index with which this member started, so the leader lacks
+    /// committed entries.
     fn confirm_read_index(&mut self, state: &raft::ReadState) -> Result<(), Fatal> {
         let index = Index(state.index);
-        // `request_ctx` must be that of a pending request: a delayed response to an earlier process may rightly be lower.
+        // `request_ctx` must be that of a pending request: a delayed response to an earlier process
+        // may rightly be lower.
         if self.reads.is_below_commit_at_start(&state.request_ctx, index) {
             return Err(Fatal::Diverged {
                 leader: self.node.leader().unwrap_or_default(),
@@ -496,31 +503,32 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(())
     }
 
-    /// Once the log is idle, returns the write of a [sync marker](Log::sync_marker), so that damage to the last entry is not
-    /// taken for a torn write. Call this after each tick, and run the result like any other log write.
+    /// Writes a [sync marker](Log::sync_marker) once the log is idle. Call this after each tick,
+    /// and run the result like any other log write.
     pub(crate) fn write_sync_marker(&mut self) -> Option<PendingLogWrite> {
         self.writer.write_sync_marker(self.clock.now_tick)
     }
 
-    /// Records a completed log write, and returns the messages that waited for it. Call [`Driver::advance`] next.
+    /// Records a completed log write, and returns the messages that waited for it. Call
+    /// [`Driver::advance`] next.
     pub fn write_completed(&mut self, completed: CompletedWrite) -> Vec<Message> {
         let (ready, messages) = self.writer.complete(completed);
         if let Some(ready) = ready
             && !self.node.has_stopped()
         {
             self.node.raw.on_persist_ready(ready);
-            // Report the applied index to raft-rs now: after a snapshot is installed, there might be no further `Ready`.
-            // `Driver::tick` does not tick raft-rs while its applied index lags the snapshot's.
+            // Report the applied index to raft-rs now: after a snapshot is installed, there might
+            // be no further `Ready`. `Driver::tick` does not tick raft-rs while its applied index
+            // lags the snapshot's.
             self.node.report_applied(self.applied());
         }
         messages
     }
 
-    /// Publishes the applied changes for readers, and returns the newest view, an immutable snapshot of the store.
+    /// Publishes the applied changes, and returns the newest view.
     pub fn publish(&mut self) -> View {
         let has_changed = self.state.publish();
-        // Handshakes with peers compare marks, the random numbers in the terms' first entries, to notice forked logs. They take
-        // applied marks from the view, so `cluster_changes` need only keep those of later entries.
+        // Handshakes take the applied nonces from the view.
         self.cluster_changes.forget_applied_nonces(self.published().applied());
         // A follower that lags too far gets the newest view as its snapshot.
         if has_changed && !self.node.is_alone() {
@@ -530,28 +538,25 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.published().clone()
     }
 
-    /// The marks in the entries that readers do not see yet. A mark is the random number that a leader puts into its term's first
-    /// entry. Peers compare them to notice forked logs.
+    /// The nonces in the entries that are not published yet.
     pub fn unapplied_nonces(&self) -> Arc<[TermNonce]> {
         self.cluster_changes.nonces()
     }
 
-    /// The newest published view.
     pub fn published(&self) -> &View {
         self.state.published()
     }
 
-    /// Index of the last applied entry.
     pub fn applied(&self) -> Index {
         self.state.store().applied()
     }
 
-    /// The write-ahead log, so that the caller can prepare its next segment file.
     pub fn log(&mut self) -> &mut Log<D> {
         &mut self.writer.log
     }
 
-    /// The store with all applied entries, published or not. Responses must use [`Driver::published`].
+    /// The store with all applied entries, published or not. Responses must use
+    /// [`Driver::published`].
     pub(crate) fn store(&self) -> &Store {
         self.state.store()
     }
@@ -573,14 +578,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         &self.writer
     }
 
-    /// Measurements of whether this member's disk and, on a leader, its followers' disks are slow or stuck.
     pub fn disks(&self) -> &Disks {
         &self.disks
     }
 
-    /// Closes the log with the newest commit index, so that tools know which entries are committed. No write may be in flight.
+    /// Closes the log with the newest commit index, so that tools know which entries are committed.
+    /// No write may be in flight.
     pub async fn close(self) -> Result<(), CloseError> {
-        // A sole member need not write its commit index: all its durable entries count as committed.
+        // A sole member need not write its commit index: all its durable entries count as
+        // committed.
         self.writer.close(!self.node.is_alone()).await
     }
 }

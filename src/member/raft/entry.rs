@@ -24,14 +24,14 @@ use super::pending::ProposalId;
 /// Bytes of an encoded entry's fixed head: term, kind and length of the context.
 pub const HEAD_BYTES: usize = 13;
 
-/// Most bytes of entries per write when `write_log` creates a raft log from existing entries. A longer entry is written alone.
+/// Most bytes of entries per write when `write_log` creates a raft log from existing entries. A
+/// longer entry is written alone.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// Size of an encoded hard state.
 pub(crate) const HARD_STATE_BYTES: usize = 24;
 
-/// An entry or hard state in the log that this version cannot decode: it has a newer format, or it is damaged although its
-/// checksum is correct.
+/// An entry or hard state in the log that this version cannot decode: it has a newer format, or it
+/// is damaged although its checksum is correct.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error(
     "the log's {} cannot be read: {what}{}",
@@ -39,20 +39,19 @@ pub(crate) const HARD_STATE_BYTES: usize = 24;
     if *is_from_newer_release { format!(": {NEWER}") } else { String::new() }
 )]
 pub struct MalformedRecord {
-    /// Index of the raft entry that cannot be decoded; 0 if the malformed record is the hard state.
+    /// 0 for the hard state.
     pub index: u64,
-    /// A description of the record's defect, for the error message.
     pub what: &'static str,
     /// Whether the log record has an unknown kind, which suggests that a newer release wrote it.
     pub is_from_newer_release: bool,
 }
 
-/// Names a malformed log record in an error message. No raft entry has the index 0, so errors use it for the hard state.
 fn record_name(index: u64) -> String {
     if index == 0 { "hard state".to_owned() } else { format!("entry {index}") }
 }
 
-/// Wraps `batch` in a raft entry without a proposer, as for etcd's imported log. A membership change becomes a ConfChange entry.
+/// Wraps `batch` in a raft entry without a proposer, as for etcd's imported log. A membership
+/// change becomes a ConfChange entry.
 ///
 /// # Errors
 /// The batch is invalid.
@@ -65,13 +64,15 @@ pub fn of_batch(index: u64, term: u64, batch: Bytes) -> Result<Entry, DecodeErro
     Ok(Entry {
         entry_type: EntryType::EntryConfChangeV2,
         data: change.write_to_bytes().expect("invariant: it has no required fields").into(),
-        // The change's batch follows the proposal id in `context`. An id of zeros belongs to no proposal.
+        // The change's batch follows the proposal id in `context`. An id of zeros belongs to no
+        // proposal.
         context: [&[0; ProposalId::BYTES][..], &batch[..]].concat().into(),
         ..entry
     })
 }
 
-/// Encodes an entry's term, kind and context. The log writes the entry's data after this head, so the data need no copy.
+/// Encodes an entry's term, kind and context. The log writes the entry's data after this head, so
+/// the data need no copy.
 pub fn encode_head(entry: &Entry) -> Vec<u8> {
     let context_len = u32::try_from(entry.context.len())
         .expect("invariant: contexts are ours and a few bytes long");
@@ -87,8 +88,6 @@ pub fn encode_head(entry: &Entry) -> Vec<u8> {
     head
 }
 
-/// Decodes an entry from its payload in the log. The payload has the term, the kind, the context's length, the context and the
-/// data.
 pub fn decode(index: u64, payload: impl Into<Bytes>) -> Result<Entry, MalformedRecord> {
     let mut payload: Bytes = payload.into();
     let malformed = |what| MalformedRecord { index, what, is_from_newer_release: false };
@@ -124,8 +123,6 @@ pub fn encode_hard_state(state: &HardState) -> [u8; HARD_STATE_BYTES] {
     numbers.as_flattened().try_into().expect("invariant: three numbers")
 }
 
-/// Decodes a hard state from the log: term, vote and commit index, each a little-endian `u64`. In an error, index 0 means the
-/// hard state.
 pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, MalformedRecord> {
     let malformed = |what| MalformedRecord { index: 0, what, is_from_newer_release: false };
     let (&[term, vote, commit], []) = bytes.as_chunks() else {
@@ -140,12 +137,12 @@ pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, MalformedRecord> {
     Ok(HardState { term, vote, commit, ..HardState::default() })
 }
 
-/// The number of leading `records` that fit into `bytes_max`. The first one counts even if it is longer.
+/// The number of leading `records` that fit into `bytes_max`. The first one counts even if it is
+/// longer.
 fn count_for_one_write(records: &[urd_wal::NewEntry<'_>], bytes_max: usize) -> usize {
     let mut write_bytes = 0;
     for (count, record) in records.iter().enumerate() {
         let [head, data] = record.payload;
-        // `ENTRY_BYTES` is the log's overhead for each entry.
         write_bytes += urd_wal::ENTRY_BYTES + head.len() + data.len();
         if write_bytes > bytes_max {
             return count.max(1);
@@ -154,8 +151,8 @@ fn count_for_one_write(records: &[urd_wal::NewEntry<'_>], bytes_max: usize) -> u
     records.len()
 }
 
-/// Creates a raft log with `hard_state` and the entries from index `base + 1` on, in a directory that has no log. Each of
-/// `payloads` is one encoded entry, given as two slices to concatenate.
+/// Creates a raft log with `hard_state` and the entries from index `base + 1` on, in a directory
+/// that has no log. Each of `payloads` is one encoded entry, given as two slices to concatenate.
 ///
 /// # Errors
 /// The log cannot be created or written.

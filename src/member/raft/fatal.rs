@@ -1,4 +1,4 @@
-//! Errors that end the member.
+//! Fatal errors of the driver.
 
 use thiserror::Error;
 use urd_base::ids::MemberId;
@@ -10,16 +10,14 @@ use super::entry::MalformedRecord;
 /// Why the member must stop. A retry would fail again.
 #[derive(Debug, Error)]
 pub enum Fatal {
-    /// An entry or the hard state cannot be decoded.
     #[error(transparent)]
     Record(#[from] MalformedRecord),
-    /// No member can apply an entry of the log.
     #[error("log entry {index} cannot be applied: {source}")]
     InvalidEntry { index: u64, source: InvalidEntry },
-    /// The log cannot be read.
     #[error("read the log: {0}")]
     Read(#[from] urd_wal::ReadError),
-    /// A file of the store is damaged. An entry may be applied in part, so the store must not be used again.
+    /// A file of the store is damaged. An entry may be applied in part, so the store must not be
+    /// used again.
     #[error(transparent)]
     Damaged(#[from] Box<Damage>),
     /// The log refused a write that raft depends on.
@@ -31,9 +29,7 @@ pub enum Fatal {
          older copy; put it back, or remove this member from the cluster and add it again with an empty data directory"
     )]
     Gap {
-        /// First entry in the log.
         first: u64,
-        /// Last entry in the log.
         last: u64,
         /// A description of the index that the log lacks, such as "the commit index".
         what: &'static str,
@@ -44,29 +40,15 @@ pub enum Fatal {
         "this member has acknowledged log entry {known} to leader {leader}, but its log ends with entry {last}: the log was \
          lost or replaced by an older copy; remove this member from the cluster and add it again with an empty data directory"
     )]
-    Lost {
-        /// The leader to which this member has acknowledged an entry that is now missing from this member's log.
-        leader: MemberId,
-        /// Index of an entry that this member has acknowledged, according to the leader.
-        known: u64,
-        /// Last entry in this member's log.
-        last: u64,
-    },
-    /// The leader has a different entry at a committed index. The text begins with etcd's words for a failed initial
-    /// corruption check, since this error may come before that check.
+    Lost { leader: MemberId, known: u64, last: u64 },
+    /// The leader has a different entry at a committed index. The text begins with etcd's words for
+    /// a failed initial corruption check, since this error may come before that check.
     #[error(
         "found data inconsistency with peers: leader {leader} has a different log entry {index}, but entries up to {committed} \
          are committed here: the two members have logs of different clusters, or a member runs on an older copy of its \
          directory: see docs/histories.md"
     )]
-    Diverged {
-        leader: MemberId,
-        /// Index of an entry that differs between this member's log and the leader's.
-        index: u64,
-        /// The commit index of this member.
-        committed: u64,
-    },
-    /// raft-rs returned an error that only a bug in Urd can cause.
+    Diverged { leader: MemberId, index: u64, committed: u64 },
     #[error("unexpected error of raft-rs: {0}; this is a bug, please report it")]
     Raft(#[from] raft::Error),
 }
@@ -86,10 +68,8 @@ impl Fatal {
 /// Why no member can apply an entry.
 #[derive(Clone, Debug, PartialEq, Error)]
 pub enum InvalidEntry {
-    /// The batch of requests in the raft entry cannot be decoded.
     #[error(transparent)]
     Batch(#[from] DecodeError),
-    /// An entry of raft's type for membership changes lacks such a change as its only request, or a normal entry contains one.
     #[error(
         "a membership change must be the only request in its entry, and the entry an EntryConfChangeV2"
     )]

@@ -1,8 +1,10 @@
-//! Forwards raft-rs' log lines from `slog` to `tracing`, without slog's key-value pairs: the text repeats the important ones.
+//! Forwards raft-rs' log lines from `slog` to `tracing`, without slog's key-value pairs: the text
+//! repeats the important ones.
 
 use slog::{Discard, Drain, Level, Logger, Never, OwnedKVList, Record, o};
 
-/// A logger for raft-rs, under the target `raft`. It forwards nothing if that target has no warnings enabled.
+/// A logger for raft-rs, under the target `raft`. It forwards nothing if that target has no
+/// warnings enabled.
 pub(super) fn logger() -> Logger {
     if tracing::enabled!(target: "raft", tracing::Level::WARN) {
         Logger::root(ForwardToTracing, o!())
@@ -17,7 +19,6 @@ impl Drain for ForwardToTracing {
     type Ok = ();
     type Err = Never;
 
-    /// Passes a log line of raft-rs on to `tracing`. Its info lines become debug lines, and its more detailed ones are dropped.
     fn log(&self, record: &Record<'_>, _values: &OwnedKVList) -> Result<(), Never> {
         match record.level() {
             Level::Critical | Level::Error => tracing::error!(target: "raft", "{}", record.msg()),

@@ -1,8 +1,9 @@
 //! The leader's checks before it proposes a membership change: the cluster must keep a quorum.
 //!
-//! The rules are etcd's: those of `--strict-reconfig-check`, and that a learner is promoted only after it has caught up.
-//! They need connections and progress, which only the leader knows. So they are not part of the replicated state machine,
-//! which has rules in `store::members` that may still reject the change when it is applied.
+//! The rules are etcd's: those of `--strict-reconfig-check`, and that a learner is promoted only
+//! after it has caught up. They need connections and progress, which only the leader knows. So they
+//! are not part of the replicated state machine, which has rules in `store::members` that may still
+//! reject the change when it is applied.
 
 use std::time::Duration;
 
@@ -23,10 +24,10 @@ pub(crate) struct PeerStatus {
     pub(crate) matched: Index,
 }
 
-/// The leader's knowledge of the cluster, against which it checks a membership change by etcd's rules.
+/// The leader's knowledge of the cluster, against which it checks a membership change by etcd's
+/// rules.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReconfigCheck<'a> {
-    /// The id of the leader, which runs the check.
     pub(crate) leader: MemberId,
     /// Last durable entry in the leader's log.
     pub(crate) leader_matched: Index,
@@ -55,7 +56,8 @@ impl ReconfigCheck<'_> {
         }
     }
 
-    /// etcd's `--strict-reconfig-check` for a new member: the enlarged cluster must have a quorum without it.
+    /// etcd's `--strict-reconfig-check` for a new member: the enlarged cluster must have a quorum
+    /// without it.
     fn check_add(&self, is_learner: bool) -> Result<(), Unavailable> {
         if !self.is_strict {
             return Ok(());
@@ -66,8 +68,9 @@ impl ReconfigCheck<'_> {
         if !is_learner && !adds_second_member && started_voters < quorum(voters + 1) {
             return Err(Unavailable::NotEnoughStarted);
         }
-        // The connected voters alone must be a quorum of the enlarged cluster, since the new member may be down at first. As in
-        // etcd, this check counts a new learner like a voter. A sole voter may always add members.
+        // The connected voters alone must be a quorum of the enlarged cluster, since the new member
+        // may be down at first. As in etcd, this check counts a new learner like a voter. A sole
+        // voter may always add members.
         if voters > 1 && self.connected_voters() < quorum(voters + 1) {
             return Err(Unavailable::Unhealthy);
         }
@@ -84,21 +87,24 @@ impl ReconfigCheck<'_> {
         if started_voters < quorum(remaining_voters) {
             return Err(Unavailable::NotEnoughStarted);
         }
-        // A member that is down may be removed without a count of the connected voters, since their number stays the same.
+        // A member that is down may be removed without a count of the connected voters, since their
+        // number stays the same.
         let is_down =
             id != self.leader && self.peer(id).is_none_or(|peer| peer.connected_for.is_none());
         let voters = self.members.voters().count();
-        // The connected voters must be a quorum of the rest without the removed member, which is the `+ 1`.
+        // The connected voters must be a quorum of the rest without the removed member, which is
+        // the `+ 1`.
         if !is_down && self.connected_voters() < quorum(voters.saturating_sub(1)) + 1 {
             return Err(Unavailable::Unhealthy);
         }
         Ok(())
     }
 
-    /// Checks that the learner `id` has caught up with the leader's log and, with `--strict-reconfig-check`, that the enlarged
-    /// cluster has a quorum of started voters.
+    /// Checks that the learner `id` has caught up with the leader's log and, with
+    /// `--strict-reconfig-check`, that the enlarged cluster has a quorum of started voters.
     fn check_promote(&self, id: MemberId) -> Result<(), Unavailable> {
-        // Only a learner's progress is checked. The promotion of any other id fails when it is applied.
+        // Only a learner's progress is checked. The promotion of any other id fails when it is
+        // applied.
         if self.members.is_learner(id) {
             let learner_matched = self.peer(id).map_or(0, |peer| peer.matched.0);
             let is_lagging = u128::from(learner_matched) * 100
@@ -108,14 +114,16 @@ impl ReconfigCheck<'_> {
             }
         }
         let (voters, started_voters) = count_voters_and_started(self.members.voters());
-        // Started voters must be a quorum after the promotion. Each `+ 1` is the promoted learner, which counts as started.
+        // Started voters must be a quorum after the promotion. Each `+ 1` is the promoted learner,
+        // which counts as started.
         if self.is_strict && started_voters + 1 < quorum(voters + 1) {
             return Err(Unavailable::NotEnoughStarted);
         }
         Ok(())
     }
 
-    /// The number of voters that have been connected to the leader for at least `HEALTH_INTERVAL`, including the leader itself.
+    /// The number of voters that have been connected to the leader for at least `HEALTH_INTERVAL`,
+    /// including the leader itself.
     fn connected_voters(&self) -> usize {
         let is_connected = |id: MemberId| {
             let connected_for = self.peer(id).and_then(|peer| peer.connected_for);
@@ -134,7 +142,6 @@ fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// Returns the number of `voters`, and the number of those that have ever started.
 fn count_voters_and_started<'a>(voters: impl Iterator<Item = &'a Member>) -> (usize, usize) {
     voters.fold((0, 0), |(all, started), voter| (all + 1, started + usize::from(is_started(voter))))
 }
@@ -150,7 +157,8 @@ mod tests {
     const LONG: Option<Duration> = Some(Duration::from_secs(5));
     const SHORT: Option<Duration> = Some(Duration::from_secs(4));
 
-    /// Members from id 1 on. Each pair says whether the member has started, and whether it is a learner.
+    /// Members from id 1 on. Each pair says whether the member has started, and whether it is a
+    /// learner.
     fn members(of: &[(bool, bool)]) -> Store {
         let members = of.iter().zip(1..).map(|(&(is_started, is_learner), id)| Member {
             id,
@@ -215,7 +223,8 @@ mod tests {
     fn a_change_needs_a_quorum_of_connected_voters() {
         const OK: Result<(), Unavailable> = Ok(());
         let table = [
-            // voters, down, [add a voter, add a learner, remove a connected voter, remove one that is down, promote]
+            // voters, down, [add a voter, add a learner, remove a connected voter, remove one that
+            // is down, promote]
             (1, 0, [OK, OK, NOT_ENOUGH, OK, OK]),
             (2, 0, [OK, OK, OK, OK, OK]),
             (2, 1, [UNHEALTHY, UNHEALTHY, UNHEALTHY, OK, OK]),
@@ -237,7 +246,8 @@ mod tests {
             let connected: Vec<_> = others.chain([LONG]).collect();
             let last = voters as u64;
             let learner = voters as u64 + 1;
-            // If all are connected, remove an unknown id. These rules allow that; the table of members rejects it.
+            // If all are connected, remove an unknown id. These rules allow that; the table of
+            // members rejects it.
             let dead = if down == 0 { 99 } else { last };
             let changes = [add(false), add(true), remove(1), remove(dead), promote(learner)];
             let results = changes.map(|change| check(&of, &connected, &change));

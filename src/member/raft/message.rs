@@ -1,8 +1,9 @@
 //! Decodes and checks the raft messages of other members.
 //!
-//! raft-rs trusts its messages and panics on an invalid one. So a message is checked here first, as far as that is possible
-//! without this member's own raft state. [`Driver::step`](crate::raft::Driver::step) checks the rest, and the requests in
-//! forwarded proposals. The data of appended entries is not checked: the leader has done that.
+//! raft-rs trusts its messages and panics on an invalid one. So a message is checked here first, as
+//! far as that is possible without this member's own raft state.
+//! [`Driver::step`](crate::raft::Driver::step) checks the rest, and the requests in forwarded
+//! proposals. The data of appended entries is not checked: the leader has done that.
 
 use bytes::Bytes;
 use protobuf::ProtobufError;
@@ -16,7 +17,8 @@ use urd_base::limits::{self, RECEIVED_NUMBER_MAX};
 #[error("{0}")]
 pub struct Invalid(pub &'static str);
 
-/// Decodes and checks a peer's raft message, without copying its entries. `None` if only a later release knows its type.
+/// Decodes and checks a peer's raft message, without copying its entries. `None` if only a later
+/// release knows its type.
 pub fn decode(body: &Bytes, from: MemberId, to: MemberId) -> Result<Option<Message>, Invalid> {
     let message: Message = match protobuf::Message::parse_from_carllerche_bytes(body) {
         Ok(message) => message,
@@ -34,7 +36,8 @@ pub fn decode(body: &Bytes, from: MemberId, to: MemberId) -> Result<Option<Messa
 /// The raft message in the header of a snapshot transfer. The snapshot itself follows in chunks.
 ///
 /// # Errors
-/// `header` is not a valid snapshot message, or its sender is not `from`, or its receiver is not `to`.
+/// `header` is not a valid snapshot message, or its sender is not `from`, or its receiver is not
+/// `to`.
 pub fn snapshot_message(header: &[u8], from: MemberId, to: MemberId) -> Result<Message, String> {
     read_snapshot_message(header, from, to).map_err(|malformed| malformed.to_string())
 }
@@ -82,15 +85,16 @@ fn is_valid_conf(conf: &ConfState) -> bool {
     !conf.voters.is_empty() && ids.len() == listed_ids && !ids.contains(&0) && !is_joint
 }
 
-/// Refuses a peer's message that no correct member sends. raft-rs trusts its messages, and may panic on such a one.
 fn check(message: &Message) -> Result<(), Invalid> {
     let malformed = |what| Err(Invalid(what));
     check_numbers(message)?;
-    // Refuse a priority, which Urd never sets: raft-rs would compare priorities when it grants votes.
+    // Refuse a priority, which Urd never sets: raft-rs would compare priorities when it grants
+    // votes.
     if message.priority != 0 || message.deprecated_priority != 0 {
         return malformed("a message with a priority");
     }
-    // Refuse a follower's request for a snapshot, which Urd never sends: raft-rs would stop sending entries to that follower.
+    // Refuse a follower's request for a snapshot, which Urd never sends: raft-rs would stop sending
+    // entries to that follower.
     if message.request_snapshot != 0 {
         return malformed("a request for a snapshot, which only a leader starts");
     }
@@ -104,7 +108,8 @@ fn check(message: &Message) -> Result<(), Invalid> {
         MessageType::MsgPropose if message.entries.is_empty() => {
             return malformed("a proposal without entries");
         }
-        // Refuse forwarded membership changes: followers send those as peer requests, and the leader proposes them itself.
+        // Refuse forwarded membership changes: followers send those as peer requests, and the
+        // leader proposes them itself.
         MessageType::MsgPropose
             if message.entries.iter().any(|it| it.entry_type != EntryType::EntryNormal) =>
         {
@@ -115,7 +120,8 @@ fn check(message: &Message) -> Result<(), Invalid> {
         }
         _ => {}
     }
-    // All messages but forwarded requests need a term: raft-rs treats a message without one as local.
+    // All messages but forwarded requests need a term: raft-rs treats a message without one as
+    // local.
     let needs_term =
         !matches!(message.get_msg_type(), MessageType::MsgPropose | MessageType::MsgReadIndex);
     match message.term {
@@ -125,7 +131,8 @@ fn check(message: &Message) -> Result<(), Invalid> {
     }
 }
 
-/// Limits the number of a message's entries, and its terms and indexes, so that adding to them cannot overflow.
+/// Limits the number of a message's entries, and its terms and indexes, so that adding to them
+/// cannot overflow.
 fn check_numbers(message: &Message) -> Result<(), Invalid> {
     if message.entries.len() > limits::PEER_ENTRIES_PER_MESSAGE_MAX {
         return Err(Invalid("a message with too many entries"));
@@ -148,9 +155,11 @@ fn check_numbers(message: &Message) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// Checks that an append's entries follow `message.index` without a gap, and that their terms do not decrease.
+/// Checks that an append's entries follow `message.index` without a gap, and that their terms do
+/// not decrease.
 fn check_append(message: &Message) -> Result<(), Invalid> {
-    // The preceding entry needs a term: raft-rs gives missing entries term 0, so it would find a match and append after a gap.
+    // The preceding entry needs a term: raft-rs gives missing entries term 0, so it would find a
+    // match and append after a gap.
     let has_term = message.log_term > 0 || message.index == 0;
     if !has_term || message.log_term > message.term {
         return Err(Invalid("an append after an entry without a valid term"));
@@ -159,7 +168,8 @@ fn check_append(message: &Message) -> Result<(), Invalid> {
     if !with_expected_index.into_iter().all(|(entry, index)| entry.index == index) {
         return Err(Invalid("an append with a gap between entries"));
     }
-    // Refuse an entry of term 0: raft-rs gives missing entries that term, and would skip the entry as already appended.
+    // Refuse an entry of term 0: raft-rs gives missing entries that term, and would skip the entry
+    // as already appended.
     if message.entries.first().is_some_and(|first| first.term == 0) {
         return Err(Invalid("an append with an entry without a term"));
     }

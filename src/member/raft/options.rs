@@ -3,42 +3,41 @@
 use urd_base::ids::{Index, MemberId};
 use urd_base::limits;
 
-/// Default limit of unacknowledged append messages to one member.
 const APPENDS_IN_FLIGHT: usize = 64;
-/// Default limit of the bytes of committed entries in one raft-rs `Ready`.
 const APPLY_BYTES_PER_READY: usize = 4 << 20;
 
-/// Settings of the raft driver: this member's id, timeouts in ticks, and size limits.
 #[derive(Clone, Debug)]
 pub struct DriverOptions {
     pub member: MemberId,
     /// Minimum number of ticks without a leader before an election.
     pub election_ticks: usize,
-    /// Whether a member asks for pre-votes before it increases its term.
     pub pre_vote: bool,
-    /// Whether this member draws longer election timeouts, so that others campaign first (`--leader-priority` 0).
+    /// Whether this member draws longer election timeouts, so that others campaign first
+    /// (`--leader-priority` 0).
     pub has_priority_zero: bool,
-    /// Whether the member starts with `--force-new-cluster`. The start then applies all durable entries, so that no entry can
-    /// change the members after [`Driver::force_new_cluster`](super::Driver::force_new_cluster).
+    /// Whether the member starts with `--force-new-cluster`. The start then applies all durable
+    /// entries, so that no entry can change the members after
+    /// [`Driver::force_new_cluster`](super::Driver::force_new_cluster).
     pub force_new_cluster: bool,
-    /// A number that must differ at each start of this member. It keeps the ids of proposals and reads unique across restarts.
+    /// A number that must differ at each start of this member. It keeps the ids of proposals and
+    /// reads unique across restarts.
     pub start_id: u64,
     /// Number of ticks until the outcome of a proposal counts as unknown.
     pub request_ticks: u64,
     /// Number of applied entries to keep in memory while another member lacks them.
     pub window_entries: usize,
-    /// Limits of raft-rs' append messages, and of the committed entries that it returns at once.
     pub flow: Flow,
 }
 
-/// Limits of raft's append messages and of the committed entries per `Ready`. Each allows at least one entry. Tests lower them.
+/// Limits of raft's append messages and of the committed entries per `Ready`. Each allows at least
+/// one entry. Tests lower them.
 #[derive(Clone, Copy, Debug)]
 pub struct Flow {
-    /// Most bytes of entries in one append message.
+    /// Limits the entries in one append message.
     pub message_bytes: u64,
-    /// Most appends that a follower may leave unacknowledged.
+    /// How many appends a follower may leave unacknowledged.
     pub appends_in_flight: usize,
-    /// Most bytes of committed entries in one raft-rs `Ready`.
+    /// Limits the committed entries in one `Ready`.
     pub apply_bytes: u64,
 }
 
@@ -53,7 +52,6 @@ impl Default for Flow {
 }
 
 impl DriverOptions {
-    /// The configuration of raft-rs for a store that has applied the entry at `applied`.
     pub(super) fn raft_config(&self, applied: Index) -> raft::Config {
         raft::Config {
             id: self.member.0,

@@ -14,28 +14,31 @@ use super::pending::UnknownOutcome;
 pub struct PendingLogWrite {
     /// Total payload bytes of the raft entries in this WAL write.
     pub bytes: usize,
-    /// Runs the write. The result goes to [`Driver::write_completed`](super::Driver::write_completed).
+    /// Runs the write. The result goes to
+    /// [`Driver::write_completed`](super::Driver::write_completed).
     pub done: Pin<Box<dyn Future<Output = Result<CompletedWrite, WriteError>>>>,
 }
 
-/// Effects of [`Driver::advance`](super::Driver::advance). The caller handles them in the order of the fields.
+/// Effects of [`Driver::advance`](super::Driver::advance). The caller handles them in the order of
+/// the fields.
 pub struct DriverOutput<P, R> {
-    /// Raft messages that the caller must send to peers now.
     pub messages: Vec<Message>,
     /// Snapshots to send, each with the message that announces it. The results go to
     /// [`Driver::report_snapshot`](super::Driver::report_snapshot).
     pub snapshots: Vec<(Message, View)>,
-    /// A write to the log, which the caller must start.
     pub write: Option<PendingLogWrite>,
     /// Applied proposals of this member, with an outcome for each request.
     pub outcomes: Vec<(P, Vec<CommandOutcome>)>,
-    /// Outcomes of the applied entries that no proposal of this member waits for, such as those of other members.
+    /// Outcomes of the applied entries that no proposal of this member waits for, such as those of
+    /// other members.
     pub other_outcomes: Vec<Vec<CommandOutcome>>,
-    /// Lease grants, revocations and other lease changes in the applied entries, whichever member proposed them.
+    /// From all applied entries, whichever member proposed them.
     pub lease_changes: Vec<LeaseChange>,
-    /// Logins and token invalidations in the applied entries, except in those that were in the log when this member started.
+    /// Logins and token invalidations in the applied entries, except in those that were in the log
+    /// when this member started.
     pub auth_changes: Vec<auth::TokenChange>,
-    /// Proposals that were not applied and never will be, because the leader has changed. They may be proposed again.
+    /// Proposals that were not applied and never will be, because the leader has changed. They may
+    /// be proposed again.
     pub not_applied: Vec<P>,
     /// Proposals whose outcome this member will not learn.
     pub unknown_outcomes: Vec<UnknownOutcome<P>>,

@@ -1,16 +1,19 @@
 //! Proposals of this member that wait for their outcome.
 //!
-//! A follower's proposal is appended by the leader, so the follower does not know the entry's index and term. It recognizes
-//! the entry by the [`ProposalId`] in the entry's context when the entry is applied. An id is never used twice, so entries of
-//! other members and of earlier starts match no proposal.
+//! A follower's proposal is appended by the leader, so the follower does not know the entry's index
+//! and term. It recognizes the entry by the [`ProposalId`] in the entry's context when the entry is
+//! applied. An id is never used twice, so entries of other members and of earlier starts match no
+//! proposal.
 //!
-//! A proposal may have no outcome, because a message was lost, the leader accepted none during a transfer, or another leader
-//! replaced the entry. The member learns this when it applies an entry of a later term: all entries of earlier terms have been
-//! applied before it ([`PendingProposals::end_former_terms`]).
-//! - A proposal that is *bound* to its term was not applied and never will be, because only the leader of that term may append
-//!   it. It can be proposed again.
-//! - Otherwise a delayed message may still bring it to a later leader. Then the error leaves the outcome open
-//!   ([`Unavailable::leaves_outcome_open`]), as after a timeout ([`PendingProposals::expire`]).
+//! A proposal may have no outcome, because a message was lost, the leader accepted none during a
+//! transfer, or another leader replaced the entry. The member learns this when it applies an entry
+//! of a later term: all entries of earlier terms have been applied before it
+//! ([`PendingProposals::end_former_terms`]).
+//! - A proposal that is *bound* to its term was not applied and never will be, because only the
+//!   leader of that term may append it. It can be proposed again.
+//! - Otherwise a delayed message may still bring it to a later leader. Then the error leaves the
+//!   outcome open ([`Unavailable::leaves_outcome_open`]), as after a timeout
+//!   ([`PendingProposals::expire`]).
 
 use std::collections::BTreeMap;
 
@@ -23,22 +26,22 @@ use urd_base::ids::{MemberId, Term};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ProposalId {
     member: MemberId,
-    /// A number that differs at each start of the member, so that proposal ids stay unique across restarts.
+    /// A number that differs at each start of the member, so that proposal ids stay unique across
+    /// restarts.
     start_id: u64,
     sequence: u64,
 }
 
 impl ProposalId {
-    /// Size of a proposal id as it is encoded in an entry's context.
     pub(super) const BYTES: usize = 24;
 
-    /// Encodes this proposal id for the `context` field of a raft entry.
     pub(super) fn to_bytes(self) -> [u8; Self::BYTES] {
         let numbers = [self.member.0, self.start_id, self.sequence].map(u64::to_le_bytes);
         numbers.as_flattened().try_into().expect("invariant: three numbers")
     }
 
-    /// Reads the proposal id at the start of a raft entry's context. A leader's empty entry has none.
+    /// Reads the proposal id at the start of a raft entry's context. A leader's empty entry has
+    /// none.
     pub(super) fn from_context(context: &[u8]) -> Option<Self> {
         let [member, start_id, sequence] =
             context.as_chunks().0.first_chunk()?.map(u64::from_le_bytes);
@@ -46,7 +49,8 @@ impl ProposalId {
     }
 }
 
-/// The encoded membership change that follows the proposal id in a raft entry's `context`. `None` if nothing follows.
+/// The encoded membership change that follows the proposal id in a raft entry's `context`. `None`
+/// if nothing follows.
 pub(crate) fn batch_in_context(context: &Bytes) -> Option<Bytes> {
     if context.len() <= ProposalId::BYTES {
         return None;
@@ -62,16 +66,17 @@ pub type UnknownOutcome<P> = (Unavailable, P);
 pub(super) struct PendingProposals<P> {
     /// The newest id that was given out. Before the first one, its sequence number is 0.
     last_id: ProposalId,
-    /// The proposals without an outcome, by sequence number. Invariant: their ticks and terms never decrease.
+    /// The proposals without an outcome, by sequence number. Invariant: their ticks and terms never
+    /// decrease.
     waiting: BTreeMap<u64, Waiting<P>>,
 }
 
 #[derive(Debug)]
 struct Waiting<P> {
-    /// The tick at which the proposal was made.
     proposed_tick: u64,
     term: Term,
-    /// Whether it is safe to propose this again if `term` ends without its entry being applied here.
+    /// Whether it is safe to propose this again if `term` ends without its entry being applied
+    /// here.
     may_repeat_if_lost: bool,
     proposal: P,
 }
@@ -85,19 +90,17 @@ pub(super) struct FormerTermProposals<P> {
 }
 
 impl<P> PendingProposals<P> {
-    /// An empty set of proposals. `start_id` keeps their ids unique, so it must differ at each start of this member.
     pub(super) fn new(member: MemberId, start_id: u64) -> Self {
         Self { last_id: ProposalId { member, start_id, sequence: 0 }, waiting: BTreeMap::new() }
     }
 
-    /// A new id for the next proposal.
     pub(super) fn next_id(&mut self) -> ProposalId {
         self.last_id.sequence += 1;
         self.last_id
     }
 
-    /// Adds a proposal, made at `tick` in `term`. `id` must be the newest. Set `may_repeat_if_lost` only if no leader of a later
-    /// term can append it.
+    /// Adds a proposal, made at `tick` in `term`. `id` must be the newest. Set `may_repeat_if_lost`
+    /// only if no leader of a later term can append it.
     pub(super) fn insert(
         &mut self,
         id: ProposalId,
@@ -135,7 +138,8 @@ impl<P> PendingProposals<P> {
         self.waiting.values().map(|waiting| &waiting.proposal)
     }
 
-    /// Removes the proposals made before `cutoff_tick`, and returns them as timed out. They may still be applied.
+    /// Removes the proposals made before `cutoff_tick`, and returns them as timed out. They may
+    /// still be applied.
     pub(super) fn expire(&mut self, cutoff_tick: u64) -> Vec<UnknownOutcome<P>> {
         let mut expired = Vec::new();
         while let Some(oldest) = self.waiting.first_entry()
@@ -146,8 +150,7 @@ impl<P> PendingProposals<P> {
         expired
     }
 
-    /// Removes the proposals of terms before `term`. Call it once an entry of `term` is applied. `may_repeat_if_lost` means that
-    /// only the leader of the proposal's term could append it, so it will never be applied. The outcome of any other is unknown.
+    /// Removes the proposals of terms before `term`. Call it once an entry of `term` is applied.
     pub(super) fn end_former_terms(&mut self, term: Term) -> FormerTermProposals<P> {
         let mut former = FormerTermProposals { not_applied: Vec::new(), unknown: Vec::new() };
         while let Some(oldest) = self.waiting.first_entry()
@@ -163,7 +166,8 @@ impl<P> PendingProposals<P> {
         former
     }
 
-    /// Keeps all waiting proposals from being proposed again: an installed snapshot may contain their entries.
+    /// Keeps all waiting proposals from being proposed again: an installed snapshot may contain
+    /// their entries.
     pub(super) fn forbid_repeating_all(&mut self) {
         for waiting in self.waiting.values_mut() {
             waiting.may_repeat_if_lost = false;
@@ -175,7 +179,6 @@ impl<P> PendingProposals<P> {
         self.expire(u64::MAX)
     }
 
-    /// Number of this member's proposals that wait for their outcome.
     pub(super) fn len(&self) -> usize {
         self.waiting.len()
     }
@@ -187,7 +190,8 @@ mod tests {
 
     use super::*;
 
-    /// Unbound proposals made at the given ticks, in a new term every second tick, and their encoded ids.
+    /// Unbound proposals made at the given ticks, in a new term every second tick, and their
+    /// encoded ids.
     fn pending(
         proposals: &[(u64, &'static str)],
     ) -> (PendingProposals<&'static str>, Vec<[u8; 24]>) {

@@ -1,8 +1,8 @@
-//! Tests for the behaviour of raft-rs on which Urd relies although its API does not promise it. The comment of each test names
-//! the code that depends on it.
+//! Tests for the behaviour of raft-rs on which Urd relies although its API does not promise it. The
+//! comment of each test names the code that depends on it.
 //!
-//! Checked against raft-rs 0.7.0. If a test fails after an update of the crate, change the code that its comment names
-//! before the test.
+//! Checked against raft-rs 0.7.0. If a test fails after an update of the crate, change the code
+//! that its comment names before the test.
 
 use std::path::Path;
 
@@ -36,7 +36,6 @@ struct TakenReady {
 }
 
 impl RawMember {
-    /// Member 1 on plain raft-rs, without Urd's driver. Its empty log follows the `(index, term)` of `APPLIED_AT_START`.
     fn new(voters: &[u64], learners: &[u64]) -> Self {
         let hard_state = HardState {
             term: APPLIED_AT_START.1,
@@ -83,7 +82,6 @@ impl RawMember {
         self.node.step(Message { term, ..message }).unwrap();
     }
 
-    /// Takes the next `Ready`, and appends its entries to raft-rs' storage in memory. Does not report it as durable.
     fn take_ready_without_persisting(&mut self) -> TakenReady {
         let mut ready = self.node.ready();
         self.node.mut_store().append(ready.entries());
@@ -97,7 +95,6 @@ impl RawMember {
         taken
     }
 
-    /// Takes the next `Ready`, and reports it to raft-rs as durable. Returns its messages, committed entries and read states.
     fn persist_ready(&mut self) -> TakenReady {
         let taken = self.take_ready_without_persisting();
         self.node.on_persist_ready(taken.number);
@@ -118,7 +115,6 @@ fn conf(voters: &[u64], learners: &[u64]) -> ConfState {
     ConfState { voters: voters.to_vec(), learners: learners.to_vec(), ..ConfState::default() }
 }
 
-/// A test message from the peer with the id 2 to the member under test, which has the id 1.
 fn message_from_2(message_type: MessageType) -> Message {
     let mut message = Message { from: 2, to: 1, ..Message::default() };
     message.set_msg_type(message_type);
@@ -140,7 +136,8 @@ fn the_version_was_checked() {
     );
 }
 
-/// Urd's driver applies committed entries unchecked, relying on raft-rs to return only those that are durable on this member.
+/// Urd's driver applies committed entries unchecked, relying on raft-rs to return only those that
+/// are durable on this member.
 #[test]
 fn committed_entries_come_only_once_they_are_durable_here() {
     let mut leader = RawMember::leader();
@@ -160,7 +157,8 @@ fn committed_entries_come_only_once_they_are_durable_here() {
     assert_eq!(leader.take_ready_without_persisting().committed.last().unwrap().index, last);
 }
 
-/// Urd's driver overwrites raft-rs' random election timeout after each step and tick, so that a seed reproduces a simulation.
+/// Urd's driver overwrites raft-rs' random election timeout after each step and tick, so that a
+/// seed reproduces a simulation.
 #[test]
 fn an_election_begins_after_the_timeout_that_was_set() {
     let mut member = RawMember::new(&[1, 2, 3], &[]);
@@ -174,7 +172,8 @@ fn an_election_begins_after_the_timeout_that_was_set() {
     assert_eq!(member.node.raft.state, StateRole::Candidate);
 }
 
-/// raft-rs keeps a deposed leader's unsent messages. So Urd's driver drops the `MsgSnapshot`s among them, which may be outdated.
+/// raft-rs keeps a deposed leader's unsent messages. So Urd's driver drops the `MsgSnapshot`s among
+/// them, which may be outdated.
 #[test]
 fn messages_of_an_earlier_leadership_stay_queued() {
     let mut leader = RawMember::leader();
@@ -205,24 +204,24 @@ fn a_follower_without_a_leader_grants_pre_votes_and_keeps_its_term() {
     assert_eq!((member.node.raft.term, member.node.raft.leader_id), (term, 2));
 }
 
-/// Urd's driver writes a random number, by which peers notice forked logs, into a new leader's empty entry and into the queued
-/// appends (`nonce_source`).
+/// `Driver::write_term_nonce` changes a new leader's empty entry and the queued appends.
 #[test]
 fn the_first_entry_of_a_term_can_be_changed_until_the_next_ready() {
     let raft = &RawMember::elected().node.raft;
     let first = Entry { index: APPLIED_AT_START.0 + 1, term: raft.term, ..Entry::default() };
     assert_eq!(raft.raft_log.unstable.entries, std::slice::from_ref(&first));
     assert!(raft.msgs.iter().all(|append| append.entries.last() == Some(&first)));
-    // The driver then adds the data's length to `entries_size`. That must match raft-rs' own measure of the changed entry.
+    // The driver then adds the data's length to `entries_size`. That must match raft-rs' own
+    // measure of the changed entry.
     let full = Entry { data: vec![0; 10].into(), ..first };
     let size = raft::util::entry_approximate_size(&full);
     assert_eq!(raft.raft_log.unstable.entries_size + 10, size);
 }
 
-/// raft-rs alone would send these appends too early. So Urd's driver holds them back until the vote is durable.
+/// raft-rs alone would send these appends too early. So Urd's driver holds them back until the vote
+/// is durable.
 #[test]
 fn a_sole_voter_sends_appends_before_its_vote_is_durable() {
-    // Member 1 is the only voter, and member 2 is a learner.
     let mut member = RawMember::new(&[1], &[2]);
     member.node.campaign().unwrap();
     assert_eq!(member.node.raft.state, StateRole::Leader);
@@ -230,21 +229,22 @@ fn a_sole_voter_sends_appends_before_its_vote_is_durable() {
     assert!(taken.messages.iter().any(|it| it.get_msg_type() == MessageType::MsgAppend));
 }
 
-/// raft-rs' `become_leader` asserts that the last index equals the persisted one. So the driver keeps a sole voter from
-/// campaigning until all of its entries are durable.
+/// raft-rs' `become_leader` asserts that the last index equals the persisted one. So the driver
+/// keeps a sole voter from campaigning until all of its entries are durable.
 #[test]
 #[should_panic(expected = "left == right")]
 fn a_sole_voter_that_campaigns_with_entries_that_are_not_durable_panics() {
     let mut leader = RawMember::new(&[1], &[]);
     leader.node.campaign().unwrap();
     leader.take_ready_without_persisting();
-    // The first campaign has left an entry that is not durable. Force a second one: a higher term makes the leader step down,
-    // and `MsgTimeoutNow` from any sender makes it campaign.
+    // The first campaign has left an entry that is not durable. Force a second one: a higher term
+    // makes the leader step down, and `MsgTimeoutNow` from any sender makes it campaign.
     let term = leader.node.raft.term + 1;
     leader.node.step(Message { term, ..message_from_2(MessageType::MsgTimeoutNow) }).ok();
 }
 
-/// The driver keeps a member from campaigning until raft-rs knows that an installed snapshot is durable.
+/// The driver keeps a member from campaigning until raft-rs knows that an installed snapshot is
+/// durable.
 #[test]
 #[should_panic(expected = "unexpected error getting unapplied entries")]
 fn a_campaign_after_a_snapshot_that_is_not_durable_panics() {
@@ -255,8 +255,8 @@ fn a_campaign_after_a_snapshot_that_is_not_durable_panics() {
     member.node.campaign().ok();
 }
 
-/// Pins the rule by which raft-rs accepts a snapshot, here on member 1. `RaftNode::wants_snapshot` has a copy of that rule, since
-/// Urd replaces the store's files before raft-rs decides.
+/// Pins the rule by which raft-rs accepts a snapshot, here on member 1. `RaftNode::wants_snapshot`
+/// has a copy of that rule, since Urd replaces the store's files before raft-rs decides.
 #[test]
 fn a_snapshot_is_installed_unless_this_member_has_its_entry_or_is_not_in_its_configuration() {
     let both = || conf(&[1, 2], &[]);
@@ -279,8 +279,8 @@ fn a_snapshot_is_installed_unless_this_member_has_its_entry_or_is_not_in_its_con
     }
 }
 
-/// A test message with a snapshot whose last entry has `index` and `term`. Its sender leads in term 3, which no test's entries
-/// exceed.
+/// A test message with a snapshot whose last entry has `index` and `term`. Its sender leads in term
+/// 3, which no test's entries exceed.
 fn snapshot(index: u64, term: u64, conf: ConfState) -> Message {
     let mut message = Message { term: 3, ..message_from_2(MessageType::MsgSnapshot) };
     let metadata = message.mut_snapshot().mut_metadata();
@@ -290,8 +290,9 @@ fn snapshot(index: u64, term: u64, conf: ConfState) -> Message {
     message
 }
 
-/// Urd's driver sends snapshots without waiting until the leader's own vote is durable. That is safe: raft-rs sends a snapshot
-/// only after the follower has responded to an append or heartbeat of this term, and those do wait for the vote.
+/// Urd's driver sends snapshots without waiting until the leader's own vote is durable. That is
+/// safe: raft-rs sends a snapshot only after the follower has responded to an append or heartbeat
+/// of this term, and those do wait for the vote.
 #[test]
 fn a_snapshot_goes_only_to_a_follower_that_has_responded() {
     let mut leader = RawMember::leader();
@@ -307,8 +308,8 @@ fn a_snapshot_goes_only_to_a_follower_that_has_responded() {
     assert_eq!(leader.queued(MessageType::MsgSnapshot), 1);
 }
 
-/// raft-rs drops a read index request silently without a leader that has committed in its term, so `RaftNode::can_read` checks
-/// first.
+/// raft-rs drops a read index request silently without a leader that has committed in its term, so
+/// `RaftNode::can_read` checks first.
 #[test]
 fn a_read_index_is_dropped_silently_without_a_leader_that_has_committed_in_its_term() {
     let mut follower = RawMember::new(&[1, 2, 3], &[]);
@@ -320,7 +321,8 @@ fn a_read_index_is_dropped_silently_without_a_leader_that_has_committed_in_its_t
     assert!(!leader.node.has_ready());
 }
 
-/// Urd's driver never reuses a read index context: raft-rs would take a late response to the old read as confirming the new one.
+/// Urd's driver never reuses a read index context: raft-rs would take a late response to the old
+/// read as confirming the new one.
 #[test]
 fn a_delayed_response_confirms_a_later_read_with_the_same_context() {
     let mut leader = RawMember::leader();
@@ -333,7 +335,8 @@ fn a_delayed_response_confirms_a_later_read_with_the_same_context() {
     }
 }
 
-/// A removed member runs until the others know that its removal is committed. It learns that from their responses' commit index.
+/// A removed member runs until the others know that its removal is committed. It learns that from
+/// their responses' commit index.
 #[test]
 fn a_response_tells_the_leader_what_its_sender_knows_to_be_committed() {
     let mut follower = RawMember::new(&[1, 2], &[]);
@@ -348,7 +351,8 @@ fn a_response_tells_the_leader_what_its_sender_knows_to_be_committed() {
     assert_eq!(leader.progress(2).committed_index, 2);
 }
 
-/// While its disk stalls, a leader calls raft-rs' `ping` instead of `tick`, so that it sends heartbeats and does not step down.
+/// While its disk stalls, a leader calls raft-rs' `ping` instead of `tick`, so that it sends
+/// heartbeats and does not step down.
 #[test]
 fn a_ping_sends_heartbeats_without_a_check_of_the_quorum() {
     let mut leader = RawMember::leader();
@@ -360,11 +364,13 @@ fn a_ping_sends_heartbeats_without_a_check_of_the_quorum() {
     for _ in 0..3 * ELECTION_TICKS {
         leader.node.tick();
     }
-    // The leader has stepped down. It may be a follower or already a candidate, so neither role is asserted.
+    // The leader has stepped down. It may be a follower or already a candidate, so neither role is
+    // asserted.
     assert_ne!(leader.node.raft.state, StateRole::Leader);
 }
 
-/// This behaviour of raft-rs is why Urd's driver, unlike this test, keeps a removed leader in its configuration until it leaves.
+/// This behaviour of raft-rs is why Urd's driver, unlike this test, keeps a removed leader in its
+/// configuration until it leaves.
 #[test]
 fn a_leader_outside_of_its_configuration_takes_no_proposals() {
     let mut leader = RawMember::leader();
@@ -378,7 +384,8 @@ fn a_leader_outside_of_its_configuration_takes_no_proposals() {
     assert_eq!(leader.node.propose(Vec::new(), Vec::new()), Err(raft::Error::ProposalDropped));
 }
 
-/// Urd's driver proposes by passing a `MsgPropose` to `step`. `RawNode::propose` takes a `Vec`, which would copy the data.
+/// Urd's driver proposes by passing a `MsgPropose` to `step`. `RawNode::propose` takes a `Vec`,
+/// which would copy the data.
 #[test]
 fn a_proposal_that_is_stepped_is_not_copied() {
     let mut leader = RawMember::leader();
@@ -390,7 +397,8 @@ fn a_proposal_that_is_stepped_is_not_copied() {
     assert_eq!(leader.node.ready().entries()[0].data.as_ptr(), data.as_ptr());
 }
 
-/// raft-rs accepts messages of term 0, and gives missing entries that term. So `message::decode` must refuse term 0 from peers.
+/// raft-rs accepts messages of term 0, and gives missing entries that term. So `message::decode`
+/// must refuse term 0 from peers.
 #[test]
 fn messages_of_term_0_and_missing_entries_pass_for_good_ones() {
     let mut member = RawMember::new(&[1, 2], &[]);

@@ -1,12 +1,13 @@
 //! Linearizable reads. All reads that wait share one read index request.
 //!
-//! raft-rs identifies a read index request by the caller's context, and matches heartbeat responses by it. If a context were
-//! used twice, a delayed response to the first request could confirm the second one, although it was sent before writes that
-//! the second read must see. So a context contains the member, a number that differs at each start, and a counter.
+//! raft-rs identifies a read index request by the caller's context, and matches heartbeat responses
+//! by it. If a context were used twice, a delayed response to the first request could confirm the
+//! second one, although it was sent before writes that the second read must see. So a context
+//! contains the member, a number that differs at each start, and a counter.
 //!
-//! A request may stay unconfirmed: a message was lost, or leadership moved. Then [`ReadIndex::expire`] or
-//! [`ReadIndex::take_unconfirmed`] returns its readers for a new request. A delayed confirmation of the old request releases
-//! no reader.
+//! A request may stay unconfirmed: a message was lost, or leadership moved. Then
+//! [`ReadIndex::expire`] or [`ReadIndex::take_unconfirmed`] returns its readers for a new request.
+//! A delayed confirmation of the old request releases no reader.
 
 use std::collections::VecDeque;
 
@@ -17,10 +18,12 @@ use urd_base::ids::{Index, MemberId};
 pub(super) struct ReadIndex<R> {
     member: MemberId,
     start_id: u64,
-    /// The commit index when this member started. A leader that reports a lower read index belongs to another cluster.
+    /// The commit index when this member started. A leader that reports a lower read index belongs
+    /// to another cluster.
     commit_at_start: Index,
     last_sequence: u64,
-    /// The first read index that was confirmed to this process. It covers all entries that were committed before the start.
+    /// The first read index that was confirmed to this process. It covers all entries that were
+    /// committed before the start.
     pub(super) startup_index: Option<Index>,
     /// The tick of the last request for `startup_index`.
     pub(super) startup_request_tick: Option<u64>,
@@ -33,14 +36,11 @@ pub(super) struct ReadIndex<R> {
 #[derive(Debug)]
 struct Unconfirmed<R> {
     context: Vec<u8>,
-    /// The raft tick at which the read index was requested, for the timeout.
     requested_tick: u64,
     readers: Vec<R>,
 }
 
 impl<R> ReadIndex<R> {
-    /// An empty queue of reads. `start_id` must differ at each start of this member, so that no request's context is used twice.
-    /// `commit_at_start` is its commit index at that start: a lower read index reveals a leader that lacks committed entries.
     pub(super) fn new(member: MemberId, start_id: u64, commit_at_start: Index) -> Self {
         Self {
             member,
@@ -54,7 +54,8 @@ impl<R> ReadIndex<R> {
         }
     }
 
-    /// Registers one read index request for all `readers`, made at `tick`. Returns the unique context to pass to raft-rs.
+    /// Registers one read index request for all `readers`, made at `tick`. Returns the unique
+    /// context to pass to raft-rs.
     pub(super) fn request(&mut self, tick: u64, readers: Vec<R>) -> Vec<u8> {
         self.last_sequence += 1;
         let numbers = [self.member.0, self.start_id, self.last_sequence];
@@ -67,17 +68,18 @@ impl<R> ReadIndex<R> {
         context
     }
 
-    /// Whether the read index `index` is below the commit index with which this process started. Then the leader lacks committed
-    /// entries, as in a new cluster with the same ids. Only the `context` of a pending request counts: a delayed response to an
-    /// earlier process may rightly have a lower index.
+    /// If so, the leader lacks committed entries. Only a pending request counts, because a delayed
+    /// response to an earlier process may legitimately have a lower index.
     pub(super) fn is_below_commit_at_start(&self, context: &[u8], index: Index) -> bool {
         index < self.commit_at_start
             && self.unconfirmed.iter().any(|request| request.context == context)
     }
 
-    /// Gives the read index `index` to the request with `context`, and to all earlier requests. Ignores an unknown context.
+    /// Gives the read index `index` to the request with `context`, and to all earlier requests.
+    /// Ignores an unknown context.
     pub(super) fn confirm(&mut self, context: &[u8], index: Index) {
-        // Even a request that has timed out was made after the start, so a slow link cannot prevent the startup.
+        // Even a request that has timed out was made after the start, so a slow link cannot prevent
+        // the startup.
         if self.startup_index.is_none()
             && index >= self.commit_at_start
             && context.starts_with(&[self.member.0, self.start_id].map(u64::to_le_bytes).concat())
@@ -109,7 +111,8 @@ impl<R> ReadIndex<R> {
         }
     }
 
-    /// Drops the unconfirmed read index requests made before `cutoff_tick`. Returns their readers, which need a new request.
+    /// Drops the unconfirmed read index requests made before `cutoff_tick`. Returns their readers,
+    /// which need a new request.
     pub(super) fn expire(&mut self, cutoff_tick: u64) -> Vec<R> {
         let expired =
             self.unconfirmed.iter().take_while(|it| it.requested_tick < cutoff_tick).count();

@@ -1,7 +1,9 @@
-//! Checks a snapshot of another member before it replaces this member's store, which cannot be undone.
+//! Checks a snapshot of another member before it replaces this member's store, which cannot be
+//! undone.
 //!
-//! A member cannot start with a store whose numbers or members are invalid, or whose log position differs from the announced
-//! one. It also ends when it reads a damaged record, so each is read here. The engine has checked the files on receipt.
+//! A member cannot start with a store whose numbers or members are invalid, or whose log position
+//! differs from the announced one. It also ends when it reads a damaged record, so each is read
+//! here. The engine has checked the files on receipt.
 
 use raft::eraftpb::Message;
 use urd_base::ids::{Index, Term};
@@ -35,7 +37,6 @@ pub(crate) async fn verify<D: Disk>(
     if conf_state::of_members(store.members()) != *metadata.get_conf_state() {
         return Err("its members differ from the announced ones".to_owned());
     }
-    // Read every record now: a damaged one would end the member after the installation, which cannot be undone.
     let checked = staged.disk().compute(move || store::check_records(&view)).await;
     checked.map_err(|fault| fault.to_string())
 }

@@ -1,8 +1,8 @@
 //! Reads the log's entries and applies them to a store.
 //!
 //! A start applies the entries that are known to be committed; raft-rs gets the others
-//! ([`Driver::open`](super::Driver::open)). A tool has no raft group. It applies all durable entries if the log's member is
-//! the only voter ([`replay_all`]).
+//! ([`Driver::open`](super::Driver::open)). A tool has no raft group. It applies all durable
+//! entries if the log's member is the only voter ([`replay_all`]).
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -22,13 +22,15 @@ use super::pending::{ProposalId, batch_in_context};
 
 /// Bytes of the log that a replay reads at once.
 const REPLAY_BYTES: usize = 4 << 20;
-/// Bytes of log entries for which a replay prefetches the store's pages at once: about 20 MB of pages if all are small puts.
+/// Bytes of log entries for which a replay prefetches the store's pages at once: about 20 MB of
+/// pages if all are small puts.
 const GROUP_BYTES: usize = 512 << 10;
 
-/// Whether the log continues the store: it contains the store's last applied entry, or begins after it.
+/// Whether the log continues the store: it contains the store's last applied entry, or begins after
+/// it.
 ///
-/// False between installing a snapshot and restarting the log after the snapshot's index. The log's entries are then older than
-/// the snapshot, or conflict with it.
+/// False between installing a snapshot and restarting the log after the snapshot's index. The log's
+/// entries are then older than the snapshot, or conflict with it.
 ///
 /// # Errors
 /// The log cannot be read.
@@ -45,9 +47,11 @@ pub fn follows<D: ReadDisk>(entries: &LogEntries<'_, D>, store: &Store) -> Resul
     Ok(entries.last() >= applied)
 }
 
-/// Decodes the log's hard state, and raises its commit index and term to those of the store's last applied entry.
+/// Decodes the log's hard state, and raises its commit index and term to those of the store's last
+/// applied entry.
 ///
-/// A raised term has no vote: votes are durable before they are sent, so the log would have any vote in that term.
+/// A raised term has no vote: votes are durable before they are sent, so the log would have any
+/// vote in that term.
 ///
 /// # Errors
 /// The hard state is malformed, or log, hard state and store do not belong together.
@@ -61,19 +65,21 @@ pub fn hard_state<D: ReadDisk>(
     let last = entries.last();
     let gap_error = |what, found| Fatal::Gap { first, last, what, found };
     let applied = store.applied().0;
-    // Part of the log is lost if it has no hard state although the store has applied entries, or begins after `applied + 1`. A
-    // new store begins at `FIRST_INDEX`, without a log.
+    // Part of the log is lost if it has no hard state although the store has applied entries, or
+    // begins after `applied + 1`. A new store begins at `FIRST_INDEX`, without a log.
     let lacks_hard_state = recorded.is_none() && applied > FIRST_INDEX.0;
     if lacks_hard_state || (last > 0 && first > applied + 1) {
         return Err(gap_error("the last applied entry", applied));
     }
-    // Raise the commit index to the checkpoint's index, which can be higher: a new commit index alone is not written to the log.
+    // Raise the commit index to the checkpoint's index, which can be higher: a new commit index
+    // alone is not written to the log.
     let recorded_commit = hard_state.commit;
     hard_state.commit = recorded_commit.max(applied);
-    // A log that does not continue the store is older than an installed snapshot, and none of its entries count.
+    // A log that does not continue the store is older than an installed snapshot, and none of its
+    // entries count.
     let last_usable = if follows(entries, store)? { last.max(applied) } else { applied };
-    // The commit index must be in the log or the store. If the log conflicts with the store, its conflicting entries must not be
-    // committed: committed entries are the same on all members.
+    // The commit index must be in the log or the store. If the log conflicts with the store, its
+    // conflicting entries must not be committed: committed entries are the same on all members.
     if hard_state.commit > last_usable
         || (last_usable < entries.last() && recorded_commit >= applied)
     {
@@ -88,8 +94,8 @@ pub fn hard_state<D: ReadDisk>(
 
 /// Applies the log to the store and publishes it. `commit` is the commit index of the hard state.
 ///
-/// If `own`, the log's member, is the only voter, all durable entries are committed. Otherwise entries after `commit` may be
-/// replaced by another leader, and are skipped.
+/// If `own`, the log's member, is the only voter, all durable entries are committed. Otherwise
+/// entries after `commit` may be replaced by another leader, and are skipped.
 ///
 /// # Errors
 /// An entry is missing or invalid.
@@ -99,7 +105,8 @@ pub fn replay_all<D: ReadDisk>(
     own: MemberId,
     store: &mut Store,
 ) -> Result<(), Fatal> {
-    // A log that does not continue the store is left from a crash just after a snapshot was installed, which supersedes it.
+    // A log that does not continue the store is left from a crash just after a snapshot was
+    // installed, which supersedes it.
     if follows(entries, store)? {
         let last = Index(entries.last());
         replay(entries, commit.min(last), store, apply)?;
@@ -111,7 +118,8 @@ pub fn replay_all<D: ReadDisk>(
     Ok(())
 }
 
-/// The peer URLs of each member but `own` that `store` or a later log entry names, committed or not. Applies nothing.
+/// The peer URLs of each member but `own` that `store` or a later log entry names, committed or
+/// not. Applies nothing.
 ///
 /// # Errors
 /// An entry cannot be read, or is invalid.
@@ -138,9 +146,10 @@ pub fn urls_of_other_members<D: ReadDisk>(
 
 /// Calls `handle_entry` for each log entry that `store` has not applied yet, up to `last_index`.
 ///
-/// While `handle_entry` gets one group of entries, another thread prefetches the store's pages for the next group. The kernel's
-/// readahead is off meanwhile: if the store is larger than the memory, it would evict the prefetched pages. After an error it
-/// stays off, since a partly replayed store never serves.
+/// While `handle_entry` gets one group of entries, another thread prefetches the store's pages for
+/// the next group. The kernel's readahead is off meanwhile: if the store is larger than the memory,
+/// it would evict the prefetched pages. After an error it stays off, since a partly replayed store
+/// never serves.
 pub(super) fn replay<D: ReadDisk>(
     entries: &LogEntries<'_, D>,
     last_index: Index,
@@ -155,7 +164,8 @@ pub(super) fn replay<D: ReadDisk>(
     let mut prefetching = Vec::new();
     let mut next_group = Vec::new();
     let mut group_bytes = 0;
-    // Begins to prefetch for `next_group`, and gives `handle_entry` the group before it. So the last group needs a further call.
+    // Begins to prefetch for `next_group`, and gives `handle_entry` the group before it. So the
+    // last group needs a further call.
     let mut advance = |next_group: Vec<Entry>| {
         let current_group = std::mem::replace(&mut prefetching, next_group);
         let prefetch = || prefetch_pages(&view, &prefetching);
@@ -185,14 +195,14 @@ pub(super) fn replay<D: ReadDisk>(
     Ok(())
 }
 
-/// Prefetches the store's pages that applying `entries` will read. Skips an invalid entry, which fails when it is applied.
+/// Prefetches the store's pages that applying `entries` will read. Skips an invalid entry, which
+/// fails when it is applied.
 fn prefetch_pages(view: &View, entries: &[Entry]) {
     for batch in entries.iter().filter_map(|entry| Batch::decode(batch_bytes(entry)).ok()) {
         urd_store::request_leaves(view, batch.commands());
     }
 }
 
-/// Applies one committed entry.
 pub(super) fn apply(store: &mut Store, entry: Entry) -> Result<(), Fatal> {
     let index = Index(entry.index);
     let term = Term(entry.term);
@@ -207,7 +217,6 @@ pub fn decode_next(store: &Store, entry: Entry) -> Result<Batch, Fatal> {
     decode_batch(entry)
 }
 
-/// Checks that `entry` has no lower term than the last entry that `store` has applied.
 pub(super) fn check_term_order(store: &Store, entry: &Entry) -> Result<(), Fatal> {
     if Term(entry.term) < store.term() {
         return Err(Fatal::InvalidEntry { index: entry.index, source: InvalidEntry::Term });
@@ -217,8 +226,8 @@ pub(super) fn check_term_order(store: &Store, entry: &Entry) -> Result<(), Fatal
 
 /// Receives all applied entries, for the archive.
 pub trait ApplyObserver {
-    /// Called for each applied raft entry. `revision` is the store's revision after it, if known. `proposal` is the encoded id of
-    /// its proposal, or empty.
+    /// Called for each applied raft entry. `revision` is the store's revision after it, if known.
+    /// `proposal` is the encoded id of its proposal, or empty.
     fn applied(
         &mut self,
         index: Index,
@@ -228,11 +237,11 @@ pub trait ApplyObserver {
         batch: Bytes,
     );
 
-    /// The first entry that the log must keep, because the archive would need it after a crash. `None` if it needs none.
+    /// The first entry that the log must keep, because the archive would need it after a crash.
+    /// `None` if it needs none.
     fn needed(&self) -> Option<Index>;
 }
 
-/// Reports `entry`, which `store` has just applied, to `observer` (the archive), if there is one.
 pub(super) fn report_applied_entry(
     store: &Store,
     entry: &Entry,
@@ -243,14 +252,14 @@ pub(super) fn report_applied_entry(
     }
 }
 
-/// Gives `observer` an applied entry. `revision` is the store's revision after it, if known.
 fn report_to_observer(observer: &mut dyn ApplyObserver, entry: &Entry, revision: Option<Revision>) {
     let proposal_id = entry.context.get(..ProposalId::BYTES).unwrap_or_default();
     let batch = batch_bytes(entry);
     observer.applied(Index(entry.index), Term(entry.term), revision, proposal_id, batch);
 }
 
-/// Gives `observer` (the archive) the already applied entries that it still needs, as far as the log has them.
+/// Gives `observer` (the archive) the already applied entries that it still needs, as far as the
+/// log has them.
 pub(super) fn report_earlier_entries<D: ReadDisk>(
     entries: &LogEntries<'_, D>,
     store: &Store,
@@ -271,8 +280,8 @@ pub(super) fn report_earlier_entries<D: ReadDisk>(
 
 /// Decodes the requests of an entry.
 ///
-/// A membership change is the only request of an `EntryConfChangeV2`. Such an entry's `data` has the change for raft-rs, so
-/// Urd's request is in its `context`, after the [`ProposalId`].
+/// A membership change is the only request of an `EntryConfChangeV2`. Such an entry's `data` has
+/// the change for raft-rs, so Urd's request is in its `context`, after the [`ProposalId`].
 ///
 /// # Errors
 /// The batch is invalid, or does not match the kind of the entry.
@@ -284,8 +293,7 @@ pub fn decode_batch(entry: Entry) -> Result<Batch, Fatal> {
     Ok(batch)
 }
 
-/// Checks whether [`decode_batch`] will accept an entry that is to be proposed: its requests are well-formed, and a membership
-/// change is alone in a conf change entry.
+/// Checks that [`decode_batch`] will accept an entry that is to be proposed.
 pub(super) fn check_entry(entry: &Entry) -> Result<(), InvalidEntry> {
     let (request_count, conf_change_count) = Batch::check(batch_bytes(entry))?;
     check_kind(is_conf_change(entry), request_count, conf_change_count)
@@ -295,8 +303,7 @@ pub(super) fn is_conf_change(entry: &Entry) -> bool {
     entry.entry_type != EntryType::EntryNormal
 }
 
-/// The encoded requests of an entry. They share its memory. A membership change has them in its `context`, since its `data` are
-/// for raft-rs.
+/// The encoded requests of an entry, without a copy. See [`decode_batch`].
 fn batch_bytes(entry: &Entry) -> Bytes {
     if is_conf_change(entry) {
         batch_in_context(&entry.context).unwrap_or_default()
@@ -305,8 +312,6 @@ fn batch_bytes(entry: &Entry) -> Bytes {
     }
 }
 
-/// Checks that a raft entry's type fits its requests: a conf change entry has one membership change and nothing else, and a
-/// normal entry has no membership change.
 fn check_kind(
     is_conf_change: bool,
     request_count: usize,

@@ -1,11 +1,12 @@
 //! Decides when the leader raises the cluster version; see [`version`](urd_base::version).
 //!
-//! The leader proposes the highest version that all members understand, learners too, once they have been connected with it
-//! for a while: a member that is down may start again with its old binary, and a member that keeps restarting may be rolled
-//! back.
+//! The leader proposes the highest version that all members understand, learners too, once they
+//! have been connected with it for a while: a member that is down may start again with its old
+//! binary, and a member that keeps restarting may be rolled back.
 //!
-//! A voter that has never started has no binary to go back to, and a new cluster must not wait for it. It counts with
-//! [`PREVIOUS_RELEASE`], so that it can still join with that release. With an older one it is refused before it gets an entry.
+//! A voter that has never started has no binary to go back to, and a new cluster must not wait for
+//! it. It counts with [`PREVIOUS_RELEASE`], so that it can still join with that release. With an
+//! older one it is refused before it gets an entry.
 
 use std::time::{Duration, Instant};
 
@@ -17,31 +18,31 @@ use urd_store::members::Members;
 #[derive(Debug, Default)]
 pub(crate) struct Upgrade {
     wait: Duration,
-    /// The highest version that all members understand, and since when, if it is above the cluster version.
+    /// The highest version that all members understand, and since when, if it is above the cluster
+    /// version.
     common_version: Option<(Version, Instant)>,
 }
 
 impl Upgrade {
-    /// A tracker that reports an upgrade as due once all members have been connected with a higher version for `wait`.
     #[must_use]
     pub(crate) fn new(wait: Duration) -> Self {
         Self { wait, common_version: None }
     }
 
-    /// The new cluster version, if it is time to raise it. `highest_version_of` returns the highest version that a member
-    /// understands, or `None` if the member is not connected.
+    /// The new cluster version, if it is time to raise it. `highest_version_of` returns the highest
+    /// version that a member understands, or `None` if the member is not connected.
     pub(crate) fn due_version(
         &mut self,
         now: Instant,
         members: &Members,
         highest_version_of: impl Fn(MemberId) -> Option<Version>,
     ) -> Option<Version> {
-        // An upgrade needs a quorum of connected voters: a voter that has never started may come with a release too old for the
-        // new cluster version, and be refused.
+        // An upgrade needs a quorum of connected voters: a voter that has never started may come
+        // with a release too old for the new cluster version, and be refused.
         let has_quorum = members.has_majority(|id| highest_version_of(id).is_some());
         let versions = members.iter().map(|member| {
-            // Assume `PREVIOUS_RELEASE` for a voter that has never started (it has no client URLs), so that a new cluster need
-            // not wait for it. New clusters have no learners, so an unconnected learner still prevents the upgrade.
+            // A voter without client URLs has never started. New clusters have no learners, so an
+            // unconnected learner still prevents the upgrade.
             let assumes_previous_release =
                 has_quorum && !member.is_learner && member.client_urls.is_empty();
             match highest_version_of(MemberId(member.id)) {
@@ -49,7 +50,8 @@ impl Upgrade {
                 known => known,
             }
         });
-        // The highest version that all members understand. A member that is down gives `None`, which prevents an upgrade.
+        // The highest version that all members understand. A member that is down gives `None`,
+        // which prevents an upgrade.
         let common = versions.min().flatten();
         let higher = common.filter(|it| *it > members.version() && it.has(Feature::ClusterVersion));
         if let Some((seen_version, since)) = self.common_version

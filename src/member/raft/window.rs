@@ -1,8 +1,9 @@
 //! The newest entries of the log, in memory: raft-rs' `Storage`.
 //!
-//! Entries are added before they are durable, because raft-rs reads them back before `advance_append_async`. Applied entries
-//! are removed from the front when the window exceeds its limits. For an older entry, raft-rs gets `Compacted` and orders a
-//! snapshot for the follower that needs it.
+//! Entries are added before they are durable, because raft-rs reads them back before
+//! `advance_append_async`. Applied entries are removed from the front when the window exceeds its
+//! limits. For an older entry, raft-rs gets `Compacted` and orders a snapshot for the follower that
+//! needs it.
 
 use std::collections::VecDeque;
 
@@ -16,13 +17,13 @@ pub(super) struct EntryWindow {
     /// Index of the entry before the first one in memory; 0 at the start of the log.
     /// Invariant: `entries[i].index == index_before_first + 1 + i`.
     index_before_first: u64,
-    /// Term of the entry at `index_before_first`.
     term_before_first: u64,
     entries: VecDeque<Entry>,
     /// Bytes of data in `entries`.
     bytes: usize,
     initial: RaftState,
-    /// Index, term and members of the snapshot for followers that need entries from before the window: the newest published view.
+    /// Index, term and members of the snapshot for followers that need entries from before the
+    /// window: the newest published view.
     snapshot: SnapshotMetadata,
 }
 
@@ -32,7 +33,8 @@ impl EntryWindow {
         Self { index_before_first: index.0, term_before_first: term.0, ..Self::default() }
     }
 
-    /// Empties the window after the installation of a snapshot, whose last entry has `index` and `term`.
+    /// Empties the window after the installation of a snapshot, whose last entry has `index` and
+    /// `term`.
     pub(super) fn restart(&mut self, index: Index, term: Term) {
         self.index_before_first = index.0;
         self.term_before_first = term.0;
@@ -40,8 +42,8 @@ impl EntryWindow {
         self.bytes = 0;
     }
 
-    /// Appends `entries`, and first drops any conflicting entries from the first new index on. Only applied entries have left the
-    /// window, so the new ones cannot begin before it.
+    /// Appends `entries`, and first drops any conflicting entries from the first new index on. Only
+    /// applied entries have left the window, so the new ones cannot begin before it.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         let kept_entries = first
@@ -77,10 +79,8 @@ impl EntryWindow {
         self.assert_consecutive();
     }
 
-    /// Removes all entries up to `last` from memory.
     #[cfg(test)]
     pub(super) fn remove_up_to(&mut self, last: Index) {
-        // No entries and no bytes may stay.
         self.shrink(last, 0, 0);
     }
 
@@ -99,27 +99,22 @@ impl EntryWindow {
         self.entries.get(usize::try_from(index.0.checked_sub(self.index_before_first + 1)?).ok()?)
     }
 
-    /// Sets the hard state and the configuration that raft-rs reads when it starts.
     pub(super) fn set_initial_state(&mut self, hard_state: HardState, conf_state: ConfState) {
         self.initial = RaftState::new(hard_state, conf_state);
     }
 
-    /// The index of the entry before the first one in memory.
     pub(super) fn index_before_first(&self) -> Index {
         Index(self.index_before_first)
     }
 
-    /// The term of the entry before the first one in memory.
     pub(super) fn term_before_first(&self) -> Term {
         Term(self.term_before_first)
     }
 
-    /// Total size of the data of the raft entries that are kept in memory.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Sets the snapshot that raft-rs announces to a follower that needs entries from before the window.
     pub(super) fn set_snapshot(&mut self, snapshot: SnapshotMetadata) {
         self.snapshot = snapshot;
     }
@@ -128,8 +123,6 @@ impl EntryWindow {
         self.index_before_first + self.entries.len() as u64
     }
 
-    /// The position of the log entry `index` among the entries in memory. `Compacted` if it was dropped from memory,
-    /// `Unavailable` if the log does not reach it.
     fn position_of(&self, index: u64) -> Result<usize, raft::Error> {
         if index <= self.index_before_first {
             return Err(StorageError::Compacted.into());
@@ -174,7 +167,8 @@ impl Storage for EntryWindow {
         let mut entries = Vec::new();
         for entry in self.entries.range(first..=last) {
             let size = entry.data.len() as u64;
-            // The first entry is returned even if it exceeds the size limit, or a large entry could never be sent.
+            // The first entry is returned even if it exceeds the size limit, or a large entry could
+            // never be sent.
             if !entries.is_empty() && size > bytes_left {
                 break;
             }
@@ -184,7 +178,6 @@ impl Storage for EntryWindow {
         Ok(entries)
     }
 
-    /// The term of the entry at `index`. It is also known for the entry before the first one in memory.
     #[inline]
     fn term(&self, index: u64) -> raft::Result<u64> {
         if index == self.index_before_first {

@@ -19,7 +19,8 @@ pub(super) struct RepairFindings {
     /// Index and term of the store's last entry, or a description of the store's damage.
     pub(super) store: Result<Stamp, String>,
     pub(super) log: LogState,
-    /// The revision of a damaged record in the store's history, if no peer has sent an intact copy of it.
+    /// The revision of a damaged record in the store's history, if no peer has sent an intact copy
+    /// of it.
     pub(super) lost_revision: Option<Revision>,
 }
 
@@ -30,12 +31,14 @@ pub(super) enum LogState {
     Partial { tail: Tail, damage: String },
     /// The log's end is damaged or cannot be trusted, so votes or acknowledged entries may be lost.
     Lost { damage: String },
-    /// The raft log was lost or incomplete, and the leader's snapshot has replaced the store. The repair writes an empty log.
+    /// The raft log was lost or incomplete, and the leader's snapshot has replaced the store. The
+    /// repair writes an empty log.
     RestartAfterSnapshot,
 }
 
 impl LogState {
-    /// The lowest snapshot index that leaves no gap before the raft log's intact entries. `None` if no entries can be kept.
+    /// The lowest snapshot index that leaves no gap before the raft log's intact entries. `None` if
+    /// no entries can be kept.
     pub(super) fn min_snapshot_index(&self) -> Option<Index> {
         match self {
             Self::Sound { base } => Some(*base),
@@ -44,41 +47,41 @@ impl LogState {
         }
     }
 
-    /// Whether the log has all entries that the member needs after `store_end`, the index and term of the store's last entry.
+    /// Whether the log has all entries that the member needs after `store_end`.
     pub(super) fn continues(&self, store_end: Stamp) -> bool {
         match self {
-            // `base` is the index before the log's first entry.
             Self::Sound { base } => *base <= store_end.index,
             Self::Partial { tail, .. } => tail.continues(store_end),
             Self::Lost { .. } => false,
-            // A snapshot has replaced the store, and the repair will write an empty log that begins right after it.
             Self::RestartAfterSnapshot => true,
         }
     }
 
-    /// The kinds of snapshot to request for a repair, cheapest first. The leader is asked before followers, because only it
-    /// retains the entries that this member needs after the snapshot.
+    /// The kinds of snapshot to request for a repair, cheapest first. The leader is asked before
+    /// followers, because only it retains the entries that this member needs after the snapshot.
     pub(super) fn snapshots_to_request(&self) -> Vec<WantedPiece> {
         let mut snapshots = Vec::new();
         if let Some(min_index) = self.min_snapshot_index() {
             snapshots.push(WantedPiece::Snapshot { min_index, only_from_leader: true });
             snapshots.push(WantedPiece::Snapshot { min_index, only_from_leader: false });
         }
-        // As the last resort for a damaged log, ask the leader to commit a new entry and then send a snapshot. If the entries
-        // that survived here were never committed, no peer may have a snapshot that reaches up to them.
+        // As the last resort for a damaged log, ask the leader to commit a new entry and then send
+        // a snapshot. If the entries that survived here were never committed, no peer may have a
+        // snapshot that reaches up to them.
         if !matches!(self, Self::Sound { .. }) {
             snapshots.push(WantedPiece::FreshSnapshot);
         }
         snapshots
     }
 
-    /// The entries and hard state with which the repair rewrites the raft log. `None` if the log is not rewritten.
+    /// The entries and hard state with which the repair rewrites the raft log. `None` if the log is
+    /// not rewritten.
     pub(super) fn tail_to_rewrite(&self, store_end: Stamp) -> Option<Tail> {
         match self {
             Self::Sound { .. } | Self::Lost { .. } => None,
             Self::Partial { tail, .. } => Some(tail.clone()),
-            // The log begins empty after the leader's snapshot. Forgetting the former term and vote is safe: the snapshot has an
-            // entry that a majority committed after the loss, so a candidate with the lost vote lacks it and can no longer win.
+            // After a fresh snapshot it is safe to forget the former term and vote; see the parent
+            // module.
             Self::RestartAfterSnapshot => {
                 let term = store_end.term.0;
                 let commit = store_end.index.0;
@@ -102,7 +105,8 @@ impl RepairFindings {
         if damages.is_empty() { None } else { Some(damages.join("; ")) }
     }
 
-    /// A message for the operator: the damage to this member's files, and the data that no peer has sent yet to repair it.
+    /// A message for the operator: the damage to this member's files, and the data that no peer has
+    /// sent yet to repair it.
     pub(super) fn describe_missing_data(&self) -> String {
         let missing = match (&self.log, &self.store, self.lost_revision) {
             (LogState::Lost { .. }, ..) => {
@@ -123,8 +127,7 @@ impl RepairFindings {
     }
 }
 
-/// Reads the files of the store and the log. Returns their damage, and the intact records and entries (`SalvagedPieces`), which
-/// this member and others can use for a repair. `lost_revision` is set only later, if no peer can replace a damaged record.
+/// Reads the store and the log. Returns their damage, and what is intact.
 pub(super) async fn examine<D: Disk>(
     files: &RepairFiles<D>,
 ) -> Result<(RepairFindings, SalvagedPieces), Setback> {
@@ -137,11 +140,10 @@ pub(super) async fn examine<D: Disk>(
         return Ok((RepairFindings { store, log, lost_revision: None }, SalvagedPieces::default()));
     }
     let store = examine_store(&files.store).await?;
-    // The log is known to have been durable up to `known_end`. If it ends earlier, it has lost writes.
     let salvaged = salvage::salvage(&files.log, files.known_end).await.map_err(disk_setback)?;
     let store_end = store.as_ref().map(|it| it.view().stamp()).map_err(String::clone);
-    // A store without a checkpoint counts as the member's initial one. Its index and its term both equal `files.first`: 1 for a
-    // founding member, and 0 for one that has joined.
+    // A store without a checkpoint counts as the initial one, whose index and term both equal
+    // `files.first`.
     let store_end = store_end.map(|it| match it.index {
         Index(0) => Stamp { index: files.first, term: Term(files.first.0) },
         _ => it,
@@ -160,7 +162,8 @@ pub(super) async fn examine<D: Disk>(
     Ok((RepairFindings { store: store_end, log, lost_revision: None }, pieces))
 }
 
-/// The readable entries at the end of a damaged log. `None` unless they reach its end, and have a hard state that fits them.
+/// The readable entries at the end of a damaged log. `None` unless they reach its end, and have a
+/// hard state that fits them.
 fn intact_tail(salvaged: &salvage::Salvage) -> Option<Tail> {
     if !salvaged.has_end {
         return None;
@@ -193,9 +196,10 @@ async fn examine_store<D: Disk>(disk: &D) -> Result<Result<Store, String>, Setba
     }
 }
 
-/// Checks that the raft log is intact and continues the store. Returns the index before its first entry, or describes the damage.
-/// `store` and `store_end`, the index and term of its last entry, are `None` if the store's checkpoint is damaged. An unreadable
-/// file counts as damage. The outer error is for what no repair can mend, such as a newer format.
+/// Checks that the raft log is intact and continues the store. Returns the index before its first
+/// entry, or describes the damage. `store` and `store_end`, the index and term of its last entry,
+/// are `None` if the store's checkpoint is damaged. An unreadable file counts as damage. The outer
+/// error is for what no repair can mend, such as a newer format.
 async fn examine_log<D: Disk>(
     files: &RepairFiles<D>,
     store: Option<&Store>,
@@ -208,7 +212,6 @@ async fn examine_log<D: Disk>(
         }
         Err(error) => return Err(disk_setback(error)),
     };
-    // `known_end` is a position, stored outside the log, up to which the log was once durable.
     if let Err(lost) = log.check_end(files.known_end) {
         return Ok(Err(format!("the end of the log is lost: {lost}")));
     }
@@ -216,13 +219,15 @@ async fn examine_log<D: Disk>(
     let index_before_first = Index(entries.first() - 1);
     let has_gap = store_end.is_some_and(|it| entries.last() > 0 && index_before_first > it.index);
     let checked = match store {
-        // Check log and store as a start would. A store without a checkpoint needs that only if the log begins too late for it.
+        // Check log and store as a start would. A store without a checkpoint needs that only if the
+        // log begins too late for it.
         Some(store) if store.applied() > Index(0) || has_gap => {
             replay::hard_state(&entries, log.hard_state(), store)
                 .map(drop)
                 .map_err(|it| it.to_string())
         }
-        // A checkpoint, even a damaged one, proves that the log once had a hard state. So a log without one was lost.
+        // A checkpoint, even a damaged one, proves that the log once had a hard state. So a log
+        // without one was lost.
         None if log.hard_state().is_none() => Err("the log is missing".to_owned()),
         _ if log.summary().segments == 0 => Err("the log is missing".to_owned()),
         _ => Ok(()),
@@ -240,7 +245,7 @@ mod tests {
 
     use super::*;
 
-    /// Examines a founding member that has no checkpoint yet. Its log has one entry, at `index`.
+    /// Examines an initial member that has no checkpoint yet. Its log has one entry, at `index`.
     async fn examine_bootstrap_peer(index: u64) -> RepairFindings {
         let files = RepairFiles {
             store: MemoryDisk::new(4096),

@@ -7,9 +7,11 @@ use urd_wal::disk::{Disk, File, ReadDisk};
 pub enum Marker {
     /// A file is damaged, so the next start reads and verifies all files.
     Check,
-    /// The member's data must be replaced by a snapshot: they cannot be trusted, even if all checksums are right.
+    /// The member's data must be replaced by a snapshot: they cannot be trusted, even if all
+    /// checksums are right.
     Replace,
-    /// The member's data differ from those of a majority. The next start keeps a copy of them, and renames this to `Replace`.
+    /// The member's data differ from those of a majority. The next start keeps a copy of them, and
+    /// renames this to `Replace`.
     Differs,
 }
 
@@ -17,7 +19,6 @@ impl Marker {
     /// The markers that a repair acts on, the mildest first.
     const BY_SEVERITY: [Self; 2] = [Self::Check, Self::Replace];
 
-    /// The name of the empty file in the store's directory by which a member remembers that it needs this kind of repair.
     pub const fn file_name(self) -> &'static str {
         match self {
             Self::Check => "repair.check",
@@ -26,15 +27,14 @@ impl Marker {
         }
     }
 
-    /// The repair that a marker file in the store's directory, `disk`, asks for: to verify all files (`Check`), or to replace
-    /// them by a peer's snapshot (`Replace`). The more severe one wins. `None` if there is neither file.
+    /// The most severe marker in the store's directory, not counting `Differs`.
     pub async fn find(disk: &impl ReadDisk) -> Result<Option<Self>, EngineError> {
         let listed = disk.list().await.map_err(EngineError::of(disk, "list", ""))?;
         let is_set = |it: &Self| listed.iter().any(|file| file.name == it.file_name());
         Ok(Self::BY_SEVERITY.into_iter().rfind(is_set))
     }
 
-    /// Durably creates this marker's empty file in the store's directory, `disk`, so that the next start repairs the member.
+    /// Durably creates this marker.
     pub async fn set(self, disk: &impl Disk) -> Result<(), EngineError> {
         let to_error = EngineError::of(disk, "create", self.file_name());
         disk.open_cached(self.file_name())
@@ -46,8 +46,7 @@ impl Marker {
         disk.sync_directory().await.map_err(&to_error)
     }
 
-    /// Durably removes the marker files that request a repair from the store's directory, `disk`, so that the next start is a
-    /// normal one.
+    /// Durably removes the markers that a repair acts on.
     pub(super) async fn clear(disk: &impl Disk) -> Result<(), EngineError> {
         for marker in Self::BY_SEVERITY {
             urd_engine::remove(disk, marker.file_name()).await?;

@@ -1,24 +1,28 @@
 //! Repairs a member's files before it starts raft.
 //!
-//! A member under repair neither votes nor acknowledges anything: for raft it is down. It starts when its files are at least as
-//! good as those that it had. It replaces nothing before it has the replacement.
+//! A member under repair neither votes nor acknowledges anything, so for raft it is down. It starts
+//! when its files are at least as good as those that it had, and replaces nothing before it has the
+//! replacement. What it needs depends on the damage:
 //!
-//! | damaged | it needs |
-//! |---|---|
-//! | the store | a snapshot that its log continues. Otherwise it builds the store anew, with single records of other members |
-//! | the log, but not its last writes | the missing entries, which it finds backwards from its last one. Otherwise a snapshot. Only a *fresh* one helps if the end was never committed |
-//! | the end of the log, or an unknown part | a *fresh* snapshot |
+//! - **The store:** a snapshot that its log continues. Failing that, it rebuilds the store with
+//!   single records from other members.
+//! - **The log, but not its last writes:** the missing entries, which it fetches backwards. Failing
+//!   that, it needs a snapshot, and a *fresh* one if the end was never committed.
+//! - **The end of the log, or an unknown part:** a *fresh* snapshot.
 //!
-//! Members under repair give each other records and entries. So a cluster survives different damage on all members.
+//! Members under repair give each other records and entries, so a cluster survives different damage
+//! on all members.
 //!
 //! # A fresh snapshot
 //!
-//! The member may have lost votes and acknowledged entries. It asks the leader, which appends an entry, and sends a snapshot once
-//! it has committed that entry in the same term. The entry is younger than the loss, so a majority without this member has it.
+//! The member may have lost votes and acknowledged entries. It asks the leader, which appends an
+//! entry, and sends a snapshot once it has committed that entry in the same term. The entry is
+//! younger than the loss, so a majority without this member has it.
 //!
 //! - The snapshot has every committed entry that the member has acknowledged.
-//! - A candidate that has the member's lost vote lacks the entry. It can win only where it has won before that entry, since its
-//!   majority would need a member that has it. So the vote cannot count twice.
+//! - A candidate that has the member's lost vote lacks the entry. It can win only where it has won
+//!   before that entry, since its majority would need a member that has it. So the vote cannot
+//!   count twice.
 //!
 //! Without such a majority there is no fresh snapshot, and the repair waits.
 
@@ -50,14 +54,14 @@ use urd_store::storage;
 
 use super::snapshots::ArrivedSnapshot;
 
-/// The server's services to a repair: requests to other members, and removal of the stored position of the raft log's end.
+/// What a repair needs from the server.
 pub trait RepairServices {
     type Disk: Disk;
 
-    /// The ids of the cluster's other members, which the repair may ask for data.
     fn peers(&self) -> Vec<MemberId>;
-    /// Whether the repair should still wait for the other members to elect a leader. A leader's snapshot is preferred: a
-    /// follower's may be outdated on arrival, since the entries after it are not retained during the transfer.
+    /// Whether the repair should still wait for the other members to elect a leader. A leader's
+    /// snapshot is preferred: a follower's may be outdated on arrival, since the entries after it
+    /// are not retained during the transfer.
     fn expects_leader(&self) -> bool;
     /// Asks `peer` for `wanted`. `None` if the peer does not have it, or does not respond.
     fn request(&self, peer: MemberId, wanted: WantedPiece) -> impl Future<Output = Option<Bytes>>;
@@ -66,16 +70,19 @@ pub trait RepairServices {
         &self,
         peer: MemberId,
     ) -> impl Future<Output = Result<ArrivedSnapshot<Self::Disk>, String>>;
-    /// Durably removes the stored position of the log's end, so that a rewritten log is not taken for a truncated one.
+    /// Durably removes the stored position of the log's end, so that a rewritten log is not taken
+    /// for a truncated one.
     fn forget_log_end(&self) -> Result<(), String>;
 }
 
-/// A repair of a member's files: the damage that was found, and the data that other members have sent so far.
+/// A repair of a member's files: the damage that was found, and the data that other members have
+/// sent so far.
 pub struct Repair<D> {
     files: RepairFiles<D>,
     findings: RepairFindings,
     intact_pieces: Rc<SalvagedPieces>,
-    /// The damaged records that a rebuild of the store needs from peers, or why it cannot be rebuilt. `None` until examined.
+    /// The damaged records that a rebuild of the store needs from peers, or why it cannot be
+    /// rebuilt. `None` until examined.
     missing_records: Option<Checked<Vec<urd_engine::ChangeId>>>,
     records_from_peers: Replacements,
 }
@@ -93,7 +100,8 @@ impl<D: Disk> Repair<D> {
         })
     }
 
-    /// Describes the damage in the member's files that is not repaired yet. `None` if there is none.
+    /// Describes the damage in the member's files that is not repaired yet. `None` if there is
+    /// none.
     pub fn damage(&self) -> Option<String> {
         self.findings.describe_damage()
     }
@@ -103,15 +111,15 @@ impl<D: Disk> Repair<D> {
         Rc::clone(&self.intact_pieces)
     }
 
-    /// Tries once to replace the damaged parts of log and store with data of other members. After `Ok` the member can start.
+    /// Tries once to replace the damaged parts of log and store with data of other members. After
+    /// `Ok` the member can start.
     pub async fn attempt(
         &mut self,
         services: &impl RepairServices<Disk = D>,
     ) -> Result<(), Setback> {
-        // Extend the intact end of a damaged log backwards, towards the store's last entry.
         self.prepend_missing_entries(services).await;
-        // While the peers may still elect a leader, only a leader's snapshot is accepted. Later any peer's is, and if none sends
-        // one (false), the store is rebuilt from its own files.
+        // While the peers may still elect a leader, only a leader's snapshot is accepted. Later any
+        // peer's is, and if none sends one (false), the store is rebuilt from its own files.
         let expects_leader = services.expects_leader();
         if self.needs_snapshot()
             && !self.fetch_snapshot(services, expects_leader).await?
@@ -124,24 +132,23 @@ impl<D: Disk> Repair<D> {
             Ok(store_end) if !self.needs_snapshot() => store_end,
             _ => return Err(Setback::Lacks(self.findings.describe_missing_data())),
         };
-        // A damaged log is replaced by one with only its usable last entries, if any.
         if let Some(tail) = self.findings.log.tail_to_rewrite(store_end) {
             self.rewrite_log(services, &tail).await?;
         }
-        // Remove the marker files that make a start repair this member.
         Ok(Marker::clear(&self.files.store).await?)
     }
 
-    /// Replaces the damaged log by one with the entries and the hard state of `tail`. The caller clears the marker afterwards.
+    /// Replaces the damaged log by one with the entries and the hard state of `tail`. The caller
+    /// clears the marker afterwards.
     async fn rewrite_log(
         &self,
         services: &impl RepairServices,
         tail: &log::Tail,
     ) -> Result<(), Setback> {
-        // A crash while the log is rewritten leaves it incomplete. This marker file makes the next start fetch a snapshot.
+        // A crash while the log is rewritten leaves it incomplete. This marker file makes the next
+        // start fetch a snapshot.
         Marker::Replace.set(&self.files.store).await?;
         urd_wal::salvage::remove(&self.files.log).await.map_err(disk_setback)?;
-        // Remove the stored position of the log's end, so that the rewritten log is not taken for a truncated one.
         services.forget_log_end().map_err(Setback::Disk)?;
         super::raft::entry::write_log(
             self.files.log.clone(),
@@ -154,7 +161,8 @@ impl<D: Disk> Repair<D> {
         .map_err(Setback::Disk)
     }
 
-    /// Whether the store is damaged, or the log lacks entries that must follow the store's last one.
+    /// Whether the store is damaged, or the log lacks entries that must follow the store's last
+    /// one.
     fn needs_snapshot(&self) -> bool {
         match &self.findings.store {
             Ok(last_applied) => !self.findings.log.continues(*last_applied),
@@ -162,8 +170,9 @@ impl<D: Disk> Repair<D> {
         }
     }
 
-    /// Prepends missing entries to the intact end of a damaged log, until it connects to the store or an entry cannot be found.
-    /// Each entry is looked for in this member's own files first, and then requested from the peers.
+    /// Prepends missing entries to the intact end of a damaged log, until it connects to the store
+    /// or an entry cannot be found. Each entry is looked for in this member's own files first, and
+    /// then requested from the peers.
     async fn prepend_missing_entries(&mut self, services: &impl RepairServices) {
         let (Ok(store_end), LogState::Partial { tail, .. }) =
             (&self.findings.store, &mut self.findings.log)
@@ -182,15 +191,14 @@ impl<D: Disk> Repair<D> {
         }
     }
 
-    /// Asks the other members for a snapshot that repairs the damage, and only the leader while it `expects_leader`. Returns
-    /// whether one has replaced the store.
+    /// Asks the other members for a snapshot that repairs the damage, and only the leader while it
+    /// `expects_leader`. Returns whether one has replaced the store.
     async fn fetch_snapshot(
         &mut self,
         services: &impl RepairServices<Disk = D>,
         expects_leader: bool,
     ) -> Result<bool, Setback> {
-        // The kinds are, in order: the leader's current snapshot, any member's, and a fresh one, for which the leader first
-        // commits a new entry. Each request goes to all peers, and followers refuse those that are for the leader.
+        // Each request goes to all peers, and followers refuse those that are for the leader.
         let mut wanted_kinds = self.findings.log.snapshots_to_request();
         wanted_kinds.retain(|it| {
             !(expects_leader && matches!(it, WantedPiece::Snapshot { only_from_leader: false, .. }))
@@ -208,7 +216,6 @@ impl<D: Disk> Repair<D> {
             RarePath::RepairBySnapshot.mark_test_coverage_if(wanted != WantedPiece::FreshSnapshot);
             if wanted == WantedPiece::FreshSnapshot {
                 RarePath::RepairByFreshSnapshot.mark_test_coverage();
-                // A fresh snapshot has all committed entries that this member may have lost, so the damaged log is not needed.
                 self.findings.log = LogState::RestartAfterSnapshot;
             }
             return Ok(true);
@@ -216,11 +223,12 @@ impl<D: Disk> Repair<D> {
         Ok(false)
     }
 
-    /// Rebuilds a damaged store from its history, if other members can supply the records that are unreadable here. Also returns
-    /// `Ok` if that is not possible: `self.findings.store` shows whether the store is still damaged.
+    /// Rebuilds a damaged store from its history, if other members can supply the records that are
+    /// unreadable here. Also returns `Ok` if that is not possible: `self.findings.store` shows
+    /// whether the store is still damaged.
     async fn rebuild_store(&mut self, services: &impl RepairServices) -> Result<(), Setback> {
-        // A rebuilt store helps only if the log's end is intact. A `Partial` log lacks only earlier entries, which peers can
-        // supply.
+        // A rebuilt store helps only if the log's end is intact. A `Partial` log lacks only earlier
+        // entries, which peers can supply.
         let is_log_end_intact =
             matches!(self.findings.log, LogState::Sound { .. } | LogState::Partial { .. });
         if self.findings.store.is_ok() || !is_log_end_intact {
@@ -265,10 +273,10 @@ impl<D: Disk> Repair<D> {
         }
     }
 
-    /// Puts the `staged` files in place of the store's, and records the index and term of the new store's last entry.
     async fn replace_store(&mut self, staged: urd_engine::StagedStore<D>) -> Result<(), Setback> {
         staged.install().await?;
-        // Open it read-only. The vector takes warnings about the format of earlier releases, which are ignored.
+        // Open it read-only. The vector takes warnings about the format of earlier releases, which
+        // are ignored.
         let store = Store::open(storage::read(&self.files.store, &mut Vec::new()).await?);
         self.findings.store = Ok(store.map_err(disk_setback)?.view().stamp());
         Ok(())
@@ -279,8 +287,9 @@ fn log_no_rebuild(damage: &Damage) {
     tracing::warn!("the store cannot be rebuilt from its history, and needs a snapshot: {damage}");
 }
 
-/// Receives the snapshot that `peer` has offered. One for an earlier offer may arrive first, and is skipped unless it fits. If
-/// the repair asked again instead, each attempt would get the snapshot of the attempt before it.
+/// Receives the snapshot that `peer` has offered. One for an earlier offer may arrive first, and is
+/// skipped unless it fits. If the repair asked again instead, each attempt would get the snapshot
+/// of the attempt before it.
 async fn receive_offered<S: RepairServices>(
     services: &S,
     peer: MemberId,
@@ -298,8 +307,8 @@ async fn receive_offered<S: RepairServices>(
         let metadata = message.get_snapshot().get_metadata();
         let is_wanted = match wanted {
             WantedPiece::Snapshot { min_index, .. } => metadata.index >= min_index.0,
-            // This member may have lost acknowledged entries. The snapshot is sure to have the committed ones only if it has the
-            // entry that the leader appended for this request, committed in the same term.
+            // It must have the entry that the leader appended for this request, committed in the
+            // same term.
             WantedPiece::FreshSnapshot => {
                 message.term == offer.term.0
                     && metadata.term == offer.term.0
@@ -314,7 +323,6 @@ async fn receive_offered<S: RepairServices>(
     }
 }
 
-/// Asks one peer after the other for `wanted`, a record or a log entry, and returns the first copy that one sends.
 async fn ask_peers_in_turn(services: &impl RepairServices, wanted: WantedPiece) -> Option<Bytes> {
     for peer in services.peers() {
         if let Some(response) = services.request(peer, wanted).await {

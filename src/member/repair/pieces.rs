@@ -19,13 +19,12 @@ pub enum WantedPiece {
     EntryBefore { index: Index, term: Term },
     /// Requests a snapshot at index `min_index` or later. The response is an [`Offer`].
     Snapshot { min_index: Index, only_from_leader: bool },
-    /// Asks the leader to append an empty entry and send a snapshot that includes it. The snapshot then has all committed entries
-    /// that the requester may have lost. The response is an [`Offer`].
+    /// Asks the leader to append an empty entry and send a snapshot that includes it. The response
+    /// is an [`Offer`].
     FreshSnapshot,
 }
 
 impl WantedPiece {
-    /// Encodes the request of `from`, a member under repair: a byte for its kind, the member's id, and two arguments.
     pub(crate) fn encode(self, from: MemberId) -> Bytes {
         let (kind, first_argument, second_argument) = match self {
             Self::Change(id) => (0, id.revision.0.cast_unsigned(), id.sub.into()),
@@ -33,7 +32,6 @@ impl WantedPiece {
             Self::Snapshot { min_index, only_from_leader } => {
                 (2, min_index.0, only_from_leader.into())
             }
-            // For a fresh snapshot, the leader first commits a new entry.
             Self::FreshSnapshot => (3, 0, 0),
         };
         let mut bytes = vec![kind];
@@ -41,7 +39,6 @@ impl WantedPiece {
         bytes.into()
     }
 
-    /// Decodes the request of a member under repair, and returns it with that member's id. `None` if it is malformed.
     pub(crate) fn decode(bytes: &[u8]) -> Option<(MemberId, Self)> {
         let (&kind, rest) = bytes.split_first()?;
         let [from, first_argument, second_argument] = ByteReader { unread: rest }.numbers()?;
@@ -50,13 +47,11 @@ impl WantedPiece {
                 revision: Revision(first_argument.cast_signed()),
                 sub: second_argument.try_into().ok()?,
             }),
-            // The requester has the entry with this index and term, and wants the one at `index - 1`.
             1 => Self::EntryBefore { index: Index(first_argument), term: Term(second_argument) },
             2 => Self::Snapshot {
                 min_index: Index(first_argument),
                 only_from_leader: second_argument != 0,
             },
-            // For a fresh snapshot, the leader first commits a new entry.
             3 => Self::FreshSnapshot,
             _ => return None,
         };
@@ -64,7 +59,8 @@ impl WantedPiece {
     }
 }
 
-/// A peer's response that it will send a snapshot: its current term, and an index that the snapshot will include.
+/// A peer's response that it will send a snapshot: its current term, and an index that the snapshot
+/// will include.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Offer {
     pub index: Index,
@@ -72,14 +68,10 @@ pub struct Offer {
 }
 
 impl Offer {
-    /// Encodes this member's promise to send a snapshot for a peer's repair: a raft index that the snapshot will include, and
-    /// this member's current term.
     pub fn encode(self) -> Bytes {
         [self.index.0, self.term.0].map(u64::to_le_bytes).concat().into()
     }
 
-    /// Decodes a peer's promise to send a snapshot for a repair: an index that the snapshot will include, and the peer's current
-    /// term. `None` if the bytes are too few.
     pub fn decode(bytes: Bytes) -> Option<Self> {
         let [index, term] = ByteReader { unread: &bytes[..] }.numbers()?;
         Some(Self { index: Index(index), term: Term(term) })
@@ -94,11 +86,10 @@ pub struct SalvagedPieces {
 }
 
 impl SalvagedPieces {
-    /// The record or log entry that a repair asks for, if it is intact here. A member under repair sends no snapshots.
+    /// The wanted piece, if it is intact here. A member under repair sends no snapshots.
     pub fn get(&self, wanted: WantedPiece) -> Option<Bytes> {
         match wanted {
             WantedPiece::Change(id) => self.store.as_ref()?.record(id).map(Bytes::copy_from_slice),
-            // `index` and `term` are those of the entry after the wanted one.
             WantedPiece::EntryBefore { index, term } => self.log.iter().find_map(|fragment| {
                 entry_before(|at| fragment.get(at).map(Bytes::copy_from_slice), index, term)
             }),
@@ -107,16 +98,17 @@ impl SalvagedPieces {
     }
 }
 
-/// The encoded raft entry before the one with `index` and `term`, if the gapless log that `read_entry` reads by index provably
-/// has it.
+/// The encoded raft entry before the one with `index` and `term`, if the gapless log that
+/// `read_entry` reads by index provably has it.
 pub(super) fn entry_before(
     read_entry: impl Fn(u64) -> Option<Bytes>,
     index: Index,
     term: Term,
 ) -> Option<Bytes> {
     let previous_entry = read_entry(index.0.checked_sub(1)?)?;
-    // The requester's entry at `index` came from the leader of `term`. If this log's entry at `index - 1` or `index` has that
-    // term too, both logs match that leader's up to `index - 1` (raft's Log Matching property).
+    // The requester's entry at `index` came from the leader of `term`. If this log's entry at
+    // `index - 1` or `index` has that term too, both logs match that leader's up to `index - 1`
+    // (raft's Log Matching property).
     let is_of_term = |payload: &[u8]| term_of(payload) == Some(term);
     let logs_match =
         is_of_term(&previous_entry) || read_entry(index.0).is_some_and(|it| is_of_term(&it));

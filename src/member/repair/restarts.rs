@@ -1,4 +1,5 @@
-//! Decides what a member does when its files need a repair: which marker it leaves, when it stops, and whether it restarts.
+//! Decides what a member does when its files need a repair: which marker it leaves, when it stops,
+//! and whether it restarts.
 //!
 //! Nothing here reads a file or global state, so the server and the simulator decide alike.
 
@@ -20,7 +21,8 @@ const FAILURES_TO_REPLACE: u32 = 2;
 /// After this many restarts in a row without serving clients, the member exits.
 const FAILURES_MAX: u32 = 4;
 
-/// The reason why a member's files need a repair.
+/// Why a member's files need a repair. The `of_*` functions return `None` if a repair would not
+/// help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RepairCause {
     Damaged,
@@ -46,19 +48,17 @@ pub struct RestartFacts {
     /// Number of restarts between the last process that served clients and this one.
     pub failures: u32,
     pub stage: StartStage,
-    /// Whether the cluster has other members.
     pub has_peers: bool,
 }
 
 impl RestartFacts {
-    /// The marker file that tells the next start how to repair. If checking the files has not helped in several restarts, a
-    /// member with peers has all its data replaced.
+    /// The marker file that tells the next start how to repair. If checking the files has not
+    /// helped in several restarts, a member with peers has all its data replaced.
     pub fn marker_for(self, cause: RepairCause) -> Marker {
-        // `failures` counts restarts since clients were last served. If this process has served, the last repair has worked.
+        // If this process has served clients, the last repair worked.
         let has_check_failed =
             self.failures >= FAILURES_TO_REPLACE && self.stage != StartStage::Serving;
         match cause {
-            // This member's data differ from those of a majority. The next start keeps a copy, and replaces them.
             RepairCause::Differs => Marker::Differs,
             // The files lack acknowledged entries, which no check of them can bring back.
             RepairCause::Outdated => Marker::Replace,
@@ -67,8 +67,8 @@ impl RestartFacts {
         }
     }
 
-    /// The number of restarts in a row without serving clients, as the next process will count it. `None` if that is too many, so
-    /// that the member exits.
+    /// The number of restarts in a row without serving clients, as the next process will count it.
+    /// `None` if that is too many, so that the member exits.
     pub fn next_failures(self) -> Option<u32> {
         let failures =
             if self.stage == StartStage::Serving { 1 } else { self.failures.saturating_add(1) };
@@ -87,11 +87,12 @@ pub struct DamagedMember<'a> {
 }
 
 impl DamagedMember<'_> {
-    /// Whether the member may stop for a repair. With peers it may if the other voters have a quorum without it, there is no
-    /// leader, or it is a learner. Among damaged members, the lowest id stops first. Without peers it stops only for a damaged
-    /// index, which it can rebuild alone.
+    /// Whether the member may stop for a repair. With peers it may if the other voters have a
+    /// quorum without it, there is no leader, or it is a learner. Among damaged members, the lowest
+    /// id stops first. Without peers it stops only for a damaged index, which it can rebuild alone.
     ///
-    /// `is_damaged` asks a voter. It returns `None` for this member, and if the voter is not connected or does not respond.
+    /// `is_damaged` asks a voter. It returns `None` for this member, and if the voter is not
+    /// connected or does not respond.
     pub async fn may_stop(self, is_damaged: impl AsyncFn(MemberId) -> Option<bool>) -> bool {
         if !self.has_peers {
             return self.is_index_damaged;
@@ -116,16 +117,13 @@ impl DamagedMember<'_> {
 }
 
 impl RepairCause {
-    /// The cause to repair after a running member has failed. `None` if a repair does not help.
     pub fn of_failure(failure: &MemberFailure, has_peers: bool) -> Option<Self> {
         match failure {
             MemberFailure::Driver(Fatal::Damaged(_)) => {
                 RarePath::DamageInEntry.mark_test_coverage();
                 Some(Self::Damaged)
             }
-            // The log lacks entries that this member has acknowledged.
             MemberFailure::Driver(Fatal::Lost { .. }) => Some(Self::Outdated),
-            // A missing file can be repaired only with the data of peers.
             MemberFailure::Checkpoint(EngineError::Io { source, .. })
             | MemberFailure::Install(EngineError::Io { source, .. })
                 if source.kind() == io::ErrorKind::NotFound =>
@@ -142,32 +140,28 @@ impl RepairCause {
         }
     }
 
-    /// The cause to repair after the replay of the log has failed. `None` if a repair does not help.
     pub fn of_replay(error: &Fatal, has_peers: bool) -> Option<Self> {
         match error {
             Fatal::Damaged(_) | Fatal::Read(ReadError::Damaged(_)) => Some(Self::Damaged),
-            // A missing part of the log can be repaired only with the data of peers.
             Fatal::Gap { .. } => Self::of_missing_data(has_peers),
             _ => None,
         }
     }
 
-    /// The cause to repair after the engine has failed to open or to write its files. `None` if a repair does not help.
     pub fn of_engine(error: &EngineError) -> Option<Self> {
         if matches!(error, EngineError::Damaged(_)) { Some(Self::Damaged) } else { None }
     }
 
-    /// The cause to repair after the store has failed to open. `None` if a repair does not help.
     pub fn of_store(fault: &StoreFault) -> Option<Self> {
         fault.damage().map(|_| Self::Damaged)
     }
 
-    /// The cause to repair after the log has failed to open. `None` if a repair does not help.
     pub fn of_log(error: &urd_wal::OpenError) -> Option<Self> {
         if matches!(error, urd_wal::OpenError::Damaged(_)) { Some(Self::Damaged) } else { None }
     }
 
-    /// A missing file, or a missing part of the log, counts as damage only if there are peers to fetch its data from.
+    /// A missing file, or a missing part of the log, counts as damage only if there are peers to
+    /// fetch its data from.
     pub fn of_missing_data(has_peers: bool) -> Option<Self> {
         if has_peers { Some(Self::Damaged) } else { None }
     }

@@ -12,16 +12,16 @@ use crate::peer_request::PeerResponse;
 use crate::waiters::{MemberDriver, Ticket};
 use crate::world::{MemberEvent, Prefetched, World};
 
-/// Accepted snapshot requests of members under repair, until the snapshots are sent. At most one for each member.
+/// Accepted snapshot requests of members under repair, until the snapshots are sent. At most one
+/// for each member.
 #[derive(Default)]
 pub(crate) struct SnapshotOffers {
     by_member: BTreeMap<MemberId, Offer>,
 }
 
 impl SnapshotOffers {
-    /// Serves `to`, a member under repair, with a history record, a log entry, or the offer of a snapshot. The first two are read
-    /// in the background. An offered snapshot is sent later, once this member has applied the offered index. `ticket` pairs the
-    /// response with the request.
+    /// Records and log entries are read in the background. A snapshot is only offered here, and
+    /// sent by `send_due_snapshots`.
     pub(crate) fn serve_request<W: World>(
         &mut self,
         world: &W,
@@ -41,7 +41,6 @@ impl SnapshotOffers {
                     Prefetched::Piece { ticket, piece }
                 });
             }
-            // `index` and `term` identify the requester's entry after the wanted one. They show whether the two logs match there.
             WantedPiece::EntryBefore { index, term } => {
                 let found = read_entry_before(driver.writer().log(), index, term);
                 return world.spawn(async move {
@@ -52,7 +51,6 @@ impl SnapshotOffers {
                 let may_offer = driver.node().leads() || !only_from_leader;
                 Some(view.applied()).filter(|applied| may_offer && *applied >= min_index)
             }
-            // The snapshot must include a new entry. Then it has all committed entries that the member may have lost.
             WantedPiece::FreshSnapshot => driver.append_empty_entry(),
         };
         let offer = offered_index.map(|index| Offer { index, term: driver.node().term() });
@@ -60,9 +58,9 @@ impl SnapshotOffers {
         world.respond_to_peer(ticket, PeerResponse::Repair(offer.map(Offer::encode)));
     }
 
-    /// Sends the snapshots that members under repair have requested, each once the raft index offered for it is applied here.
-    /// After a change of term, an offer whose index is not applied is dropped, since its entry may be lost. An applied one is
-    /// still sent: a receiver that depends on the term checks it.
+    /// Sends each offered snapshot once its index is applied. After a term change an unapplied
+    /// offer is dropped, since its entry may be lost. An applied one is still sent: a receiver that
+    /// depends on the term checks it.
     pub(crate) fn send_due_snapshots<W: World>(
         &mut self,
         world: &W,
@@ -81,8 +79,7 @@ impl SnapshotOffers {
     }
 }
 
-/// Reads the encoded entry at `index - 1` for a member under repair, whose entry at `index` has `term`. `None` unless one of
-/// these two entries has `term` here too, which proves that the logs match up to `index - 1`.
+/// Runs [`entry_before`] on the log.
 fn read_entry_before<D: Disk>(
     log: &Log<D>,
     index: Index,

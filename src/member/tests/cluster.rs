@@ -1,4 +1,5 @@
-//! Whole members in one thread, with disks in memory. The test runs their passes and delivers their messages.
+//! Whole members in one thread, with disks in memory. The test runs their passes and delivers their
+//! messages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,7 +61,8 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Starts member `id` of a new cluster with the members 1 to `count`. It has not run a pass yet.
+    /// Starts member `id` of a new cluster with the members 1 to `count`. It has not run a pass
+    /// yet.
     pub(super) fn new(id: u64, count: u64) -> Self {
         let own = MemberId(id);
         let disk = MemoryDisk::new(4096);

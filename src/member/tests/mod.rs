@@ -168,7 +168,8 @@ fn a_member_campaigns_at_its_start_for_one_election_timeout_only() {
     }
 }
 
-/// Lets `node` receive `view` as a snapshot of member 1. `is_for_repair` sets `reject` in the announcement.
+/// Lets `node` receive `view` as a snapshot of member 1. `is_for_repair` sets `reject` in the
+/// announcement.
 fn receive_snapshot(node: &mut Node, view: &View, is_for_repair: bool) {
     let to = node.member.settings.member.0;
     let term = view.term().0;

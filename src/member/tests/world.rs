@@ -1,4 +1,5 @@
-//! A [`World`] that records what a member sends and starts. Its clock moves only when the test moves it.
+//! A [`World`] that records what a member sends and starts. Its clock moves only when the test
+//! moves it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

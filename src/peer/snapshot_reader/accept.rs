@@ -14,10 +14,8 @@ use crate::remote::RemotePeer;
 use crate::shared::TransportState;
 use crate::transfer::CountedTransfer;
 
-/// Most bytes in the body of a snapshot transfer's first frame, which describes the snapshot.
 const PEER_SNAPSHOT_HEADER_BYTES_MAX: usize = 1 << 20;
 
-/// Serves a peer's incoming snapshot connection: begins to receive a snapshot, or resumes the newest one after a lost connection.
 pub(crate) async fn accept_snapshot(
     shared: &TransportState,
     peer: &RemotePeer,
@@ -45,7 +43,8 @@ pub(crate) async fn accept_snapshot(
     Ok(())
 }
 
-/// Gives the handler a reader of the snapshot that `header` announces, and aborts the transfer under way, if any.
+/// Gives the handler a reader of the snapshot that `header` announces, and aborts the transfer
+/// under way, if any.
 fn begin_transfer(
     shared: &TransportState,
     peer: &RemotePeer,
@@ -53,7 +52,8 @@ fn begin_transfer(
     connection: SnapshotConnection,
 ) {
     let (connection_sender, new_connections) = mpsc::channel(1);
-    // Remember this transfer, so that it can be resumed. Replacing the former one closes its channel, which aborts it.
+    // Remember this transfer, so that it can be resumed. Replacing the former one closes its
+    // channel, which aborts it.
     shared.resumable_snapshot.newest.replace(Some((peer.id, header.clone(), connection_sender)));
     let reader = SnapshotReader {
         host: Rc::clone(&shared.host),
@@ -72,8 +72,8 @@ fn begin_transfer(
     shared.handler.snapshot(peer.id, header, reader);
 }
 
-/// Passes `connection` to the reader of the newest snapshot, if that has the same sender and `header`, and still runs. Otherwise
-/// rejects the transfer.
+/// Passes `connection` to the reader of the newest snapshot, if that has the same sender and
+/// `header`, and still runs. Otherwise rejects the transfer.
 async fn resume_transfer(
     shared: &TransportState,
     peer: &RemotePeer,
@@ -90,7 +90,7 @@ async fn resume_transfer(
         return Ok(());
     }
     connection.close_with_outcome(&Err("it has no transfer to continue".to_owned())).await?;
-    // The sender repeats one frame before it reads. If that met a closed socket, the reset could destroy the outcome, and the
-    // sender would keep trying to resume.
+    // The sender repeats one frame before it reads. If that met a closed socket, the reset could
+    // destroy the outcome, and the sender would keep trying to resume.
     connection.reader.read_frame(limits::PEER_STALL_MAX).await.map(drop)
 }

@@ -22,7 +22,8 @@ enum Cut {
     BeforeAcknowledgement,
 }
 
-/// Forwards connections to `to`, and cuts each within its fourth chunk. Returns its address, and counts the cuts.
+/// Forwards connections to `to`, and cuts each within its fourth chunk. Returns its address, and
+/// counts the cuts.
 fn relay(to: &PeerAddress, cut: Cut, cuts: &Arc<AtomicUsize>) -> PeerAddress {
     let PeerEndpoint::Tcp { port: to, .. } = to.endpoint else { panic!("not a TCP address") };
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -1,4 +1,5 @@
-//! A newcomer has reached running members: decides whether it takes an id, replaces a member, or waits.
+//! A newcomer has reached running members: decides whether it takes an id, replaces a member, or
+//! waits.
 
 use urd_base::history::DirectoryId;
 use urd_base::identity::{InitialMember, MemberIdentity};
@@ -13,16 +14,14 @@ use crate::admission::messages::RunningMember;
 use crate::admission::rejoin::{RejoinRequest, find_by_peer_urls};
 
 impl Newcomer {
-    /// Why this newcomer cannot join the log of the running `member`. `None` if it can. The caller treats such a member like one
-    /// that does not respond.
+    /// If there is a reason, the caller treats `member` as if it had not responded.
     pub(super) fn reason_not_to_join(&self, member: &RunningMember) -> Option<String> {
         let own_identity = self.plan.identity;
         if self.cluster().is_some_and(|cluster| cluster != member.cluster) {
             return Some(wait::cluster_mismatch_reason(member.cluster));
         }
-        // An empty directory fits any log. One with restored data (`restored_from`) fits only a log that began with the same data, and in
-        // which this member has had no other data directory. `handshake_identity.disks` has the directory id that the peer knows for each
-        // member.
+        // An empty directory fits any log. A restored one fits only a log that began with the same
+        // data, and in which this member has had no other directory.
         let fingerprint = self.record.restored_from?;
         let has_same_data =
             member.bootstrap.as_ref().is_some_and(|it| it.restored_from == Some(fingerprint));
@@ -41,15 +40,14 @@ impl Newcomer {
         ))
     }
 
-    /// Decides how this process, whose directory belongs to no raft log yet, enters the cluster of the `running` members. It
-    /// takes the id that they list for it, unless that id has run on another disk, whose votes and entries are lost. Then it is
-    /// refused, or with `--auto-rejoin` asks the leader to replace that member. `find_own_id` finds an added member in a list.
+    /// Takes the id that the `running` members list for this process, unless that id has run on
+    /// another directory, whose votes and entries are lost. In that case the process is refused or,
+    /// with `--auto-rejoin`, asks the leader to replace the member.
     pub(super) fn join(
         &mut self,
         running: Vec<RunningMember>,
         find_own_id: impl FnOnce(&RunningMember) -> Option<MemberId>,
     ) -> NewcomerStep {
-        // If the running members have different raft logs, wait until exactly one of these logs has a leader.
         let Some(members) = members_of_joinable_log(running) else {
             return NewcomerStep::Wait(Wait::DifferentLogs);
         };
@@ -59,19 +57,20 @@ impl Newcomer {
         else {
             return NewcomerStep::Wait(Wait::Snapshot);
         };
-        // A restored backup (`restored_from`) ties the directory to its member id, and a replacement would get a new one.
+        // A restored backup ties the directory to its member id, and a replacement would get a new
+        // one.
         let may_replace_itself = self.plan.rejoins && self.record.restored_from.is_none();
         let Some(own_member) = self.find_own_member(most_advanced, find_own_id) else {
             if may_replace_itself {
-                // An earlier release replaces a member in two entries, and may have only removed this one so far. A request
-                // without a member id asks the leader to add the replacement.
+                // An earlier release replaces a member in two entries, and may have only removed
+                // this one so far. A request without a member id asks the leader to add the
+                // replacement.
                 return self.request_rejoin(most_advanced, RejoinRequest::default());
             }
-            // Refuse to start: the cluster has no member with this id or these peer URLs.
             return NewcomerStep::NotInCluster(Box::new(most_advanced.clone()));
         };
         let id = MemberId(own_member.id);
-        // Each member's `handshake_identity` lists the disk ids that it knows. An earlier release records none, so then `has_run` decides.
+        // An earlier release records no directory ids, so `has_run` is the fallback.
         let known_disks: Vec<DirectoryId> = members
             .iter()
             .filter_map(|member| member.handshake_identity.disks.get(&id).copied())
@@ -89,7 +88,6 @@ impl Newcomer {
             );
         }
         if ran_on_other_disk {
-            // Refuse to start: the cluster knows this id with another disk.
             return NewcomerStep::KnownWithOtherDisk(id);
         }
         let can_record_disks = Version(most_advanced.version).has(Feature::Histories);
@@ -98,10 +96,11 @@ impl Newcomer {
             && can_record_disks
             && !all_other_voters_respond(id, most_advanced, &members)
         {
-            // With `--auto-rejoin`, an empty directory may be a lost one; without it, the operator asserts that it is new. The id
-            // seems unused, but a silent voter may know a former disk of it, whose acknowledged entries are lost. So the leader
-            // must first write this disk to the log. That entry is committed without this member, which proves that a majority of
-            // the voters has all committed entries.
+            // With `--auto-rejoin`, an empty directory may be a lost one; without it, the operator
+            // asserts that it is new. The id seems unused, but a silent voter may know a former
+            // disk of it, whose acknowledged entries are lost. So the leader must first write this
+            // disk to the log. That entry is committed without this member, which proves that a
+            // majority of the voters has all committed entries.
             let request = RejoinRequest { member: id.0, is_first_disk: true, ..Default::default() };
             return self.request_rejoin(most_advanced, request);
         }
@@ -115,8 +114,8 @@ impl Newcomer {
             .find(|bootstrap_peer| bootstrap_peer.id == self.plan.identity.member.0)
     }
 
-    /// Finds this member in the member list that the peer `running` has sent. `find_own_id` matches all of `--initial-cluster`
-    /// against that list, as etcd does for a joiner, which does not know its id.
+    /// `find_own_id` matches all of `--initial-cluster` against the member list, as etcd does for a
+    /// joiner, which does not know its id.
     fn find_own_member<'a>(
         &self,
         running: &'a RunningMember,
@@ -127,7 +126,8 @@ impl Newcomer {
         if has_restored_data {
             return by_id(self.plan.identity.member);
         }
-        // `--auto-rejoin` looks for the peer URLs first, since a member gets a new id when it is replaced.
+        // `--auto-rejoin` looks for the peer URLs first, since a member gets a new id when it is
+        // replaced.
         if self.plan.rejoins
             && let Some(own) = self.own_initial_member()
             && let Some(found) = find_by_peer_urls(running.members.iter(), &own.peer_urls)
@@ -136,15 +136,13 @@ impl Newcomer {
         }
         match self.plan.role {
             NewcomerRole::Joiner => by_id(find_own_id(running)?),
-            // A restorer is a founder that has yet to restore its backup.
             NewcomerRole::BootstrapPeer | NewcomerRole::Restorer => {
                 by_id(self.plan.identity.member)
             }
         }
     }
 
-    /// The step that sends an `--auto-rejoin` request to the leader, completed with this process's name, peer URLs and data
-    /// directory id (`disk`). The leader is not known, so it goes to all others in the member list of the peer `running`.
+    /// Completes `request`, and addresses it to all other members because the leader is unknown.
     fn request_rejoin(&self, running: &RunningMember, request: RejoinRequest) -> NewcomerStep {
         let Some(own_member) = self.own_initial_member() else {
             return NewcomerStep::NotInCluster(Box::new(running.clone()));
@@ -162,9 +160,7 @@ impl Newcomer {
         NewcomerStep::Rejoin { peers, request }
     }
 
-    /// Binds this directory to the raft log of the running `members`, as the member `id`, and decides whether it needs a
-    /// snapshot. `most_advanced` has applied the most entries. A member's `handshake_identity` has the log's id, and the ids of the members'
-    /// disks.
+    /// Binds this directory to the log of `members`, and decides whether it needs a snapshot.
     fn admit(
         &mut self,
         id: MemberId,
@@ -174,12 +170,10 @@ impl Newcomer {
         let identity = MemberIdentity { cluster: most_advanced.cluster, member: id };
         let log = members.iter().find_map(|member| member.handshake_identity.log);
         let bootstrap = members.iter().find_map(|member| member.bootstrap.clone());
-        // `bootstrap` records the data with which the first members (founders) began the log: none, or a restored backup with the
-        // fingerprint `restored_from`. A founder that has the same data needs no snapshot.
         let log_began_with_own_data = match &bootstrap {
             Some(bootstrap) => bootstrap.restored_from == self.record.restored_from,
-            // A log of an earlier release or of etcd has no id, or got it late, from an entry. Its initial data are assumed to be
-            // empty. This directory is empty too: `reason_not_to_join` keeps a restored one from a log without a founding.
+            // A log of an earlier release or of etcd is assumed to have begun empty. This directory
+            // is empty too, because `reason_not_to_join` keeps a restored one out of such a log.
             None => log.is_none_or(|log| log.assigned_by_upgrade),
         };
         let is_bootstrap_peer =
@@ -194,10 +188,10 @@ impl Newcomer {
     }
 }
 
-/// Selects the members that a new process joins: all of `running` if they share one raft log, or else those of the only log that
-/// has a leader. `None` if the logs differ, and none or several have a leader.
+/// Selects the members that a new process joins: all of `running` if they share one raft log, or
+/// else those of the only log that has a leader. `None` if the logs differ, and none or several
+/// have a leader.
 fn members_of_joinable_log(mut running: Vec<RunningMember>) -> Option<Vec<RunningMember>> {
-    // A member's `handshake_identity` has its log's random id, and `nonces`: a random number for each recent term, which reveals a fork.
     let have_same_log = |one: &RunningMember, other: &RunningMember| {
         one.cluster == other.cluster
             && may_be_same_log(one.handshake_identity.log, other.handshake_identity.log)
@@ -211,8 +205,6 @@ fn members_of_joinable_log(mut running: Vec<RunningMember>) -> Option<Vec<Runnin
     if all_have_same_log { Some(running) } else { None }
 }
 
-/// Whether all voters but `own` are among `responders`. The list of voters is that of `most_advanced`, the responder with the
-/// highest applied index.
 fn all_other_voters_respond(
     own: MemberId,
     most_advanced: &RunningMember,

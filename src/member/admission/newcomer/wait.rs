@@ -11,11 +11,13 @@ const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
 /// Why an attempt has ended without a decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Another founder proposes at the same time, or one is about to run.
+    /// Another peer is proposing at the same time, or is about to run.
     Briefly,
-    /// Too few founders take part. Each missing one comes with the reason.
-    BootstrapPeers { missing: Vec<(InitialMember, String)>, needs_all: bool },
-    /// The founders were restored from different backups.
+    /// Too few peers take part. Each missing one comes with the reason.
+    BootstrapPeers {
+        missing: Vec<(InitialMember, String)>,
+        needs_all: bool,
+    },
     DifferentBackups,
     /// The running members have different logs, and not exactly one of these has a leader.
     DifferentLogs,
@@ -25,7 +27,6 @@ pub enum Wait {
     ClusterUnreachable,
 }
 
-/// The text for the log that explains why a peer of the other cluster `cluster` does not count as a founder of this one.
 pub(super) fn cluster_mismatch_reason(cluster: ClusterId) -> String {
     format!(
         "{CLUSTER_MISMATCH}: its cluster is {cluster}, so its --initial-cluster or its token differs"
@@ -33,7 +34,7 @@ pub(super) fn cluster_mismatch_reason(cluster: ClusterId) -> String {
 }
 
 impl Wait {
-    /// etcd's error text, if this process waits for a member of `--initial-cluster` (a founder) that has another cluster id.
+    /// etcd's error text, if a missing peer has a different cluster id.
     #[must_use]
     pub fn cluster_mismatch(&self) -> Option<&'static str> {
         let Self::BootstrapPeers { missing, .. } = self else { return None };
@@ -43,7 +44,6 @@ impl Wait {
 }
 
 impl fmt::Display for Wait {
-    /// Explains in the log why a starting process cannot found or join its cluster yet.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Briefly => f.write_str("the founders of the cluster have not agreed yet"),

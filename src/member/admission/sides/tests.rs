@@ -59,7 +59,7 @@ impl Process {
         }
     }
 
-    /// Receives the card of `peer`, by dialling it if it runs at a listed address.
+    /// Receives the identity of `peer`, by dialling it if it runs at a listed address.
     fn meet(&mut self, peer: &Self) -> Option<SupersessionCause> {
         let mut bytes = Vec::new();
         peer.handshake_identity().encode(peer.standing.member, &mut bytes);

@@ -1,11 +1,8 @@
-//! Applies committed entries, as much work in a pass as leaves time for heartbeats.
+//! Applies committed entries within an [`ApplyBudget`].
 //!
-//! An entry that may take more than the rest of the pass's work begins only when all entries before it are published. It may
-//! then pause, and continue in later passes. Nothing is published meanwhile, so no response must be waiting for that.
-//!
-//! Work takes a hundred times as long if its pages are not in memory. So a pass spends it in *slices*, and the caller
-//! looks at the clock between them. The first slice is small, and each later one is a multiple of the work that the pass has
-//! done.
+//! An entry that may exceed the rest of the budget begins only when all entries before it are
+//! published. It may then pause, and continue in later passes. Nothing is published meanwhile, so
+//! no response may be waiting for that.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -23,9 +20,10 @@ use super::node::MembershipStage;
 use super::state::{AppliedState, PreparedEntry};
 use super::{Driver, DriverOutput};
 
-/// While so many bytes of committed entries wait to be applied, a member takes no further entries from its peers.
+/// While so many bytes of committed entries wait to be applied, a member takes no further entries
+/// from its peers.
 const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
-/// Units of work that a pass may apply before it first checks the clock: about 25 puts.
+/// About 25 puts.
 const FIRST_SLICE_WORK: usize = 16 << 10;
 const SLICE_GROWTH: usize = 3;
 
@@ -33,21 +31,19 @@ const SLICE_GROWTH: usize = 3;
 #[derive(Default)]
 pub(crate) struct ApplyQueue {
     entries: VecDeque<Entry>,
-    /// Bytes of data in `entries`.
     bytes: usize,
-    /// The decoded requests of the next entry to apply, kept while it is paused or waits for earlier entries to be published.
+    /// The decoded requests of the next entry to apply, kept while it is paused or waits for
+    /// earlier entries to be published.
     paused_entry: Option<PreparedEntry>,
     prepared: BTreeMap<Index, (Term, PreparedEntry)>,
-    /// Index of the last entry that may be applied. Later ones are held back, for example until their pages are prefetched.
+    /// Index of the last entry that may be applied. Later ones are held back, for example until
+    /// their pages are prefetched.
     last_allowed_index: Index,
-    /// Remaining budget for applying entries in this pass of the member's loop, in units of about one copied byte.
     pass_work_left: usize,
-    /// Units of work that the current pass has spent on applying entries.
     pass_work_spent: usize,
-    /// Units of work that may be spent before the member checks the clock again.
     slice_work_left: usize,
-    /// Term and index of the log's last entry when this member started. Logins up to this entry create no auth tokens when they
-    /// are replayed, because a restart must invalidate the tokens.
+    /// Term and index of the log's last entry when this member started. Logins up to this entry
+    /// create no auth tokens when they are replayed, because a restart must invalidate the tokens.
     last_entry_at_start: (Term, Index),
 }
 
@@ -55,27 +51,21 @@ impl ApplyQueue {
     /// An empty queue for a member whose log ends with an entry of `last_term` at `last_index`.
     pub(super) fn new(last_term: Term, last_index: Index) -> Self {
         Self {
-            // No entry is held back for a prefetch yet.
             last_allowed_index: Index(u64::MAX),
-            // These limit the work (about bytes copied) in one iteration of the member's loop (pass), and between two checks of
-            // the clock (slice). Slices grow with the work that a pass has finished in time, so no limit means the maximum for
-            // all three.
             pass_work_left: usize::MAX,
             pass_work_spent: usize::MAX,
             slice_work_left: usize::MAX,
-            // Logins up to this entry create no auth tokens when they are applied: a restart must invalidate the tokens.
             last_entry_at_start: (last_term, last_index),
             ..Self::default()
         }
     }
 
-    /// The last entry that is queued or applied.
     fn last_queued_or_applied(&self, applied: Index) -> Index {
         self.entries.back().map_or(applied, |entry| Index(entry.index))
     }
 
-    /// Queues committed entries for applying. Skips those that are queued or applied already: while a log write is late, entries
-    /// are queued before raft-rs returns them as committed.
+    /// Queues committed entries for applying. Skips those that are queued or applied already: while
+    /// a log write is late, entries are queued before raft-rs returns them as committed.
     pub(super) fn extend(&mut self, mut entries: Vec<Entry>, applied: Index) {
         let last_queued = self.last_queued_or_applied(applied);
         entries.retain(|entry| entry.index > last_queued.0);
@@ -83,7 +73,7 @@ impl ApplyQueue {
         self.entries.extend(entries);
     }
 
-    /// Drops all committed entries that wait to be applied, and their decoded batches, because a snapshot has replaced them.
+    /// Drops all entries, because a snapshot has replaced them.
     pub(super) fn clear(&mut self) {
         self.entries.clear();
         self.prepared.clear();
@@ -91,9 +81,6 @@ impl ApplyQueue {
         self.paused_entry = None;
     }
 
-    /// The budget for applying entries until the member next checks the clock, in units of about one copied byte. Page faults can
-    /// make work a hundred times slower. So each iteration (pass) of the member's loop begins with a small budget, and gets
-    /// larger ones in proportion to the work that it has finished in time.
     fn next_slice_work(&self) -> usize {
         self.pass_work_spent
             .saturating_mul(SLICE_GROWTH)
@@ -101,15 +88,14 @@ impl ApplyQueue {
             .min(self.pass_work_left)
     }
 
-    /// Charges `work` units of applying entries to the budgets of the current pass and of its current slice, the work between two
-    /// checks of the clock.
     fn spend_work(&mut self, work: usize) {
         self.pass_work_left = self.pass_work_left.saturating_sub(work);
         self.slice_work_left = self.slice_work_left.saturating_sub(work);
         self.pass_work_spent = self.pass_work_spent.saturating_add(work);
     }
 
-    /// Takes the decoded batch and key look-ups that were prefetched for `entry`. Drops those of earlier entries.
+    /// Takes the decoded batch and key look-ups that were prefetched for `entry`. Drops those of
+    /// earlier entries.
     fn take_prepared(&mut self, entry: &Entry) -> Option<PreparedEntry> {
         loop {
             let first = self.prepared.first_entry().filter(|first| first.key().0 <= entry.index)?;
@@ -120,14 +106,12 @@ impl ApplyQueue {
         }
     }
 
-    /// Holds back entries after `limit` from being applied, for example until their pages are in memory. Their outcomes and reads
-    /// wait too. `u64::MAX` means no limit.
+    /// Holds back entries after `limit` from being applied, for example until their pages are in
+    /// memory. Their outcomes and reads wait too. `u64::MAX` means no limit.
     pub(crate) fn set_limit(&mut self, limit: Index) {
         self.last_allowed_index = limit;
     }
 
-    /// Sets the [work budget](urd_base::limits::APPLY_WORK_PER_PASS) for applying entries until the next call, and begins its
-    /// first slice, the work until the caller checks the clock. Without a call there is no limit.
     #[inline]
     pub(crate) fn set_pass_budget(&mut self, work: usize) {
         self.pass_work_left = work;
@@ -135,25 +119,20 @@ impl ApplyQueue {
         self.begin_slice();
     }
 
-    /// Whether more entries may be applied now. Two budgets limit that, in units of about one copied byte: one for this iteration
-    /// (pass) of the member's loop, and one for the part of it (slice) until the clock is next checked.
     pub(super) fn has_slice_budget(&self) -> bool {
         self.slice_work_left > 0 && self.pass_work_left > 0
     }
 
-    /// Whether the caller must check the clock and call `begin_slice` before more entries are applied. Each iteration (pass) of
-    /// the member's loop has a budget of work, in units of about one copied byte. A slice is the part of it between two checks of
-    /// the clock.
     pub(crate) fn is_slice_spent(&self) -> bool {
         self.slice_work_left == 0 && self.pass_work_left > 0
     }
 
-    /// Grants the next slice: the work of applying entries until the clock is checked again, in units of about one copied byte.
     pub(crate) fn begin_slice(&mut self) {
         self.slice_work_left = self.next_slice_work();
     }
 
-    /// Keeps an entry's decoded batch and key look-ups until it is applied. They are ignored if a new leader overwrites it.
+    /// Keeps an entry's decoded batch and key look-ups until it is applied. They are ignored if a
+    /// new leader overwrites it.
     pub(crate) fn add_prepared(&mut self, index: Index, term: Term, new: PreparedEntry) {
         match self.prepared.get_mut(&index) {
             // Several jobs may prepare one entry, each with the look-ups of some of its requests.
@@ -164,7 +143,8 @@ impl ApplyQueue {
         }
     }
 
-    /// Checks that `entry` may follow the last one in `store`. Returns its requests, and decodes them unless a prefetch has.
+    /// Checks that `entry` may follow the last one in `store`. Returns its requests, and decodes
+    /// them unless a prefetch has.
     fn begin_entry(&mut self, store: &Store, entry: &Entry) -> Result<PreparedEntry, Fatal> {
         assert_eq!(
             entry.index,
@@ -179,9 +159,7 @@ impl ApplyQueue {
         Ok(PreparedEntry { batch, look_ups: Vec::new() })
     }
 
-    /// Applies as much of `entry` as the work budget allows. `Pending` if the entry has to go on later. Each iteration (pass) of
-    /// the member's loop has a budget, which it spends in slices with a check of the clock between them. It then publishes the
-    /// applied entries, which makes them visible to readers.
+    /// Applies as much of `entry` as the budget allows.
     fn apply_slice(
         &mut self,
         state: &mut AppliedState,
@@ -191,9 +169,10 @@ impl ApplyQueue {
             Some(prepared) => prepared,
             None => self.begin_entry(state.store(), entry)?,
         };
-        // Nothing is published while an entry pauses, so it may pause only if all entries before it are published. Otherwise it
-        // runs to its end if that certainly fits into a slice, or waits for the next pass. A whole new slice is the measure,
-        // since the current one may be nearly spent.
+        // Nothing is published while an entry pauses, so it may pause only if all entries before it
+        // are published. Otherwise it runs to its end if that certainly fits into a slice, or waits
+        // for the next pass. A whole new slice is the measure, since the current one may be nearly
+        // spent.
         let work_allowed = if state.store().applied() == state.published().applied() {
             self.slice_work_left
         } else if prepared.batch.work_max() <= self.next_slice_work() {
@@ -230,12 +209,12 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.apply_queue.last_queued_or_applied(self.applied()) > self.node.durable()
     }
 
-    /// Queues the committed entries that are not durable here yet. They are on the disks of a quorum, so no crash can lose them.
-    /// Returns whether there were any.
+    /// Queues the committed entries that are not durable here yet. They are on the disks of a
+    /// quorum, so no crash can lose them. Returns whether there were any.
     pub(crate) fn queue_committed_undurable(&mut self) -> bool {
         let log = &self.node.raw.raft.raft_log;
-        // Entries are read from the window, raft-rs' storage in memory. Until the next `Ready`, it may have entries that a leader
-        // has replaced.
+        // Entries are read from the window, raft-rs' storage in memory. Until the next `Ready`, it
+        // may have entries that a leader has replaced.
         let is_window_current = log.unstable.entries.is_empty() && log.unstable.snapshot.is_none();
         // A removed member serves no clients, so it can wait for its disk.
         if !is_window_current || self.node.stage != MembershipStage::Member {
@@ -255,13 +234,14 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub(crate) fn has_entry_to_apply(&self) -> bool {
         let Some(Entry { index, .. }) = self.apply_queue.entries.front() else { return false };
         let index = Index(*index);
-        // An entry may be held back for its prefetch, unless it is partly applied. A membership change waits until its commit is
-        // durable.
+        // An entry may be held back for its prefetch, unless it is partly applied. A membership
+        // change waits until its commit is durable.
         (index <= self.apply_queue.last_allowed_index || self.store().is_applying())
             && self.cluster_changes.may_apply(index, self.writer.durable_write())
     }
 
-    /// Applies queued committed entries to the store while the work budget lasts, and reports the applied index to raft-rs.
+    /// Applies queued committed entries to the store while the work budget lasts, and reports the
+    /// applied index to raft-rs.
     pub(super) fn apply(&mut self, output: &mut DriverOutput<P, R>) -> Result<(), Fatal> {
         while self.apply_queue.has_slice_budget()
             && self.has_entry_to_apply()
@@ -276,8 +256,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(())
     }
 
-    /// Adds the effects of a completely applied entry to `output`. The first entry of a term also ends this member's proposals of
-    /// earlier terms, since all entries of those terms were applied before it.
+    /// Adds the effects of a completely applied entry to `output`. The first entry of a term also
+    /// ends this member's proposals of earlier terms, since all entries of those terms were applied
+    /// before it.
     fn end_entry(
         &mut self,
         entry: &Entry,
@@ -304,8 +285,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         let store = self.state.store();
         output.lease_changes.extend_from_slice(store.lease_changes());
-        // Ignore logins and token invalidations in entries from before this member started, so that a replay revives no auth
-        // tokens. Compare the term as well as the index: a new leader may have overwritten the log's end.
+        // A replay must not revive auth tokens. Compare the term too, because a new leader may have
+        // overwritten the end of the log.
         if (Term(entry.term), Index(entry.index)) > self.apply_queue.last_entry_at_start {
             output.auth_changes.extend_from_slice(store.auth_changes());
         }
@@ -316,8 +297,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(())
     }
 
-    /// Adapts raft's configuration after a change of the table of members was applied. If this member was removed, raft-rs
-    /// keeps the former configuration: it cannot lead a group without itself.
+    /// Adapts raft's configuration after a change of the table of members was applied. If this
+    /// member was removed, raft-rs keeps the former configuration: it cannot lead a group without
+    /// itself.
     fn update_configuration(&mut self, output: &mut DriverOutput<P, R>) -> Result<(), Fatal> {
         if self.node.stage != MembershipStage::Member {
             return Ok(());
@@ -333,12 +315,10 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(self.node.configure(self.state.store().members())?)
     }
 
-    /// Whether so many committed entries wait to be applied that this member should accept no further entries from peers.
     pub(crate) fn is_apply_lagging(&self) -> bool {
         self.apply_queue.bytes >= UNAPPLIED_BYTES_MAX
     }
 
-    /// The queue of committed entries, for setting the last index that may be applied and the work budget of a pass.
     pub(crate) fn apply_queue(&mut self) -> &mut ApplyQueue {
         &mut self.apply_queue
     }

@@ -7,11 +7,10 @@ use urd_wal::disk::Disk;
 
 use super::Driver;
 
-/// Number and total size of a range of raft log entries.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogSize {
     pub entries: u64,
-    /// Total size of the raft entries' data, in bytes.
+    /// Counts only the entries' data.
     pub bytes: usize,
 }
 
@@ -22,9 +21,8 @@ impl LogSize {
     }
 }
 
-/// Tracks the first index and the size of the raft log after the store's newest checkpoint.
+/// The part of the log after the newest checkpoint.
 pub(super) struct LogSinceCheckpoint {
-    /// Index of the first entry after the checkpoint.
     first_index: Index,
     /// Size of the log since the checkpoint, without the part that a checkpoint in progress covers.
     pub(super) size: LogSize,
@@ -33,24 +31,25 @@ pub(super) struct LogSinceCheckpoint {
 }
 
 impl LogSinceCheckpoint {
-    /// Tracks the log entries after the store's newest checkpoint, which begin at `first_index` and have `size`. No checkpoint is
-    /// being written yet, so the part that one covers (`in_running_checkpoint`) is empty.
     pub(super) fn new(first_index: Index, size: LogSize) -> Self {
         Self { first_index, size, in_running_checkpoint: Default::default() }
     }
 
-    /// Trims the log up to `checkpoint_index`, which a durable checkpoint has. Keeps the entries from `needed_by_archive` on.
+    /// Trims the log up to `checkpoint_index`, which a durable checkpoint has. Keeps the entries
+    /// from `needed_by_archive` on.
     fn trim_log(
         &mut self,
         log: &mut Log<impl Disk>,
         checkpoint_index: Index,
         needed_by_archive: Option<Index>,
     ) {
-        // Trim no further than the log's end: the log may lack the last applied entries, if a quorum of others has them.
+        // Trim no further than the log's end: the log may lack the last applied entries, if a
+        // quorum of others has them.
         let after_checkpoint = checkpoint_index.0.min(log.last_index()) + 1;
         let after_previous_checkpoint =
             std::mem::replace(&mut self.first_index, Index(after_checkpoint));
-        // Trim up to the previous checkpoint even if the archive needs older entries, so a stuck archive cannot fill the disk.
+        // Trim up to the previous checkpoint even if the archive needs older entries, so a stuck
+        // archive cannot fill the disk.
         log.trim_prefix(needed_by_archive.map_or(after_checkpoint, |needed| {
             needed.0.max(after_previous_checkpoint.0).min(after_checkpoint)
         }));
@@ -58,20 +57,22 @@ impl LogSinceCheckpoint {
 }
 
 impl<D: Disk, P, R> Driver<D, P, R> {
-    /// Size of the log that a restart would replay, assuming that a checkpoint in progress succeeds.
+    /// Size of the log that a restart would replay, assuming that a checkpoint in progress
+    /// succeeds.
     pub(crate) fn log_since_checkpoint(&self) -> LogSize {
         self.since_checkpoint.size
     }
 
-    /// Whether all applied entries are durable on this member. Only then may a checkpoint begin: otherwise a crash could leave a
-    /// store with a later index or term than the log.
+    /// Whether all applied entries are durable on this member. Only then may a checkpoint begin:
+    /// otherwise a crash could leave a store with a later index or term than the log.
     pub(crate) fn is_log_as_new_as_store(&self) -> bool {
-        // Without a write in flight they are durable, even if raft-rs does not know it yet, as just after a snapshot is
-        // installed.
+        // Without a write in flight they are durable, even if raft-rs does not know it yet, as just
+        // after a snapshot is installed.
         self.applied() <= self.node.durable() || self.writer.is_idle()
     }
 
-    /// The engine's next background job, such as a checkpoint or a merge, if one is due. All applied entries must be published.
+    /// The engine's next background job, such as a checkpoint or a merge, if one is due. All
+    /// applied entries must be published.
     pub(crate) fn next_job(&mut self, allowed: AllowedJobs) -> Option<EngineJob> {
         assert!(!self.store().is_applying(), "invariant: no job begins within an entry");
         debug_assert_eq!(
@@ -81,7 +82,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         );
         let job = self.state.store_for_jobs().next_job(allowed)?;
         if job.kind() == JobKind::Checkpoint {
-            // Count the log anew from this checkpoint on. The size so far is kept, to be added back if the checkpoint fails.
+            // Count the log anew from this checkpoint on. The size so far is kept, to be added back
+            // if the checkpoint fails.
             let log_since = &mut self.since_checkpoint;
             log_since.in_running_checkpoint =
                 (std::mem::take(&mut log_since.size), self.state.store().applied());
@@ -89,34 +91,37 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Some(job)
     }
 
-    /// Completes a background job of the storage engine, and trims the log after a checkpoint. A checkpoint that failed on a full
-    /// disk leaves the log as it is, and can be tried again.
+    /// Completes a background job of the storage engine, and trims the log after a checkpoint. A
+    /// checkpoint that failed on a full disk leaves the log as it is, and can be tried again.
     ///
     /// # Errors
-    /// The job has failed, was canceled or found no space ([`Engine::finish`](urd_engine::Engine::finish)).
+    /// The job has failed, was canceled or found no space
+    /// ([`Engine::finish`](urd_engine::Engine::finish)).
     pub(crate) fn finish_job(&mut self, result: JobResult) -> Result<JobStatistics, EngineError> {
         let is_checkpoint = result.kind() == JobKind::Checkpoint;
         let finished = self.state.store_mut().finish_job(result);
         let log_since = &mut self.since_checkpoint;
         let (covered_size, checkpoint_index) = log_since.in_running_checkpoint;
         if is_checkpoint && finished.is_ok() {
-            // Entries that the backup archive has not stored yet are kept.
             log_since.trim_log(
                 &mut self.writer.log,
                 checkpoint_index,
                 self.state.first_needed_by_archive(),
             );
         } else if is_checkpoint {
-            // The entries that the failed checkpoint would have covered count towards the next one again.
+            // The entries that the failed checkpoint would have covered count towards the next one
+            // again.
             log_since.size.add(covered_size.entries, covered_size.bytes);
         }
         finished
     }
 
-    /// Publishes the store, and writes a checkpoint to its directory. No other job may be under way.
+    /// Publishes the store, and writes a checkpoint to its directory. No other job may be under
+    /// way.
     ///
     /// # Errors
-    /// The job has failed, was canceled or found no space ([`Engine::finish`](urd_engine::Engine::finish)).
+    /// The job has failed, was canceled or found no space
+    /// ([`Engine::finish`](urd_engine::Engine::finish)).
     pub async fn write_checkpoint(&mut self, disk: &impl Disk) -> Result<(), EngineError> {
         self.publish();
         let job = self.next_job(AllowedJobs { checkpoint: true, ..AllowedJobs::default() });
@@ -124,7 +129,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.finish_job(result).map(drop)
     }
 
-    /// Starts or ends a defragmentation, in which the storage engine merges all its files.
     pub(crate) fn set_defragmenting(&mut self, is_defragmenting: bool) {
         self.state.store_for_jobs().set_defragmenting(is_defragmenting);
     }

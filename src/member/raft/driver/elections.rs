@@ -9,28 +9,29 @@ use super::super::options::DriverOptions;
 use super::super::window::EntryWindow;
 use super::Driver;
 
-/// Draws the election timeouts. raft-rs would use a random generator without a seed, and tests could not be repeated.
+/// Draws the election timeouts. raft-rs would use a random generator without a seed, and tests
+/// could not be repeated.
 pub(super) struct ElectionTimeout {
     random: SplitMix64,
-    /// The term, the raft role and whether the disk was slow, as of the last draw of the election timeout, if any.
+    /// The term, the raft role and whether the disk was slow, as of the last draw of the election
+    /// timeout, if any.
     drawn_for: Option<(u64, StateRole, bool)>,
     timeout_ticks: usize,
-    /// Whether this member has `--leader-priority` 0, and so lets others campaign first.
     has_priority_zero: bool,
 }
 
 impl ElectionTimeout {
-    /// A source of randomized election timeouts. It draws one at its first use, and again when the term, the role or the disk's
-    /// speed differ from `drawn_for`. A member with `--leader-priority` 0 draws longer ones.
     pub(super) fn new(options: &DriverOptions) -> Self {
         let DriverOptions { member, start_id, has_priority_zero, .. } = *options;
-        // Hash the member id first: a plain XOR with `start_id` could give two members the same seed, and so equal timeouts.
+        // Hash the member id first: a plain XOR with `start_id` could give two members the same
+        // seed, and so equal timeouts.
         let random = SplitMix64::new(SplitMix64::new(member.0).draw() ^ start_id);
         Self { random, drawn_for: None, timeout_ticks: 0, has_priority_zero }
     }
 
-    /// Sets the election timeout, replacing the one that raft-rs draws at each change of role. A member with a slow disk or
-    /// priority 0 draws from the upper half of the range, so that other members are elected first.
+    /// Sets the election timeout, replacing the one that raft-rs draws at each change of role. A
+    /// member with a slow disk or priority 0 draws from the upper half of the range, so that other
+    /// members are elected first.
     fn apply(&mut self, raft: &mut Raft<EntryWindow>, is_disk_slow: bool) {
         let situation = (raft.term, raft.state, is_disk_slow);
         if self.drawn_for != Some(situation) {
@@ -50,15 +51,14 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub(crate) fn campaign_if_alone(&mut self) -> Result<(), Fatal> {
         if self.node.is_alone() && !self.node.would_campaign_panic() {
             self.node.raw.campaign()?;
-            // It wins at once, and puts a random number, its mark, into its term's first entry.
             self.write_term_nonce();
         }
         Ok(())
     }
 
-    /// Makes this follower forget a leader that seems to be down, so that it grants pre-votes before its election timeout. Its
-    /// term and its vote stay, and the leader's next message undoes it. `may_campaign_early` checks that this is a voter with
-    /// pre-votes enabled: without them, a wrong guess could depose a healthy leader.
+    /// Forgets a suspected leader, so that this follower grants pre-votes before its election
+    /// timeout. Its term and vote stay, and the leader's next message undoes this. Pre-votes must
+    /// be enabled, or a wrong guess could depose a healthy leader.
     pub(crate) fn forget_leader(&mut self) {
         assert!(
             self.node.may_campaign_early(),
@@ -67,11 +67,10 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.node.raw.raft.leader_id = raft::INVALID_ID;
     }
 
-    /// Asks for pre-votes now, unless this member's disk is writing a vote, or has had a log write in flight for a whole tick.
+    /// Asks for pre-votes now, unless this member's disk is writing a vote, or has had a log write
+    /// in flight for a whole tick.
     pub(crate) fn campaign(&mut self) -> Result<(), Fatal> {
         let is_disk_busy = self.writer.vote_in_flight().is_some() || self.disks.is_stalled();
-        // Only a voter that uses pre-votes and does not lead may campaign before its timeout. raft-rs panics in a campaign if a
-        // snapshot, or a sole voter's entries, are not durable yet.
         if self.node.may_campaign_early() && !self.node.would_campaign_panic() && !is_disk_busy {
             // The voters may still be writing their votes, which a new campaign would discard.
             if self.node.is_unopposed_candidate() {
@@ -79,14 +78,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
                 return Ok(());
             }
             self.node.raw.campaign()?;
-            // A sole voter wins at once. It puts a random number into its term's first entry, by which peers notice forked logs.
+            // A sole voter wins at once.
             self.write_term_nonce();
             self.update_election_timeout();
         }
         Ok(())
     }
 
-    /// Ends this member's request for pre-votes, so that it does not split the votes with another candidate.
+    /// Ends this member's request for pre-votes, so that it does not split the votes with another
+    /// candidate.
     pub(crate) fn withdraw_pre_vote_request(&mut self) {
         let raft = &mut self.node.raw.raft;
         if raft.state == StateRole::PreCandidate {
@@ -95,7 +95,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
     }
 
-    /// Gives raft-rs this member's randomized election timeout. It is longer with a slow disk, so that others are elected first.
     pub(super) fn update_election_timeout(&mut self) {
         self.election_timeout.apply(&mut self.node.raw.raft, self.disks.speeds.is_own_slow());
     }

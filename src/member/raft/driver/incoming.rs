@@ -20,7 +20,8 @@ pub(super) fn check_log_agrees(message: &Message, node: &RaftNode) -> Result<(),
     let committed = log.committed;
     let last_index = log.last_index();
     match message.get_msg_type() {
-        // A heartbeat's commit index never exceeds what this follower has acknowledged, so the log has lost entries.
+        // A heartbeat's commit index never exceeds what this follower has acknowledged, so the log
+        // has lost entries.
         MessageType::MsgHeartbeat if message.commit > last_index.max(committed) => {
             Err(Fatal::Lost { leader, known: message.commit, last: last_index })
         }
@@ -31,8 +32,9 @@ pub(super) fn check_log_agrees(message: &Message, node: &RaftNode) -> Result<(),
             }
         }
         MessageType::MsgSnapshot => {
-            // Compare the snapshot's term with the log's only if the snapshot is exactly at the commit index. The log may no
-            // longer have the terms of older entries, and raft-rs ignores older snapshots anyway.
+            // Compare the snapshot's term with the log's only if the snapshot is exactly at the
+            // commit index. The log may no longer have the terms of older entries, and raft-rs
+            // ignores older snapshots anyway.
             let metadata = message.get_snapshot().get_metadata();
             let index = metadata.index;
             if index != committed || log.match_term(index, metadata.term) {
@@ -44,7 +46,8 @@ pub(super) fn check_log_agrees(message: &Message, node: &RaftNode) -> Result<(),
     }
 }
 
-/// Whether the leader's `entry` has another term than the one that this member has committed at its index.
+/// Whether the leader's `entry` has another term than the one that this member has committed at its
+/// index.
 fn contradicts_committed(entry: &Entry, node: &RaftNode) -> bool {
     let log = &node.raw.raft.raft_log;
     if entry.index > log.committed {
@@ -58,7 +61,8 @@ fn contradicts_committed(entry: &Entry, node: &RaftNode) -> bool {
     !log.match_term(entry.index, entry.term)
 }
 
-/// Whether `message` must be dropped: no correct member sends it, or raft-rs cannot safely handle it in its current state.
+/// Whether `message` must be dropped: no correct member sends it, or raft-rs cannot safely handle
+/// it in its current state.
 pub(super) fn must_ignore(
     message: &Message,
     node: &RaftNode,
@@ -72,37 +76,39 @@ pub(super) fn must_ignore(
     let leads = raft.state == StateRole::Leader;
     let is_current_term = message.term == raft.term;
     match message.get_msg_type() {
-        // A leader ignores responses while its vote is not durable: it has sent no append or heartbeat in its term yet.
+        // A leader ignores responses while its vote is not durable: it has sent no append or
+        // heartbeat in its term yet.
         MsgAppendResponse | MsgHeartbeatResponse
             if is_current_term && !writer.is_vote_durable(node.term(), MemberId(raft.vote)) =>
         {
             leads
         }
-        // Ignore an acknowledgement beyond the leader's last entry: raft-rs would try to send the entries after it.
+        // Ignore an acknowledgement beyond the leader's last entry: raft-rs would try to send the
+        // entries after it.
         MsgAppendResponse => {
             is_current_term
                 && leads
                 && !message.reject
                 && message.index > raft.raft_log.last_index()
         }
-        // Ignore votes while this candidate has entries that are not durable: it has sent no vote request yet, and must not win.
+        // Ignore votes while this candidate has entries that are not durable: it has sent no vote
+        // request yet, and must not win.
         MsgRequestVoteResponse if raft.state == StateRole::Candidate => {
             is_current_term && node.has_undurable_entries()
         }
-        // A response may advance a campaign, which raft-rs cannot handle until a snapshot, or a sole voter's entries, are
-        // durable.
+        // A response may advance a campaign.
         MsgRequestPreVoteResponse | MsgRequestVoteResponse => node.would_campaign_panic(),
-        // A forwarded proposal is valid only in the term in `log_term`: after a leader change, its sender may propose it again.
-        // Earlier releases send 0, which is valid in any term.
+        // A forwarded proposal is valid only in the term in `log_term`: after a leader change, its
+        // sender may propose it again. Earlier releases send 0, which is valid in any term.
         MsgPropose => message.log_term != 0 && message.log_term != raft.term,
-        // Ignore an order to campaign if raft-rs would panic: its applied index lags the store's, or this member is the only
-        // voter and has entries that are not durable. Check on a leader too: a later term makes it step down and campaign.
+        // Check on a leader too, because a later term makes it step down and campaign.
         MsgTimeoutNow => node.would_campaign_panic() || node.is_sole_voter_with_undurable_entries(),
         _ => false,
     }
 }
 
-/// Checks that all members will be able to apply a forwarded proposal. In the log, an invalid one would stop them all.
+/// Checks that all members will be able to apply a forwarded proposal. In the log, an invalid one
+/// would stop them all.
 pub(super) fn check_proposal(message: &Message) -> Result<(), InvalidEntry> {
     if message.get_msg_type() != MessageType::MsgPropose {
         return Ok(());

@@ -1,8 +1,10 @@
-//! The one policy by which a leader transfers leadership: it goes to the voter with the highest [`Rank`].
+//! The one policy by which a leader transfers leadership: it goes to the voter with the highest
+//! [`Rank`].
 //!
-//! All members use the same order, so no transfer undoes another. The first field of the rank that differs is the
-//! [`TransferReason`], which decides how long the leader waits. A follower's disk counts with the worse of the follower's report
-//! and the leader's [measurement](super::speeds). So members of releases without reports take part too.
+//! All members use the same order, so no transfer undoes another. The first field of the rank that
+//! differs is the [`TransferReason`], which decides how long the leader waits. A follower's disk
+//! counts with the worse of the follower's report and the leader's [measurement](super::speeds). So
+//! members of releases without reports take part too.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +16,8 @@ use super::node::RaftNode;
 use super::stall::Disks;
 use crate::condition::{Condition, Rank};
 
-/// How long a voter must have had the higher priority before the first transfer to it, in election timeouts.
+/// How long a voter must have had the higher priority before the first transfer to it, in election
+/// timeouts.
 const PRIORITY_WAIT_TIMEOUTS: u64 = 5;
 /// That wait doubles with each such transfer, at most this many times.
 const DOUBLINGS_MAX: u32 = 7;
@@ -53,8 +56,9 @@ enum TransferReason {
 }
 
 impl TransferReason {
-    /// The first respect in which a voter with the rank `other` would lead better than `own`. `None` unless `other` is higher.
-    /// `keeps_running` is not compared: a leader that shuts down never calls this, and a stopping voter ranks lower.
+    /// The first respect in which a voter with the rank `other` would lead better than `own`.
+    /// `None` unless `other` is higher. `keeps_running` is not compared: a leader that shuts down
+    /// never calls this, and a stopping voter ranks lower.
     fn between(own: Rank, other: Rank) -> Option<Self> {
         if other <= own {
             None
@@ -71,17 +75,18 @@ impl TransferReason {
         }
     }
 
-    /// Election timeouts that must have passed since this member's last transfer. A failed one stops writes for one timeout.
+    /// Election timeouts that must have passed since this member's last transfer. A failed one
+    /// stops writes for one timeout.
     fn timeouts_since_last_transfer_min(self) -> u64 {
         match self {
             Self::StuckDisk => 0,
             Self::Space | Self::Connectivity | Self::Priority => 3,
-            // If now one member's disk is slow and now another's, leadership must not follow each change.
+            // If now one member's disk is slow and now another's, leadership must not follow each
+            // change.
             Self::SlowDisk => 10,
         }
     }
 
-    /// Logs that this leader transfers leadership to `to`, and why.
     fn log_transfer(self, to: MemberId) {
         match self {
             Self::StuckDisk | Self::SlowDisk => {
@@ -104,7 +109,8 @@ impl TransferReason {
 #[derive(Default)]
 pub(super) struct Leadership {
     pub(super) survey: PeerSurvey,
-    /// The voters that rank higher than this leader, each with the reason and the time since which it holds.
+    /// The voters that rank higher than this leader, each with the reason and the time since which
+    /// it holds.
     higher_ranked: BTreeMap<MemberId, (TransferReason, u64)>,
     /// The commit index of one to two election timeouts ago. A voter that lacks it lags.
     lag_limit_index: Index,
@@ -116,8 +122,7 @@ pub(super) struct Leadership {
 }
 
 impl Leadership {
-    /// On a leader, transfers leadership if another voter has ranked higher for long enough: by its disk, its space, the voters
-    /// that it reaches, or its `--leader-priority`. `now` is in ticks.
+    /// On a leader, transfers leadership if another voter has ranked higher for long enough.
     pub(super) fn tick(
         &mut self,
         node: &mut RaftNode,
@@ -125,19 +130,17 @@ impl Leadership {
         members: &Members,
         now: u64,
     ) {
-        // `survey` has the latest health reports of this member and its peers. A leader that stops chooses a successor itself.
+        // A stopping leader chooses its successor itself.
         if node.raw.raft.state != StateRole::Leader || self.survey.own_condition.is_stopping {
             self.higher_ranked.clear();
             return;
         }
         let election_ticks = node.raw.raft.election_timeout() as u64;
-        // Remember a recent commit index: a voter that lacks it lags too far to take over.
         self.sample_commit(node.committed(), now, election_ticks);
         if self
             .last_transfer_tick
             .is_some_and(|last_tick| now >= last_tick + DOUBLINGS_RESET_TIMEOUTS * election_ticks)
         {
-            // The wait before a transfer for priority doubles with each one, and starts over after a long time without transfers.
             self.priority_wait_doublings = 0;
         }
         if let Some(to) = self.update_higher_ranked(node, disks, members, now, election_ticks)
@@ -147,9 +150,7 @@ impl Leadership {
         }
     }
 
-    /// Records which voters can lead and rank higher than this leader, and since which tick. A rank compares disk health, free
-    /// space, the number of reachable voters, and `--leader-priority`. Returns the best voter to which a transfer is due, if any:
-    /// by rank, and then by the length of its log.
+    /// Updates `higher_ranked`, and returns the best voter to which a transfer is due, if any.
     fn update_higher_ranked(
         &mut self,
         node: &RaftNode,
@@ -164,16 +165,17 @@ impl Leadership {
         for (id, progress) in node.other_voters() {
             let rank = self.rank_of(id, progress, disks, node);
             let Some(reason) = TransferReason::between(own_rank, rank) else { continue };
-            // A transfer for connectivity or priority is not urgent. It waits until this leader has committed an entry of its
-            // term (`leads`), and the target has started.
+            // A transfer for connectivity or priority is not urgent. It waits until this leader has
+            // committed an entry of its term (`leads`), and the target has started.
             let allows_optional = node.leads() && members.get(id).is_some_and(is_started);
             let is_optional =
                 matches!(reason, TransferReason::Connectivity | TransferReason::Priority);
             if !self.can_lead(id, progress, rank, node) || is_optional && !allows_optional {
                 continue;
             }
-            // A leader commits with its followers' disks, but as a follower it would first have to write the new term. So a
-            // transfer during a short stall would interrupt its clients for nothing.
+            // A leader commits with its followers' disks, but as a follower it would first have to
+            // write the new term. So a transfer during a short stall would interrupt its clients
+            // for nothing.
             let is_only_for_stall = reason == TransferReason::StuckDisk
                 && (rank.has_space, rank.reached_voters)
                     <= (own_rank.has_space, own_rank.reached_voters);
@@ -187,7 +189,8 @@ impl Leadership {
                 _ => now,
             };
             self.higher_ranked.insert(id, (reason, since_tick));
-            // A transfer stops all writes until its target has the whole log, so the target must respond now.
+            // A transfer stops all writes until its target has the whole log, so the target must
+            // respond now.
             if progress.recent_active
                 && self.is_transfer_due(reason, since_tick, now, election_ticks)
             {
@@ -197,9 +200,8 @@ impl Leadership {
         best.map(|(.., id)| id)
     }
 
-    /// The best voter to take over from a leader that must go, even if it ranks lower than the leader. Recent activity counts
-    /// most, then the rank (disk, space, reached voters, priority), then the log's length. `None` if none can take over, or this
-    /// member does not lead.
+    /// The best voter to take over from a leader that must go, even if it ranks lower. `None` if
+    /// there is none, or this member does not lead.
     pub(super) fn successor(&self, node: &RaftNode, disks: &Disks) -> Option<MemberId> {
         if node.raw.raft.state != StateRole::Leader {
             return None;
@@ -207,11 +209,10 @@ impl Leadership {
         let PeerSurvey { reached, unreached, .. } = &self.survey;
         let mut best = None;
         for (id, progress) in node.other_voters() {
-            // `reached` and `unreached` are by responses to pings. For a voter in neither, raft's messages decide.
+            // For a voter that is not in the survey, raft's messages decide.
             let responds =
                 reached.contains_key(&id) || progress.recent_active && !unreached.contains(&id);
             let rank = self.rank_of(id, progress, disks, node);
-            // Skip a voter that has reported that it is shutting down.
             if responds && rank.keeps_running {
                 best = best.max(Some((progress.recent_active, rank, progress.matched, id)));
             }
@@ -219,8 +220,6 @@ impl Leadership {
         best.map(|(.., id)| id)
     }
 
-    /// Keeps `lag_limit_index` at the commit index of one to two election timeouts ago. A voter that lacks that entry lags too
-    /// far to lead.
     fn sample_commit(&mut self, committed: Index, now_tick: u64, election_ticks: u64) {
         match self.commit_sample {
             Some((_, sampled_at_tick)) if now_tick < sampled_at_tick + election_ticks => return,
@@ -230,17 +229,16 @@ impl Leadership {
         self.commit_sample = Some((committed, now_tick));
     }
 
-    /// How well this member leads, for comparison with possible successors. It follows from its latest health report (in
-    /// `survey`), except that a slow disk that has begun to recover counts as fast: that is no reason to give up leadership.
     fn own_rank(&self, disks: &Disks, node: &RaftNode) -> Rank {
         let condition =
             Condition { disk: disks.state_as_leader(node), ..self.survey.own_condition };
         Rank::new(condition, self.survey.own_priority)
     }
 
-    /// How well the follower `id` would lead. Its disk counts with the worse of its report and this leader's measurement. Without
-    /// a report, it is assumed to have space, and to reach as many voters as the leader. If it does not respond to pings, it is
-    /// also assumed to have the leader's priority.
+    /// How well the follower `id` would lead. Its disk counts with the worse of its report and this
+    /// leader's measurement. Without a report, it is assumed to have space, and to reach as many
+    /// voters as the leader. If it does not respond to pings, it is also assumed to have the
+    /// leader's priority.
     fn rank_of(&self, id: MemberId, progress: &Progress, disks: &Disks, node: &RaftNode) -> Rank {
         let PeerSurvey { own_condition, own_priority, reached, .. } = &self.survey;
         let priority = reached.get(&id).map_or(*own_priority, |peer| peer.priority);
@@ -252,11 +250,9 @@ impl Leadership {
         Rank::new(Condition { disk, ..reported }, priority)
     }
 
-    /// Whether a voter has a disk that works, reaches a majority as far as that is known, and has caught up to `lag_limit_index`,
-    /// the commit index of one to two election timeouts ago.
     fn can_lead(&self, id: MemberId, progress: &Progress, rank: Rank, node: &RaftNode) -> bool {
-        // `reached` and `unreached` are the peers that do and do not respond to this member's pings. A voter that was added
-        // since the last survey is in neither. Nothing is known of its connections, so they do not count against it.
+        // A voter that was added since the last survey is in neither set. Its unknown connections
+        // do not count against it.
         let PeerSurvey { reached, unreached, .. } = &self.survey;
         let voters = node.other_voters().count() + 1;
         let reaches_majority =
@@ -267,7 +263,8 @@ impl Leadership {
             && !unreached.contains(&id)
     }
 
-    /// Whether to transfer leadership to a voter that has ranked higher for `reason` from `since_tick` on.
+    /// Whether to transfer leadership to a voter that has ranked higher for `reason` from
+    /// `since_tick` on.
     fn is_transfer_due(
         &self,
         reason: TransferReason,
@@ -278,10 +275,11 @@ impl Leadership {
         let ticks_ranked_higher_min = match reason {
             // A shared disk that recovers may complete a follower's write just before the leader's.
             TransferReason::StuckDisk => 1,
-            // The voter reaches more voters than the leader. That may be brief: they notice the loss of a member at different
-            // times.
+            // The voter reaches more voters than the leader. That may be brief: they notice the
+            // loss of a member at different times.
             TransferReason::Connectivity => election_ticks.div_ceil(2),
-            // The wait doubles with each such transfer, so that leadership does not flap. A leader of priority 0 does not wait.
+            // The wait doubles with each such transfer, so that leadership does not flap. A leader
+            // of priority 0 does not wait.
             TransferReason::Priority if self.survey.own_priority > 0 => {
                 (PRIORITY_WAIT_TIMEOUTS * election_ticks) << self.priority_wait_doublings
             }
@@ -294,8 +292,6 @@ impl Leadership {
                 .is_none_or(|last_tick| now_tick >= last_tick + ticks_between_transfers)
     }
 
-    /// Starts to transfer leadership to `to`, one of the voters that rank higher. Counts a transfer away from a bad disk for the
-    /// metrics. One for priority doubles the wait before the next, so that leadership does not flap.
     fn transfer(&mut self, node: &mut RaftNode, disks: &mut Disks, to: MemberId, now_tick: u64) {
         let (reason, _) = self.higher_ranked[&to];
         reason.log_transfer(to);

@@ -21,7 +21,6 @@ pub struct RaftNode {
     pub(super) last_commit_term: Term,
 }
 
-/// Whether this member belongs to the cluster, was removed but still runs raft, or has stopped raft.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum MembershipStage {
     Member,
@@ -38,7 +37,6 @@ pub struct FollowerProgress {
     pub matched: Index,
     /// Whether the follower responded within an election timeout.
     pub is_active: bool,
-    /// False for a learner.
     pub is_voter: bool,
 }
 
@@ -47,7 +45,6 @@ impl RaftNode {
         Term(self.raw.raft.term)
     }
 
-    /// The leader, if one is known.
     pub fn leader(&self) -> Option<MemberId> {
         match self.raw.raft.leader_id {
             raft::INVALID_ID => None,
@@ -55,18 +52,17 @@ impl RaftNode {
         }
     }
 
-    /// Index of the last entry known to be committed.
     pub fn committed(&self) -> Index {
         Index(self.raw.raft.raft_log.committed)
     }
 
-    /// Index of the last entry in this member's raft log, committed or not.
     #[inline]
     pub fn last_index(&self) -> Index {
         Index(self.raw.raft.raft_log.last_index())
     }
 
-    /// Whether this member can serve clients as the leader: it was not removed, and has committed an entry of its term.
+    /// Whether this member can serve clients as the leader: it was not removed, and has committed
+    /// an entry of its term.
     #[inline]
     pub fn leads(&self) -> bool {
         self.stage == MembershipStage::Member
@@ -74,16 +70,15 @@ impl RaftNode {
             && self.has_own_commit_if_leader()
     }
 
-    /// Whether a read index can be requested. Without a leader, or before the leader's first commit of its term, raft-rs
-    /// would drop the request silently.
+    /// Whether a read index can be requested. Without a leader, or before the leader's first commit
+    /// of its term, raft-rs would drop the request silently.
     pub fn can_read(&self) -> bool {
         self.stage == MembershipStage::Member
             && self.leader().is_some()
             && self.has_own_commit_if_leader()
     }
 
-    /// Whether there is a leader to accept a proposal. That takes a known, ready leader, as a read index does (`can_read`), and
-    /// no leadership transfer.
+    /// Whether there is a leader that accepts proposals.
     #[inline]
     pub fn can_propose(&self) -> bool {
         self.can_read() && !self.is_transferring()
@@ -94,7 +89,8 @@ impl RaftNode {
         self.raw.raft.has_pending_conf()
     }
 
-    /// Whether this member has applied its own removal, but still runs raft until other members know of the removal.
+    /// Whether this member has applied its own removal, but still runs raft until other members
+    /// know of the removal.
     pub(crate) fn is_leaving(&self) -> bool {
         matches!(self.stage, MembershipStage::Removed(_))
     }
@@ -103,7 +99,8 @@ impl RaftNode {
         self.stage == MembershipStage::Stopped
     }
 
-    /// The replication progress of `member`. `None` if this member does not lead, or the id is unknown.
+    /// The replication progress of `member`. `None` if this member does not lead, or the id is
+    /// unknown.
     pub(crate) fn follower(&self, member: MemberId) -> Option<FollowerProgress> {
         let raft = &self.raw.raft;
         if raft.state != StateRole::Leader {
@@ -116,25 +113,28 @@ impl RaftNode {
         })
     }
 
-    /// Bytes of the raft entries in memory. They may exceed `WINDOW_BYTES_MAX` while a follower catches up after a snapshot.
+    /// Bytes of the raft entries in memory. They may exceed `WINDOW_BYTES_MAX` while a follower
+    /// catches up after a snapshot.
     pub fn window_bytes(&self) -> usize {
         self.raw.store().bytes()
     }
 
-    /// Index, term and `data` of the log's entries after `applied`, committed or not. The data are the encoded requests, or
-    /// raft's `ConfChangeV2` for a membership change.
+    /// Index, term and `data` of the log's entries after `applied`, committed or not. The data are
+    /// the encoded requests, or raft's `ConfChangeV2` for a membership change.
     pub fn entries_after(&self, applied: Index) -> Vec<(Index, Term, Bytes)> {
         let entries = self.raw.store().entries_after(applied).into_iter();
         entries.map(|entry| (Index(entry.index), Term(entry.term), entry.data)).collect()
     }
 
-    /// Whether raft-rs will accept the snapshot that `message` announces. No other message may be passed to the driver
-    /// between this call and [`Driver::install_snapshot`](super::Driver::install_snapshot).
+    /// Whether raft-rs will accept the snapshot that `message` announces. No other message may be
+    /// passed to the driver between this call and
+    /// [`Driver::install_snapshot`](super::Driver::install_snapshot).
     pub fn wants_snapshot(&self, message: &Message) -> bool {
         let raft = &self.raw.raft;
         let metadata = message.get_snapshot().get_metadata();
         let conf = metadata.get_conf_state();
-        // A snapshot message with `reject` set was sent for a repair of damaged files, so raft must not install it.
+        // A snapshot message with `reject` set was sent for a repair of damaged files, so raft must
+        // not install it.
         if message.reject {
             return false;
         }
@@ -148,7 +148,8 @@ impl RaftNode {
 
     /// Whether an election would make raft-rs panic.
     ///
-    /// - Until raft-rs knows that an installed snapshot is durable, it would look for entries that the snapshot has replaced.
+    /// - Until raft-rs knows that an installed snapshot is durable, it would look for entries that
+    ///   the snapshot has replaced.
     /// - A sole voter wins at once, and raft-rs requires all entries of a new leader to be durable.
     pub(super) fn would_campaign_panic(&self) -> bool {
         let raft = &self.raw.raft;
@@ -158,8 +159,9 @@ impl RaftNode {
             || raft.state != StateRole::Leader && self.is_sole_voter_with_undurable_entries()
     }
 
-    /// Whether this member may suspect its leader and campaign before the election timeout: it is a voter that does not lead, and
-    /// its campaigns begin with a pre-vote, so a wrong suspicion changes no term.
+    /// Whether this member may suspect its leader and campaign before the election timeout: it is a
+    /// voter that does not lead, and its campaigns begin with a pre-vote, so a wrong suspicion
+    /// changes no term.
     pub(crate) fn may_campaign_early(&self) -> bool {
         let raft = &self.raw.raft;
         self.stage == MembershipStage::Member
@@ -168,8 +170,9 @@ impl RaftNode {
             && raft.promotable()
     }
 
-    /// Makes a learner forget a leader that has been silent for its election timeout. raft-rs forgets a leader only by
-    /// campaigning, which a learner never does. The leader's next message undoes this.
+    /// Makes a learner forget a leader that has been silent for its election timeout. raft-rs
+    /// forgets a leader only by campaigning, which a learner never does. The leader's next message
+    /// undoes this.
     pub(super) fn forget_silent_leader_if_learner(&mut self) {
         let raft = &mut self.raw.raft;
         if raft.state == StateRole::Follower && !raft.promotable() && raft.pass_election_timeout() {
@@ -200,21 +203,20 @@ impl RaftNode {
         self.raw.raft.msgs.extend(requests);
     }
 
-    /// On a follower, the whole ticks for which the leader has sent nothing. A stall of this member's disk does not count, since
-    /// raft-rs is not ticked then.
+    /// On a follower, the whole ticks for which the leader has sent nothing. A stall of this
+    /// member's disk does not count, since raft-rs is not ticked then.
     pub(crate) fn silent_ticks(&self) -> u32 {
         // Leave out the first tick, which may have come right after the leader's last message.
         u32::try_from(self.raw.raft.election_elapsed.saturating_sub(1)).unwrap_or(u32::MAX)
     }
 
-    /// Compares the log of a member that asks for a vote with this one, by last term and then by last index. `Greater` if the
-    /// requester's log is more up to date.
+    /// Compares the log of a member that asks for a vote with this one, by last term and then by
+    /// last index. `Greater` if the requester's log is more up to date.
     pub(crate) fn compare_log(&self, request: &Message) -> Ordering {
         let log = &self.raw.raft.raft_log;
         (request.log_term, request.index).cmp(&(log.last_term(), log.last_index()))
     }
 
-    /// The last entry that is durable in this member's log.
     pub fn durable(&self) -> Index {
         Index(self.raw.raft.raft_log.persisted)
     }
@@ -227,24 +229,20 @@ impl RaftNode {
         tracker.get(own_id).is_some() && tracker.iter().all(|(id, _)| *id == own_id)
     }
 
-    /// Whether a leadership transfer is in progress.
     pub(crate) fn is_transferring(&self) -> bool {
         self.raw.raft.lead_transferee.is_some()
     }
 
-    /// Whether this member either does not lead, or has committed an entry of its term as the leader.
     fn has_own_commit_if_leader(&self) -> bool {
         self.raw.raft.state != StateRole::Leader || self.raw.raft.commit_to_current_term()
     }
 
-    /// The other voter with the highest match index. Recent activity breaks a tie.
     fn voter_with_longest_log(&self) -> Option<MemberId> {
         self.other_voters()
             .max_by_key(|(id, progress)| (progress.matched, progress.recent_active, *id))
             .map(|(id, _)| id)
     }
 
-    /// The id and replication progress of each voter but this member.
     pub(super) fn other_voters(&self) -> impl Iterator<Item = (MemberId, &Progress)> {
         let own_id = self.raw.raft.id;
         let tracker = self.raw.raft.prs();
@@ -252,8 +250,6 @@ impl RaftNode {
         members.filter(move |(id, _)| id.0 != own_id && tracker.conf().voters().contains(id.0))
     }
 
-    /// Whether this member is the only voter, and not all of its entries are durable. It would win an election at once, and
-    /// raft-rs panics if a new leader has such entries.
     pub(super) fn is_sole_voter_with_undurable_entries(&self) -> bool {
         let raft = &self.raw.raft;
         let is_sole_voter = raft.prs().conf().voters().ids().iter().all(|id| id == raft.id);
@@ -269,7 +265,8 @@ impl RaftNode {
         let message = Message {
             msg_type: MessageType::MsgPropose,
             from: self.raw.raft.id,
-            // Only the leader of this term may append the proposal. `log_term` carries the term: raft-rs forwards it unread.
+            // Only the leader of this term may append the proposal. `log_term` carries the term:
+            // raft-rs forwards it unread.
             log_term: self.raw.raft.term,
             entries: vec![entry].into(),
             ..Message::default()
@@ -279,7 +276,8 @@ impl RaftNode {
 
     /// Changes raft's voters and learners to those of `members`.
     pub(super) fn configure(&mut self, members: &Members) -> raft::Result<()> {
-        // The replacement of a member takes two changes: it adds a learner, and removes the former member.
+        // The replacement of a member takes two changes: it adds a learner, and removes the former
+        // member.
         let mut conf = self.raw.raft.prs().conf().to_conf_state();
         while let Some(change) = conf_state::next_change(members, &conf) {
             conf = self.raw.apply_conf_change(&change)?;
@@ -287,7 +285,8 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Drops unsent `MsgSnapshot`s from a term in which this member no longer leads: the snapshot they describe may be outdated.
+    /// Drops unsent `MsgSnapshot`s from a term in which this member no longer leads: the snapshot
+    /// they describe may be outdated.
     pub(super) fn drop_outdated_snapshot_messages(&mut self) {
         let raft = &mut self.raw.raft;
         let leads = raft.state == StateRole::Leader;
@@ -297,8 +296,9 @@ impl RaftNode {
         });
     }
 
-    /// Reports the applied index to raft-rs, capped at raft-rs' committed and persisted indexes. The store can be ahead of those
-    /// right after a snapshot is installed, and while it is applied ahead of the disk.
+    /// Reports the applied index to raft-rs, capped at raft-rs' committed and persisted indexes.
+    /// The store can be ahead of those right after a snapshot is installed, and while it is applied
+    /// ahead of the disk.
     pub(super) fn report_applied(&mut self, applied: Index) {
         let log = &self.raw.raft.raft_log;
         let applied = applied.0.min(log.committed).min(log.persisted);
@@ -307,7 +307,8 @@ impl RaftNode {
         }
     }
 
-    /// Stops raft after this member's removal. A leader asks another voter to campaign at once. Returns the messages to send.
+    /// Stops raft after this member's removal. A leader asks another voter to campaign at once.
+    /// Returns the messages to send.
     pub(super) fn leave(&mut self) -> Vec<Message> {
         self.stage = MembershipStage::Stopped;
         if self.raw.raft.state == StateRole::Leader

@@ -1,4 +1,4 @@
-//! Writes a leader's [mark](crate::admission::TermNonces) into the first entry of its term.
+//! Writes a leader's [nonce](crate::admission::TermNonces) into the first entry of its term.
 
 use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType};
@@ -13,26 +13,23 @@ use super::Driver;
 
 pub(super) struct NonceSource {
     random: SplitMix64,
-    /// The last term that this member has marked.
     last_term_with_nonce: u64,
 }
 
 impl NonceSource {
-    /// Creates the source of marks: the random number that a leader puts into its term's first entry, by which peers notice
-    /// forked logs.
     pub(super) fn new(options: &DriverOptions) -> Self {
-        // `start_id` differs at each start of the process. Hash it first: a plain XOR could give two members the same seed.
+        // Hash `start_id` first: a plain XOR could give two members the same seed.
         let seed = SplitMix64::new(options.start_id).draw() ^ options.member.0;
         Self { random: SplitMix64::new(seed), last_term_with_nonce: 0 }
     }
 }
 
 impl<D: Disk, P, R> Driver<D, P, R> {
-    /// Gives a leader's term its mark, unless it has one: a random number by which members notice that their logs have forked.
-    /// Call it after each step of raft-rs that can win an election.
+    /// Gives a leader's term its nonce, unless it has one. Call this after each step of raft-rs
+    /// that can win an election.
     ///
-    /// raft-rs begins a term with an empty entry, and has queued the appends for it. The mark becomes the data of that entry, so
-    /// no log has an entry of the term without the mark.
+    /// raft-rs begins a term with an empty entry, and has already queued the appends for it. The
+    /// nonce becomes the data of that entry, so no log has an entry of the term without the nonce.
     pub(super) fn write_term_nonce(&mut self) {
         let raft = &self.node.raw.raft;
         let term = raft.term;
@@ -49,8 +46,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         };
         let ends_with_empty_entry =
             raft.raft_log.unstable.entries.last().is_some_and(is_empty_entry_of_term);
-        // If the feature was enabled in mid-term, the mark needs a new entry. If none can be appended now, as with a full log or
-        // during a leadership transfer, a later call tries again.
+        // If the feature was enabled in mid-term, the nonce needs a new entry. If none can be
+        // appended now, a later call retries.
         if !ends_with_empty_entry && self.append_empty_entry().is_none() {
             return;
         }

@@ -14,14 +14,15 @@ use super::super::{conf_state, pending};
 use super::Driver;
 use super::node::MembershipStage;
 
-/// Ticks after which a follower repeats an unconfirmed read index request. etcd does so after 500 ms.
+/// Ticks after which a follower repeats an unconfirmed read index request. etcd does so after 500
+/// ms.
 const READ_REPEAT_TICKS: u64 = 2;
 
 impl<D: Disk, P, R> Driver<D, P, R> {
-    /// Proposes a batch as one entry. The log must have space for it. The caller gets `proposal` back later: in
-    /// [`DriverOutput::outcomes`](super::DriverOutput::outcomes) once the batch is applied, in
-    /// [`DriverOutput::not_applied`](super::DriverOutput::not_applied) if it may be proposed again, or when its outcomes stay
-    /// unknown.
+    /// Proposes a batch as one entry. The log must have space for it. The caller gets `proposal`
+    /// back later: in [`DriverOutput::outcomes`](super::DriverOutput::outcomes) once the batch is
+    /// applied, in [`DriverOutput::not_applied`](super::DriverOutput::not_applied) if it may be
+    /// proposed again, or when its outcomes stay unknown.
     ///
     /// # Errors
     /// There is no leader to accept the batch. It was certainly not proposed.
@@ -31,8 +32,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if self.node.step_proposal(Entry { data: batch, context, ..Entry::default() }).is_err() {
             return Err((Unavailable::NoLeader, proposal));
         }
-        // A proposal that is lost in a change of leader can be repeated without being applied twice, if only this term's leader
-        // may append it. For a follower's proposal, that needs the feature `BoundProposals`.
+        // A proposal that is lost in a change of leader can be repeated without being applied
+        // twice, if only this term's leader may append it. For a follower's proposal, that needs
+        // the feature `BoundProposals`.
         let may_repeat_if_lost = self.node.raw.raft.state == StateRole::Leader
             || self.members().version().has(Feature::BoundProposals);
         self.pending_proposals.insert(
@@ -50,7 +52,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.pending_proposals.len()
     }
 
-    /// The caller's data for each proposal without an outcome.
     pub(crate) fn proposals_oldest_first(&self) -> impl Iterator<Item = &P> {
         self.pending_proposals.oldest_first()
     }
@@ -60,11 +61,13 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.reads.oldest()
     }
 
-    /// Registers a membership change, a batch of one command, as pending. Returns the raft entry context that the leader passes
-    /// to [`Driver::propose_change`]. The caller gets `proposal` back with the change's outcome, or when that stays unknown.
+    /// Registers a membership change, a batch of one command, as pending. Returns the raft entry
+    /// context that the leader passes to [`Driver::propose_change`]. The caller gets `proposal`
+    /// back with the change's outcome, or when that stays unknown.
     pub fn register_change(&mut self, batch: &[u8], proposal: P) -> Bytes {
         let id = self.pending_proposals.next_id();
-        // A later leader may still append a forwarded change. So after a change of leader its outcome counts as unknown.
+        // A later leader may still append a forwarded change. So after a change of leader its
+        // outcome counts as unknown.
         let may_repeat_if_lost = false;
         self.pending_proposals.insert(
             id,
@@ -76,21 +79,18 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         [&id.to_bytes(), batch].concat().into()
     }
 
-    /// Undoes [`Driver::register_change`], which has returned `context`, for a membership change that will not be proposed.
-    /// Returns the change's waiter, or `None` if it is no longer pending.
+    /// Undoes [`Driver::register_change`]. `None` if the change is no longer pending.
     pub fn unregister_change(&mut self, context: &[u8]) -> Option<P> {
         self.pending_proposals.take(context)
     }
 
-    /// Proposes a membership change on the leader. `context` has the proposal's id and the encoded change.
+    /// Proposes a membership change on the leader. `context` has the proposal id and the encoded
+    /// change.
     ///
-    /// A leader that is to be removed first transfers leadership. Then clients do not wait for an election, and the next leader
-    /// can report the outcome. It proposes its own removal only if it is the sole voter, or if there are at least three voters
-    /// and it has already tried a transfer in this term.
-    ///
-    /// # Errors
-    /// `DiskFull` if the log has no space. Otherwise `NoLeader`, after which callers retry: this member is not the leader or
-    /// transfers leadership, another change is pending, or `context` is malformed.
+    /// A leader that is to be removed first transfers leadership, so that clients do not wait for
+    /// an election and the next leader can report the outcome. It proposes its own removal only if
+    /// it is the sole voter, or if there are at least three voters and it has already tried a
+    /// transfer in this term.
     pub fn propose_change(&mut self, context: Bytes) -> Result<(), Unavailable> {
         let batch = pending::batch_in_context(&context).and_then(|batch| Batch::decode(batch).ok());
         let Some([command]) = batch.as_ref().map(Batch::commands) else {
@@ -121,9 +121,10 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.node.step_proposal(entry).map_err(|_| Unavailable::NoLeader)
     }
 
-    /// The version that other members must understand: the cluster version. On the leader, an entry that raises it counts as
-    /// soon as it is in the log, because the leader sends it to the others. On a follower, it counts once it is applied:
-    /// until then, another leader may replace it.
+    /// The version that other members must understand: the cluster version. On the leader, an entry
+    /// that raises it counts as soon as it is in the log, because the leader sends it to the
+    /// others. On a follower, it counts once it is applied: until then, another leader may replace
+    /// it.
     pub fn required_version(&self) -> Version {
         let applied_version = self.members().version();
         match self.node.raw.raft.state {
@@ -133,10 +134,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// Proposes a higher cluster version. All members must understand it.
-    ///
-    /// # Errors
-    /// `DiskFull` if the log has no space. `NoLeader` if this member is not the leader, and also if the cluster has the version
-    /// already: that case has no separate error.
     pub(crate) fn raise_version(&mut self, to: Version) -> Result<(), Unavailable> {
         if self.required_version() >= to {
             return Err(Unavailable::NoLeader);
@@ -144,20 +141,17 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.propose_untracked(&Command::ClusterVersion(ClusterVersion::new(to))).map(drop)
     }
 
-    /// Proposes an entry without a proposal id, since no request waits for its outcome. Returns its index.
-    ///
-    /// # Errors
-    /// This member is not the leader, or the log has no space.
+    /// Proposes an entry without a proposal id, because no request waits for its outcome.
     pub(crate) fn propose_untracked(&mut self, command: &Command) -> Result<Index, Unavailable> {
         self.append_untracked(BatchBuilder::of_command(command).finish())
     }
 
-    /// Proposes an empty entry, and returns its index. `None` unless this member leads and can append now.
+    /// Proposes an empty entry, and returns its index. `None` unless this member leads and can
+    /// append now.
     pub(crate) fn append_empty_entry(&mut self) -> Option<Index> {
         self.append_untracked(Bytes::new()).ok()
     }
 
-    /// On the leader, appends an entry with `data` and without a proposal id. Returns its index.
     fn append_untracked(&mut self, data: Bytes) -> Result<Index, Unavailable> {
         if !self.node.leads() || !self.node.can_propose() {
             return Err(Unavailable::NoLeader);
@@ -170,8 +164,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(self.node.last_index())
     }
 
-    /// Sends another read index request if a follower's last one is late, since a broken connection may have lost it. The new
-    /// request needs no readers, because its confirmation covers the earlier ones. These stay valid if the leader is only slow.
+    /// Sends another read index request if a follower's last one is late, since a broken connection
+    /// may have lost it. The new request needs no readers, because its confirmation covers the
+    /// earlier ones. These stay valid if the leader is only slow.
     pub(super) fn repeat_late_read_index(&mut self) {
         let now_tick = self.clock.now_tick;
         let is_late =

@@ -9,8 +9,9 @@ use urd_store::Store;
 use super::super::conf_state;
 use super::node::{MembershipStage, RaftNode};
 
-/// Whether this member starts as removed, and raft's initial configuration. A removed member still lists itself as a voter,
-/// because peers that do not know of the removal may need its vote or its entries.
+/// Whether this member starts as removed, and raft's initial configuration. A removed member still
+/// lists itself as a voter, because peers that do not know of the removal may need its vote or its
+/// entries.
 pub(super) fn initial_stage_and_conf(own: MemberId, store: &Store) -> (MembershipStage, ConfState) {
     let mut conf = conf_state::of_members(store.members());
     if !store.members().is_removed(own) {
@@ -31,14 +32,14 @@ pub(super) struct Removal {
 }
 
 impl Removal {
-    /// Records the commit index that another voter has reported.
     #[inline]
     pub(super) fn record_commit(&mut self, commit: Index) {
         self.reported_commit = self.reported_commit.max(commit);
     }
 
-    /// Whether this member was removed and may stop. Its vote may be needed until other voters know that the removal is
-    /// committed: a majority of them if this member leads, otherwise one, which informs the rest.
+    /// Whether this member was removed and may stop. Its vote may be needed until other voters know
+    /// that the removal is committed: a majority of them if this member leads, otherwise one, which
+    /// informs the rest.
     pub(super) fn may_leave(&self, node: &RaftNode) -> bool {
         let MembershipStage::Removed(removal_index) = node.stage else { return false };
         if node.raw.raft.state != StateRole::Leader {
@@ -49,17 +50,19 @@ impl Removal {
         node.other_voters().filter(knows_removal).count() > node.other_voters().count() / 2
     }
 
-    /// Starts a leadership transfer to `successor` before this leader is removed. Returns true if the removal must wait for
-    /// another leader. That includes a `successor` of `None`: no voter can take over yet, and the caller retries. Returns false
-    /// if this leader must propose its own removal instead.
+    /// Starts a leadership transfer to `successor` before this leader is removed. Returns true if
+    /// the removal must wait for another leader. That includes a `successor` of `None`: no voter
+    /// can take over yet, and the caller retries. Returns false if this leader must propose its own
+    /// removal instead.
     pub(super) fn transfer_before_own_removal(
         &mut self,
         node: &mut RaftNode,
         successor: Option<MemberId>,
     ) -> bool {
         let other_voters = node.other_voters().count();
-        // If a leadership transfer was already tried in this term, this leader proposes its own removal: maybe no other member
-        // can lead. With two voters it keeps trying, since no third one could inform the remaining voter of the removal.
+        // If a leadership transfer was already tried in this term, this leader proposes its own
+        // removal: maybe no other member can lead. With two voters it keeps trying, since no third
+        // one could inform the remaining voter of the removal.
         if other_voters == 0 || other_voters > 1 && self.last_transfer_term == node.term() {
             return false;
         }

@@ -1,8 +1,9 @@
 //! Which disks are slow. Every member judges its own, and the leader those of the others.
 //!
-//! A tick is *late* for this member's disk if a write to the log has been in flight since the tick before. For a follower it
-//! is late if the follower is connected and has acknowledged nothing since the tick before, although it had entries to write.
-//! Each late tick counts for a slow disk, each tick with a write in time against it.
+//! A tick is *late* for this member's disk if a write to the log has been in flight since the tick
+//! before. For a follower it is late if the follower is connected and has acknowledged nothing
+//! since the tick before, although it had entries to write. Each late tick counts for a slow disk,
+//! each tick with a write in time against it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,12 +14,12 @@ use urd_wal::WriteNumber;
 
 use super::node::RaftNode;
 
-/// After this many raft ticks without a write, a disk's count of ticks with an overdue write falls by one.
+/// Idle ticks that reduce a disk's lateness by one.
 const IDLE_TICKS_PER_DECAY: u32 = 10;
-/// Number of late writes before a leader gives way because of a slow disk. Fewer are stalls that have already ended.
+/// Number of late writes before a leader gives way because of a slow disk. Fewer are stalls that
+/// have already ended.
 const LATE_WRITES_MIN: u32 = 3;
 
-/// Whether a disk's log writes were overdue, timely or absent during one raft tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TickWrites {
     Late,
@@ -29,28 +30,26 @@ enum TickWrites {
 /// How fast a disk has been lately.
 #[derive(Clone, Copy, Debug, Default)]
 struct Speed {
-    /// The disk's lateness: +1 for a raft tick with an overdue log write, -1 for one with a timely write. It stays between 0 and
-    /// the number of ticks in three election timeouts.
+    /// +1 for a late tick, and -1 for a timely one. Between 0 and three election timeouts.
     lateness: u32,
-    /// Raft ticks with a timely write since the last tick with an overdue one.
+    /// Timely ticks since the last late one.
     timely_ticks: u32,
     idle_ticks: u32,
     is_slow: bool,
 }
 
 impl Speed {
-    /// Records whether a member's log writes were overdue, timely or absent in one raft tick. Returns true if `is_slow` changed.
-    /// A late tick adds to the disk's lateness, and a timely one or several idle ones take from it.
+    /// Returns whether `is_slow` changed.
     fn record(&mut self, tick: TickWrites, election_ticks: u32) -> bool {
         match tick {
             TickWrites::Late => {
-                // The cap lets a disk recover with three election timeouts of timely writes, however long it was slow.
+                // The cap lets a disk recover with three election timeouts of timely writes,
+                // however long it was slow.
                 self.lateness = (self.lateness + 1).min(3 * election_ticks);
                 self.timely_ticks = 0;
             }
             TickWrites::InTime => {
                 self.lateness = self.lateness.saturating_sub(1);
-                // A follower needs a series of timely ticks before it may take over from a leader with a slow disk.
                 self.timely_ticks = self.timely_ticks.saturating_add(1);
             }
             TickWrites::Idle => {
@@ -66,20 +65,19 @@ impl Speed {
         std::mem::replace(&mut self.is_slow, is_slow) != is_slow
     }
 
-    /// Whether the disk is persistently late: raft ticks with an overdue log write outnumber those with a timely one by at least
-    /// 1.5 times `timeout`, the election timeout in ticks.
+    /// Whether late ticks outnumber timely ones by at least 1.5 election timeouts.
     fn is_persistently_late(&self, timeout: u32) -> bool {
         2 * self.lateness >= 3 * timeout
     }
 
-    /// Whether the disk has had timely log writes for half an election timeout since its last overdue one. Its `lateness`, which
-    /// rises in each tick with an overdue write and falls with timely or idle ones, must also be back at 0.
+    /// Whether the disk has fully recovered, and been timely for half an election timeout.
     fn is_proven_fast(&self, election_ticks: u32) -> bool {
         self.lateness == 0 && 2 * self.timely_ticks >= election_ticks
     }
 }
 
-/// The leader's estimate of a follower's disk speed, from how promptly the follower acknowledges entries.
+/// The leader's estimate of a follower's disk speed, from how promptly the follower acknowledges
+/// entries.
 #[derive(Clone, Copy, Debug, Default)]
 struct Follower {
     matched: u64,
@@ -98,20 +96,15 @@ pub(super) struct Speeds {
     term: Term,
     /// The log's last index at the previous tick.
     previous_last_index: u64,
-    /// Members with slow disks. A follower judges only its own disk, and the leader those of all members.
     pub(super) slow_members: Arc<[MemberId]>,
 }
 
 impl Speeds {
-    /// Whether this member's disk counts as slow: its log writes have persistently taken longer than a raft tick, and it has not
-    /// fully recovered since.
     pub(super) fn is_own_slow(&self) -> bool {
         self.own_speed.is_slow
     }
 
-    /// Updates whether this member's disk and, on the leader, its followers' disks count as slow. Called at each raft tick.
-    ///
-    /// `unreached` are the peers that do not respond to pings. A leader does not blame their missing acknowledgements on disks.
+    /// Called at each tick. The silence of `unreached` peers is not blamed on their disks.
     pub(super) fn observe(
         &mut self,
         node: &RaftNode,
@@ -147,8 +140,6 @@ impl Speeds {
             all_speeds.filter(|(_, speed)| speed.is_slow).map(|(id, _)| MemberId(id)).collect();
     }
 
-    /// Updates which followers' disks count as slow, if this member leads. A follower is late in a tick in which it has
-    /// acknowledged nothing, although it responds to pings and had entries to write.
     fn observe_followers(&mut self, node: &RaftNode, election_ticks: u32, unreached: &[MemberId]) {
         let raft = &node.raw.raft;
         let previous_last_index =
@@ -184,12 +175,12 @@ impl Speeds {
         }
     }
 
-    /// Whether the follower `member` has lately acknowledged entries without delay. Also true if it was never measured.
+    /// Whether the follower `member` has lately acknowledged entries without delay. Also true if it
+    /// was never measured.
     pub(super) fn has_no_lateness(&self, member: u64) -> bool {
         self.followers.get(&member).is_none_or(|it| it.speed.lateness == 0)
     }
 
-    /// Whether most of this member's recent log writes have taken longer than a raft tick, for at least 1.5 election timeouts.
     pub(super) fn is_own_persistently_late(&self, node: &RaftNode) -> bool {
         self.late_writes >= LATE_WRITES_MIN
             && self.own_speed.is_persistently_late(election_ticks(node))
@@ -201,8 +192,8 @@ impl Speeds {
     }
 }
 
-/// The election timeout in ticks. The configuration allows at most 50,000, so neither this conversion nor the callers' small
-/// multiples overflow.
+/// The election timeout in ticks. The configuration allows at most 50,000, so neither this
+/// conversion nor the callers' small multiples overflow.
 fn election_ticks(node: &RaftNode) -> u32 {
     u32::try_from(node.raw.raft.election_timeout())
         .expect("invariant: the election timeout is limited")

@@ -1,16 +1,19 @@
 //! Ticks of raft-rs while the disk stalls.
 //!
-//! Members may share a disk, like virtual machines on one host or SAN. When it stalls for some seconds, an election would
-//! not help. So while a write takes longer than a tick, a follower does not count ticks towards an election, in which it
-//! could not vote anyway. A leader sends heartbeats, but does not check whether a quorum responds. This ends when the write
-//! completes, or after the timeout of requests.
+//! Members may share a disk, like virtual machines on one host or SAN. When it stalls for some
+//! seconds, an election would not help. So while a write takes longer than a tick, a follower does
+//! not count ticks towards an election, in which it could not vote anyway. A leader sends
+//! heartbeats, but does not check whether a quorum responds. This ends when the write completes, or
+//! after the timeout of requests.
 //!
-//! If only the leader's disk stalls, it keeps leading for at least an election timeout, as in etcd, and for several if no request
-//! waits for its disk. Its successor must have acknowledged an entry proposed after the write got stuck: an earlier
-//! acknowledgement may be older than a stall of both disks. So entries are then proposed without waiting for the stuck write
+//! If only the leader's disk stalls, it keeps leading for at least an election timeout, as in etcd,
+//! and for several if no request waits for its disk. Its successor must have acknowledged an entry
+//! proposed after the write got stuck: an earlier acknowledgement may be older than a stall of both
+//! disks. So entries are then proposed without waiting for the stuck write
 //! ([`Disks::is_own_stuck`]), at least an empty one.
 //!
-//! [`speeds`](super::speeds) measures disks that are slow without being stuck, and [`leadership`](super::leadership) transfers.
+//! [`speeds`](super::speeds) measures disks that are slow without being stuck, and
+//! [`leadership`](super::leadership) transfers.
 
 use std::sync::Arc;
 
@@ -27,7 +30,8 @@ use super::speeds::Speeds;
 use super::writes::LogWriter;
 use crate::condition::DiskState;
 
-/// Tracks how promptly this member and its followers write their logs, to detect slow and stuck disks.
+/// Tracks how promptly this member and its followers write their logs, to detect slow and stuck
+/// disks.
 #[derive(Debug, Default)]
 pub struct Disks {
     oldest_write: OldestWrite,
@@ -35,41 +39,42 @@ pub struct Disks {
     pub(super) leadership_transfers: u64,
 }
 
-/// The oldest WAL write that was in flight at the last raft tick, tracked to detect a stuck disk.
+/// The oldest log write that was in flight at the last tick.
 #[derive(Clone, Copy, Debug, Default)]
 struct OldestWrite {
     write: WriteNumber,
-    /// Number of whole raft ticks for which the oldest unfinished WAL write has been in flight.
+    /// Counts whole ticks only.
     ticks_in_flight: u64,
-    /// The log's last index when the oldest unfinished WAL write had taken half an election timeout. `None` until then.
+    /// The log's last index when the write had taken half an election timeout.
     last_index_when_stuck: Option<Index>,
 }
 
 impl Disks {
-    /// Whether a WAL write has been in flight for half an election timeout. New entries are then proposed without waiting for it,
-    /// since their acknowledgements show which followers' disks work.
+    /// Whether a log write has been in flight for half an election timeout.
     pub(crate) fn is_own_stuck(&self) -> bool {
         self.oldest_write.last_index_when_stuck.is_some()
     }
 
-    /// Whether this leader's stall has lasted an election timeout, and enough other disks work to elect a successor.
+    /// Whether this leader's stall has lasted an election timeout, and enough other disks work to
+    /// elect a successor.
     pub(super) fn may_transfer_for_stall(&self, node: &RaftNode) -> bool {
         let OldestWrite { ticks_in_flight, last_index_when_stuck, .. } = self.oldest_write;
         ticks_in_flight >= node.raw.raft.election_timeout() as u64
             && last_index_when_stuck.is_some_and(|index| node.committed() > index)
     }
 
-    /// Whether a WAL write has been in flight for a whole tick.
+    /// Whether a log write has been in flight for a whole tick.
     pub(crate) fn is_stalled(&self) -> bool {
         self.oldest_write.ticks_in_flight > 0
     }
 
-    /// Number of whole raft ticks for which the oldest unfinished WAL write has been in flight.
+    /// Whole ticks for which the oldest log write has been in flight.
     pub fn write_ticks(&self) -> u32 {
         u32::try_from(self.oldest_write.ticks_in_flight).unwrap_or(u32::MAX)
     }
 
-    /// Members with slow disks. A follower judges only its own disk, and the leader those of all members.
+    /// Members with slow disks. A follower judges only its own disk, and the leader those of all
+    /// members.
     pub(crate) fn slow(&self) -> &Arc<[MemberId]> {
         &self.speeds.slow_members
     }
@@ -95,7 +100,8 @@ impl Disks {
         }
     }
 
-    /// The state of this leader's disk. A slow one that has begun to recover is no reason to give up leadership.
+    /// The state of this leader's disk. A slow one that has begun to recover is no reason to give
+    /// up leadership.
     pub(super) fn state_as_leader(&self, node: &RaftNode) -> DiskState {
         match self.state() {
             DiskState::Slow if !self.speeds.is_own_persistently_late(node) => DiskState::Fast,
@@ -103,7 +109,8 @@ impl Disks {
         }
     }
 
-    /// The state of a follower's disk, by its acknowledgements. It counts as no better than the leader's until they prove that.
+    /// The state of a follower's disk, by its acknowledgements. It counts as no better than the
+    /// leader's until they prove that.
     pub(super) fn state_of_follower(
         &self,
         id: MemberId,
@@ -111,21 +118,20 @@ impl Disks {
         node: &RaftNode,
     ) -> DiskState {
         let is_proven_better = match self.oldest_write.last_index_when_stuck {
-            // The leader's disk is stuck. The follower must have acknowledged a later entry, and have no recent delays: an
-            // earlier acknowledgement may precede a stall of both disks.
+            // The leader's disk is stuck. The follower must have acknowledged a later entry, and
+            // have no recent delays: an earlier acknowledgement may precede a stall of both disks.
             Some(stuck_index) => {
                 progress.matched > stuck_index.0 && self.speeds.has_no_lateness(id.0)
             }
             // Otherwise the proof is a series of timely acknowledgements.
             None => self.speeds.is_proven_fast(id.0, node),
         };
-        // `is_fast` only means that the disk was not found to be slow. `max` selects the worse state.
+        // `max` selects the worse state.
         let measured = if self.is_fast(id) { DiskState::Fast } else { DiskState::Slow };
         if is_proven_better { measured } else { measured.max(self.state_as_leader(node)) }
     }
 
-    /// Ticks raft-rs, unless a WAL write stalls: members may share the disk, and then an election would not help. During a stall
-    /// a leader only sends heartbeats. `unreached` are the peers that do not respond to pings.
+    /// Ticks raft-rs, unless a log write stalls.
     pub(super) fn tick(
         &mut self,
         node: &mut RaftNode,
@@ -134,7 +140,8 @@ impl Disks {
         unreached: &[MemberId],
     ) {
         self.observe_oldest_write(node, writer);
-        // A stall counts only for the request timeout. A leadership transfer needs ticks, since it times out by them.
+        // A stall counts only for the request timeout. A leadership transfer needs ticks, since it
+        // times out by them.
         let is_stalled =
             (1..clock.request_timeout_ticks).contains(&self.oldest_write.ticks_in_flight);
         if !is_stalled || node.is_transferring() {
@@ -142,7 +149,6 @@ impl Disks {
         } else if node.raw.raft.state == StateRole::Leader {
             node.raw.ping();
         }
-        // Update which members' disks count as slow. The silence of an unreached peer is not blamed on its disk.
         self.speeds.observe(
             node,
             writer.durable_write(),
@@ -151,8 +157,6 @@ impl Disks {
         );
     }
 
-    /// Counts the ticks for which the oldest log write has been in flight. After half an election timeout the disk is stuck. A
-    /// leader then probes whether its followers' disks still work.
     fn observe_oldest_write(&mut self, node: &mut RaftNode, writer: &LogWriter<impl Disk>) {
         let oldest = writer.oldest_write();
         if oldest != Some(self.oldest_write.write) {
@@ -172,11 +176,13 @@ impl Disks {
     }
 }
 
-/// On the leader, proposes an empty entry to find the followers with working disks: only they acknowledge it.
+/// On the leader, proposes an empty entry to find the followers with working disks: only they
+/// acknowledge it.
 fn probe_follower_disks(node: &mut RaftNode, writer: &LogWriter<impl Disk>) {
     let leads = node.raw.raft.state == StateRole::Leader;
     if leads && !node.is_alone() && !node.is_transferring() && writer.has_space_for_entry(0) {
-        // If raft drops this empty entry, ignore it: the next client write also shows which followers' disks work.
+        // If raft drops this empty entry, ignore it: the next client write also shows which
+        // followers' disks work.
         node.step_proposal(Entry::default()).ok();
     }
 }

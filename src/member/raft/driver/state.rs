@@ -10,25 +10,26 @@ use urd_store::{Checked, CommandOutcome, LookUp, Store, View};
 
 use super::super::replay::{self, ApplyObserver};
 
-/// An entry's decoded batch and the look-ups of its keys, which any thread can compute before the entry is applied.
+/// An entry's decoded batch and the look-ups of its keys, which any thread can compute before the
+/// entry is applied.
 #[derive(Debug)]
 pub struct PreparedEntry {
     pub(crate) batch: Arc<Batch>,
     pub(crate) look_ups: Vec<LookUp>,
 }
 
-/// The store, its newest published view, and an optional observer, such as the archive, that receives each applied entry.
+/// The store, its newest published view, and an optional observer, such as the archive, that
+/// receives each applied entry.
 pub(super) struct AppliedState {
     store: Store,
     published: View,
     observer: Option<Box<dyn ApplyObserver>>,
-    /// Whether the store has changed since the last publication.
     has_unpublished_changes: bool,
 }
 
 impl AppliedState {
-    /// Wraps an opened store. It counts as changed, so that the first `Driver::publish` tells raft-rs which snapshot it can offer
-    /// to followers. `observer`, such as the backup archive, gets each applied entry.
+    /// The store starts out as changed, so that the first `Driver::publish` tells raft-rs which
+    /// snapshot it can offer.
     pub(super) fn new(store: Store, observer: Option<Box<dyn ApplyObserver>>) -> Self {
         Self { published: store.view(), store, observer, has_unpublished_changes: true }
     }
@@ -43,7 +44,7 @@ impl AppliedState {
         &mut self.store
     }
 
-    /// Applies `entry`, decoded in `prepared`, to the store. `Pending` if the budget `work_left` runs out before the entry ends.
+    /// `Pending` if `work_left` runs out before the entry ends.
     pub(super) fn apply(
         &mut self,
         entry: &Entry,
@@ -52,7 +53,8 @@ impl AppliedState {
     ) -> Poll<Checked<Vec<CommandOutcome>>> {
         let PreparedEntry { batch, look_ups } = prepared;
         if !look_ups.is_empty() {
-            // Other threads have looked up the entry's keys in advance. That saves time, and changes no outcome.
+            // Other threads have looked up the entry's keys in advance. That saves time, and
+            // changes no outcome.
             self.store.offer(std::mem::take(look_ups));
         }
         let index = Index(entry.index);
@@ -63,7 +65,8 @@ impl AppliedState {
         Poll::Ready(Ok(outcomes))
     }
 
-    /// Publishes the store's changes, and returns whether there were any. A partly applied entry is never published.
+    /// Publishes the store's changes, and returns whether there were any. A partly applied entry is
+    /// never published.
     pub(super) fn publish(&mut self) -> bool {
         let has_changed =
             !self.store.is_applying() && std::mem::take(&mut self.has_unpublished_changes);
@@ -86,12 +89,13 @@ impl AppliedState {
         &self.published
     }
 
-    /// Mutable access to the store, only to begin the engine's background jobs. The store is not marked as changed for readers.
+    /// Unlike `store_mut`, does not mark the store as changed.
     pub(super) fn store_for_jobs(&mut self) -> &mut Store {
         &mut self.store
     }
 
-    /// The first entry that the log must keep for the archive, which observes applied entries. `None` if none is needed.
+    /// The first entry that the log must keep for the archive, which observes applied entries.
+    /// `None` if none is needed.
     pub(super) fn first_needed_by_archive(&self) -> Option<Index> {
         self.observer.as_ref().and_then(|observer| observer.needed())
     }

@@ -14,14 +14,15 @@ use crate::raft::fatal::Fatal;
 use crate::raft::output::PendingLogWrite;
 use crate::raft::pending::ProposalId;
 
-/// Raft ticks without a log write after which a sync marker is written; equal to the default election timeout. With fewer, a
-/// marker would follow each put of a client that writes only now and then, and double the disk writes.
+/// Raft ticks without a log write after which a sync marker is written; equal to the default
+/// election timeout. With fewer, a marker would follow each put of a client that writes only now
+/// and then, and double the disk writes.
 pub(crate) const SYNC_MARKER_TICKS: u64 = 10;
 /// Upper bound of the bytes that a raft entry takes in the write-ahead log in addition to its data.
 const ENTRY_HEAD_BYTES: usize = entry::HEAD_BYTES + ProposalId::BYTES + urd_wal::ENTRY_BYTES;
 
-// The entries of one raft message must fit in an empty log segment, or its receiver would wait for space forever. 1 MiB is
-// allowed for the segment's own overhead.
+// The entries of one raft message must fit in an empty log segment, or its receiver would wait for
+// space forever. 1 MiB is allowed for the segment's own overhead.
 const _: () = assert!(
     limits::PEER_ENTRIES_PER_MESSAGE_MAX * ENTRY_HEAD_BYTES
         + limits::PEER_MESSAGE_BYTES_MAX
@@ -32,33 +33,33 @@ const _: () = assert!(
 /// The log and its writes in flight, each with the messages that may leave once it is durable.
 pub struct LogWriter<D: Disk> {
     pub(super) log: Log<D>,
-    /// The `Ready`s and sync markers that are not durable. Invariant: their write and `Ready` numbers never decrease.
+    /// The `Ready`s and sync markers that are not durable. Invariant: their write and `Ready`
+    /// numbers never decrease.
     in_flight: VecDeque<InFlight>,
     newest_write: WriteNumber,
-    /// The raft tick at which the newest log write began.
     newest_write_tick: u64,
     /// The last write that is durable together with all writes before it.
     durable_write: WriteNumber,
-    /// The raft hard state to include in the next log write. `None` if the newest one is already written or in flight.
+    /// The raft hard state to include in the next log write. `None` if the newest one is already
+    /// written or in flight.
     unwritten_hard_state: Option<HardState>,
-    /// `(term, id of the candidate voted for)` in this member's newest raft hard state, durable or not.
+    /// From the newest hard state, durable or not.
     term_and_vote: (u64, u64),
 }
 
 /// A `Ready` that is not durable, or a sync marker.
 struct InFlight {
-    /// The log write to wait for: the one with this raft-rs `Ready`'s data, or the previous one if it has nothing to write.
+    /// The write with this `Ready`'s data, or the previous one if it has nothing to write.
     write: WriteNumber,
-    /// The sequence number of the raft-rs `Ready` that waits for this log write. `None` if the write is only a sync marker.
+    /// `None` for a sync marker.
     ready_number: Option<u64>,
-    /// Whether the write contains a new term or vote.
     has_new_term_or_vote: bool,
     /// Messages to send once the write is durable.
     messages: Vec<Message>,
 }
 
 impl<D: Disk> LogWriter<D> {
-    /// Wraps an opened write-ahead log. `hard_state` must be the last raft hard state in `log`.
+    /// `hard_state` must be the last one in `log`.
     pub(super) fn new(log: Log<D>, hard_state: &HardState) -> Self {
         Self {
             log,
@@ -75,12 +76,12 @@ impl<D: Disk> LogWriter<D> {
         &self.log
     }
 
-    /// Whether the log has space for entries with `bytes` of data in total. If not, retry after a segment was prepared.
+    /// Whether the log has space for entries with `bytes` of data in total. If not, retry after a
+    /// segment was prepared.
     pub fn has_space(&self, entries: usize, bytes: usize) -> bool {
         self.log.has_space(entries * ENTRY_HEAD_BYTES + bytes)
     }
 
-    /// Whether the log has space for one entry with `bytes` of data.
     pub(crate) fn has_space_for_entry(&self, bytes: usize) -> bool {
         self.log.has_space(ENTRY_HEAD_BYTES + bytes)
     }
@@ -90,17 +91,14 @@ impl<D: Disk> LogWriter<D> {
         self.in_flight.len()
     }
 
-    /// The sequence number of the last log write that has begun.
     pub(super) fn newest_write(&self) -> WriteNumber {
         self.newest_write
     }
 
-    /// The sequence number up to which all log writes are durable.
     pub(super) fn durable_write(&self) -> WriteNumber {
         self.durable_write
     }
 
-    /// The oldest write in flight.
     pub(crate) fn oldest_write(&self) -> Option<WriteNumber> {
         self.in_flight.front().map(|it| it.write)
     }
@@ -130,7 +128,8 @@ impl<D: Disk> LogWriter<D> {
         self.unwritten_hard_state.is_some()
     }
 
-    /// Starts a log write of `entries` and any unwritten hard state at `now_tick`. `None` without entries, unless `must_write`.
+    /// Starts a log write of `entries` and any unwritten hard state at `now_tick`. `None` without
+    /// entries, unless `must_write`.
     pub(super) fn append(
         &mut self,
         entries: &[Entry],
@@ -141,7 +140,6 @@ impl<D: Disk> LogWriter<D> {
             return Ok(None);
         }
         let hard_state = self.unwritten_hard_state.take().map(|it| entry::encode_hard_state(&it));
-        // An entry's head has its term, kind and context. The log writes the data after it, so they need no copy here.
         let heads: Vec<Vec<u8>> = entries.iter().map(entry::encode_head).collect();
         let records: Vec<urd_wal::NewEntry<'_>> = entries
             .iter()
@@ -158,8 +156,8 @@ impl<D: Disk> LogWriter<D> {
         Ok(Some(PendingLogWrite { bytes, done: Box::pin(write.done) }))
     }
 
-    /// After `SYNC_MARKER_TICKS` idle ticks, starts a sync marker: an empty log write that proves the earlier writes durable.
-    /// Without it, recovery would take damage to the last write for a torn write, and cut it off.
+    /// Starts a sync marker once the log is idle. Without it, recovery would take damage to the
+    /// last write for a torn write, and cut it off.
     pub(super) fn write_sync_marker(&mut self, now_tick: u64) -> Option<PendingLogWrite> {
         if now_tick.saturating_sub(self.newest_write_tick) < SYNC_MARKER_TICKS || !self.is_idle() {
             return None;
@@ -177,7 +175,6 @@ impl<D: Disk> LogWriter<D> {
         Some(PendingLogWrite { bytes: 0, done: Box::pin(marker.done) })
     }
 
-    /// Records that the log write `write` has begun at `now_tick`.
     fn record_write_begun(&mut self, write: WriteNumber, now_tick: u64) {
         assert!(
             write >= self.newest_write,
@@ -187,8 +184,7 @@ impl<D: Disk> LogWriter<D> {
         self.newest_write_tick = now_tick;
     }
 
-    /// Registers that raft-rs' `Ready` with `ready_number` waits for the newest log write. `messages` are sent once that is
-    /// durable.
+    /// Makes a `Ready` and its `messages` wait for the newest write.
     pub(super) fn push_ready(
         &mut self,
         ready_number: u64,
@@ -207,18 +203,22 @@ impl<D: Disk> LogWriter<D> {
     /// Holds back a raft message until the log write `write`, which must be in flight, is durable.
     pub(super) fn hold(&mut self, write: WriteNumber, message: Message) {
         RarePath::HeldMessage.mark_test_coverage();
-        // A held `MsgSnapshot` would later be sent without its data. None has to wait: raft-rs sends one only to a follower that
-        // has responded in this term, and by then the leader's vote is durable.
+        // A held `MsgSnapshot` would later be sent without its data. None has to wait: raft-rs
+        // sends one only to a follower that has responded in this term, and by then the leader's
+        // vote is durable.
         let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
         assert!(!is_snapshot, "invariant: a snapshot never waits for a log write");
-        // Several `Ready`s may wait for one write. Queue the message with the last of them, to keep the order of messages.
+        // Several `Ready`s may wait for one write. Queue the message with the last of them, to keep
+        // the order of messages.
         let awaited = self.in_flight.iter_mut().rfind(|it| it.write == write);
         awaited.expect("invariant: the write is in flight").messages.push(message);
     }
 
-    /// Records a completed write. Returns the number of the last `Ready` that became durable, and the messages to send.
+    /// Records a completed write. Returns the number of the last `Ready` that became durable, and
+    /// the messages to send.
     pub(super) fn complete(&mut self, completed: CompletedWrite) -> (Option<u64>, Vec<Message>) {
-        // Writes may complete out of order. This is the last one that is durable together with all before it.
+        // Writes may complete out of order. This is the last one that is durable together with all
+        // before it.
         let durable_write = self.log.finish_write(completed);
         assert!(durable_write >= self.durable_write, "invariant: a durable write stays durable");
         debug_assert!(
@@ -247,7 +247,8 @@ impl<D: Disk> LogWriter<D> {
 
     /// Closes the log. With `writes_commit`, first writes the hard state if the log lacks it.
     pub(super) async fn close(self, writes_commit: bool) -> Result<(), CloseError> {
-        // A full disk may refuse the hard state. That does no harm: a crash also leaves an older commit index.
+        // A full disk may refuse the hard state. That does no harm: a crash also leaves an older
+        // commit index.
         match self.unwritten_hard_state {
             Some(state) if writes_commit => {
                 self.log.close_with(Some(&entry::encode_hard_state(&state))).await
@@ -260,16 +261,16 @@ impl<D: Disk> LogWriter<D> {
 /// Writes in flight that delay messages which raft-rs wants to send at once.
 #[derive(Clone, Copy)]
 pub(super) struct Barriers {
-    /// The log write in flight that has the newest term or vote. Messages that depend on either wait for it.
+    /// The log write in flight that has the newest term or vote. Messages that depend on either
+    /// wait for it.
     pub(super) vote_write: Option<WriteNumber>,
-    /// The index of a committed membership change, and the log write in flight that records its commit. Messages from which a
-    /// peer would learn of the commit wait for that write.
+    /// The index of a committed membership change, and the log write in flight that records its
+    /// commit. Messages from which a peer would learn of the commit wait for that write.
     pub(super) membership_commit: Option<(Index, WriteNumber)>,
 }
 
 impl Barriers {
-    /// The log write that must be durable before `message` is sent: the later of one with a new term or vote, and one with the
-    /// commit of a membership change that the message would report. `None` if neither delays the message.
+    /// The write that must be durable before `message` is sent, if any.
     pub(super) fn awaited_write(self, message: &Message) -> Option<WriteNumber> {
         let vote_write = if is_forwarded_request(message) { None } else { self.vote_write };
         let membership_commit =
@@ -277,8 +278,9 @@ impl Barriers {
         vote_write.max(membership_commit.map(|(_, write)| write))
     }
 
-    /// If `message` is a heartbeat or its response, and waits only because it reports the commit of a membership change, returns
-    /// a copy with an older commit index that can be sent at once. Otherwise a slow disk would look like a lost member.
+    /// If `message` is a heartbeat or its response, and waits only because it reports the commit of
+    /// a membership change, returns a copy with an older commit index that can be sent at once.
+    /// Otherwise a slow disk would look like a lost member.
     pub(super) fn early_heartbeat(self, message: &Message) -> Option<Message> {
         use MessageType::{MsgHeartbeat, MsgHeartbeatResponse};
         let (change, _) = self.membership_commit?;
@@ -289,23 +291,23 @@ impl Barriers {
         Some(Message { commit: change.0 - 1, ..message.clone() })
     }
 
-    /// Whether a follower may send this raft message at once, without waiting for its log writes in flight.
+    /// Whether a follower may send this raft message at once, without waiting for its log writes in
+    /// flight.
     pub(super) fn may_send_now(self, message: &Message) -> bool {
-        // Forwarded requests (`MsgPropose`, `MsgReadIndex`) and heartbeat responses acknowledge no entries. `awaited_write` is
-        // any unfinished write of a term, vote or membership commit that the message depends on.
+        // These messages acknowledge no entries.
         let needs_no_entries = is_forwarded_request(message)
             || message.get_msg_type() == MessageType::MsgHeartbeatResponse;
         needs_no_entries && self.awaited_write(message).is_none()
     }
 }
 
-/// Whether `message` is a request that a follower forwards to its leader. It promises nothing about the sender's log or vote.
+/// Whether `message` is a request that a follower forwards to its leader. It promises nothing about
+/// the sender's log or vote.
 fn is_forwarded_request(message: &Message) -> bool {
     matches!(message.get_msg_type(), MessageType::MsgPropose | MessageType::MsgReadIndex)
 }
 
-/// Whether `message` would tell its receiver that the membership change at `index` is committed, before that commit is durable
-/// here.
+/// Whether `message` would tell its receiver that `index` is committed.
 fn reports_commit(message: &Message, index: Index) -> bool {
     use MessageType::{
         MsgAppend, MsgHeartbeat, MsgHeartbeatResponse, MsgReadIndexResp, MsgRequestPreVoteResponse,
@@ -317,10 +319,12 @@ fn reports_commit(message: &Message, index: Index) -> bool {
         | MsgHeartbeatResponse
         | MsgRequestPreVoteResponse
         | MsgRequestVoteResponse => message.commit,
-        // A read index response counts as reporting a commit index: the receiver's raft-rs treats its index as committed.
+        // A read index response counts as reporting a commit index: the receiver's raft-rs treats
+        // its index as committed.
         MsgReadIndexResp => message.index,
-        // Vote requests and append responses have a commit index too, but wait for all writes in flight anyway. A snapshot has
-        // only applied entries, and a membership change is applied after its commit is durable.
+        // Vote requests and append responses have a commit index too, but wait for all writes in
+        // flight anyway. A snapshot has only applied entries, and a membership change is applied
+        // after its commit is durable.
         _ => return false,
     };
     committed >= index.0

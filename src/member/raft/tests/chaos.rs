@@ -1,6 +1,6 @@
-//! Random faults in groups: lost, repeated and reordered messages, cut links, crashes, slow disks, leadership transfers and
-//! membership changes. In the end all members must be equal and have all acknowledged puts. No read may miss a put that was
-//! acknowledged before the read began.
+//! Random faults in groups: lost, repeated and reordered messages, cut links, crashes, slow disks,
+//! leadership transfers and membership changes. In the end all members must be equal and have all
+//! acknowledged puts. No read may miss a put that was acknowledged before the read began.
 
 use urd_base::ids::MemberId;
 use urd_base::random::SplitMix64;

@@ -29,8 +29,8 @@ fn remove(group: &mut Group, at: u64, id: u64) {
     group.change(at, &format!("remove {id}"), &command);
 }
 
-/// Two members. Member 1 has proposed the removal of member 2, which has become leader with that entry in its log. The
-/// acknowledgement that commits the removal is in flight.
+/// Two members. Member 1 has proposed the removal of member 2, which has become leader with that
+/// entry in its log. The acknowledgement that commits the removal is in flight.
 fn led_by_2_with_its_removal() -> Group {
     let mut group = led_by_1();
     make_2_lead_with_its_removal(&mut group);
@@ -83,7 +83,8 @@ fn a_leader_transfers_leadership_before_its_removal() {
     assert_eq!(group.acknowledged.len(), 1, "without an election");
 }
 
-/// raft-rs wins an election that needs no other vote at once, and panics unless all entries are durable.
+/// raft-rs wins an election that needs no other vote at once, and panics unless all entries are
+/// durable.
 #[test]
 fn the_last_member_leads_once_its_entries_are_durable() {
     for gets_timeout_now in [true, false] {
@@ -144,7 +145,8 @@ fn a_heartbeat_response_reports_a_removal_once_it_is_durable() {
     assert!(!group.driver(2).node().is_leaving() && group.driver(1).node().is_alone());
 }
 
-/// It steps down meanwhile. It can still vote and be elected when the other member is connected again.
+/// It steps down meanwhile. It can still vote and be elected when the other member is connected
+/// again.
 #[test]
 fn a_removed_leader_waits_for_an_isolated_member() {
     for is_first in [true, false] {
@@ -225,7 +227,8 @@ fn a_removed_leader_does_not_stop_when_only_a_learner_knows() {
     assert!(!group.driver(2).node().is_leaving() && group.driver(1).node().leads());
 }
 
-/// Three members, led by member 1, which proposes its own removal after a failed leadership transfer.
+/// Three members, led by member 1, which proposes its own removal after a failed leadership
+/// transfer.
 fn led_by_1_that_removes_itself() -> Group {
     let mut group = led_by_1_of(3);
     group.cuts.insert((1, 3));
@@ -267,8 +270,8 @@ fn a_removed_leader_transfers_leadership_when_it_is_stopped() {
     assert!(group.driver(2).node().leads());
 }
 
-/// The removed member stops when it learns of its removal. If the leader then forgot the commit, it would need that vote
-/// forever.
+/// The removed member stops when it learns of its removal. If the leader then forgot the commit, it
+/// would need that vote forever.
 #[test]
 fn a_removal_is_reported_once_it_is_durable() {
     let mut group = led_by_1();
@@ -317,8 +320,8 @@ fn a_read_index_response_waits_for_a_removal_to_be_durable() {
     assert!(group.output.contains(&format!("3: reads read at {removal}")), "{}", group.output);
 }
 
-/// raft-rs assumes that a leader's vote is durable. A sole voter leads before that, and after a crash could lead again in the
-/// same term.
+/// raft-rs assumes that a leader's vote is durable. A sole voter leads before that, and after a
+/// crash could lead again in the same term.
 #[test]
 fn a_sole_voter_sends_nothing_before_its_vote_is_durable() {
     let mut group = Group::new(1);
@@ -415,7 +418,7 @@ fn a_leader_with_a_slow_disk_hands_over_once() {
 /// Three members with full disks, led by member 1.
 fn full() -> Group {
     let mut group = led_by_1_of(3);
-    // From this version on, a leader's first entry has a mark.
+    // From this version on, a leader's first entry has a nonce.
     group.raise_version(1);
     group.settle();
     for id in 1..=3 {

@@ -1,5 +1,5 @@
-//! A group of drivers in one thread, with disks in memory. The test ticks them and delivers their messages, which it can also
-//! lose, delay and repeat.
+//! A group of drivers in one thread, with disks in memory. The test ticks them and delivers their
+//! messages, which it can also lose, delay and repeat.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
@@ -396,7 +396,8 @@ impl Group {
         self.network.extend(messages);
     }
 
-    /// Delivers at most `messages` messages from `from` to `to`, and the messages that they cause. 0 means any member.
+    /// Delivers at most `messages` messages from `from` to `to`, and the messages that they cause.
+    /// 0 means any member.
     pub(super) fn deliver(&mut self, from: u64, to: u64, mut messages: usize) {
         let matches = |message: &Message| {
             (from == 0 || message.from == from) && (to == 0 || message.to == to)
@@ -510,7 +511,8 @@ impl Group {
         text
     }
 
-    /// The running processes that are members according to the leader. All running ones if there is no leader.
+    /// The running processes that are members according to the leader. All running ones if there is
+    /// no leader.
     fn members_running(&mut self) -> Vec<u64> {
         let running: Vec<u64> = self.ids().into_iter().filter(|id| self.is_running(*id)).collect();
         let leader = running.iter().copied().find(|id| self.driver(*id).node().leads());

@@ -1,4 +1,5 @@
-//! Messages that no correct member sends. The driver ignores them or returns an error; raft-rs would panic.
+//! Messages that no correct member sends. The driver ignores them or returns an error; raft-rs
+//! would panic.
 
 use raft::eraftpb::{Entry, Message, MessageType};
 use urd_base::ids::MemberId;
@@ -179,7 +180,8 @@ fn a_sole_leader_ignores_a_request_to_campaign() {
     assert_eq!(group.acknowledged.len(), 1);
 }
 
-/// raft-rs keeps unsent messages of a former leadership. Only the snapshot's announcement would be sent.
+/// raft-rs keeps unsent messages of a former leadership. Only the snapshot's announcement would be
+/// sent.
 #[test]
 fn a_snapshot_of_a_former_leadership_is_not_sent() {
     let mut group = led_by_1_with_a_learner();

@@ -1,6 +1,8 @@
-//! Runs the scripts in `src/member/raft/scripts`. Each shows one behavior: commands after `>`, and below them what happens.
+//! Runs the scripts in `src/member/raft/scripts`. Each shows one behavior: commands after `>`, and
+//! below them what happens.
 //!
-//! The test compares the whole file. `URD_UPDATE_SCRIPTS=1` writes the new output instead, for review as a diff.
+//! The test compares the whole file. `URD_UPDATE_SCRIPTS=1` writes the new output instead, for
+//! review as a diff.
 //!
 //! ```text
 //! group N [ENTRIES]             a new cluster of members 1 to N, the first command; applied entries to keep in memory

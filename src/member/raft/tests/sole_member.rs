@@ -1,4 +1,5 @@
-//! A sole member with its disk in memory: when it acknowledges puts, and what it has after restarts and power cuts.
+//! A sole member with its disk in memory: when it acknowledges puts, and what it has after restarts
+//! and power cuts.
 
 mod observer;
 mod snapshots;
@@ -290,8 +291,8 @@ fn open_both(disk: &MemoryDisk, start: u64) -> Option<Result<TestDriver, Fatal>>
     Some(driver)
 }
 
-/// Proposes `puts` puts until the disk crashes, and writes a checkpoint after every tenth one. Returns the number of
-/// acknowledged keys.
+/// Proposes `puts` puts until the disk crashes, and writes a checkpoint after every tenth one.
+/// Returns the number of acknowledged keys.
 fn run_with_checkpoints(disk: &MemoryDisk, start: u64, from: u32, puts: u32) -> u32 {
     let Some(driver) = open_both(disk, start) else { return from };
     let mut driver = driver.unwrap();
@@ -478,13 +479,15 @@ fn an_offline_replay_gives_the_same_store_as_a_restart() {
     replay::replay_all(&entries, Index(hard_state.commit), MemberId(1), &mut store).unwrap();
     assert_eq!(store.view().hash_kv(Revision(0)).unwrap().unwrap(), hash);
     assert_eq!(store.applied().0, entries.last());
-    // The log's member is not the sole voter: another leader may have replaced the uncommitted entries.
+    // The log's member is not the sole voter: another leader may have replaced the uncommitted
+    // entries.
     let mut store = first_store();
     replay::replay_all(&entries, Index(hard_state.commit), MemberId(2), &mut store).unwrap();
     assert_eq!(store.applied().0, hard_state.commit);
 }
 
-/// Without the marker, a flipped bit in the last entry looks like a write that a power cut has torn.
+/// Without the marker, a flipped bit in the last entry looks like a write that a power cut has
+/// torn.
 #[test]
 fn an_idle_log_gets_a_sync_marker() {
     let disk = MemoryDisk::new(BLOCK);

@@ -1,6 +1,7 @@
 //! Power cuts during the installation of a snapshot, after which the log restarts.
 //!
-//! The next start must find the old store or the new one, and after the new one no entry of the old log.
+//! The next start must find the old store or the new one, and after the new one no entry of the old
+//! log.
 
 use std::cell::Cell;
 
@@ -102,7 +103,8 @@ impl Snapshot {
     }
 }
 
-/// Installs a snapshot as a member does it, and appends three entries. `done` counts the durable ones.
+/// Installs a snapshot as a member does it, and appends three entries. `done` counts the durable
+/// ones.
 async fn install(disk: MemoryDisk, snapshot: &Snapshot, done: &Cell<u64>) {
     let index = snapshot.index;
     let (mut log, _) = open_log(&disk, 2).await;
@@ -191,7 +193,8 @@ fn a_power_cut_leaves_the_old_store_or_the_new_one() {
     }
 }
 
-/// The log contains the durable entries of the new history and no others, also after further writes.
+/// The log contains the durable entries of the new history and no others, also after further
+/// writes.
 fn expect_new(
     disk: &MemoryDisk,
     mut driver: TestDriver,
