@@ -1,8 +1,9 @@
-//! Compiles `proto/*.proto` to prost messages and stores their descriptors. protox compiles them, so that a build does not
-//! need `protoc`.
+//! Compiles `proto/*.proto` to prost messages and stores their descriptors. protox compiles them,
+//! so that a build does not need `protoc`.
 //!
-//! `pbjson` adds protobuf's JSON mapping in the form of etcd's JSON gateway: names as in the `.proto` files, and default
-//! values left out. The script also writes the tables of `src/schema.rs`.
+//! `pbjson` adds protobuf's JSON mapping in the form of etcd's JSON gateway: names as in the
+//! `.proto` files, and default values left out. The script also writes the tables of
+//! `src/schema.rs`.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -30,7 +31,8 @@ const SOURCES: [&str; 10] = [
 /// Packages whose messages get a JSON form.
 const IN_JSON: [&str; 5] = [".etcdserverpb", ".mvccpb", ".authpb", ".v3lockpb", ".v3electionpb"];
 
-/// Messages with passwords, password hashes or tokens. `src/secrets.rs` gives them a `Debug` that omits those fields.
+/// Messages with passwords, password hashes or tokens. `src/secrets.rs` gives them a `Debug` that
+/// omits those fields.
 const SECRET: [&str; 5] = [
     ".etcdserverpb.AuthenticateRequest",
     ".etcdserverpb.AuthenticateResponse",
@@ -46,7 +48,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut descriptors = protox::compile(SOURCES, ["proto"])?;
     prost_build::Config::new().bytes(["."]).skip_debug(SECRET).compile_fds(descriptors.clone())?;
 
-    // Drop source positions and comments from the stored descriptors: only the protobuf compiler's diagnostics need them.
+    // Drop source positions and comments from the stored descriptors: only the protobuf compiler's
+    // diagnostics need them.
     for file in &mut descriptors.file {
         file.source_code_info = None;
     }
@@ -57,7 +60,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         .preserve_proto_field_names()
         .ignore_unknown_fields()
         .build(&IN_JSON)?;
-    // Both generators would call etcd's fields `peerURLs` and `clientURLs` `peer_ur_ls` and `client_ur_ls`.
+    // Both generators would call etcd's fields `peerURLs` and `clientURLs` `peer_ur_ls` and
+    // `client_ur_ls`.
     for file in ["etcdserverpb.rs", "etcdserverpb.serde.rs"] {
         let path = out_dir.join(file);
         fs::write(&path, fs::read_to_string(&path)?.replace("_ur_ls", "_urls"))?;
@@ -66,7 +70,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The Rust code of the tables of `src/schema.rs`: all files, and the methods and messages that have a JSON form.
+/// The Rust code of the tables of `src/schema.rs`: all files, and the methods and messages that
+/// have a JSON form.
 fn schema_code(pool: &DescriptorPool) -> String {
     let is_in_json = |package: &str| IN_JSON.contains(&format!(".{package}").as_str());
     let files: String = pool.files().map(|file| file_code(&file)).collect();
@@ -81,7 +86,6 @@ fn schema_code(pool: &DescriptorPool) -> String {
     )
 }
 
-/// The Rust code of a file's item in the table `FILES`.
 fn file_code(file: &FileDescriptor) -> String {
     let pool = file.parent_pool();
     let mut services = Vec::new();
@@ -120,7 +124,6 @@ fn all_imports(file: &FileDescriptor) -> BTreeSet<String> {
     names
 }
 
-/// The Rust code of a method's item in the table `METHODS`.
 fn method_code(method: &MethodDescriptor) -> String {
     format!(
         "MethodType {{ path: \"/{}/{}\", request: &{}, response: &{} }},\n",
@@ -131,7 +134,6 @@ fn method_code(method: &MethodDescriptor) -> String {
     )
 }
 
-/// The Rust code of a static that describes `message`.
 fn message_code(message: &MessageDescriptor) -> String {
     assert!(message.oneofs().len() <= 1, "the gateway knows only one `oneof` in a message");
     let fields: String = message.fields().map(|field| field_code(&field)).collect();
@@ -141,7 +143,6 @@ fn message_code(message: &MessageDescriptor) -> String {
     )
 }
 
-/// The Rust code of a field's item in `MessageType::fields`.
 fn field_code(field: &FieldDescriptor) -> String {
     let kind = match field.kind() {
         Kind::Bool => "Bool",
@@ -167,7 +168,6 @@ fn field_code(field: &FieldDescriptor) -> String {
     )
 }
 
-/// The name of the static that describes `message` in the generated code.
 fn static_name(message: &MessageDescriptor) -> String {
     message.full_name().replace('.', "_")
 }

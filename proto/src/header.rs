@@ -2,7 +2,8 @@
 
 use crate::etcdserverpb::ResponseHeader;
 
-/// Any unary response of etcd's API, reduced to its field `header`. Decoding skips the other fields.
+/// Any unary response of etcd's API, reduced to its field `header`. Decoding skips the other
+/// fields.
 ///
 /// The header need not come first: Urd encodes a range's key-values before it.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -11,7 +11,8 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
             return end.into();
         }
     }
-    // The prefix is empty or all 0xff, so the range has no upper bound, which etcd writes as a zero byte.
+    // The prefix is empty or all 0xff, so the range has no upper bound, which etcd writes as a zero
+    // byte.
     Bytes::from_static(&[0])
 }
 

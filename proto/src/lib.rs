@@ -1,8 +1,9 @@
-//! The formats on the wire: the messages of etcd 3.7's client API, and HTTP/2's frames and header blocks ([`http2`]).
+//! The formats on the wire: the messages of etcd 3.7's client API, and HTTP/2's frames and header
+//! blocks ([`http2`]).
 //!
-//! The messages are compiled from this crate's `.proto` files. Names, numbers and types are etcd's; a test in `tools/`
-//! compares them with the descriptors that a client ships. `bytes` fields are [`bytes::Bytes`]: decoding from a `Bytes`
-//! shares its memory, so that a value is not copied.
+//! The messages are compiled from this crate's `.proto` files. Names, numbers and types are etcd's;
+//! a test in `tools/` compares them with the descriptors that a client ships. `bytes` fields are
+//! [`bytes::Bytes`]: decoding from a `Bytes` shares its memory, so that a value is not copied.
 //!
 //! etcd's messages implement [`serde`]'s traits with the JSON forms of etcd's gateway.
 //!
@@ -68,8 +69,10 @@ package! {
     grpc_reflection_v1, "grpc.reflection.v1"
 }
 
-/// This crate's `.proto` files as an encoded `google.protobuf.FileDescriptorSet`, without source positions.
+/// This crate's `.proto` files as an encoded `google.protobuf.FileDescriptorSet`, without source
+/// positions.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// The name for `grpc.health.v1.Health.Check` that is `NOT_SERVING` while a member sends its clients to the others.
+/// The name for `grpc.health.v1.Health.Check` that is `NOT_SERVING` while a member sends its
+/// clients to the others.
 pub const NEW_CLIENTS_SERVICE: &str = "urd.NewClients";

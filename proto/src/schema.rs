@@ -1,4 +1,5 @@
-//! Tables that describe the `.proto` files, for gRPC's reflection and the JSON gateway. `build.rs` writes them.
+//! Tables that describe the `.proto` files, for gRPC's reflection and the JSON gateway. `build.rs`
+//! writes them.
 
 /// A `.proto` file. All names but its own are full names, such as `etcdserverpb.KV.Put`.
 pub struct ProtoFile {

@@ -1,4 +1,4 @@
-//! `Debug` of messages with passwords, hashes of passwords, or tokens, without these fields.
+//! `Debug` implementations that omit passwords, password hashes and tokens.
 
 use std::fmt::{Debug, Formatter, Result};
 
@@ -8,21 +8,18 @@ use crate::etcdserverpb::{
 };
 
 impl Debug for AuthenticateRequest {
-    /// Leaves out the password.
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         f.debug_struct("AuthenticateRequest").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
 impl Debug for AuthenticateResponse {
-    /// Leaves out the token.
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         f.debug_struct("AuthenticateResponse").field("header", &self.header).finish_non_exhaustive()
     }
 }
 
 impl Debug for AuthUserAddRequest {
-    /// Leaves out the password and its hash.
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         f.debug_struct("AuthUserAddRequest")
             .field("name", &self.name)
@@ -32,7 +29,6 @@ impl Debug for AuthUserAddRequest {
 }
 
 impl Debug for AuthUserChangePasswordRequest {
-    /// Leaves out the password and its hash.
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         f.debug_struct("AuthUserChangePasswordRequest")
             .field("name", &self.name)
@@ -41,7 +37,6 @@ impl Debug for AuthUserChangePasswordRequest {
 }
 
 impl Debug for User {
-    /// Leaves out the hash of the password.
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         f.debug_struct("User")
             .field("name", &self.name)

@@ -1,8 +1,10 @@
-//! Transactions on the wire: counts their operations without decoding them, and decodes those that nest deeply.
+//! Transactions on the wire: counts their operations without decoding them, and decodes those that
+//! nest deeply.
 //!
-//! An operation takes as few as two bytes on the wire, and more than a hundred once it is decoded. So a server takes the
-//! [`Census`] of a request first. prost decodes 100 levels of messages, and each level of transactions takes two. etcd accepts
-//! 128 levels by default, so [`decode`] must be used instead of [`Message::decode`].
+//! An operation takes as few as two bytes on the wire, and more than a hundred once it is decoded.
+//! So a server takes the [`Census`] of a request first. prost decodes 100 levels of messages, and
+//! each level of transactions takes two. etcd accepts 128 levels by default, so [`decode`] must be
+//! used instead of [`Message::decode`].
 
 use bytes::Bytes;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
@@ -12,12 +14,13 @@ use crate::etcdserverpb::request_op::Request;
 use crate::etcdserverpb::response_op::Response;
 use crate::etcdserverpb::{RequestOp, ResponseOp, TxnRequest, TxnResponse};
 
-/// The most levels of transactions inside a transaction. Code for decoded transactions is recursive, so this bounds its stack.
+/// The most levels of transactions inside a transaction. Code for decoded transactions is
+/// recursive, so this bounds its stack.
 pub const DEPTH_MAX: usize = 512;
-/// The nesting depth at which a transaction exceeds prost's recursion limit, so that only [`decode`] accepts it.
+/// The nesting depth at which a transaction exceeds prost's recursion limit, so that only
+/// [`decode`] accepts it.
 pub const PROST_REJECTED_DEPTH: usize = 50;
 
-/// The nesting depth of a transaction that is not inside another one.
 const OUTERMOST_DEPTH: usize = 0;
 /// Field number of `RequestOp.request_txn` and `ResponseOp.response_txn`.
 const NESTED_TXN_FIELD: u32 = 4;
@@ -29,11 +32,13 @@ const RESPONSES_FIELD: u32 = 3;
 /// A message that can be nested in itself: `TxnRequest` or `TxnResponse`.
 pub trait Nesting: Message + Default {
     type Op: Message + Default;
-    /// The protobuf field numbers of the message's lists of operations, such as `success` and `failure`.
+    /// The protobuf field numbers of the message's lists of operations, such as `success` and
+    /// `failure`.
     const OPS_FIELDS: &[u32];
     /// The list of operations with this field number, which is one of `OPS_FIELDS`.
     fn ops(&mut self, field: u32) -> &mut Vec<Self::Op>;
-    /// Empties `op`, and returns its nested transaction, or else an empty one.
+    /// Empties `op` and returns its nested transaction, or an empty one. Any other operation is
+    /// dropped, because the last field of a protobuf `oneof` wins.
     fn take_nested(op: &mut Self::Op) -> Self;
     fn into_op(self) -> Self::Op;
 }
@@ -46,8 +51,6 @@ impl Nesting for TxnRequest {
         if field == SUCCESS_FIELD { &mut self.success } else { &mut self.failure }
     }
 
-    /// Empties `op`, and returns its nested transaction, or else an empty one. Any other operation is dropped: the decoder has
-    /// met a transaction in the same protobuf `oneof`, where the last field wins.
     fn take_nested(op: &mut RequestOp) -> Self {
         match op.request.take() {
             Some(Request::RequestTxn(txn)) => txn,
@@ -64,13 +67,10 @@ impl Nesting for TxnResponse {
     type Op = ResponseOp;
     const OPS_FIELDS: &[u32] = &[RESPONSES_FIELD];
 
-    /// A response has only one list of operations, so the protobuf field number is not needed.
     fn ops(&mut self, _field: u32) -> &mut Vec<ResponseOp> {
         &mut self.responses
     }
 
-    /// Empties `op`, and returns its nested transaction's response, or else an empty one. Any other response is dropped: the
-    /// decoder has met a transaction's in the same protobuf `oneof`, where the last field wins.
     fn take_nested(op: &mut ResponseOp) -> Self {
         match op.response.take() {
             Some(Response::ResponseTxn(txn)) => txn,
@@ -106,7 +106,8 @@ pub fn delimited_fields(
     })
 }
 
-/// Consumes the first protobuf field. Returns its number, and its content if it is length-delimited. `None` if malformed.
+/// Consumes the first protobuf field. Returns its number, and its content if it is
+/// length-delimited. `None` if malformed.
 fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, Option<&'a [u8]>)> {
     let (field, wire_type) = decode_key(message).ok()?;
     if wire_type != WireType::LengthDelimited {
@@ -124,28 +125,26 @@ pub struct Census {
     pub items: usize,
     /// Levels of nested transactions. Those after level [`DEPTH_MAX`] + 1 are not read.
     pub depth: usize,
-    /// The lowest `--max-txn-ops` that allows the transaction: the length of its longest list of compares or operations, plus the
-    /// highest `ops` of the transactions nested in it.
+    /// The lowest `--max-txn-ops` that allows the transaction: the length of its longest list of
+    /// compares or operations, plus the highest `ops` of the transactions nested in it.
     pub ops: usize,
 }
 
 impl Census {
-    /// Counts the operations and nesting levels of an encoded `TxnRequest`. `None` if it is malformed: decoding it could still
-    /// allocate much memory before failing.
+    /// Counts the operations and nesting levels of an encoded `TxnRequest`. `None` if it is
+    /// malformed: decoding it could still allocate much memory before failing.
     pub fn of_request(message: &[u8]) -> Option<Self> {
         Self::of::<TxnRequest>(message, OUTERMOST_DEPTH)
     }
 
-    /// Counts the compares, operations and nesting levels of an encoded transaction at level `depth`, without decoding it. `None`
-    /// if it is malformed. `items` counts all compares and operations. `ops` is the lowest `--max-txn-ops` that allows the
-    /// transaction: the length of its longest list, plus the highest `ops` of its nested transactions.
     fn of<M: Nesting>(message: &[u8], depth: usize) -> Option<Self> {
         let mut census = Self { depth, ..Self::default() };
         // Stop the recursion. Callers see from the depth that the transaction nests too deeply.
         if depth > DEPTH_MAX {
             return Some(census);
         }
-        // The length of each list, by its protobuf field number: 1 to 3 are a request's `compare`, `success` and `failure`.
+        // The length of each list, by its protobuf field number: 1 to 3 are a request's `compare`,
+        // `success` and `failure`.
         let mut list_lengths = [0; 4];
         for field in delimited_fields(message) {
             let (field, op) = field.ok()?;
@@ -175,8 +174,8 @@ impl Census {
 pub fn decode<M: Nesting>(message: &Bytes) -> Result<M, DecodeError> {
     M::decode(message.clone()).or_else(|error| {
         let mut txn = M::default();
-        // prost's recursion limit rejects `PROST_REJECTED_DEPTH` or more levels. Only such a message is decoded again, without
-        // that limit.
+        // prost's recursion limit rejects `PROST_REJECTED_DEPTH` or more levels. Only such a
+        // message is decoded again, without that limit.
         let census = Census::of::<M>(message, OUTERMOST_DEPTH);
         let is_deep =
             census.is_some_and(|census| (PROST_REJECTED_DEPTH..=DEPTH_MAX).contains(&census.depth));
@@ -185,7 +184,8 @@ pub fn decode<M: Nesting>(message: &Bytes) -> Result<M, DecodeError> {
     })
 }
 
-/// Decodes `message` into `txn` as prost does, but resets prost's recursion limit for each operation. `None` if malformed.
+/// Decodes `message` into `txn` as prost does, but resets prost's recursion limit for each
+/// operation. `None` if malformed.
 fn merge_txn<M: Nesting>(txn: &mut M, mut message: Bytes) -> Option<()> {
     while !message.is_empty() {
         let (field, wire_type) = decode_key(&mut message).ok()?;
@@ -199,7 +199,6 @@ fn merge_txn<M: Nesting>(txn: &mut M, mut message: Bytes) -> Option<()> {
     Some(())
 }
 
-/// Decodes one operation of a transaction. A nested transaction goes through `merge_txn`, which avoids prost's recursion limit.
 fn decode_op<M: Nesting>(mut message: Bytes) -> Option<M::Op> {
     let mut op = M::Op::default();
     while !message.is_empty() {
@@ -216,7 +215,8 @@ fn decode_op<M: Nesting>(mut message: Bytes) -> Option<M::Op> {
     Some(op)
 }
 
-/// Consumes the length and content of a protobuf field whose tag was read. `None` if it is not length-delimited, or truncated.
+/// Consumes the length and content of a protobuf field whose tag was read. `None` if it is not
+/// length-delimited, or truncated.
 fn split_content(wire_type: WireType, message: &mut Bytes) -> Option<Bytes> {
     let length = usize::try_from(decode_varint(message).ok()?).ok()?;
     if wire_type != WireType::LengthDelimited || length > message.len() {

@@ -14,7 +14,8 @@ pub fn is_invoked_as(name: &str) -> bool {
     Path::new(&program).file_name().is_some_and(|called| called == name)
 }
 
-/// Makes every command accept `--flag=false`, values that begin with a dash, and repeated flags, of which the last counts.
+/// Makes every command accept `--flag=false`, values that begin with a dash, and repeated flags, of
+/// which the last counts.
 #[must_use]
 pub fn accept_go_flags(command: Command) -> Command {
     let command = command.args_override_self(true).mut_args(|arg| {
@@ -37,8 +38,9 @@ pub fn accept_go_flags(command: Command) -> Command {
     command.mut_subcommands(accept_go_flags)
 }
 
-/// Moves the names of commands before all flags: etcd's parser, cobra, accepts the flags of a command before its name, and clap
-/// does not. `line` begins with the program. A line with an unknown or incomplete command stays as it is.
+/// Moves the names of commands before all flags: etcd's parser, cobra, accepts the flags of a
+/// command before its name, and clap does not. `line` begins with the program. A line with an
+/// unknown or incomplete command stays as it is.
 #[must_use]
 pub fn commands_first(program: &Command, line: Vec<OsString>) -> Vec<OsString> {
     let mut words = line.iter();
@@ -63,7 +65,8 @@ pub fn commands_first(program: &Command, line: Vec<OsString>) -> Vec<OsString> {
     program_and_commands.into_iter().chain(flags).chain(words).cloned().collect()
 }
 
-/// The subcommand called `name`, or else the only one that begins with `name`. `None` if there is none, or several.
+/// The subcommand called `name`, or else the only one that begins with `name`. `None` if there is
+/// none, or several.
 fn find_by_prefix<'a>(command: &'a Command, name: &str) -> Option<&'a Command> {
     if let Some(exact) = command.find_subcommand(name) {
         return Some(exact);

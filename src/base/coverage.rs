@@ -1,10 +1,12 @@
 //! Coverage marks: a closed list of rare paths, each of which counts how often its thread takes it.
 //!
-//! The simulator sums the counts, and a long run fails if it misses a path. So a change that makes a path unreachable for the
-//! seeds is noticed. The product never reads a count, so a mark changes no behaviour. It costs an addition to a thread-local.
+//! The simulator sums the counts, and a long run fails if it misses a path. So a change that makes
+//! a path unreachable for the seeds is noticed. The product never reads a count, so a mark changes
+//! no behaviour. It costs an addition to a thread-local.
 //!
-//! To mark a path, list it under its crate, and call [`RarePath::mark_test_coverage`] there. The test `tidy` checks that both
-//! agree. List only paths that 1,000 seeds are all but certain to reach.
+//! To mark a path, list it under its crate, and call [`RarePath::mark_test_coverage`] there. The
+//! test `tidy` checks that both agree. List only paths that 1,000 seeds are all but certain to
+//! reach.
 
 use std::cell::Cell;
 
@@ -19,7 +21,6 @@ macro_rules! rare_paths {
         impl RarePath {
             pub const ALL: &[Self] = &[$($(Self::$name,)*)*];
 
-            /// A sentence that describes this path.
             pub fn sentence(self) -> &'static str {
                 match self {
                     $($(Self::$name => $sentence,)*)*
@@ -116,7 +117,6 @@ impl RarePath {
         COUNTS.with(|counts| counts[self as usize].update(|count| count.wrapping_add(1)));
     }
 
-    /// Counts that this thread takes this rare path, if `is_taken`. The simulator uses the counts to check its coverage.
     #[inline]
     pub fn mark_test_coverage_if(self, is_taken: bool) {
         if is_taken {

@@ -23,7 +23,8 @@ pub enum ClientCredentials {
         user: String,
         password: Secret,
     },
-    /// The file has only the password; a line feed at its end is ignored. `urd_client::Client` reads it when it starts.
+    /// The file has only the password; a line feed at its end is ignored. `urd_client::Client`
+    /// reads it when it starts.
     PasswordFile {
         user: String,
         path: PathBuf,
@@ -31,7 +32,6 @@ pub enum ClientCredentials {
 }
 
 impl Secret {
-    /// The password or token in plain text, to send to a server.
     pub fn reveal(&self) -> &str {
         &self.0
     }
@@ -62,7 +62,8 @@ impl fmt::Debug for Secret {
 }
 
 impl ClientCredentials {
-    /// The credentials of `user`, which may be `NAME:PASSWORD` unless `password` is given. Prompts if there is no password.
+    /// The credentials of `user`, which may be `NAME:PASSWORD` unless `password` is given. Prompts
+    /// if there is no password.
     pub fn of_user<E>(
         user: &Secret,
         password: &Secret,

@@ -9,13 +9,11 @@ pub struct Histogram<const N: usize> {
     /// The upper bounds of the buckets, ascending.
     pub bounds: &'static [Duration; N],
     buckets: [AtomicU64; N],
-    /// Number of durations above the last bound.
     count_above_bounds: AtomicU64,
     total_nanoseconds: AtomicU64,
 }
 
 impl<const N: usize> Histogram<N> {
-    /// Creates an empty histogram. `bounds` are the upper bounds of its buckets, ascending.
     pub const fn new(bounds: &'static [Duration; N]) -> Self {
         Self {
             bounds,
@@ -36,16 +34,17 @@ impl<const N: usize> Histogram<N> {
             .fetch_add(saturating_nanoseconds(duration).saturating_mul(count), Relaxed);
     }
 
-    /// Counts an event without the cost of atomic additions. Counts are lost if another thread writes to this histogram.
+    /// Counts an event without the cost of atomic additions. Counts are lost if another thread
+    /// writes to this histogram.
     pub fn observe_as_only_writer(&self, duration: Duration) {
         let add = |sum: &AtomicU64, more| sum.store(sum.load(Relaxed).wrapping_add(more), Relaxed);
         add(self.bucket(duration), 1);
         add(&self.total_nanoseconds, saturating_nanoseconds(duration));
     }
 
-    /// The counter of the first bucket whose upper bound is at least `duration`, or the one for durations above all bounds.
     fn bucket(&self, duration: Duration) -> &AtomicU64 {
-        // Search linearly: most durations belong to the first buckets, so a binary search would be slower.
+        // Search linearly: most durations belong to the first buckets, so a binary search would be
+        // slower.
         let index = self.bounds.iter().position(|bound| duration <= *bound);
         index.map_or(&self.count_above_bounds, |index| &self.buckets[index])
     }
@@ -71,7 +70,6 @@ impl<const N: usize> Histogram<N> {
         self.buckets.each_ref().map(|bucket| bucket.load(Relaxed))
     }
 
-    /// The sum of all durations.
     pub fn total(&self) -> Duration {
         Duration::from_nanos(self.total_nanoseconds.load(Relaxed))
     }
@@ -89,17 +87,16 @@ impl<const N: usize> Clone for Histogram<N> {
     }
 }
 
-/// Metrics of an operation, such as sending a snapshot: durations of successes, and counts of failed and running attempts.
+/// Metrics of an operation, such as sending a snapshot: durations of successes, and counts of
+/// failed and running attempts.
 #[derive(Clone, Debug)]
 pub struct Attempts<const N: usize> {
-    /// Durations of the successful attempts at an operation, such as sending a snapshot.
     pub succeeded: Histogram<N>,
     pub failed: u64,
     pub under_way: u64,
 }
 
 impl<const N: usize> Attempts<N> {
-    /// Creates empty metrics. `bounds` are the ascending bucket bounds for the durations of successful attempts.
     pub fn new(bounds: &'static [Duration; N]) -> Self {
         Self { succeeded: Histogram::new(bounds), failed: 0, under_way: 0 }
     }
@@ -108,7 +105,7 @@ impl<const N: usize> Attempts<N> {
         self.under_way += 1;
     }
 
-    /// Counts the end of an attempt that `begin` has counted, such as sending a snapshot. `None` means that it failed.
+    /// Ends an attempt that `begin` counted.
     pub fn end(&mut self, duration_if_succeeded: Option<Duration>) {
         self.under_way -= 1;
         match duration_if_succeeded {

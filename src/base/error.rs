@@ -1,17 +1,20 @@
-//! Errors of requests, grouped by what the caller must do.
+//! Request errors, grouped by what the caller should do.
 //!
-//! | kind | meaning | what to do |
-//! |---|---|---|
-//! | [`Rejected`] | the request is invalid, or does not fit the store; every member decides alike | correct the request |
-//! | [`Unavailable`] | this member cannot serve the request now | retry, perhaps at another member; a write only if it [was not applied](Unavailable::leaves_outcome_open) |
-//! | corrupt | damaged log or store (`urd_wal`'s errors have file, offset, expected and actual value) | the member stops |
-//! | bug | a broken invariant | the process panics and ends |
+//! - [`Rejected`]: the request is invalid or conflicts with the store's state, and every member
+//!   would decide the same. Correct the request.
+//! - [`Unavailable`]: this member cannot serve the request now. Retry, perhaps at another member,
+//!   but retry a write only if it [was not applied](Unavailable::leaves_outcome_open).
 //!
-//! `rpc::status` maps these errors to the texts and gRPC codes of etcd.
+//! Two kinds of failure are not request errors. A damaged log or store stops the member
+//! (`urd_wal`'s errors give the file, the offset, and the expected and actual values), and a broken
+//! invariant panics.
+//!
+//! `rpc::status` maps these errors to etcd's texts and gRPC codes.
 
 use thiserror::Error;
 
-/// Deterministic errors. They are results of applied requests, so they are the same on every member.
+/// Deterministic errors. They are results of applied requests, so they are the same on every
+/// member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Rejected {
     #[error("key is not provided")]
@@ -28,7 +31,6 @@ pub enum Rejected {
     /// The lease was never granted, was revoked or has expired.
     #[error("requested lease not found")]
     LeaseNotFound,
-    /// A grant with the id of an existing lease.
     #[error("lease already exists")]
     LeaseExists,
     /// A grant with a TTL above `limits::LEASE_TTL_MAX`.
@@ -58,10 +60,8 @@ pub enum Rejected {
     /// The CORRUPT alarm is raised: members have different data.
     #[error("corrupt cluster")]
     Corrupt,
-    /// A member to add with the id of an existing member.
     #[error("member ID already exist")]
     MemberExists,
-    /// A member to add or update has a peer URL that another member uses.
     #[error("Peer URLs already exists")]
     PeerUrlExists,
     #[error("given member URLs are invalid")]
@@ -69,7 +69,6 @@ pub enum Rejected {
     /// The member does not exist, or was removed.
     #[error("member not found")]
     MemberNotFound,
-    /// A member to promote that is a voter already.
     #[error("can only promote a learner member")]
     MemberNotLearner,
     /// A request to remove the only voter.
@@ -78,10 +77,8 @@ pub enum Rejected {
     /// More learners than `--max-learners`.
     #[error("too many learner members in cluster")]
     TooManyLearners,
-    /// The requested revision was compacted.
     #[error("required revision has been compacted")]
     Compacted,
-    /// The requested revision is higher than the current one.
     #[error("required revision is a future revision")]
     FutureRevision,
     /// A request to enable a downgrade while another one is enabled.
@@ -93,7 +90,6 @@ pub enum Rejected {
     /// A request to enable authentication while the user `root` does not have the role `root`.
     #[error("root user does not have root role")]
     RootRoleNotFound,
-    /// A user to add with the name of an existing one.
     #[error("user name already exists")]
     UserExists,
     /// A user without a name, or a request without a user while authentication is enabled.
@@ -101,14 +97,12 @@ pub enum Rejected {
     UserNameEmpty,
     #[error("user name not found")]
     UserNotFound,
-    /// A role to add with the name of an existing one.
     #[error("role name already exists")]
     RoleExists,
     #[error("role name not found")]
     RoleNotFound,
     #[error("role name is empty")]
     RoleNameEmpty,
-    /// A login with a wrong name or password.
     #[error("authentication failed, invalid user ID or password")]
     AuthFailed,
     /// A login of a user that has no password, or a hashed password that is not base64.
@@ -117,13 +111,10 @@ pub enum Rejected {
     /// A `RoleGrantPermission` request whose `perm` field is missing.
     #[error("permission not given")]
     PermissionNotGiven,
-    /// The user's roles do not allow the request.
     #[error("permission denied")]
     PermissionDenied,
-    /// A role to revoke that the user does not have.
     #[error("role is not granted to the user")]
     RoleNotGranted,
-    /// A permission to revoke that the role does not have.
     #[error("permission is not granted to the role")]
     PermissionNotGranted,
     /// A login while authentication is disabled.
@@ -132,7 +123,8 @@ pub enum Rejected {
     /// A token that is unknown or expired, or has an invalid signature.
     #[error("invalid auth token")]
     InvalidAuthToken,
-    /// A permission for an empty range, or a change that would remove `root`'s permissions while authentication is enabled.
+    /// A permission for an empty range, or a change that would remove `root`'s permissions while
+    /// authentication is enabled.
     #[error("invalid auth management")]
     InvalidAuthManagement,
     /// Users or roles have changed since the caller's credentials were verified.
@@ -141,7 +133,6 @@ pub enum Rejected {
     /// A client's write while this cluster copies another cluster's data in a migration.
     #[error("the cluster is being migrated and takes no writes of its own")]
     Migrating,
-    /// A step of a migration while there is no migration.
     #[error("no migration is under way")]
     NotMigrating,
     /// A migration to a cluster that already has keys, leases or users.
@@ -163,14 +154,15 @@ pub enum Rejected {
 pub enum Unavailable {
     #[error("no leader")]
     NoLeader,
-    /// The leader changed during a read, a keep-alive or a request for a remaining TTL. Never used for writes: clients
-    /// conclude from it that the request was not applied.
+    /// The leader changed during a read, a keep-alive or a request for a remaining TTL. Never used
+    /// for writes: clients conclude from it that the request was not applied.
     #[error("leader changed")]
     LeaderChanged,
     /// The request has timed out. A write may have been applied, or may still be applied.
     #[error("request timed out")]
     TimedOut,
-    /// The leader that received the proposal no longer leads. The write may have been applied, or may still be applied.
+    /// The leader that received the proposal no longer leads. The write may have been applied, or
+    /// may still be applied.
     #[error("request timed out, possibly due to previous leader failure")]
     LeaderFailed,
     #[error("request timed out, leader transfer took too long")]
@@ -189,13 +181,10 @@ pub enum Unavailable {
     /// A membership change while not all members are connected.
     #[error("unhealthy cluster")]
     Unhealthy,
-    /// A request to promote a learner that has not caught up with the leader's log.
     #[error("can only promote a learner member which is in sync with leader")]
     LearnerNotReady,
-    /// This member is a learner, and learners do not serve this request.
     #[error("rpc not supported for learner")]
     Learner,
-    /// The member is stopping.
     #[error("server stopped")]
     Stopped,
     /// The cluster is copying an etcd and does not have all of its data yet.
@@ -204,8 +193,8 @@ pub enum Unavailable {
 }
 
 impl Unavailable {
-    /// Whether a write with this error may have been applied, or may still be applied. With any other error it was not and
-    /// will not be.
+    /// Whether a write with this error may have been applied, or may still be applied. With any
+    /// other error it was not and will not be.
     pub fn leaves_outcome_open(self) -> bool {
         matches!(self, Self::TimedOut | Self::LeaderFailed | Self::TransferTimedOut)
     }

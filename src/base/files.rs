@@ -1,11 +1,11 @@
-//! Blocking steps on files and directories.
+//! Blocking operations on files and directories.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// The result of an operation on a path. `None` instead of an error if the path does not exist.
+/// Turns a `NotFound` error into `None`.
 pub fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -17,7 +17,8 @@ pub fn remove_if_present(file: &Path) -> io::Result<()> {
     if_present(fs::remove_file(file)).map(drop)
 }
 
-/// The directory that has `path`. For a bare name it is `.`, because the empty path cannot be opened.
+/// The directory that has `path`. For a bare name it is `.`, because the empty path cannot be
+/// opened.
 pub fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."))
 }
@@ -37,13 +38,13 @@ pub fn sync_path(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Writes `bytes` to `file`, and makes them durable.
 pub fn write_and_sync(mut file: File, bytes: &[u8]) -> io::Result<()> {
     file.write_all(bytes)?;
     file.sync_all()
 }
 
-/// Replaces a file atomically: writes and syncs `NAME.new`, and renames it to `NAME`. The caller syncs the directory.
+/// Replaces a file atomically: writes and syncs `NAME.new`, and renames it to `NAME`. The caller
+/// syncs the directory.
 pub fn write_and_rename(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let temporary = directory.join(format!("{name}.new"));
     write_and_sync(File::create(&temporary)?, bytes)?;

@@ -70,7 +70,6 @@ pub fn quote(bytes: &[u8]) -> String {
     text
 }
 
-/// Appends one character as Go's `%q` writes it: unchanged if it is printable, and otherwise escaped.
 fn quote_character(character: char, text: &mut String) {
     match character {
         '"' => text.push_str("\\\""),
@@ -90,14 +89,15 @@ fn quote_character(character: char, text: &mut String) {
     }
 }
 
-/// Whether `character` needs no escape: Rust's `escape_debug` leaves it unchanged.
 fn is_printable(character: char) -> bool {
-    // Prepend a letter, because `escape_debug` treats a combining mark as unprintable at the start of a string.
+    // Prepend a letter, because `escape_debug` treats a combining mark as unprintable at the start
+    // of a string.
     let with_letter = format!("x{character}");
     with_letter.escape_debug().count() == with_letter.chars().count()
 }
 
-/// Appends a character of a JSON string. Like Go's encoder it also escapes what has a meaning in HTML or JavaScript.
+/// Appends a character of a JSON string. Like Go's encoder it also escapes what has a meaning in
+/// HTML or JavaScript.
 pub fn push_json(text: &mut String, character: char) {
     match character {
         '"' => text.push_str("\\\""),

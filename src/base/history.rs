@@ -1,15 +1,16 @@
-//! Which data a cluster has: their origin, their timeline, and the disks of the members.
+//! Identifies a cluster's data by origin and timeline, and its members' data directories.
 //!
-//! The ids of etcd's API follow from flags, and indexes, terms and revisions are counted. So two different sets of data can agree
-//! in all of them. The numbers here are random, and are recorded:
+//! The ids of etcd's API are derived from flags, and indexes, terms and revisions are counters, so
+//! two different data sets can agree in all of them. The ids here are random instead:
 //!
-//! | number | is drawn when | is recorded in |
-//! |---|---|---|
-//! | [`Origin`] | a cluster is formed without data, or with data that have no origin | the store, so also in checkpoints, snapshots and archives |
-//! | [`Timeline`] | a cluster is formed; also after a restore, by `--force-new-cluster`, and when a standby takes over | the same |
-//! | [`DirectoryId`] | a data directory is first used | that directory, the directories of its peers, and the store |
+//! - An [`Origin`] is drawn when a cluster bootstraps without data, or with data that has no
+//!   origin. It is recorded in the store, and therefore in checkpoints, snapshots and archives.
+//! - A [`Timeline`] is drawn when a cluster bootstraps, after a restore, by `--force-new-cluster`,
+//!   and when a standby takes over. It is recorded with the origin.
+//! - A [`DirectoryId`] is drawn when a data directory is first used. It is recorded in that
+//!   directory, in those of its peers, and in the store.
 //!
-//! A [`ClusterHistory`] has these bytes, all little-endian:
+//! A [`ClusterHistory`] is encoded in little-endian:
 //!
 //! ```text
 //! origin 8 | timeline 8 | for each branch, the oldest first: parent 8 | index 8 | revision 8
@@ -46,7 +47,6 @@ macro_rules! random_id {
             }
         }
 
-        /// Writes 16 hexadecimal digits.
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 write!(f, "{:016x}", self.0)
@@ -77,7 +77,8 @@ random_id! {
 }
 
 impl Timeline {
-    /// The timeline of restored data until their members have formed a cluster, and have agreed on a random one.
+    /// The timeline of restored data until their members have formed a cluster, and have agreed on
+    /// a random one.
     pub const PENDING: Self = Self(0);
 }
 
@@ -101,15 +102,13 @@ pub struct ClusterHistory {
 }
 
 impl ClusterHistory {
-    /// The ancestry of a new cluster's data. Both ids are random: `origin` stays with the data and all their copies, and
-    /// `timeline` changes when they may diverge, as after a restore. No such branch has happened yet.
     #[must_use]
     pub fn new(origin: Origin, timeline: Timeline) -> Self {
         Self { origin, timeline, branches: Vec::new() }
     }
 
-    /// The history of a new `timeline`, which continues this history's timeline after the entry `index`, at `revision`. Only the
-    /// newest [`BRANCHES_MAX`] branch points are kept.
+    /// The history of a new `timeline`, which continues this history's timeline after the entry
+    /// `index`, at `revision`. Only the newest [`BRANCHES_MAX`] branch points are kept.
     #[must_use]
     pub fn branch(&self, timeline: Timeline, index: Index, revision: Revision) -> Self {
         let oldest_to_drop = (self.branches.len() + 1).saturating_sub(BRANCHES_MAX);
@@ -118,15 +117,12 @@ impl ClusterHistory {
         Self { origin: self.origin, timeline, branches }
     }
 
-    /// The last point at which the data branched off an earlier line of raft entries (timeline), as at a restore or by
-    /// `--force-new-cluster`. `None` if they never have.
+    /// Where the current timeline left its parent, if it has one.
     #[must_use]
     pub fn parent(&self) -> Option<&Branch> {
         self.branches.last()
     }
 
-    /// Encodes where a cluster's data come from: the random ids of their origin and current timeline, and each point at which a
-    /// timeline branched off its parent. All numbers have 8 bytes, little-endian.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -137,14 +133,12 @@ impl ClusterHistory {
         bytes
     }
 
-    /// Decodes the data's origin (an id that all copies and restores keep), their timeline (an id that changes when they may
-    /// diverge, as after a restore), and the points of those changes. The bytes are untrusted: `None` if any are missing or left
-    /// over.
+    /// Decodes untrusted bytes. `None` if any are missing or left over.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = ByteReader { unread: bytes };
         let origin = Origin::unless_zero(reader.u64()?)?;
-        // The timeline may be 0: restored data have none until their members have formed a cluster.
+        // 0 is valid here: it is `Timeline::PENDING`.
         let timeline = Timeline(reader.u64()?);
         let mut branches = Vec::new();
         while !reader.unread.is_empty() && branches.len() < BRANCHES_MAX {
@@ -162,23 +156,22 @@ impl ClusterHistory {
 }
 
 impl fmt::Display for ClusterHistory {
-    /// Writes two random ids. All copies of a cluster's data keep the origin. The timeline changes where copies may diverge, as
-    /// at a restore.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "origin {}, timeline {}", self.origin, self.timeline)
     }
 }
 
-/// Names a raft log by the first history that it had. Members exchange raft messages only within one log.
+/// Names a raft log by the first history that it had. Members exchange raft messages only within
+/// one log.
 ///
-/// It differs from the store's history only after a timeline has begun with an entry, as when a standby takes over: a member that
-/// lacks that entry still has the same log.
+/// It differs from the store's history only after a timeline has begun with an entry, as when a
+/// standby takes over: a member that lacks that entry still has the same log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogId {
     pub origin: Origin,
     pub timeline: Timeline,
-    /// The log is older than its id: an entry has given it one, after an upgrade or after the take-over of etcd's files. So a
-    /// member that lacks this entry knows no id.
+    /// The log is older than its id, which an entry assigned after an upgrade or a takeover of
+    /// etcd's files. A member that lacks that entry knows no id.
     #[serde(rename = "is_late")]
     pub assigned_by_upgrade: bool,
 }
@@ -186,8 +179,7 @@ pub struct LogId {
 impl LogId {
     pub const BYTES: usize = 17;
 
-    /// Encodes the id of a raft log: the random ids of the cluster's data (origin) and of their line of entries (timeline), with
-    /// 8 bytes each, little-endian. The last byte is 1 if the log began without an id and got it later, as after an upgrade.
+    /// Encodes `origin 8 | timeline 8 | assigned_by_upgrade 1`, in little-endian.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(Self::BYTES);
@@ -202,7 +194,6 @@ impl LogId {
         let mut reader = ByteReader { unread: bytes };
         let origin = Origin::unless_zero(reader.u64()?)?;
         let timeline = Timeline::unless_zero(reader.u64()?)?;
-        // Exactly one unread byte must be left: whether the log got its id only later, as after an upgrade.
         let assigned_by_upgrade = match reader.unread {
             [0] => false,
             [1] => true,
@@ -213,8 +204,6 @@ impl LogId {
 }
 
 impl fmt::Display for LogId {
-    /// Writes two random ids. All copies of a cluster's data keep the origin. The timeline changes where copies may diverge, as
-    /// at a restore.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "origin {}, timeline {}", self.origin, self.timeline)
     }

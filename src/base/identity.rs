@@ -1,27 +1,27 @@
 //! Computes the ids of a cluster and its members.
 //!
-//! The ids are those of etcd. Each is the first eight bytes of a SHA-1 hash, as a big-endian number:
+//! The ids are those of etcd. Each is the first eight bytes of a SHA-1 hash, as a big-endian
+//! number:
 //!
-//! - a member of the initial cluster: its sorted peer URLs and the cluster token, joined without separators;
+//! - a member of the initial cluster: its sorted peer URLs and the cluster token, joined without
+//!   separators;
 //! - a member that is added later: the same with the Unix time in seconds instead of the token;
 //! - the cluster: the sorted ids of its initial members, eight bytes each.
 //!
-//! So members that start with the same flags agree on the ids without exchanging messages, and clusters with different
-//! tokens have different ids. The hash protects no secret.
+//! So members that start with the same flags agree on the ids without exchanging messages, and
+//! clusters with different tokens have different ids. The hash protects no secret.
 
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
 use crate::ids::{ClusterId, MemberId};
 
-/// The ids of this member and its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberIdentity {
     pub member: MemberId,
     pub cluster: ClusterId,
 }
 
-/// A member of the initial cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InitialMember {
     /// The id that [`member_id`] computes for this member.
@@ -37,7 +37,8 @@ pub fn added_member_id(peer_urls: &[impl AsRef<str>], seconds: u64) -> MemberId 
     member_id(peer_urls, &seconds.to_string())
 }
 
-/// A member's id as etcd computes it. `salt` is the cluster token for an initial member, and the Unix time for an added one.
+/// A member's id as etcd computes it. `salt` is the cluster token for an initial member, and the
+/// Unix time for an added one.
 pub fn member_id(peer_urls: &[impl AsRef<str>], salt: &str) -> MemberId {
     let mut urls: Vec<&str> = peer_urls.iter().map(AsRef::as_ref).collect();
     urls.sort_unstable();
@@ -53,7 +54,6 @@ pub fn cluster_id(members: &[MemberId]) -> ClusterId {
     ClusterId(hash_to_id(&bytes))
 }
 
-/// The first eight bytes of the SHA-1 hash of `input`, as a big-endian number.
 fn hash_to_id(input: &[u8]) -> u64 {
     let mut bytes = [0; 8];
     bytes.copy_from_slice(&Sha1::digest(input)[..8]);

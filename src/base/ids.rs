@@ -11,7 +11,6 @@ macro_rules! number {
         pub struct $name(pub $inner);
 
         impl $name {
-            /// The next higher index, term or revision.
             #[must_use]
             pub const fn next(self) -> Self {
                 Self(self.0 + 1)
@@ -35,8 +34,8 @@ number! {
     Term(u64)
 }
 number! {
-    /// The main number of a revision. Each applied request that changes a key increments it. As in etcd, an empty store has
-    /// revision 1, so its first put gets 2.
+    /// The main number of a revision. Each applied request that changes a key increments it. As in
+    /// etcd, an empty store has revision 1, so its first put gets 2.
     Revision(i64)
 }
 

@@ -1,23 +1,18 @@
-//! The common types of all other crates: ids, errors, limits, versions, URLs, and the text forms of Go and of flags.
+//! Types and utilities that all other crates share.
 //!
-//! | modules | what they have |
-//! |---|---|
-//! | [`ids`], [`identity`] | types for revisions, indexes and ids; how the ids of a cluster and its members are computed |
-//! | [`history`] | origins, timelines and the ids of disks |
-//! | [`error`], [`limits`], [`version`] | errors of requests, bounds that users can meet, versions and their features |
-//! | [`url`], [`values`], [`go`], [`rfc3339`] | text as etcd and Go parse and print it |
-//! | [`numbers`] | little-endian numbers and varints in files and messages |
-//! | [`source`], [`credentials`], [`tls`] | the settings of a client and of TLS, as flags give them |
-//! | [`takeover`] | the keys with which a cluster switches between etcd and Urd |
-//! | [`command_line`], [`manual`], [`ownership`] | cobra's command lines, manual pages, hints for "permission denied" |
-//! | [`output`] | standard output and standard error, with a reader that may close its pipe |
-//! | [`files`] | blocking steps on files: sync, replace, remove if present |
-//! | [`pem`] | the blocks of PEM files, and the system's trusted CAs |
-//! | [`thread`], [`mutex`], [`queue`] | named threads, a mutex without poisoning, the bounded queue for a thread that writes |
-//! | [`waker`], [`signal`], [`race`] | the waker of one waiting task, a flag that wakes it, and futures that race |
-//! | [`throttle`] | limits how often a warning is repeated |
-//! | [`coverage`] | marks on rare paths, which the simulator must reach |
-//! | [`durations`], [`traffic`], [`random`], [`scripts`] | histograms, peers' counters, random numbers, the scripts of tests |
+//! - [`ids`], [`identity`], [`history`]: revisions, indexes, member and cluster ids, origins,
+//!   timelines and directory ids
+//! - [`error`], [`limits`], [`version`]: request errors, limits, and versions with their features
+//! - [`url`], [`values`], [`go`], [`rfc3339`]: text as etcd and Go parse and print it
+//! - [`numbers`]: little-endian numbers and varints
+//! - [`source`], [`credentials`], [`tls`], [`pem`]: client and TLS settings, and the system's CAs
+//! - [`takeover`]: the keys that coordinate a switch between etcd and Urd
+//! - [`command_line`], [`manual`], [`output`]: cobra-style command lines, manual pages, and output
+//!   to a pipe that may close
+//! - [`files`], [`ownership`]: blocking file operations, and hints for "permission denied"
+//! - [`thread`], [`mutex`], [`queue`], [`waker`], [`signal`], [`race`]: threads and synchronization
+//! - [`durations`], [`traffic`], [`throttle`]: histograms, peer counters and rate-limited warnings
+//! - [`coverage`], [`random`], [`scripts`]: coverage marks, random numbers and test scripts
 //!
 //! # What it may know
 //!

@@ -1,6 +1,7 @@
 //! Manual pages and completion scripts, made from clap's table of a program's commands and flags.
 //!
-//! Every program has the commands `manual DIRECTORY` and `completion SHELL`, which packages are built with.
+//! Every program has the commands `manual DIRECTORY` and `completion SHELL`, which packages are
+//! built with.
 
 use std::ffi::OsString;
 use std::fs;
@@ -31,15 +32,16 @@ pub enum ManualCommand {
 }
 
 impl ManualCommand {
-    /// Adds the commands `completion` and `manual` to `program`.
     #[must_use]
     pub fn add_to(program: Command) -> Command {
-        // `augment_subcommands` also sets its argument's description to this enum's comment, so it must not get `program`.
+        // `augment_subcommands` also sets its argument's description to this enum's comment, so it
+        // must not get `program`.
         let parent_command = Self::augment_subcommands(Command::default());
         program.subcommands(parent_command.get_subcommands().cloned())
     }
 
-    /// Prints the completion script, or writes the manual pages, for the command line that `program` defines.
+    /// Prints the completion script, or writes the manual pages, for the command line that
+    /// `program` defines.
     #[must_use]
     pub fn serve(&self, program: Command) -> ExitCode {
         let name = program.get_name().to_owned();
@@ -52,13 +54,13 @@ impl ManualCommand {
         }
     }
 
-    /// Prints the completion script of `program`, or writes its manual pages to their directory.
     fn generate(&self, mut program: Command) -> io::Result<()> {
         match self {
             ManualCommand::Completion { shell } => {
                 let own_name = program.get_name();
                 let mut script = Vec::new();
-                // Under etcd's name, as through a link `etcdctl`, the script must complete that name.
+                // Under etcd's name, as through a link `etcdctl`, the script must complete that
+                // name.
                 let etcd_name = own_name.replace("urd", "etcd");
                 let name = if is_invoked_as(&etcd_name) { etcd_name } else { own_name.to_owned() };
                 clap_complete::generate(*shell, &mut program, name, &mut script);
@@ -92,7 +94,8 @@ pub fn is_subcommand(arguments: &[OsString]) -> bool {
     arguments.first().is_some_and(|first| first == "completion" || first == "manual")
 }
 
-/// Runs the command `completion` or `manual` for `program`. `arguments` begin after the program's name.
+/// Runs the command `completion` or `manual` for `program`. `arguments` begin after the program's
+/// name.
 #[must_use]
 pub fn run(program: Command, arguments: &[OsString]) -> ExitCode {
     let name = program.get_name().to_owned();

@@ -2,7 +2,8 @@
 
 use std::sync::{self, MutexGuard, PoisonError};
 
-/// The standard library's mutex, without poisoning. A panic aborts a released binary, so no thread finds a half-changed value.
+/// The standard library's mutex, without poisoning. A panic aborts a released binary, so no thread
+/// finds a half-changed value.
 #[derive(Debug, Default)]
 pub struct Mutex<T>(sync::Mutex<T>);
 
@@ -15,7 +16,6 @@ impl<T> Mutex<T> {
         self.0.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Blocks until this thread has the lock.
     pub fn lock(&self) -> MutexGuard<'_, T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,10 +1,11 @@
 //! Numbers in files and messages: little-endian, or varints as in protobuf.
 
-/// Counters and file numbers that the engine reads must be below this, so that adding to them cannot overflow. A stored revision
-/// below it fits a [`Revision`](crate::ids::Revision).
+/// Counters and file numbers that the engine reads must be below this, so that adding to them
+/// cannot overflow. A stored revision below it fits a [`Revision`](crate::ids::Revision).
 pub const NUMBER_LIMIT: u64 = 1 << 63;
 
-/// Appends `number` as protobuf's varint: seven bits in each byte, the lowest first. The high bit means that more follow.
+/// Appends `number` as protobuf's varint: seven bits in each byte, the lowest first. The high bit
+/// means that more follow.
 #[inline]
 pub fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
@@ -14,14 +15,14 @@ pub fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-/// Decodes numbers from the front of a byte slice. Its methods return `None` if the slice is too short, or a number too large.
+/// Decodes numbers from the front of a byte slice. Its methods return `None` if the slice is too
+/// short, or a number too large.
 pub struct ByteReader<'a> {
     pub unread: &'a [u8],
 }
 
 impl<'a> ByteReader<'a> {
-    /// Reads a varint of protobuf from the front of the unread bytes. `None` if they end within it, or it has more than ten
-    /// bytes.
+    /// Reads a protobuf varint of at most ten bytes.
     #[inline(always)]
     pub fn varint(&mut self) -> Option<u64> {
         let mut number = 0;
@@ -44,7 +45,6 @@ impl<'a> ByteReader<'a> {
         self.unread.split_off(..usize::try_from(length).ok()?)
     }
 
-    /// Reads the next `N` bytes. `None` if fewer are left.
     #[inline(always)]
     pub fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (array, unread) = self.unread.split_first_chunk()?;
@@ -62,7 +62,6 @@ impl<'a> ByteReader<'a> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// Reads `N` little-endian 64-bit numbers.
     pub fn numbers<const N: usize>(&mut self) -> Option<[u64; N]> {
         let mut numbers = [0; N];
         for number in &mut numbers {
@@ -72,7 +71,6 @@ impl<'a> ByteReader<'a> {
     }
 }
 
-/// Appends little-endian 64-bit numbers.
 #[inline]
 pub fn put_numbers(out: &mut Vec<u8>, numbers: &[u64]) {
     for number in numbers {
@@ -80,13 +78,15 @@ pub fn put_numbers(out: &mut Vec<u8>, numbers: &[u64]) {
     }
 }
 
-/// The little-endian number at offset `at`. Panics unless the caller has checked that `bytes` are long enough.
+/// The little-endian number at offset `at`. Panics unless the caller has checked that `bytes` are
+/// long enough.
 #[inline]
 pub fn u32_at(bytes: &[u8], at: usize) -> u32 {
     ByteReader { unread: &bytes[at..] }.u32().expect("invariant: a field lies within its record")
 }
 
-/// The little-endian number at offset `at`. Panics unless the caller has checked that `bytes` are long enough.
+/// The little-endian number at offset `at`. Panics unless the caller has checked that `bytes` are
+/// long enough.
 #[inline]
 pub fn u64_at(bytes: &[u8], at: usize) -> u64 {
     ByteReader { unread: &bytes[at..] }.u64().expect("invariant: a field lies within its record")

@@ -1,6 +1,7 @@
 //! Standard output and standard error, whose reader may close its pipe early, as `head` does.
 //!
-//! That is no error: the program goes on, and its exit code reports its own work. `println!` of `std` would panic.
+//! That is no error: the program goes on, and its exit code reports its own work. `println!` of
+//! `std` would panic.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -15,7 +16,6 @@ pub fn is_closed(error: &io::Error) -> bool {
 pub struct UntilClosed<W>(pub W);
 
 impl<W: Write> Write for UntilClosed<W> {
-    /// Writes to the inner writer. If its reader has closed the pipe, as `head` does, the bytes count as written.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self.0.write(bytes) {
             Err(error) if is_closed(&error) => Ok(bytes.len()),
@@ -23,7 +23,6 @@ impl<W: Write> Write for UntilClosed<W> {
         }
     }
 
-    /// Flushes the inner writer. A pipe that its reader has closed is not an error.
     fn flush(&mut self) -> io::Result<()> {
         match self.0.flush() {
             Err(error) if is_closed(&error) => Ok(()),

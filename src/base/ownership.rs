@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::{getegid, geteuid};
 
-/// Returns a hint about file ownership, to append to an error about `path` or about a file in it. The hint is empty unless
-/// `error` was caused by a denied permission.
+/// Returns a hint about file ownership, to append to an error about `path` or about a file in it.
+/// The hint is empty unless `error` was caused by a denied permission.
 pub fn explain(path: &Path, error: &(dyn Error + 'static)) -> String {
     if !is_denied(error) {
         return String::new();
@@ -33,7 +33,8 @@ pub fn explain(path: &Path, error: &(dyn Error + 'static)) -> String {
         }
         Ok(true) => format!("`chown {user}:{group} {shown_path}`, or start as user {owner}"),
         Ok(false) => format!("create {shown_path} with the owner {user}, or start as user {owner}"),
-        // Suggest `chown` if this user owns the inaccessible directory's parent: root may once have run the server there.
+        // Suggest `chown` if this user owns the inaccessible directory's parent: root may once have
+        // run the server there.
         Err(_) if is_owned_by_user(parent) => {
             format!("`chown -R {user}:{group} {}`, or start as user {owner}", parent.display())
         }
@@ -53,8 +54,8 @@ fn is_denied(error: &(dyn Error + 'static)) -> bool {
         || error.source().is_some_and(is_denied)
 }
 
-/// The file or directory that `user` probably has no permission for: `path`, an entry of it that belongs to another user, or
-/// the nearest parent directory whose metadata can be read.
+/// The file or directory that `user` probably has no permission for: `path`, an entry of it that
+/// belongs to another user, or the nearest parent directory whose metadata can be read.
 fn likely_denied_path(path: &Path, user: u32) -> Option<(PathBuf, Metadata)> {
     let (nearest, nearest_metadata) = path.ancestors().find_map(|ancestor| {
         // The last ancestor of a relative path is empty: use the working directory for it.

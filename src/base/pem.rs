@@ -1,4 +1,5 @@
-//! Reads PEM files as Go does, and the system's trusted CAs from the places where Go finds them on Linux.
+//! Reads PEM files as Go does, and the system's trusted CAs from the places where Go finds them on
+//! Linux.
 //!
 //! Text around the blocks and damaged blocks are skipped.
 
@@ -10,10 +11,10 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 
 use crate::values::sorted_without_duplicates;
 
-/// The label of a block with a certificate.
 pub const CERTIFICATE: &str = "CERTIFICATE";
 
-/// The CA bundles of Linux distributions. The first readable one is used. `SSL_CERT_FILE` replaces the list.
+/// The CA bundles of Linux distributions. The first readable one is used. `SSL_CERT_FILE` replaces
+/// the list.
 const CA_BUNDLES: [&str; 6] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -22,7 +23,8 @@ const CA_BUNDLES: [&str; 6] = [
     "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
     "/etc/ssl/cert.pem",
 ];
-/// Directories whose files are all read as system CAs, in addition to a bundle. `SSL_CERT_DIR` replaces the list.
+/// Directories whose files are all read as system CAs, in addition to a bundle. `SSL_CERT_DIR`
+/// replaces the list.
 const CA_DIRECTORIES: [&str; 2] = ["/etc/ssl/certs", "/etc/pki/tls/certs"];
 
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -36,7 +38,8 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 pub struct PemFile<'a> {
     pub bytes: &'a [u8],
     pub blocks: Vec<PemBlock>,
-    /// Why a PEM block was skipped, if one was. The text does not quote the file, which may contain a private key.
+    /// Why a PEM block was skipped, if one was. The text does not quote the file, which may contain
+    /// a private key.
     pub damage: Option<&'static str>,
 }
 
@@ -44,12 +47,12 @@ pub struct PemBlock {
     pub label: String,
     /// The PEM block's header lines, such as the `DEK-Info: ...` of a key with legacy encryption.
     pub headers: Vec<String>,
-    /// The PEM block's decoded bytes. Until the `END` line, the parser collects the base64 text here.
+    /// The PEM block's decoded bytes. Until the `END` line, the parser collects the base64 text
+    /// here.
     pub contents: Vec<u8>,
 }
 
 impl<'a> PemFile<'a> {
-    /// Splits a file into its PEM blocks. As in Go, other text and damaged blocks are skipped; `damage` has the last reason.
     pub fn parse(bytes: &'a [u8]) -> Self {
         const NO_END: &str = "a PEM block has no end";
         let mut file = Self { bytes, blocks: Vec::new(), damage: None };
@@ -75,7 +78,6 @@ impl<'a> PemFile<'a> {
                     Err(_) => file.damage = Some("a PEM block is not base64"),
                 }
             } else if let Some(block) = &mut unfinished_block {
-                // Header lines such as `DEK-Info: ...` come first. Then `contents` collects the base64 text until the `END` line.
                 if block.contents.is_empty() && line.contains(':') {
                     block.headers.push(line.to_owned());
                 } else {
@@ -96,7 +98,8 @@ impl<'a> PemFile<'a> {
     }
 }
 
-/// Decodes the first non-empty PEM block in `bytes`, with any label. Its lines may be indented. `None` without a valid block.
+/// Decodes the first non-empty PEM block in `bytes`, with any label. Its lines may be indented.
+/// `None` without a valid block.
 pub fn first_block(bytes: &[u8]) -> Option<Vec<u8>> {
     let text = String::from_utf8_lossy(bytes).lines().map(str::trim).collect::<Vec<_>>().join("\n");
     let blocks = PemFile::parse(text.as_bytes()).blocks.into_iter();
@@ -110,7 +113,8 @@ fn plain_certificates(bytes: &[u8]) -> Vec<Vec<u8>> {
     plain.map(|block| block.contents).collect()
 }
 
-/// The system's CAs in DER, not parsed. Files that cannot be read are skipped, so there may be none. Does blocking I/O.
+/// The system's CAs in DER, not parsed. Files that cannot be read are skipped, so there may be
+/// none. Does blocking I/O.
 pub fn system_authorities() -> Vec<Vec<u8>> {
     let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
     let bundle = match variable("SSL_CERT_FILE") {
@@ -122,7 +126,8 @@ pub fn system_authorities() -> Vec<Vec<u8>> {
         None => CA_DIRECTORIES.iter().map(PathBuf::from).collect(),
     };
     let entries = directories.iter().filter_map(|path| fs::read_dir(path).ok()).flatten().flatten();
-    // Resolve symbolic links, so that each CA file is read once: the system's CA directories list most under several names.
+    // Resolve symbolic links, so that each CA file is read once: the system's CA directories list
+    // most under several names.
     let paths: Vec<PathBuf> =
         entries.filter_map(|entry| entry.path().canonicalize().ok()).collect();
     let paths = sorted_without_duplicates(paths);

@@ -1,7 +1,8 @@
-//! A bounded queue with a thread that writes its items: for the log, the audit log, traces and the archive.
+//! A bounded queue with a thread that writes its items: for the log, the audit log, traces and the
+//! archive.
 //!
-//! Shards only append to a buffer, so a slow disk or a full pipe does not block them. The thread holds the lock only to swap the
-//! buffer, and so takes all items at once.
+//! Shards only append to a buffer, so a slow disk or a full pipe does not block them. The thread
+//! holds the lock only to swap the buffer, and so takes all items at once.
 
 use std::sync::{Arc, Condvar, PoisonError};
 use std::time::Duration;
@@ -16,7 +17,8 @@ use crate::mutex::Mutex;
 pub struct WriterQueue<T> {
     size_max: usize,
     state: Mutex<State<T>>,
-    /// Notified when `writer_has_work` or `is_ending` changes, and when `size` reaches `size_that_ends_pause`.
+    /// Notified when `writer_has_work` or `is_ending` changes, and when `size` reaches
+    /// `size_that_ends_pause`.
     state_changed: Condvar,
 }
 
@@ -25,18 +27,20 @@ struct State<T> {
     items: Vec<T>,
     /// Size of the items that were pushed and not released yet.
     size: usize,
-    /// Total size of the queued items at which a push wakes the writer thread from `WriterQueue::pause_until_size`.
+    /// Total size of the queued items at which a push wakes the writer thread from
+    /// `WriterQueue::pause_until_size`.
     size_that_ends_pause: Option<usize>,
     /// Pushes that found the queue full since the last [`WriterQueue::take`].
     dropped_pushes: u64,
-    /// Whether the writer thread has work: set by a push, and cleared once the thread has written all items.
+    /// Whether the writer thread has work: set by a push, and cleared once the thread has written
+    /// all items.
     writer_has_work: bool,
     is_ending: bool,
 }
 
 impl<T: Send + 'static> WriterQueue<T> {
-    /// Creates a queue for items of total size `size_max`, in a unit that the caller chooses. Starts a thread with this name that
-    /// runs `write`, which calls [`WriterQueue::take`] in a loop.
+    /// Creates the queue and starts a thread that runs `write`, which should call
+    /// [`WriterQueue::take`] in a loop.
     pub fn start(
         name: &str,
         size_max: usize,
@@ -57,7 +61,8 @@ impl<T: Send + 'static> WriterQueue<T> {
         Ok(queue)
     }
 
-    /// Lets `append` queue items of total `size`. If they exceed the capacity, counts one dropped push and returns false.
+    /// Lets `append` queue items of total `size`. If they exceed the capacity, counts one dropped
+    /// push and returns false.
     pub fn push(&self, size: usize, append: impl FnOnce(&mut Vec<T>)) -> bool {
         let mut state = self.state.lock();
         let new_size = state.size + size;
@@ -72,14 +77,14 @@ impl<T: Send + 'static> WriterQueue<T> {
         let ends_pause = fits
             && state.size_that_ends_pause.take_if(|threshold| new_size >= *threshold).is_some();
         drop(state);
-        // Wake the writer thread if it is idle, or if it pauses until the queue has this size.
         if !had_work || ends_pause {
             self.state_changed.notify_all();
         }
         fits
     }
 
-    /// Waits until the writer has written all items and calls [`WriterQueue::wait_for_items`]. Returns false after `timeout`.
+    /// Waits until the writer has written all items and calls [`WriterQueue::wait_for_items`].
+    /// Returns false after `timeout`.
     pub fn flush(&self, timeout: Duration) -> bool {
         let wait = self
             .state_changed
@@ -88,20 +93,19 @@ impl<T: Send + 'static> WriterQueue<T> {
         !result.timed_out()
     }
 
-    /// Notifies the writer thread that the process ends: its current and all later calls of [`WriterQueue::pause_until_size`]
-    /// return at once.
+    /// Announces that the process is exiting, so that [`WriterQueue::pause_until_size`] no longer
+    /// blocks.
     pub fn end(&self) {
         self.state.lock().is_ending = true;
         self.state_changed.notify_all();
     }
 
-    /// Whether the process is ending, as announced by [`WriterQueue::end`].
     pub fn is_ending(&self) -> bool {
         self.state.lock().is_ending
     }
 
-    /// Blocks the writer thread until there are items to take, or dropped pushes to report. Returns whether it had to wait. Call
-    /// it only after writing all items from `take`.
+    /// Blocks the writer thread until there are items to take, or dropped pushes to report. Returns
+    /// whether it had to wait. Call it only after writing all items from `take`.
     pub fn wait_for_items(&self) -> bool {
         let mut state = self.state.lock();
         let is_idle = state.items.is_empty() && state.dropped_pushes == 0;
@@ -114,10 +118,10 @@ impl<T: Send + 'static> WriterQueue<T> {
         is_idle
     }
 
-    /// Blocks the writer thread for `time`, or until the queued items have reached `size` or the process is ending.
+    /// Blocks the writer thread for `time`, or until the queued items have reached `size` or the
+    /// process is ending.
     pub fn pause_until_size(&self, time: Duration, size: usize) {
         let mut state = self.state.lock();
-        // The push that reaches this size wakes this thread.
         state.size_that_ends_pause = Some(size);
         drop(
             self.state_changed
@@ -125,14 +129,16 @@ impl<T: Send + 'static> WriterQueue<T> {
         );
     }
 
-    /// Moves all items into `batch`, which must be empty. Returns how many pushes the full queue dropped since the last call.
+    /// Moves all items into `batch`, which must be empty. Returns how many pushes the full queue
+    /// dropped since the last call.
     pub fn take(&self, batch: &mut Vec<T>) -> u64 {
         let mut state = self.state.lock();
         mem::swap(batch, &mut state.items);
         mem::take(&mut state.dropped_pushes)
     }
 
-    /// Frees `size` of the queue's capacity. Items keep using capacity after `take` has removed them, until this call.
+    /// Frees `size` of the queue's capacity. Items keep using capacity after `take` has removed
+    /// them, until this call.
     pub fn release_capacity(&self, size: usize) {
         self.state.lock().size -= size;
     }

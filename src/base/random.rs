@@ -14,7 +14,6 @@ impl SplitMix64 {
     /// The odd number that each draw adds to the state: 2^64 divided by the golden ratio.
     pub const INCREMENT: u64 = 0x9e37_79b9_7f4a_7c15;
 
-    /// Creates a generator. Equal seeds give equal sequences.
     pub fn new(seed: u64) -> Self {
         Self { state: seed }
     }
@@ -24,7 +23,8 @@ impl SplitMix64 {
         Self::mix(self.state)
     }
 
-    /// Scrambles `number` with SplitMix64's shifts and multipliers, so that every bit of the result depends on all of its bits.
+    /// Scrambles `number` with SplitMix64's shifts and multipliers, so that every bit of the result
+    /// depends on all of its bits.
     pub fn mix(mut number: u64) -> u64 {
         number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -16,8 +16,8 @@ impl fmt::Display for Rfc3339Time {
 }
 
 impl Rfc3339Time {
-    /// Parses an RFC 3339 time to Unix nanoseconds. A time out of the range of an `i64` becomes the nearest one within it.
-    /// Returns `None` if the text is invalid.
+    /// Parses an RFC 3339 time to Unix nanoseconds. A time out of the range of an `i64` becomes the
+    /// nearest one within it. Returns `None` if the text is invalid.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let time = DateTime::parse_from_rfc3339(text).ok()?;

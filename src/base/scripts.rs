@@ -1,12 +1,14 @@
-//! Replays the scripts of tests. A script is a file of commands after `>`, each followed by its output. A command may
+//! Replays the scripts of tests. A script is a file of commands after `>`, each followed by its
+//! output. A command may
 //! continue in lines that begin with `>   `. Empty lines and those that begin with `#` are not output.
 //!
-//! With `URD_UPDATE_SCRIPTS=1` the current output is written to the files, for a review of the difference.
+//! With `URD_UPDATE_SCRIPTS=1` the current output is written to the files, for a review of the
+//! difference.
 
 use std::path::Path;
 use std::{env, fs};
 
-/// Runs the commands of one test script, a file of commands with their expected output.
+/// Runs the commands of one script.
 pub trait Runner {
     /// Returns the output of a command, given by its lines.
     fn run(&mut self, command: &[&str]) -> String;
@@ -15,8 +17,8 @@ pub trait Runner {
     fn finish(self);
 }
 
-/// Runs each test script in `folder`, a path in the repository, with a new runner. Fails if the output differs from the expected
-/// output in the script. With `URD_UPDATE_SCRIPTS` set, it writes the output to the script instead.
+/// Runs each script in `folder`, a path in the repository, with a new runner. Panics if the output
+/// differs from the script's.
 pub fn replay<R: Runner>(folder: &str, new_runner: impl Fn() -> R) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(folder);
     let scripts = fs::read_dir(&folder).expect("the folder exists");
@@ -34,14 +36,13 @@ pub fn replay<R: Runner>(folder: &str, new_runner: impl Fn() -> R) {
     }
 }
 
-/// Runs the commands of a test script, its lines after `>`. Returns the script with their current output in place of the old.
+/// Returns the script with the current output of its commands in place of the recorded one.
 fn replay_one<R: Runner>(script: &str, mut runner: R) -> String {
     let mut replayed = String::new();
     let mut lines = script.lines().peekable();
     while let Some(line) = lines.next() {
         if let Some(command) = line.strip_prefix("> ") {
             let mut command = vec![command];
-            // A command continues in indented lines, of which only the `> ` is removed.
             while let Some(continuation) = lines.next_if(|line| line.starts_with(">   ")) {
                 command.push(&continuation[2..]);
             }

@@ -9,13 +9,14 @@ use crate::url::Url;
 /// A running cluster of etcd or Urd, and how to connect to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceCluster {
-    /// Client URLs of the members of the cluster to connect to.
     pub endpoints: Vec<Url>,
     /// Certificates for `https` and `unixs` endpoints.
     pub tls: tls::Settings,
-    /// User and password, needed if authentication is enabled and the client certificate does not name a user.
+    /// User and password, needed if authentication is enabled and the client certificate does not
+    /// name a user.
     pub login: ClientCredentials,
-    /// Name of the flag that sets the trusted CAs. The error about an untrusted certificate suggests this flag.
+    /// Name of the flag that sets the trusted CAs. The error about an untrusted certificate
+    /// suggests this flag.
     pub ca_flag: &'static str,
 }
 
@@ -23,15 +24,15 @@ pub struct SourceCluster {
 pub struct Timing {
     /// Time for one endpoint to accept a connection and to respond to a first request.
     pub dial_timeout: Duration,
-    /// Silence after which the client sends a ping. etcd closes connections with more than one ping in 5 s.
+    /// Silence after which the client sends a ping. etcd closes connections with more than one ping
+    /// in 5 s.
     pub keepalive_interval: Duration,
     /// Time for the response to a ping.
     pub keepalive_timeout: Duration,
 }
 
 impl Default for Timing {
-    /// Timeouts for a client whose caller sets none. It pings after 6 s of silence, since etcd closes a connection that pings
-    /// more often than every 5 s. So it notices a dead endpoint after 9 s, and skips one that does not connect after 2 s.
+    /// With these values, a client notices a dead endpoint after 9 s.
     fn default() -> Self {
         Self {
             dial_timeout: Duration::from_secs(2),

@@ -1,12 +1,14 @@
-//! The keys through which `urdctl takeover` and the members that carry etcd agree on a switch between etcd and Urd.
+//! The keys through which `urdctl takeover` and the members that carry etcd agree on a switch
+//! between etcd and Urd. They are below `urd-takeover/CLUSTER/`:
 //!
-//! | key after `urd-takeover/CLUSTER/` | value | written by |
-//! |---|---|---|
-//! | `order` | `urd` or `etcd`: the [`MemberProgram`] that all members shall run | `urdctl`, or a member with `--takeover-after` |
-//! | `roll-call` | nothing. Each member that runs puts its revision into its report | `urdctl`, before an order |
-//! | `members/MEMBER` | a [`TakeoverReport`] as JSON, with a lease | that member |
+//! - `order` is `urd` or `etcd`, the [`MemberProgram`] that all members should run. It is written
+//!   by `urdctl`, or by a member with `--takeover-after`.
+//! - `roll-call` is empty. `urdctl` puts it before an order, and each running member answers by
+//!   copying the put's revision into its report.
+//! - `members/MEMBER` is that member's [`TakeoverReport`] as JSON, attached to a lease.
 //!
-//! The ids are hexadecimal. The cluster's id keeps a mirror of the keys from switching another cluster.
+//! The ids are hexadecimal. The cluster id prevents a copy of the keys from switching another
+//! cluster.
 
 use std::fmt;
 
@@ -22,7 +24,7 @@ pub enum MemberProgram {
 }
 
 impl MemberProgram {
-    /// The value for the key `urd-takeover/CLUSTER/order`, which orders all members to run this program.
+    /// The value of the `order` key that selects this program.
     pub fn order(self) -> &'static str {
         match self {
             Self::Etcd => "etcd",
@@ -30,7 +32,7 @@ impl MemberProgram {
         }
     }
 
-    /// Parses the value of the key by which all members are ordered to switch to a program. `None` unless it is `etcd` or `urd`.
+    /// Parses the value of the `order` key.
     pub fn of_order(value: &[u8]) -> Option<Self> {
         [Self::Etcd, Self::Urd].into_iter().find(|program| program.order().as_bytes() == value)
     }
@@ -58,9 +60,6 @@ pub struct TakeoverReport {
 }
 
 impl TakeoverReport {
-    /// A member's first status for `urdctl takeover`, which switches a cluster between etcd and Urd. `is_prepared` becomes true
-    /// once the member has read the order to switch. `roll_call` becomes the revision of the last put by which `urdctl` has asked
-    /// the members for a sign of life.
     pub fn new(runs: MemberProgram, version: String, checks: Vec<TakeoverCheck>) -> Self {
         Self { runs, version, checks, is_prepared: false, roll_call: Revision(0) }
     }
@@ -94,24 +93,19 @@ impl TakeoverCheck {
 pub struct TakeoverKeys(pub ClusterId);
 
 impl TakeoverKeys {
-    /// The start and exclusive end of the keys by which `urdctl takeover` coordinates the cluster with the id `self.0`. `0` is
-    /// the character after `/`.
+    /// The start and exclusive end of the keys. `0` is the character after `/`.
     pub fn range(self) -> [String; 2] {
         ['/', '0'].map(|last| format!("urd-takeover/{}{last}", self.0))
     }
 
-    /// The key whose value orders all members of the cluster `self.0` to run etcd or Urd.
     pub fn order(self) -> String {
         format!("urd-takeover/{}/order", self.0)
     }
 
-    /// The key that `urdctl` puts to learn which members of the cluster `self.0` are running. Each answers by writing the put's
-    /// revision into its status, the JSON value of `urd-takeover/CLUSTER/members/MEMBER`.
     pub fn roll_call(self) -> String {
         format!("urd-takeover/{}/roll-call", self.0)
     }
 
-    /// The key in which `member` of the cluster `self.0` reports whether it runs etcd or Urd, and whether it can switch.
     pub fn report(self, member: MemberId) -> String {
         format!("urd-takeover/{}/members/{member}", self.0)
     }

@@ -6,18 +6,15 @@ use std::thread::{Builder, JoinHandle};
 
 /// Runs `work` on a new thread. Linux shows the first 15 bytes of `name`.
 pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
-    // Without the box, the standard library's start of a thread would be compiled for each caller.
     let work: Box<dyn FnOnce() + Send> = Box::new(work);
     Builder::new().name(name.to_owned()).spawn(work)
 }
 
-/// The boxed return value of a [`BoxedWork`] closure that ran on another thread.
 pub type BoxedOutput = Box<dyn Any + Send>;
 /// Work for another thread, with a result of any type.
 pub type BoxedWork = Box<dyn FnOnce() -> BoxedOutput + Send>;
 
-/// Boxes `work` and its result, so that the channel which carries the result is compiled once and not for each type. The returned
-/// function turns the boxed result into a `T` again.
+/// Erases the result type of `work`. The returned function turns the boxed result back into a `T`.
 pub fn erase<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> (BoxedWork, fn(BoxedOutput) -> T) {

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 /// TLS settings of client connections, or of peer connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Certificate chain of this side, its own certificate first. It is also used for outgoing connections, unless
-    /// `client_cert_file` is set.
+    /// Certificate chain of this side, its own certificate first. It is also used for outgoing
+    /// connections, unless `client_cert_file` is set.
     pub cert_file: Option<PathBuf>,
     /// Private key of `cert_file`.
     pub key_file: Option<PathBuf>,
@@ -16,14 +16,17 @@ pub struct Settings {
     pub client_cert_file: Option<PathBuf>,
     /// Private key of `client_cert_file`.
     pub client_key_file: Option<PathBuf>,
-    /// CA certificates, one of which must have issued the other side's certificate. `None`: the system's.
+    /// CA certificates, one of which must have issued the other side's certificate. `None`: the
+    /// system's.
     pub trusted_ca_file: Option<PathBuf>,
     /// Whether clients must have a certificate. `trusted_ca_file` requires one, too.
     pub client_cert_auth: bool,
     pub crl_file: Option<PathBuf>,
-    /// Allowed common names of the other side's certificate. If `allowed_hostnames` is also empty, any certificate is allowed.
+    /// Allowed common names of the other side's certificate. If `allowed_hostnames` is also empty,
+    /// any certificate is allowed.
     pub allowed_common_names: Vec<String>,
-    /// Allowed host names and addresses. A certificate needs one of them or of `allowed_common_names`, unless both are empty.
+    /// Allowed host names and addresses. A certificate needs one of them or of
+    /// `allowed_common_names`, unless both are empty.
     pub allowed_hostnames: Vec<String>,
     /// Whether a peer's certificate may have other addresses than the peer's own.
     pub skip_client_san_verification: bool,
@@ -31,7 +34,8 @@ pub struct Settings {
     pub skip_server_verification: bool,
     /// A domain that servers' certificates may name instead of the host.
     pub server_domain: Option<ServerDomain>,
-    /// The address that outgoing connections come from, so that it matches the certificate. `None`: the kernel chooses.
+    /// The address that outgoing connections come from, so that it matches the certificate. `None`:
+    /// the kernel chooses.
     pub local_address: Option<IpAddr>,
     /// Cipher suites of TLS 1.2 that may be used. Empty: all that are supported.
     pub cipher_suites: Vec<CipherSuite>,
@@ -39,12 +43,14 @@ pub struct Settings {
     pub max_version: TlsVersion,
 }
 
-/// The domain in which DNS discovery has found the servers. Their certificates are checked against this domain, because a forged
-/// DNS record could point to an attacker's host that has a valid certificate for its own name.
+/// The domain in which DNS discovery has found the servers. Their certificates are checked against
+/// this domain, because a forged DNS record could point to an attacker's host that has a valid
+/// certificate for its own name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerDomain {
     pub name: String,
-    /// Whether a server's certificate must name the DNS discovery domain. If false, the server's host name is accepted too.
+    /// Whether a server's certificate must name the DNS discovery domain. If false, the server's
+    /// host name is accepted too.
     pub is_required: bool,
 }
 
@@ -103,7 +109,8 @@ pub enum TlsVersion {
 }
 
 impl TlsVersion {
-    /// Parses the value of `--tls-min-version` or `--tls-max-version`. An unknown value gives etcd's error text.
+    /// Parses the value of `--tls-min-version` or `--tls-max-version`. An unknown value gives
+    /// etcd's error text.
     pub fn parse(text: &str) -> Result<Self, String> {
         match text {
             "TLS1.2" => Ok(Self::Tls12),
@@ -146,7 +153,8 @@ const SUPPORTED: &[CipherSuite] = &[
     suite("TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305", 0xcca9),
 ];
 
-/// The cipher suites that Go implements and rustls does not. They lack authenticated encryption or forward secrecy.
+/// The cipher suites that Go implements and rustls does not. They lack authenticated encryption or
+/// forward secrecy.
 #[rustfmt::skip]
 const UNSUPPORTED: &[CipherSuite] = &[
     suite("TLS_RSA_WITH_RC4_128_SHA", 0x0005),

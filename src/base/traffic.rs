@@ -1,4 +1,5 @@
-//! Counters of the traffic between this member and another one, for the metrics and v2's statistics.
+//! Counters of the traffic between this member and another one, for the metrics and v2's
+//! statistics.
 
 use std::time::Duration;
 
@@ -34,7 +35,6 @@ pub struct PeerTraffic {
 }
 
 impl PeerTraffic {
-    /// Creates the counters of the traffic with the peer `member`, all at zero.
     pub fn new(member: MemberId) -> Self {
         Self {
             member,
@@ -53,7 +53,6 @@ impl PeerTraffic {
         }
     }
 
-    /// Counts the round trip of a ping.
     pub fn record_round_trip(&mut self, round_trip: Duration) {
         let statistics = &mut self.round_trips;
         statistics.shortest =
@@ -62,18 +61,16 @@ impl PeerTraffic {
         statistics.last = round_trip;
         statistics.count += 1;
         statistics.total += round_trip;
-        // The sum of the squares, in square seconds, gives the standard deviation.
         statistics.squares += round_trip.as_secs_f64() * round_trip.as_secs_f64();
         self.round_trip_times.observe(round_trip);
     }
 }
 
-/// Statistics of the measured round-trip times to a peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RoundTrips {
     pub count: u64,
     pub total: Duration,
-    /// The sum of the squared round-trip times to a peer, in square seconds, for their standard deviation.
+    /// The sum of the squared times, in square seconds, for the standard deviation.
     pub squares: f64,
     pub last: Duration,
     pub shortest: Duration,
@@ -86,7 +83,7 @@ impl RoundTrips {
     pub fn deviation(&self) -> Duration {
         let count = self.count.max(1) as f64;
         let mean = self.total.as_secs_f64() / count;
-        // The variance is the mean of the squared times minus the squared mean. Rounding can make it negative.
+        // Rounding can make the variance negative.
         let variance = self.squares / count - mean * mean;
         Duration::from_secs_f64(variance.max(0.0).sqrt())
     }

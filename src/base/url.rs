@@ -1,6 +1,8 @@
-//! URLs in the form that etcd's flags and membership requests accept: `http://host:port`, without a path.
+//! URLs in the form that etcd's flags and membership requests accept: `http://host:port`, without a
+//! path.
 //!
-//! A [`Url`] may have a host name. `urd_config::ListenUrl` is a URL whose address this process can bind.
+//! A [`Url`] may have a host name. `urd_config::ListenUrl` is a URL whose address this process can
+//! bind.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -35,7 +37,8 @@ impl Scheme {
 /// A URL in the form that etcd accepts. Printed as it was given, with the scheme in lower case.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Url {
-    /// The whole URL. It must be the first field for the derived `Ord`, because etcd sorts URLs by their text.
+    /// The whole URL. It must be the first field for the derived `Ord`, because etcd sorts URLs by
+    /// their text.
     text: String,
     scheme: Scheme,
     /// A host name, an address (IPv6 without brackets), or the path of a unix socket.
@@ -81,8 +84,9 @@ impl Url {
         Ok(Url { text, scheme, host: host.to_owned(), port })
     }
 
-    /// Scheme, host and port in a form that is equal for equivalent URLs: names in lower case without a final dot, addresses
-    /// in their shortest form, 127.0.0.1 for `localhost`. Other names are not resolved.
+    /// Scheme, host and port in a form that is equal for equivalent URLs: names in lower case
+    /// without a final dot, addresses in their shortest form, 127.0.0.1 for `localhost`. Other
+    /// names are not resolved.
     pub fn normalized(&self) -> (Scheme, String, u16) {
         let host = match self.host.parse::<IpAddr>() {
             Ok(address) => address.to_canonical().to_string(),
@@ -101,7 +105,6 @@ impl Url {
         self.scheme
     }
 
-    /// Whether connections use TLS.
     pub fn is_encrypted(&self) -> bool {
         matches!(self.scheme, Scheme::Https | Scheme::Unixs)
     }
@@ -133,7 +136,8 @@ pub fn texts(urls: &[Url]) -> Vec<String> {
     urls.iter().map(|url| url.as_str().to_owned()).collect()
 }
 
-/// Whether two lists have equivalent URLs, without resolving names. Order and duplicates are ignored.
+/// Whether two lists have equivalent URLs, without resolving names. Order and duplicates are
+/// ignored.
 pub fn are_equivalent(urls: &[Url], others: &[Url]) -> bool {
     let normalized = |urls: &[Url]| urls.iter().map(Url::normalized).collect::<BTreeSet<_>>();
     normalized(urls) == normalized(others)
@@ -163,7 +167,8 @@ pub fn has_scheme(endpoint: &str) -> bool {
     endpoint.contains("://") || endpoint.starts_with("unix:") || endpoint.starts_with("unixs:")
 }
 
-/// Splits a URL into its scheme and the rest. `None` without a scheme. `unix:/path` is the same as `unix:///path`.
+/// Splits a URL into its scheme and the rest. `None` without a scheme. `unix:/path` is the same as
+/// `unix:///path`.
 fn split_scheme(text: &str) -> Option<(&str, &str)> {
     let without_slashes = || text.split_once(':').filter(|(_, rest)| rest.starts_with('/'));
     text.split_once("://").or_else(|| {
@@ -192,18 +197,19 @@ pub fn unescape(text: &[u8], plus_replacement: u8) -> Result<Vec<u8>, String> {
     Ok(decoded)
 }
 
-/// Decodes the two hexadecimal digits that follow the `%` of a URL escape. `None` if there are not two.
+/// Decodes the two hexadecimal digits that follow the `%` of a URL escape. `None` if there are not
+/// two.
 pub fn escaped(digits: &[u8]) -> Option<u8> {
     let digit = |nth| digits.get(nth).and_then(|byte| char::from(*byte).to_digit(16));
     u8::try_from(digit(0)? * 16 + digit(1)?).ok()
 }
 
-/// Formats `host:port`, with an IPv6 address in brackets.
 pub fn join_host_port(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// Splits `host:port`. `None` without a port, and for an IPv6 address without brackets, in which the port is ambiguous.
+/// Splits `host:port`. `None` without a port, and for an IPv6 address without brackets, in which
+/// the port is ambiguous.
 fn split_host_port(authority: &str) -> Option<(&str, &str)> {
     if let Some(rest) = authority.strip_prefix('[') {
         let (host, port) = rest.split_once(']')?;

@@ -1,48 +1,61 @@
-//! Versions of the API, the cluster and the protocol, and how members with different releases work together.
+//! Versions of the API, the cluster and the protocol, and how members with different releases work
+//! together.
 //!
 //! # The protocol version
 //!
-//! Members are upgraded one by one, so a cluster has two releases for a while. A [`Version`] covers all data
-//! that members exchange: frames, entries, records of the store and files. A release understands all versions of its
-//! [`VersionRange`].
+//! Members are upgraded one by one, so a cluster runs two releases for a while. A [`Version`]
+//! covers all data that members exchange: frames, entries, store records and files. A release
+//! understands all versions of its [`VersionRange`].
 //!
-//! - **On a connection** two members use the highest version that both understand (`urd_peer::PeerTransport`).
-//! - **The cluster version** is one that all members understand. It is replicated: the store has it with the members
-//!   (the store's `Members::version`). The leader proposes an entry that raises it once all
-//!   members, learners included, understand a higher version (`raft::upgrade`). It never decreases. From that entry on, the
-//!   cluster rejects members that do not understand it: they would stop at the first unknown entry.
+//! - **On a connection**, two members use the highest version that both understand
+//!   (`urd_peer::PeerTransport`).
+//! - **The cluster version** is one that all members understand. It is replicated in the store
+//!   (`Members::version`). The leader proposes an entry that raises it once all members, learners
+//!   included, understand a higher version (`raft::upgrade`). It never decreases. From that entry
+//!   on, the cluster rejects members that do not understand it, because they would stop at the
+//!   first unknown entry.
 //!
-//! | version | what it adds |
-//! |---:|---|
-//! | 2 | the first release |
-//! | 3 | the cluster version; frames of unknown kinds are ignored |
-//! | 4 | users and roles of etcd's v3 API, and the caller in each entry |
-//! | 5 | entries that copy another cluster |
-//! | 6 | entries that enable and cancel a downgrade |
-//! | 7 | forwarded proposals that only the leader of one term may append; learners that become voters by themselves |
-//! | 8 | compressed values in entries and records |
-//! | 9 | superseded changes that a compaction has removed from one of their two tables only |
-//! | 10 | a limit on the keys that the compares of a transaction read; transactions of 50 levels or more; the mark of a guest in v2's writes; in a migration: changes in pieces, the mark of copied users, the hold on etcd's leases; the mark of entries from etcd's log |
-//! | 11 | snapshots that are files of the engine, and not a tree; the entry that ends a migration without its source |
-//! | 12 | the [history](crate::history) of the data, the disks of the members and the marks of terms, in entries, the store and the handshake; a member that replaces another in one entry; in a migration: the source's history, and the take-over that begins a timeline |
-//! | 13 | the id of each process in the handshake; callbacks, for members that can connect in one direction only |
+//! Each version adds the following:
+//!
+//! 2. The first release.
+//! 3. The cluster version. Frames of unknown kinds are ignored.
+//! 4. Users and roles of etcd's v3 API, and the caller in each entry.
+//! 5. Migration entries.
+//! 6. Entries that enable and cancel a downgrade.
+//! 7. Forwarded proposals that only the leader of one term may append, and automatic promotion of
+//!    learners.
+//! 8. Compressed values in entries and records.
+//! 9. Superseded changes that a compaction has removed from only one of their two tables.
+//! 10. A limit on the keys that a transaction's compares read, transactions of 50 levels or more,
+//!     the guest flag of v2 writes, and the marker of entries from etcd's log. For migrations:
+//!     changes in pieces, the flag for copied users, and the hold on etcd's leases.
+//! 11. Snapshots that consist of the engine's files rather than a tree, and the entry that ends a
+//!     migration without its source.
+//! 12. The data's [history](crate::history), directory ids and term nonces, in entries, the store
+//!     and the handshake, and replacing a member in one entry. For migrations: the source's
+//!     history, and the takeover that begins a timeline.
+//! 13. Process ids in the handshake, and callbacks for members that can connect in only one
+//!     direction.
 //!
 //! # How to add a feature
 //!
-//! A feature is a change that an older release does not understand: a new kind of request in entries, a field that changes
-//! the meaning of a request, a new table of the store, or a new file format.
+//! A feature is a change that an older release does not understand: a new kind of request in
+//! entries, a field that changes the meaning of a request, a new table of the store, or a new file
+//! format.
 //!
-//! 1. Add it to [`Feature`] with the version that it needs. The first feature after a release gets a new version: increment
-//!    [`SUPPORTED_VERSIONS`]`.highest`, and add a line to the table above.
-//! 2. Read it in every cluster version: decoding, applying and opening must not depend on the cluster version.
-//! 3. Before *proposing or writing* it, check `members.version().has(Feature::X)` with the members of the published view or
-//!    the store. Until that is true, work without the feature, or reject the client's request with an error that names the
-//!    version. Code that applies entries must use the members of the store, so that all members decide alike.
-//! 4. For frames and requests to one peer, check
-//!    `PeerTransport::highest_version` instead. Every version responds to
-//!    unknown requests with an error.
-//! 5. An older release can open a directory with a new table. If that is harmful, for example because it would ignore users
-//!    and roles, change the format of the checkpoint too: an older release rejects an unknown format.
+//! 1. Add it to [`Feature`] with the version that it needs. The first feature after a release gets
+//!    a new version: increment [`SUPPORTED_VERSIONS`]`.highest`, and extend the list above.
+//! 2. Read it in every cluster version: decoding, applying and opening must not depend on the
+//!    cluster version.
+//! 3. Before *proposing or writing* it, check `members.version().has(Feature::X)` with the members
+//!    of the published view or the store. Until that is true, work without the feature, or reject
+//!    the client's request with an error that names the version. Code that applies entries must use
+//!    the members of the store, so that all members decide alike.
+//! 4. For frames and requests to one peer, check `PeerTransport::highest_version` instead. Every
+//!    version responds to unknown requests with an error.
+//! 5. An older release can open a directory with a new table. If that is harmful, for example
+//!    because it would ignore users and roles, change the checkpoint format too, because an older
+//!    release rejects an unknown format.
 
 use std::fmt;
 
@@ -53,61 +66,68 @@ pub const ETCD_VERSION: &str = "3.7.1";
 /// downgrade is enabled.
 pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
 
-/// End of the error text for files, entries and snapshots of a newer release, so that operators do not take them for damaged.
+/// End of the error text for files, entries and snapshots of a newer release, so that operators do
+/// not take them for damaged.
 pub const NEWER: &str = "written by a newer version: start that one; delete nothing";
 
-/// A version of the protocol between members. It covers frames, log entries, the store's records and files.
+/// A version of the protocol between members. It covers frames, log entries, the store's records
+/// and files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub u8);
 
-/// The protocol version with which a new cluster starts, before its leader raises the cluster version.
+/// The protocol version with which a new cluster starts, before its leader raises the cluster
+/// version.
 pub const FIRST: Version = Version(2);
 
-/// The highest protocol version of the previous release; update it at each release. When the leader raises the cluster version,
-/// it assumes this version for a voter that has never started. That voter is refused if it then starts with an older release.
+/// The highest protocol version of the previous release; update it at each release. When the leader
+/// raises the cluster version, it assumes this version for a voter that has never started. That
+/// voter is refused if it then starts with an older release.
 pub const PREVIOUS_RELEASE: Version = Version(12);
 
-/// The versions of the protocol between members that this release understands.
 pub const SUPPORTED_VERSIONS: VersionRange = VersionRange { lowest: FIRST, highest: Version(13) };
 
-/// A feature that needs a minimum protocol version; see "How to add a feature" in the module's documentation.
+/// A feature that needs a minimum protocol version; see "How to add a feature" in the module's
+/// documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    /// Support for the log entry that raises the cluster version, and for keeping that version in the store.
+    /// The entry that raises the cluster version, and its record in the store.
     ClusterVersion,
-    /// Support for etcd's v3 authentication: log entries that change users and roles, and entries that name the user of a write.
+    /// Entries that change v3 users and roles, or name the caller of a write.
     Authentication,
-    /// Support for migrating from another cluster: log entries that copy its changes, and the store's record of the progress.
+    /// Migration entries, and the store's record of their progress.
     Migration,
-    /// Support for the log entry that enables or cancels a cluster downgrade, and for its record in the store.
+    /// The entry that enables or cancels a downgrade, and its record in the store.
     Downgrade,
-    /// Forwarded proposals carry a term, and the leader of any other term drops them. So a follower knows when a proposal was not
-    /// applied, and can propose it again.
+    /// Forwarded proposals carry a term, and the leader of any other term drops them. So a follower
+    /// knows when a proposal was not applied, and can propose it again.
     BoundProposals,
-    /// Support for promoting learners automatically: a flag in the log entry that adds the learner, and in its member record.
+    /// The flag for automatic promotion, in the entry that adds a learner and in its record.
     AutoPromotion,
-    /// Support for compressed values in the puts and transactions of log entries, and in the store.
+    /// Compressed values in entries and in the store.
     CompressedValues,
-    /// Once the cluster version has this feature, applying a transaction fails if its compares read too many keys.
+    /// A transaction fails if its compares read too many keys.
     LimitedCompares,
-    /// Three additions to a migration from etcd: a copied change may span several log entries, a flag records that etcd's users
-    /// were copied, and a copied lease expires only after it has expired at etcd (`urd_store::migration::Hold`).
+    /// Three additions to a migration from etcd: a copied change may span several log entries, a
+    /// flag records that etcd's users were copied, and a copied lease expires only after it has
+    /// expired at etcd (`urd_store::migration::Hold`).
     MigrationHold,
-    /// Support for log entries whose transactions nest so deeply (`urd_proto::txn::PROST_REJECTED_DEPTH`) that prost alone does
-    /// not decode them.
+    /// Transactions that nest too deeply for prost (`urd_proto::txn::PROST_REJECTED_DEPTH`).
     DeepTransactions,
-    /// A flag on v2 writes without credentials, so that the store rejects them once v3's authentication is enabled.
+    /// A flag on v2 writes without credentials, so that the store rejects them once v3's
+    /// authentication is enabled.
     GuestsOfV2,
-    /// Support for log entries converted from etcd's log. A cluster that takes over etcd's data has this feature from its start.
+    /// Entries converted from etcd's log. A cluster that takes over etcd's data has this feature
+    /// from its start.
     EntriesOfEtcd,
-    /// Support for sending a snapshot to a member as the storage engine's files.
+    /// Snapshots that consist of the engine's files.
     FileSnapshots,
-    /// Support for the log entry that ends a migration without contacting the source cluster
+    /// The entry that ends a migration without its source
     /// (`urd_store::migration::StandbyFailover`).
     Failover,
-    /// Support for entries with the [history](crate::history), disks and marks, and for replacing a member in one entry.
+    /// Entries with the [history](crate::history), directory ids and term nonces, and replacing a
+    /// member in one entry.
     Histories,
-    /// Support for process ids in the handshake between members, and for connecting to a peer at its request.
+    /// Process ids in the handshake, and connecting to a peer at its request.
     Callbacks,
 }
 
@@ -156,11 +176,11 @@ impl fmt::Display for Version {
     }
 }
 
-/// The versions of the protocol between members that a release understands, both bounds included.
+/// The protocol versions that a release understands, both bounds included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VersionRange {
     pub lowest: Version,
-    /// The highest protocol version that the release understands. It is never below `lowest`.
+    /// Never below `lowest`.
     pub highest: Version,
 }
 

@@ -9,7 +9,6 @@ pub struct WakerSlot {
 }
 
 impl WakerSlot {
-    /// Stores the waker of the waiting task in place of any other. Skips the clone if the stored waker wakes the same task.
     #[inline]
     pub fn register(&mut self, waker: &Waker) {
         if !self.waker.as_ref().is_some_and(|stored| stored.will_wake(waker)) {
@@ -17,7 +16,6 @@ impl WakerSlot {
         }
     }
 
-    /// Wakes the waiting task, if there is one, and empties the slot.
     #[inline]
     pub fn wake(&mut self) {
         if let Some(waker) = self.waker.take() {
@@ -25,7 +23,6 @@ impl WakerSlot {
         }
     }
 
-    /// Drops the waker without waking its task.
     #[inline]
     pub fn clear(&mut self) {
         self.waker = None;

@@ -1,8 +1,8 @@
 //! Alarms: `NOSPACE` or `CORRUPT` for a member, until a client or a member disarms it.
 //!
-//! They are raised and disarmed through the log, so every member rejects the same requests from the same entry on:
-//! `NOSPACE` rejects requests that make the data grow, `CORRUPT` all that change keys or leases. Reads are always allowed, and
-//! so is the expiry of leases.
+//! They are raised and disarmed through the log, so every member rejects the same requests from the
+//! same entry on: `NOSPACE` rejects requests that make the data grow, `CORRUPT` all that change
+//! keys or leases. Reads are always allowed, and so is the expiry of leases.
 
 use std::sync::Arc;
 
@@ -18,12 +18,12 @@ use super::encoding::header;
 use super::keys;
 use super::table_scan::TableScan;
 
-/// The raised alarms, cached from the table `alarm`. Probes and metrics read them, and must not wait for the disk.
+/// The raised alarms, cached from the table `alarm`. Probes and metrics read them, and must not
+/// wait for the disk.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RaisedAlarms(Arc<[AlarmMember]>);
 
 impl RaisedAlarms {
-    /// Reads all raised alarms from their table.
     pub(super) fn read(reader: &EngineReader) -> Checked<Self> {
         let records = TableScan::new(reader, &keys::alarm(0, 0), keys::parse_alarm_key)?;
         Ok(Self(records.keys().collect::<Checked<_>>()?))
@@ -63,7 +63,8 @@ impl RaisedAlarms {
     }
 }
 
-/// Whether a request may make the data grow. True for any transaction with a put, even if it also deletes.
+/// Whether a request may make the data grow. True for any transaction with a put, even if it also
+/// deletes.
 fn may_grow_data(command: &Command) -> bool {
     match command {
         Command::Put(_) | Command::CompressedPut(_) | Command::LeaseGrant(_) => true,
@@ -73,8 +74,8 @@ fn may_grow_data(command: &Command) -> bool {
     }
 }
 
-/// Lists, raises or disarms alarms, and responds with those that it has listed, raised or disarmed. Raising the kind `None`, or
-/// disarming an alarm that is not raised, does nothing.
+/// Lists, raises or disarms alarms, and responds with those that it has listed, raised or disarmed.
+/// Raising the kind `None`, or disarming an alarm that is not raised, does nothing.
 pub(super) fn apply(
     engine: &mut Engine,
     revision: Revision,

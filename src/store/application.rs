@@ -1,8 +1,9 @@
 //! Applies the requests of an entry in slices.
 //!
-//! An entry may delete millions of keys, or compare them. So it can be applied in slices of [`work`](super::work), between which
-//! the member responds to its peers. Nothing is published and no other entry is applied until its last slice, so the result does
-//! not depend on where the slices end.
+//! An entry may delete millions of keys, or compare them. So it can be applied in slices of
+//! [`work`](super::work), between which the member responds to its peers. Nothing is published and
+//! no other entry is applied until its last slice, so the result does not depend on where the
+//! slices end.
 
 use std::task::{Poll, ready};
 
@@ -19,7 +20,6 @@ use super::outcome::CommandOutcome;
 #[derive(Debug)]
 pub(super) struct EntryProgress {
     index: Index,
-    /// The outcomes of the requests applied so far.
     outcomes: Vec<CommandOutcome>,
     /// How far the next request is applied.
     request_progress: RequestProgress,
@@ -34,8 +34,7 @@ impl EntryProgress {
         }
     }
 
-    /// Applies the requests of `batch` that have no outcome yet, and then returns the outcomes of all. `Pending` if the budget
-    /// `work` runs out first: the next call continues where this one has paused, even within a request.
+    /// Applies the requests that have no outcome yet, and returns the outcomes of all.
     pub(super) fn apply_remaining(
         &mut self,
         applier: &mut Applier<'_>,
@@ -44,14 +43,14 @@ impl EntryProgress {
     ) -> Poll<Checked<Vec<CommandOutcome>>> {
         for (command, caller) in batch.requests().skip(self.outcomes.len()) {
             let request_index = self.outcomes.len();
-            // Look up the keys of several puts together, which is faster than one by one, and changes no outcome.
             applier.look_ups.load_into_engine(applier.engine, batch, request_index)?;
             if *work == 0 {
                 RarePath::PausedBetweenRequests.mark_test_coverage();
                 return Poll::Pending;
             }
             let result = ready!(applier.apply(command, caller, &mut self.request_progress, work));
-            // A rejection is an outcome, equal on all members. Damage concerns only this member, and ends the whole entry.
+            // A rejection is an outcome, equal on all members. Damage concerns only this member,
+            // and ends the whole entry.
             let outcome = separate_damage(result)?;
             self.end_request(outcome);
         }
@@ -59,7 +58,6 @@ impl EntryProgress {
         Poll::Ready(Ok(std::mem::take(&mut self.outcomes)))
     }
 
-    /// Records the outcome of the current request, so that the next one begins.
     #[inline]
     fn end_request(&mut self, outcome: CommandOutcome) {
         self.request_progress.assert_ended();
@@ -67,7 +65,6 @@ impl EntryProgress {
         self.request_progress = RequestProgress::default();
     }
 
-    /// Panics unless this application has paused in the entry `index`, which has the requests `batch`.
     pub(super) fn assert_paused_in(&self, index: Index, batch: &Batch) {
         assert_eq!(self.index, index, "invariant: a paused entry is continued first");
         assert!(self.outcomes.len() < batch.len(), "invariant: it paused in this batch");

@@ -1,4 +1,5 @@
-//! Applies one request: checks that it is allowed, and hands it to the part of the store that it changes.
+//! Applies one request: checks that it is allowed, and hands it to the part of the store that it
+//! changes.
 
 use std::task::{Poll, ready};
 
@@ -40,15 +41,14 @@ pub(super) struct RequestProgress {
     change_count: u32,
     response_builder: ResponseBuilder,
     txn: txn::TxnProgress,
-    /// In a request that expires a list of leases: the position of the next lease to expire.
+    /// The position of the next lease in a `LeaseExpiry`.
     next_lease_position: usize,
     unwritten_changes: migration::UnwrittenChanges,
     v2: v2::V2Progress,
 }
 
 impl RequestProgress {
-    /// Checks in debug builds that a finished request has left nothing behind: its key changes have become a revision, and the
-    /// reads that it has postponed (ranges, `prev_kv`) have moved into its response.
+    /// Checks that a finished request has left no state behind.
     pub(super) fn assert_ended(&self) {
         debug_assert_eq!(self.change_count, 0, "invariant: a request ends its revision");
         debug_assert!(
@@ -58,7 +58,8 @@ impl RequestProgress {
     }
 }
 
-/// Applies the requests of one raft entry. It borrows the parts of the store that requests change, and cannot publish them.
+/// Applies the requests of one raft entry. It borrows the parts of the store that requests change,
+/// and cannot publish them.
 pub(super) struct Applier<'a> {
     pub(super) engine: &'a mut Engine,
     pub(super) state: &'a mut StoreState,
@@ -67,7 +68,6 @@ pub(super) struct Applier<'a> {
     pub(super) look_ups: &'a mut LookUps,
     pub(super) lease_changes: &'a mut Vec<LeaseChange>,
     pub(super) auth_changes: &'a mut Vec<auth::TokenChange>,
-    /// Raft index of the entry.
     pub(super) index: Index,
     /// Whether the entry is [from etcd's log](super::command::FromEtcd).
     pub(super) is_from_etcd: bool,
@@ -80,20 +80,19 @@ impl Applier<'_> {
         command: &Command,
         caller: Option<&Caller>,
     ) -> Result<(), RequestFailure> {
-        // Other members may have applied this v2 request while they ran etcd, where no alarm blocks it. The result must be equal.
+        // Other members may have applied this v2 request while they ran etcd, where no alarm blocks
+        // it. The result must be equal.
         if self.is_from_etcd && matches!(command, Command::V2(_)) {
             return Ok(());
         }
         if let Some(refusal) = self.state.alarms.rejection_of(command) {
             return Err(refusal.into());
         }
-        // `migration_record` is set while a migration copies another cluster into this one.
         if self.state.migration_record.is_some() && !command.is_allowed_in_migration() {
             return Err(Rejected::Migrating.into());
         }
         if self.state.auth.is_enabled() {
-            // A guest is a v2 client that has not authenticated as a v3 user. It may write to v2 only if v2's own users and roles
-            // guard that API.
+            // A guest may write to v2 only if v2's own users and roles guard that API.
             if matches!(command, Command::V2(request) if request.is_guest)
                 && !self.state.v2.auth_enabled
             {
@@ -104,8 +103,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Applies a request. Returns `Pending` when the budget `work`, in units of about one copied byte, is spent: call it again
-    /// with the same `progress`.
+    /// Applies a request. After `Pending`, call it again with the same `progress`.
     pub(super) fn apply(
         &mut self,
         command: &Command,
@@ -113,7 +111,6 @@ impl Applier<'_> {
         progress: &mut RequestProgress,
         work: &mut usize,
     ) -> Poll<Result<CommandResponse, RequestFailure>> {
-        // Check only in the first call, not again when a paused request continues.
         if !progress.is_admitted {
             progress.is_admitted = true;
             self.check_allowed(command, caller)?;
@@ -130,7 +127,6 @@ impl Applier<'_> {
             Command::DeleteRange(request) => self.apply_delete(request, progress, work),
             Command::LeaseRevoke(request) => self.revoke_lease(LeaseId(request.id), progress, work),
             Command::LeaseExpiry(request) => self.expire_leases(request, progress, work),
-            // A step of a migration, which copies another cluster into this one.
             Command::Migration(request) => {
                 ready!(self.migrator().apply(request, &mut progress.unwritten_changes, work))?;
                 Poll::Ready(Ok(CommandResponse::Migration))
@@ -151,7 +147,7 @@ impl Applier<'_> {
         }
     }
 
-    /// Applies a request that always finishes in one call, such as a compaction, a lease grant or a membership change.
+    /// Applies a request that never pauses.
     fn apply_short(&mut self, command: &Command) -> Result<CommandResponse, RequestFailure> {
         let header = header(self.state.meta.revision);
         match command {
@@ -202,7 +198,6 @@ impl Applier<'_> {
         }
     }
 
-    /// Lends the store's parts to the code that applies the steps of a migration from another cluster.
     fn migrator(&mut self) -> Migrator<'_> {
         Migrator {
             engine: self.engine,
@@ -215,9 +210,7 @@ impl Applier<'_> {
         }
     }
 
-    /// Checks and applies a put, in its own revision, and takes its cost from the budget `work`. `value_encoding` says whether
-    /// its value begins with a compression byte. `prev_kv` is read later: the response only records that read. Never returns
-    /// `Pending`: the `Poll` comes from `write_keys`, which also serves requests that pause.
+    /// Never returns `Pending`.
     fn apply_put(
         &mut self,
         request: &PutRequest,
@@ -226,7 +219,6 @@ impl Applier<'_> {
         work: &mut usize,
     ) -> Poll<Result<CommandResponse, RequestFailure>> {
         let RequestProgress { change_count, response_builder, .. } = progress;
-        // `change_count` numbers the key changes within the new revision.
         let response = ready!(self.write_keys(value_encoding, change_count, |writer, _meta| {
             check_put(writer.engine(), request)?;
             Poll::Ready(Ok(response_builder.apply_put(writer, request, work)?))
@@ -236,8 +228,6 @@ impl Applier<'_> {
         ))
     }
 
-    /// Deletes a range of keys, in one revision at most. `prev_kvs` are read later. Returns `Pending` when the budget `work`, in
-    /// units of about one copied byte, is spent: call it again with the same `progress`.
     fn apply_delete(
         &mut self,
         request: &DeleteRangeRequest,
@@ -245,7 +235,6 @@ impl Applier<'_> {
         work: &mut usize,
     ) -> Poll<Result<CommandResponse, RequestFailure>> {
         let RequestProgress { change_count, response_builder, .. } = progress;
-        // A deletion has no values, so their encoding does not matter.
         let response =
             ready!(self.write_keys(ValueEncoding::Plain, change_count, |writer, _meta| {
                 response_builder.apply_delete(writer, request, work).map_err(RequestFailure::from)
@@ -254,7 +243,6 @@ impl Applier<'_> {
             .into_response(Operation::ResponseDeleteRange(response))))
     }
 
-    /// Applies a transaction, in one revision at most. Returns `Pending` when the budget `work` is spent.
     fn apply_txn(
         &mut self,
         request: &TxnRequest,
@@ -263,8 +251,8 @@ impl Applier<'_> {
         work: &mut usize,
     ) -> Poll<Result<CommandResponse, RequestFailure>> {
         let RequestProgress { change_count, response_builder, txn, .. } = progress;
-        // A transaction that compares too many keys is rejected. All members must decide alike, so that holds only once all know
-        // the limit, and never in entries from etcd's log.
+        // All members must decide alike, so the limit applies only once all of them know it, and
+        // never to entries from etcd's log.
         let has_compare_limit =
             self.state.members.version().has(Feature::LimitedCompares) && !self.is_from_etcd;
         let response = ready!(self.write_keys(value_encoding, change_count, |writer, meta| {
@@ -275,8 +263,7 @@ impl Applier<'_> {
         ))
     }
 
-    /// Creates a lease of `ttl` seconds, and reports it in `lease_changes` for the leader's expiry timers. The proposer must have
-    /// chosen the id: 0 is refused.
+    /// The proposer must have chosen the id, so 0 is refused.
     fn grant_lease(&mut self, id: LeaseId, ttl: i64) -> Result<(), RequestFailure> {
         if id == Lease::NONE {
             return Err(Rejected::LeaseNotFound.into());
@@ -293,7 +280,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Records the remaining TTLs of leases for the next leader. Skips leases that were revoked since the leader read the TTLs.
+    /// Records the remaining TTLs of leases for the next leader. Skips leases that were revoked
+    /// since the leader read the TTLs.
     fn record_remaining_ttls(&mut self, request: &LeaseCheckpoints) -> Checked<()> {
         for checkpoint in &request.checkpoints {
             let id = LeaseId(checkpoint.id);
@@ -305,7 +293,6 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Revokes a lease for a client. Returns `Pending` when the budget `work` is spent.
     fn revoke_lease(
         &mut self,
         id: LeaseId,
@@ -320,7 +307,7 @@ impl Applier<'_> {
         })))
     }
 
-    /// Revokes expired leases until `work` is spent. Each lease's keys are deleted in a separate revision.
+    /// Each lease's keys are deleted in a separate revision.
     fn expire_leases(
         &mut self,
         request: &LeaseExpiry,
@@ -332,7 +319,8 @@ impl Applier<'_> {
             if *work == 0 {
                 return Poll::Pending;
             }
-            // Skip a lease that is gone, or whose id was granted again after the leader found it expired.
+            // Skip a lease that is gone, or whose id was granted again after the leader found it
+            // expired.
             if lease::find_as_of(self.engine, id, Index(request.as_of))?.is_some() {
                 ready!(self.remove_lease(id, &mut progress.change_count, work))?;
                 self.lease_changes.push(LeaseChange::Revoked { id, expired: true });
@@ -342,15 +330,13 @@ impl Applier<'_> {
         Poll::Ready(Ok(CommandResponse::LeaseExpiry))
     }
 
-    /// Deletes the keys of a lease that exists, and then the lease. Returns `Pending` when the budget `work` is spent: call it
-    /// again with the same `change_count`, which counts the deletions so far to give them their sub revisions.
+    /// Deletes the keys of an existing lease, and then the lease.
     fn remove_lease(
         &mut self,
         id: LeaseId,
         change_count: &mut u32,
         work: &mut usize,
     ) -> Poll<Result<(), RequestFailure>> {
-        // Deletions have no values, so nothing is compressed.
         ready!(self.write_keys(ValueEncoding::Plain, change_count, |writer, _meta| {
             writer.delete_attached(id, work).map_err(RequestFailure::from)
         }))?;
@@ -360,15 +346,14 @@ impl Applier<'_> {
         Poll::Ready(Ok(()))
     }
 
-    /// Runs `request`, which may change keys and may pause, and advances the store's revision once it has finished.
-    /// `change_count` carries the number of its key changes across pauses.
+    /// Runs `request`, which may change keys and may pause, and advances the store's revision once
+    /// it has finished. `change_count` carries the number of its key changes across pauses.
     fn write_keys<T>(
         &mut self,
         value_encoding: ValueEncoding,
         change_count: &mut u32,
         request: impl FnOnce(&mut KeyWriter<'_>, &StoreMeta) -> Poll<Result<T, RequestFailure>>,
     ) -> Poll<Result<T, RequestFailure>> {
-        // The store may now get a compressed value.
         if value_encoding == ValueEncoding::WithCompressionByte {
             self.state.record_has_compressed(self.engine)?;
         }
@@ -378,7 +363,8 @@ impl Applier<'_> {
         let result = request(&mut writer, &self.state.meta);
         *change_count = writer.change_count();
         let result = ready!(result);
-        // After damage the request may be applied in part, so the checks below do not hold. The store applies nothing more.
+        // After damage the request may be applied in part, so the checks below do not hold. The
+        // store applies nothing more.
         if let Err(RequestFailure::Damaged(_)) = result {
             return Poll::Ready(result);
         }

@@ -1,4 +1,5 @@
-//! Gives a store the members and the history with which a cluster begins. No raft entry records these changes.
+//! Gives a store the members and the history with which a cluster begins. No raft entry records
+//! these changes.
 
 use urd_base::history::{ClusterHistory, LogId, Origin, Timeline};
 use urd_base::ids::{Index, MemberId, Term};
@@ -11,8 +12,9 @@ use super::members::{FIRST_INDEX, FIRST_TERM, Member, remove_member, write_membe
 use super::store::Store;
 use super::v2::V2Meta;
 
-/// The cluster version with which a new or restored cluster begins: the last one that changed the store's records. It is not the
-/// highest one, because the founders must agree on it even if some run the previous release. The leader raises it later.
+/// The cluster version with which a new or restored cluster begins: the last one that changed the
+/// store's records. It is not the highest one, because the bootstrap peers must agree on it even if
+/// some run the previous release. The leader raises it later.
 const BOOTSTRAP_VERSION: Version = Feature::Histories.needs();
 
 impl Store {
@@ -23,16 +25,16 @@ impl Store {
             "invariant: the store is empty"
         );
         self.set_members(members)?;
-        // The v2 index begins where that of a new etcd cluster with these members would.
         self.state.v2 = V2Meta::of_cluster(members.len());
         self.set_log_position(FIRST_INDEX, FIRST_TERM);
         self.publish();
         Ok(())
     }
 
-    /// Replaces all members, and forgets the removed ones, to begin a new cluster with this store. Readers see the change at
-    /// once. Sets the cluster version to `BOOTSTRAP_VERSION`, which all new members must understand. Records that the data
-    /// [branch off](Store::branch_off) from the log of the cluster that they came from.
+    /// Replaces all members, and forgets the removed ones, to begin a new cluster with this store.
+    /// Readers see the change at once. Sets the cluster version to `BOOTSTRAP_VERSION`, which all
+    /// new members must understand. Records that the data [branch off](Store::branch_off) from the
+    /// log of the cluster that they came from.
     pub fn begin_cluster(&mut self, members: &[Member]) -> Checked<()> {
         self.engine.remove_range(keys::MEMBERS_BEGIN, keys::MEMBERS_END)?;
         self.engine.insert(keys::VERSION_KEY, &[BOOTSTRAP_VERSION.0])?;
@@ -47,8 +49,9 @@ impl Store {
         self.branch_off()
     }
 
-    /// Sets up a store converted from etcd's files with etcd's members, to continue the raft log after `index` and `term`. The
-    /// cluster version is a constant, so that members agree on it even if different Urd releases convert their files.
+    /// Sets up a store converted from etcd's files with etcd's members, to continue the raft log
+    /// after `index` and `term`. The cluster version is a constant, so that members agree on it
+    /// even if different Urd releases convert their files.
     pub fn continue_cluster(
         &mut self,
         members: &[Member],
@@ -64,7 +67,8 @@ impl Store {
         self.set_members(members)
     }
 
-    /// Sets and publishes the members of a store that has none: a new store, or one from a release that did not store members.
+    /// Sets and publishes the members of a store that has none: a new store, or one from a release
+    /// that did not store members.
     pub fn set_members(&mut self, members: &[Member]) -> Checked<()> {
         assert!(self.state.members.is_empty(), "invariant: the store has no members");
         for member in members {
@@ -73,9 +77,10 @@ impl Store {
         self.publish_cluster_records()
     }
 
-    /// Keeps `member` as the only member, and marks the others as removed, as for `--force-new-cluster`. The new cluster gets a
-    /// new timeline and log id, so that its entries cannot be mistaken for the old cluster's. `seed` makes these ids. No raft
-    /// entry records this change, so the caller must make a checkpoint before any other write.
+    /// Removes all members except `member`, for `--force-new-cluster`. The cluster gets a new
+    /// timeline and log id, drawn from `seed`, so that its entries cannot be mistaken for the old
+    /// cluster's. No entry records this change, so the caller must write a checkpoint before
+    /// anything else.
     pub fn force_new_cluster(&mut self, member: &Member, seed: u64) -> Checked<()> {
         for other in self.state.members.to_vec().iter().filter(|other| other.id != member.id) {
             remove_member(&mut self.engine, MemberId(other.id))?;
@@ -84,13 +89,11 @@ impl Store {
         self.engine.remove(&keys::removed_member(MemberId(member.id)))?;
         let member = Member { is_learner: false, urd_auto_promote: false, ..member.clone() };
         write_member(&mut self.engine, &member)?;
-        // Record where the data leave the old timeline. `record_bootstrap` below names the new one.
         self.branch_off()?;
         let mut random = SplitMix64::new(seed);
-        // All copies of the data share one origin, while each cluster has a new timeline. So keep the origin, if there is one.
+        // Keep the origin, if the data has one.
         let new_origin = Origin::from_random(random.draw());
         let origin = self.members().history().map_or(new_origin, |history| history.origin);
-        // `assigned_by_upgrade` is for an id that a raft entry sets, which lagging members lack. Here the only member has it from the start.
         self.record_bootstrap(LogId {
             origin,
             timeline: Timeline::from_random(random.draw()),
@@ -98,16 +101,15 @@ impl Store {
         })
     }
 
-    /// Stores the cluster history that a backup names: the random ids of the clusters that its data have passed through. Readers
-    /// see it at once.
+    /// Stores and publishes the history that a backup names.
     pub fn restore_history(&mut self, history: &ClusterHistory) -> Checked<()> {
         self.engine.insert(keys::HISTORY_KEY, &history.encode())?;
         self.publish_cluster_records()
     }
 
-    /// Records that restored data leave their old cluster after their last entry, and forgets the ids of its raft log and disks.
-    /// The data's history has a random id (timeline) for each cluster that has had them. The next id is
-    /// [pending](Timeline::PENDING) until [`Store::record_bootstrap`]; further calls before that add no branch.
+    /// Records that the data leaves its timeline after the last entry, and forgets the log id, term
+    /// nonces and directory ids. The new timeline is [pending](Timeline::PENDING) until
+    /// [`Store::record_bootstrap`], and further calls before that add no branch.
     pub fn branch_off(&mut self) -> Checked<()> {
         // Data from etcd or an earlier release have no history to branch from.
         if let Some(history) = self.members().history()
@@ -116,15 +118,12 @@ impl Store {
             let pending = history.branch(Timeline::PENDING, self.applied(), self.revision());
             self.engine.insert(keys::HISTORY_KEY, &pending.encode())?;
         }
-        // This range has the log's id, the random marks of its leaders' terms, and the members' disk ids.
         self.engine.remove_range(keys::LOG_ID_KEY, keys::DISKS_END)?;
         self.publish_cluster_records()
     }
 
-    /// Founds a cluster: records the id of its new raft log, on which its initial members have agreed. That id has two random
-    /// numbers: `origin` names the data since their creation, and `timeline` names this cluster. Restored data keep their
-    /// `branches`: the points at which they left earlier clusters. No raft entry records this change: each initial member makes
-    /// it. Raises the cluster version to `BOOTSTRAP_VERSION`.
+    /// Records the log id on which the bootstrap peers have agreed, and raises the cluster version
+    /// to `BOOTSTRAP_VERSION`. Restored data keeps its branches.
     pub fn record_bootstrap(&mut self, log: LogId) -> Checked<()> {
         assert!(self.members().log().is_none(), "invariant: a log is founded once");
         let branches = self.members().history().map(|it| it.branches.clone()).unwrap_or_default();
@@ -143,7 +142,6 @@ impl Store {
         self.state.meta.term = term;
     }
 
-    /// Decodes the changed records of the members and of the cluster's history, and makes them visible to readers.
     fn publish_cluster_records(&mut self) -> Checked<()> {
         self.state.reload_members(&self.engine)?;
         self.publish();

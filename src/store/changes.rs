@@ -1,8 +1,10 @@
-//! All changes that the store keeps, in the order of revisions, for copies of the store in etcd's format.
+//! All changes that the store keeps, in the order of revisions, for copies of the store in etcd's
+//! format.
 //!
-//! Such a copy begins with its length. [`HistoryMeasure`] computes it, and divides the changes into blocks of similar length.
-//! [`for_each_kept_change`] then reads a block. Both omit the changes that the last compaction made unreadable, even if
-//! this member has not removed them yet: the rest is what an etcd has after that compaction.
+//! Such a copy begins with its length. [`HistoryMeasure`] computes it, and divides the changes into
+//! blocks of similar length. [`for_each_kept_change`] then reads a block. Both omit the changes
+//! that the last compaction made unreadable, even if this member has not removed them yet: the rest
+//! is what an etcd has after that compaction.
 
 use bytes::BytesMut;
 use urd_base::ids::Revision;
@@ -13,9 +15,8 @@ use super::record::LoadedKeyValue;
 use super::view::View;
 use super::walk::is_newest_at;
 
-/// The most changes in one block of an export to etcd's format.
 const BLOCK_CHANGES_MAX: usize = 32 * 1024;
-/// [`HistoryMeasure::step`] handles a limited number of records per call. A value counts as one extra record per this many bytes.
+/// In the budget of [`HistoryMeasure::step`], this many bytes of a value count as one more record.
 const VALUE_BYTES_PER_RECORD: usize = 1024;
 
 /// The position of a put or deletion in the history: main revision and sub revision, as in etcd.
@@ -32,7 +33,7 @@ impl ChangePlace {
     }
 }
 
-/// Consecutive changes of the history that an export to etcd's format reads together.
+/// Consecutive changes that are read together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeBlock {
     pub first: ChangePlace,
@@ -47,7 +48,6 @@ pub struct ChangeBlock {
 pub struct ChangeKeyValue<'a>(pub(super) &'a HistoryChange<'a>);
 
 impl ChangeKeyValue<'_> {
-    /// Appends the change's `mvccpb.KeyValue` to `out`. For a deletion it has only the key.
     #[inline]
     pub fn encode(&self, out: &mut BytesMut) {
         match LoadedKeyValue::of_change(self.0) {
@@ -57,7 +57,7 @@ impl ChangeKeyValue<'_> {
     }
 }
 
-/// Divides the history of a view into blocks and adds up their encoded sizes, for an export to etcd's format.
+/// Divides a view's history into blocks, and adds up their encoded sizes.
 #[derive(Debug)]
 pub struct HistoryMeasure {
     view: View,
@@ -67,13 +67,11 @@ pub struct HistoryMeasure {
 }
 
 impl HistoryMeasure {
-    /// Begins to divide the history of `view` into blocks of about `block_bytes_max`, for an export to etcd's format.
     pub fn new(view: View, block_bytes_max: u64) -> Self {
         Self { view, block_bytes_max, next_change: Default::default(), blocks: Vec::new() }
     }
 
-    /// Divides about `records_left` more changes into blocks, and adds up their encoded sizes, for an export to etcd's format. A
-    /// long value counts as several records. Returns all blocks once every change is measured.
+    /// Measures about `records_left` more changes. Returns all blocks once it is done.
     pub fn step(&mut self, mut records_left: usize) -> Checked<Option<Vec<ChangeBlock>>> {
         let mut changes = self.view.snapshot().changes(self.next_change)?;
         while let Some(change) = changes.try_next()? {
@@ -88,7 +86,6 @@ impl HistoryMeasure {
             }
             let encoded_bytes = match LoadedKeyValue::of_change(&change) {
                 Some(live) => KeyValueFields::of(&live, KeyValueShape::Whole).encoded_len(),
-                // The `KeyValue` of a deletion has only the key.
                 None => delimited_field_bytes(change.key.len()),
             } as u64;
             match self.blocks.last_mut() {
@@ -110,12 +107,14 @@ impl HistoryMeasure {
     }
 }
 
-/// Whether a change survives the last compaction, regardless of how much this member has physically removed so far.
+/// Whether a change survives the last compaction, regardless of how much this member has physically
+/// removed so far.
 fn survives_compaction(view: &View, change: &HistoryChange<'_>) -> Checked<bool> {
     let revision = change.id.revision;
     let compacted = view.compacted();
-    // Up to the compacted revision, a put survives if it is its key's newest change there, and a tombstone only at that
-    // revision itself. Once the removal has finished, all remaining changes are survivors.
+    // Up to the compacted revision, a put survives if it is its key's newest change there, and a
+    // tombstone only at that revision itself. Once the removal has finished, all remaining changes
+    // are survivors.
     Ok(match change.is_live {
         _ if revision > compacted || view.finished_compaction() == compacted => true,
         true => is_newest_at(view.snapshot(), change, compacted)?,
@@ -123,7 +122,8 @@ fn survives_compaction(view: &View, change: &HistoryChange<'_>) -> Checked<bool>
     })
 }
 
-/// Calls `visit` for `change_count` consecutive changes from `first` on. Compacted changes are skipped, and not counted.
+/// Calls `visit` for `change_count` consecutive changes from `first` on. Compacted changes are
+/// skipped, and not counted.
 pub fn for_each_kept_change(
     view: &View,
     first: ChangePlace,

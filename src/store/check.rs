@@ -1,13 +1,15 @@
 //! Checks a view: walks all records and compares the tables.
 //!
 //! - Every record can be read.
-//! - The versions of a key follow each other: 1 and a new create revision after a tombstone, otherwise one more and the
-//!   same create revision.
-//! - Exactly the live keys whose newest version names a lease are attached to it, and the lease exists.
+//! - The versions of a key follow each other: 1 and a new create revision after a tombstone,
+//!   otherwise one more and the same create revision.
+//! - Exactly the live keys whose newest version names a lease are attached to it, and the lease
+//!   exists.
 //! - No member is in the table of removed ones, and no two share a peer URL.
 //! - Each user's roles exist, and `root` has its role while authentication is enabled.
 //! - v2's keys and events are consistent ([`v2`]).
-//! - No change is later than the newest revision, and the view has the same numbers as the `meta` record.
+//! - No change is later than the newest revision, and the view has the same numbers as the `meta`
+//!   record.
 //! - The engine's files are sound, and its index agrees with its history.
 //!
 //! The time is proportional to the data. Tests end with this check, and tools can run it.
@@ -31,7 +33,8 @@ use super::{migration, v2};
 /// The most faults that a check reports.
 const FAULTS_MAX: usize = 20;
 
-/// Checks the store's data in `view` for damage and inconsistencies. Returns the faults found, if any.
+/// Checks the store's data in `view` for damage and inconsistencies. Returns the faults found, if
+/// any.
 pub fn check(view: &View) -> Vec<StoreFault> {
     let mut check = Check { view, faults: Vec::new(), leased_keys: 0 };
     if let Err(fault) = check.check_all() {
@@ -40,7 +43,8 @@ pub fn check(view: &View) -> Vec<StoreFault> {
     check.faults
 }
 
-/// Checks that all records and changes can be read, and that none is later than the newest revision.
+/// Checks that all records and changes can be read, and that none is later than the newest
+/// revision.
 ///
 /// # Errors
 /// The first record or change that fails the check.
@@ -68,14 +72,12 @@ pub fn check_records(view: &View) -> Result<(), StoreFault> {
     Ok(())
 }
 
-/// Whether a record of the store's tables is well-formed, by the rules of the table that its key belongs to.
 pub(super) fn is_valid_record(key: &[u8], value: &[u8]) -> bool {
     match key {
         _ if keys::is_v2(key) => v2::is_valid_record(key, value),
         _ if keys::is_auth(key) => auth::is_valid_record(key, value),
         _ if !keys::is_well_formed(key, value) => false,
-        // This record describes the cluster that a migration copies. It is only written with a valid `history`: the lineage of
-        // that cluster's data, which this cluster will continue.
+        // This record is only written with a valid history.
         keys::SOURCE_KEY => {
             migration::Source::decode(value).is_ok_and(|source| source.history().is_some())
         }
@@ -95,9 +97,11 @@ struct Check<'a> {
 }
 
 impl Check<'_> {
-    /// Runs all consistency checks, and collects their faults. Fails only if a file is damaged, or a record is invalid.
+    /// Runs all consistency checks, and collects their faults. Fails only if a file is damaged, or
+    /// a record is invalid.
     fn check_all(&mut self) -> Result<(), StoreFault> {
-        // The engine's files and the encoding of the records come first: the other checks assume that both are valid.
+        // The engine's files and the encoding of the records come first: the other checks assume
+        // that both are valid.
         self.view.snapshot().check()?;
         check_records(self.view)?;
         self.check_meta()?;
@@ -109,14 +113,12 @@ impl Check<'_> {
         Ok(v2::check(self.view, |text| self.add_fault(text))?)
     }
 
-    /// Records an inconsistency, unless `FAULTS_MAX` are recorded already.
     fn add_fault(&mut self, text: String) {
         if self.faults.len() < FAULTS_MAX {
             self.faults.push(StoreFault::new(&text));
         }
     }
 
-    /// Checks that the view's log position and revisions equal those in the stored meta record.
     fn check_meta(&mut self) -> Checked<()> {
         let stored = self.view.snapshot().get(keys::META_KEY)?.and_then(StoreMeta::decode);
         if stored.as_ref() != Some(self.view.meta()) {
@@ -125,7 +127,6 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Checks that the view's decoded members equal the stored records, and are consistent.
     fn check_members(&mut self) -> Checked<()> {
         match none_if_invalid(Members::read(self.view.snapshot()))? {
             Some(members) if members == **self.view.members() => {
@@ -143,7 +144,6 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Checks that the view's decoded users and roles equal the stored records, and are consistent.
     fn check_auth(&mut self) -> Checked<()> {
         match none_if_invalid(Auth::read(self.view.snapshot()))? {
             Some(auth) if auth == **self.view.auth() => {
@@ -161,7 +161,6 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Checks that the view's decoded migration state equals the stored record.
     fn check_migration(&mut self) -> Checked<()> {
         let stored = migration::read(self.view.snapshot())?;
         if stored.as_ref().map(Option::as_ref) != Ok(self.view.migration_record()) {
@@ -173,11 +172,12 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Checks that each key's `version` and `create_revision` are consistent across its history, and checks live keys' leases.
+    /// Checks that each key's `version` and `create_revision` are consistent across its history,
+    /// and checks live keys' leases.
     fn check_versions(&mut self) -> Checked<()> {
         let reader = self.view.snapshot();
-        // The cursor yields each key's versions from the newest to the oldest. This is the version that it yielded last: its key,
-        // and its record unless it is a deletion.
+        // The cursor yields each key's versions from the newest to the oldest. This is the version
+        // that it yielded last: its key, and its record unless it is a deletion.
         let mut last_visited: Option<(&[u8], Option<VersionRecord<UnreadValue<'_>>>)> = None;
         let mut cursor = reader.versions(&[])?;
         while let Some(entry) = cursor.try_next()? {
@@ -202,8 +202,6 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Checks that the lease of a live key exists, and that the key is attached to it. `description` names the key's version in
-    /// faults.
     fn check_attached(&mut self, description: &str, id: LeaseId, user_key: &[u8]) -> Checked<()> {
         let snapshot = self.view.snapshot();
         let mut attachment_key = Vec::new();
@@ -217,8 +215,8 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Checks that there are as many lease-to-key records as live keys with a lease. Each such key's record was found earlier, so
-    /// equal counts rule out stray records.
+    /// Checks that there are as many lease-to-key records as live keys with a lease. Each such
+    /// key's record was found earlier, so equal counts rule out stray records.
     fn check_attachment_count(&mut self) -> Checked<()> {
         let records =
             TableScan::new(self.view.snapshot(), keys::ATTACHED_BEGIN, keys::parse_attached_key)?;
@@ -232,8 +230,8 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Reports a fault unless the create revision and version of `newer` may follow those of `older`. `None` is a tombstone.
-    /// `describe` names the older version in the fault.
+    /// Reports a fault unless `newer` may follow `older`, where `None` is a tombstone. `describe`
+    /// names the older version.
     fn check_version_sequence(
         &mut self,
         describe: impl Fn() -> String,

@@ -3,30 +3,33 @@
 //! ```text
 //! version    1        FORMAT_VERSION
 //! then for each request:
-//!   kind     1        1 put, 2 delete range, 3 transaction, 4 compaction, 5 lease grant, 6 lease revoke,
-//!                     7 lease checkpoints, 8 lease expiry, 9 alarm, 10 member add, 11 member remove,
-//!                     12 member promote, 13 member update, 14 member publish, 15 v2 request, 16 v2 expiry,
-//!                     17 cluster version, 18 caller, 19 change of users and roles, 20 copy of another cluster,
-//!                     21 downgrade, 22 put with a compressed value, 23 transaction with compressed values,
-//!                     24 origin, 25 history and disks
+//!   kind     1        1 put, 2 delete range, 3 transaction, 4 compaction, 5 lease grant,
+//!                     6 lease revoke, 7 lease checkpoints, 8 lease expiry, 9 alarm, 10 member add,
+//!                     11 member remove, 12 member promote, 13 member update, 14 member publish,
+//!                     15 v2 request, 16 v2 expiry, 17 cluster version, 18 caller,
+//!                     19 change of users and roles, 20 migration step, 21 downgrade,
+//!                     22 put with a compressed value, 23 transaction with compressed values,
+//!                     24 etcd marker, 25 history and directory ids
 //!   length   4        little-endian
 //!   message  length   the client's protobuf bytes, or for 5, 7, 8, 10 and from 14 on those of a member
 //! ```
 //!
-//! A caller (18) is not a request: it names the caller of the next request only.
-//! An origin (24) is not a request: it marks the entry as one [from etcd's log](FromEtcd).
-//! A change of raft's voters and learners (10 to 12) is the only request of its entry: [`Command::is_conf_change`].
+//! A caller (18) is not a request: it names the caller of the next request only. An etcd marker
+//! (24) is not a request: it marks the entry as one [from etcd's log](FromEtcd). A change of raft's
+//! voters and learners (10 to 12) is the only request of its entry: [`Command::is_conf_change`].
 //! Raft's empty entries (a new leader's first) are batches without requests.
 //!
-//! A member stops at an entry with an unknown kind of request. So a new kind is proposed only once all members know it;
-//! see [`version`](urd_base::version).
+//! A member stops at an entry with an unknown kind of request. So a new kind is proposed only once
+//! all members know it; see [`version`](urd_base::version).
 //!
-//! The batches of several shards are joined without decoding, and a long request is copied only into the finished entry.
-//! Decoded requests share the entry's memory. The bytes come from a peer or the disk, so [`Batch::decode`] trusts nothing.
+//! The batches of several shards are joined without decoding, and a long request is copied only
+//! into the finished entry. Decoded requests share the entry's memory. The bytes come from a peer
+//! or the disk, so [`Batch::decode`] trusts nothing.
 //!
 //! [`compressed`] describes kinds 22 and 23.
 //!
-//! Requests are not validated here: [`validate`](super::validate) does that before they are proposed.
+//! Requests are not validated here: [`validate`](super::validate) does that before they are
+//! proposed.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -51,7 +54,8 @@ use super::v2::request::{Expiry as V2Expiry, V2Request, WriteAction};
 use super::value::StoredValue;
 use super::{compressed, migration};
 
-/// The version of the entry format, which is an entry's first byte. Other versions are rejected with a distinct error.
+/// The version of the entry format, which is an entry's first byte. Other versions are rejected
+/// with a distinct error.
 pub const FORMAT_VERSION: u8 = 1;
 
 const ENTRY_HEADER: [u8; 1] = [FORMAT_VERSION];
@@ -87,9 +91,9 @@ pub enum CommandKind {
     Identify = 25,
 }
 
-/// The type byte of an entry's record that names the user who sent the next request.
+/// The kind of the record that names the next request's caller.
 const CALLER_KIND: u8 = 18;
-/// The type byte of the record that marks an entry as translated from etcd's log ([`FromEtcd`]).
+/// The kind of the [`FromEtcd`] record.
 const FROM_ETCD_KIND: u8 = 24;
 
 /// A request that changes the store.
@@ -109,7 +113,8 @@ pub enum Command {
     MemberRemove(MemberRemoveRequest),
     MemberPromote(MemberPromoteRequest),
     MemberUpdate(MemberUpdateRequest),
-    /// A member's name and client URLs, which it publishes after its start. Other fields are ignored.
+    /// A member's name and client URLs, which it publishes after its start. Other fields are
+    /// ignored.
     MemberPublish(Member),
     V2(V2Request),
     V2Expiry(V2Expiry),
@@ -118,9 +123,9 @@ pub enum Command {
     Auth(AuthRequest),
     Migration(migration::MigrationRequest),
     Downgrade(Downgrade),
-    /// A put with a [marked](super::compressed) value: the first byte says how the value is compressed.
+    /// A put with a [marked](super::compressed) value.
     CompressedPut(PutRequest),
-    /// A transaction whose puts have [marked](super::compressed) values: the first byte says how a value is compressed.
+    /// A transaction whose puts have [marked](super::compressed) values.
     CompressedTxn(TxnRequest),
     Identify(Identify),
 }
@@ -138,7 +143,8 @@ impl ClusterVersion {
     }
 
     pub fn version(&self) -> Version {
-        // A number that is too large becomes the highest version, which decoding then refuses as unknown.
+        // A number that is too large becomes the highest version, which decoding then refuses as
+        // unknown.
         Version(u8::try_from(self.version).unwrap_or(u8::MAX))
     }
 }
@@ -149,25 +155,27 @@ pub struct Downgrade {
     /// The version of etcd to downgrade to, such as `3.6.0`. Empty: cancels the downgrade.
     #[prost(string, tag = "1")]
     pub target: String,
-    /// The cluster version for the `DowngradeResponse`. The proposer sets it, so that members of all releases report the same.
+    /// The cluster version for the `DowngradeResponse`. The proposer sets it, so that members of
+    /// all releases report the same.
     #[prost(string, tag = "2")]
     pub version: String,
 }
 
-/// The new cluster version, if `entry` raises it. For other entries this reads only the first two bytes.
+/// The new cluster version, if `entry` raises it. For other entries this reads only the first two
+/// bytes.
 pub fn raised_version(entry: &Bytes) -> Option<Version> {
     let request =
         ClusterVersion::decode(message_if_first_is(entry, CommandKind::ClusterVersion)?).ok()?;
     Some(request.version())
 }
 
-/// The random number with which a leader has begun its term, if `entry` has one. Of other entries this reads only two bytes.
+/// The term nonce in `entry`, if any. For other entries this reads only the first two bytes.
 pub fn nonce_of(entry: &Bytes) -> Option<TermNonce> {
     Identify::decode(message_if_first_is(entry, CommandKind::Identify)?).ok()?.nonce
 }
 
-/// The protobuf message of the first request in a raft entry, if that request is of `kind`. Only for kinds that members propose
-/// alone: the message is taken to run to the entry's end.
+/// The protobuf message of the first request in a raft entry, if that request is of `kind`. Only
+/// for kinds that members propose alone: the message is taken to run to the entry's end.
 fn message_if_first_is(entry: &[u8], kind: CommandKind) -> Option<&[u8]> {
     if entry.get(..2)? != [FORMAT_VERSION, kind as u8] {
         return None;
@@ -175,12 +183,13 @@ fn message_if_first_is(entry: &[u8], kind: CommandKind) -> Option<&[u8]> {
     entry.get(ENTRY_HEADER.len() + RECORD_HEADER_BYTES..)
 }
 
-/// Marks an entry that was translated from etcd's log. Other members may have applied it while they still ran etcd, so Urd must
-/// get the same result: alarms block no v2 request, and a transaction may compare any number of keys.
+/// Marks an entry that was translated from etcd's log. Other members may have applied it while they
+/// still ran etcd, so Urd must get the same result: alarms block no v2 request, and a transaction
+/// may compare any number of keys.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct FromEtcd {
-    /// How much etcd raises its v2 index for the translated entry's change of members or of the cluster version; at most 2. etcd
-    /// keeps both in its v2 store.
+    /// How much etcd raises its v2 index for the translated entry's change of members or of the
+    /// cluster version; at most 2. etcd keeps both in its v2 store.
     #[prost(uint32, tag = "1")]
     pub v2_changes: u32,
 }
@@ -202,34 +211,42 @@ pub struct MemberAdd {
     pub peer_urls: Vec<String>,
     #[prost(bool, tag = "3")]
     pub is_learner: bool,
-    /// The most learners allowed. The entry carries the proposer's setting, so that all members decide alike.
+    /// The most learners allowed. The entry carries the proposer's setting, so that all members
+    /// decide alike.
     #[prost(uint64, tag = "4")]
     pub learners_max: u64,
-    /// Whether the added learner is promoted automatically once it has caught up. Needs `Feature::AutoPromotion`.
+    /// Whether the added learner is promoted automatically once it has caught up. Needs
+    /// `Feature::AutoPromotion`.
     #[prost(bool, tag = "5")]
     pub auto_promotes: bool,
-    /// The member that this entry removes, because the added learner takes its place; or 0. Needs `Feature::Histories`.
+    /// The member that this entry removes, because the added learner takes its place; or 0. Needs
+    /// `Feature::Histories`.
     #[prost(uint64, tag = "6")]
     pub replaces: u64,
-    /// The [disk](urd_base::history::DirectoryId) of the added member, or 0 if it is not known yet. Needs `Feature::Histories`.
+    /// The added member's [directory id](urd_base::history::DirectoryId), or 0 if it is not known
+    /// yet. Needs `Feature::Histories`.
     #[prost(fixed64, tag = "7")]
     pub disk: u64,
 }
 
-/// The remaining TTLs of leases, recorded for the next leader. A remaining TTL of 0 means the lease's full TTL.
+/// The remaining TTLs of leases, recorded for the next leader. A remaining TTL of 0 means the
+/// lease's full TTL.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseCheckpoints {
-    /// The leader's applied index when it read the leases' remaining TTLs. A lease granted later under the same id is unchanged.
+    /// The leader's applied index when it read the leases' remaining TTLs. A lease granted later
+    /// under the same id is unchanged.
     #[prost(uint64, tag = "1")]
     pub as_of: u64,
     #[prost(message, repeated, tag = "2")]
     pub checkpoints: Vec<LeaseCheckpoint>,
 }
 
-/// A request to revoke the leases that the leader found expired. Leases that no longer exist are ignored.
+/// A request to revoke the leases that the leader found expired. Leases that no longer exist are
+/// ignored.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseExpiry {
-    /// The leader's applied index when it found `leases` expired. A lease granted later under the same id is not revoked.
+    /// The leader's applied index when it found `leases` expired. A lease granted later under the
+    /// same id is not revoked.
     #[prost(uint64, tag = "1")]
     pub as_of: u64,
     #[prost(int64, repeated, tag = "2")]
@@ -237,8 +254,7 @@ pub struct LeaseExpiry {
 }
 
 impl Command {
-    /// Whether the request may be applied while a migration copies another cluster into this one. Keys, leases and users then
-    /// change only through the migration's own steps (`MigrationRecord`).
+    /// During a migration, keys, leases and users change only through the migration's own steps.
     pub(super) fn is_allowed_in_migration(&self) -> bool {
         match self {
             Self::Put(_)
@@ -267,12 +283,14 @@ impl Command {
         }
     }
 
-    /// Whether the request changes raft's voters or learners, and so must be in a configuration change entry.
+    /// Whether the request changes raft's voters or learners, and so must be in a configuration
+    /// change entry.
     pub fn is_conf_change(&self) -> bool {
         matches!(self, Self::MemberAdd(_) | Self::MemberRemove(_) | Self::MemberPromote(_))
     }
 
-    /// A copy of this put or transaction with compressed values. `None` for other requests, or if compression saves too little.
+    /// A copy of this put or transaction with compressed values. `None` for other requests, or if
+    /// compression saves too little.
     pub fn compressed(&self) -> Option<Self> {
         match self {
             Self::Put(request) => compressed::put(request).map(Self::CompressedPut),
@@ -281,7 +299,8 @@ impl Command {
         }
     }
 
-    /// A copy of this put or transaction with its values decompressed. `None` for a request without compressed values.
+    /// A copy of this put or transaction with its values decompressed. `None` for a request without
+    /// compressed values.
     pub fn decompressed(&self) -> Option<Self> {
         match self {
             Self::CompressedPut(request) => Some(Self::Put(compressed::decompress_put(request))),
@@ -290,9 +309,8 @@ impl Command {
         }
     }
 
-    /// Whether `is_value_valid` accepts every value in a `CompressedPut`, `CompressedTxn` or `MigrationRecord`. True for other requests.
+    /// Whether `is_value_valid` accepts every value that may be compressed.
     fn all_values_satisfy(&self, is_value_valid: impl Fn(StoredValue<'_>) -> bool) -> bool {
-        // A marked value begins with a byte that names its compression.
         let is_valid = |marked_value: &[u8]| {
             compressed::parse_marked(marked_value).is_some_and(&is_value_valid)
         };
@@ -309,13 +327,13 @@ impl Command {
     /// Splits this request into requests that each make one revision at most.
     pub fn split_by_revision(&self) -> Vec<Cow<'_, Self>> {
         match self {
-            // Make one request for each expired lease, since each lease's keys are deleted in a separate revision.
+            // Each lease's keys are deleted in a separate revision.
             Self::LeaseExpiry(LeaseExpiry { as_of, leases }) => leases
                 .iter()
                 .map(|&lease| LeaseExpiry { as_of: *as_of, leases: vec![lease] })
                 .map(|expiry| Cow::Owned(Self::LeaseExpiry(expiry)))
                 .collect(),
-            // A step of a migration may carry the changes of several revisions of the cluster that it copies.
+            // A step may carry several of the source's revisions.
             Self::Migration(request) => {
                 let parts = request.split_by_revision().into_iter();
                 parts.map(|part| Cow::Owned(Self::Migration(part))).collect()
@@ -324,7 +342,8 @@ impl Command {
         }
     }
 
-    /// Decodes the protobuf message of a request. `None` for a change of users that this release does not know.
+    /// Decodes the protobuf message of a request. `None` for a change of users that this release
+    /// does not know.
     fn decode(kind: CommandKind, message: Bytes) -> Result<Option<Self>, prost::DecodeError> {
         Ok(Some(match kind {
             CommandKind::Put => Self::Put(PutRequest::decode(message)?),
@@ -365,7 +384,6 @@ impl Command {
 /// Encodes a batch of requests as the data of one raft entry.
 #[derive(Clone, Debug)]
 pub struct BatchBuilder {
-    /// The raft entry's data so far: the format version, then the encoded requests.
     bytes: Rope,
     request_count: usize,
 }
@@ -384,7 +402,6 @@ impl BatchBuilder {
         Self { bytes: buffer, request_count: 0 }
     }
 
-    /// A batch with `command` as its only request.
     pub fn of_command(command: &Command) -> Self {
         let mut batch = Self::default();
         batch.append_command(command);
@@ -398,15 +415,14 @@ impl BatchBuilder {
         batch
     }
 
-    /// Appends a request by its protobuf bytes. They must be those of a message that was decoded and validated: every
-    /// member stops at an entry that it cannot read.
+    /// Appends a request by its protobuf bytes. They must be those of a message that was decoded
+    /// and validated: every member stops at an entry that it cannot read.
     pub fn append(&mut self, kind: CommandKind, message: &Bytes) {
         self.append_record_header(kind as u8, message.len());
         self.bytes.append(message);
         self.request_count += 1;
     }
 
-    /// Encodes a request, and appends it to the raft entry that is being built.
     pub fn append_command(&mut self, command: &Command) {
         match command {
             Command::Put(message) => self.append_message(CommandKind::Put, message),
@@ -456,15 +472,14 @@ impl BatchBuilder {
         }
     }
 
-    /// Appends a record with the user who sent the next request. If authentication is enabled, that request is checked against
-    /// the user's permissions. A request without such a record is from a member, or from a client without credentials.
+    /// Names the caller of the next request. A request without one comes from a member, or from a
+    /// client without credentials.
     pub fn append_caller(&mut self, caller: &Caller) {
         let Caller { user, revision } = caller;
         let record = CallerRecord { user: user.to_string(), revision: *revision };
         self.append_record(CALLER_KIND, &record);
     }
 
-    /// Marks the entry as one from etcd's log.
     pub fn append_etcd_marker(&mut self, marker: FromEtcd) {
         self.append_record(FROM_ETCD_KIND, &marker);
     }
@@ -484,7 +499,6 @@ impl BatchBuilder {
         message.encode(&mut self.bytes.tail).expect("invariant: a BytesMut grows as needed");
     }
 
-    /// Appends the header of a record in the entry: its kind, and the length of its message.
     fn append_record_header(&mut self, kind: u8, message_bytes: usize) {
         let length = u32::try_from(message_bytes)
             .expect("invariant: a request is at most limits::REQUEST_BYTES_MAX");
@@ -508,19 +522,20 @@ impl BatchBuilder {
         self.request_count == 0
     }
 
-    /// Encoded size of the raft entry that is being built.
+    /// The encoded size of the entry so far.
     pub fn byte_len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Bytes in the buffer into which requests are being copied: a hint for the next batch's capacity. A request of several
-    /// kilobytes is kept by reference and ends that buffer, so only the bytes after it count.
+    /// Bytes in the buffer into which requests are being copied: a hint for the next batch's
+    /// capacity. A request of several kilobytes is kept by reference and ends that buffer, so only
+    /// the bytes after it count.
     pub fn buffered_bytes(&self) -> usize {
         self.bytes.tail.len()
     }
 
-    /// The data of the raft entry. Its buffer has at most twice its length, since the limits on the log's memory count only
-    /// lengths.
+    /// The data of the raft entry. Its buffer has at most twice its length, since the limits on the
+    /// log's memory count only lengths.
     pub fn finish(self) -> Bytes {
         self.bytes.into_bytes()
     }
@@ -530,7 +545,7 @@ impl BatchBuilder {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Batch {
     commands: Vec<Command>,
-    /// The users who sent the entry's requests, each with the index of its command, in order.
+    /// Each caller with the index of its command, in order.
     callers: Vec<(usize, Caller)>,
     etcd_marker: Option<FromEtcd>,
 }
@@ -541,7 +556,8 @@ enum Record {
     FromEtcd(FromEtcd),
 }
 
-/// Why a raft entry cannot be decoded. In the variants, `at` is the byte offset of the bad request in the entry.
+/// Why a raft entry cannot be decoded. In the variants, `at` is the byte offset of the bad request
+/// in the entry.
 #[derive(Clone, Debug, PartialEq, Error)]
 pub enum DecodeError {
     #[error("entry has format {found}, this binary reads format {FORMAT_VERSION}: {NEWER}")]
@@ -573,8 +589,8 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// Whether a newer release wrote the entry. An unknown format or request is not damage, since the entry's checksum was right.
-    /// `Auth` and `MigrationRecord` mean an unknown kind of auth request or of migration step.
+    /// Whether a newer release wrote the entry. An unknown format or request is not damage, because
+    /// the entry's checksum was right.
     pub fn is_newer(&self) -> bool {
         matches!(
             self,
@@ -588,20 +604,20 @@ impl DecodeError {
 }
 
 impl Batch {
-    /// Decodes the requests of a raft entry. Their keys and values point into `entry`, without a copy.
+    /// Decodes the requests of a raft entry. Their keys and values point into `entry`, without a
+    /// copy.
     pub fn decode(entry: Bytes) -> Result<Self, DecodeError> {
         let mut batch = Self::default();
-        // `for_each_request` returns the entry's marker, if the entry was translated from etcd's log.
         batch.etcd_marker = Self::for_each_request(entry, |command, caller| {
-            // Remember each caller with the index of its command.
             batch.callers.extend(caller.map(|caller| (batch.commands.len(), caller)));
             batch.commands.push(command);
         })?;
         Ok(batch)
     }
 
-    /// Checks that [`Batch::decode`] can read an entry of another member, and that all its values can be decompressed. Returns
-    /// the number of requests, and how many of them are [changes of the configuration](Command::is_conf_change).
+    /// Checks that [`Batch::decode`] can read an entry of another member, and that all its values
+    /// can be decompressed. Returns the number of requests, and how many of them are [changes of
+    /// the configuration](Command::is_conf_change).
     pub fn check(entry: Bytes) -> Result<(usize, usize), DecodeError> {
         let mut request_count = 0;
         let mut conf_changes = 0;
@@ -616,14 +632,14 @@ impl Batch {
         if is_readable { Ok((request_count, conf_changes)) } else { Err(DecodeError::Value) }
     }
 
-    /// Decodes a raft entry, and calls `visit` with each request and its user. Returns `Some` only if the entry was translated
-    /// from etcd's log.
+    /// Calls `visit` with each request and its caller, and returns the entry's [`FromEtcd`] marker.
     fn for_each_request(
         mut entry: Bytes,
         mut visit: impl FnMut(Command, Option<Caller>),
     ) -> Result<Option<FromEtcd>, DecodeError> {
         let entry_bytes = entry.len();
-        // Raft's empty entries, such as a new leader's first, have no format version and no requests.
+        // Raft's empty entries, such as a new leader's first, have no format version and no
+        // requests.
         if entry.is_empty() {
             return Ok(None);
         }
@@ -631,7 +647,7 @@ impl Batch {
         if version != FORMAT_VERSION {
             return Err(DecodeError::Version { found: version });
         }
-        // The user who sent the entry's next request, and the offset of the record that names the user, for error messages.
+        // The next request's caller, with the offset of its record for errors.
         let mut caller: Option<(usize, Caller)> = None;
         let mut etcd_marker = None;
         while entry.has_remaining() {
@@ -640,15 +656,13 @@ impl Batch {
                 (Record::Command(command), caller) => visit(command, caller.map(|(_, it)| it)),
                 (Record::Caller(next_caller), None) => caller = Some((offset, next_caller)),
                 (Record::FromEtcd(marker), None) => etcd_marker = Some(marker),
-                // A record that names a user must be directly followed by a request.
                 (_, Some((offset, _))) => return Err(DecodeError::Caller { at: offset }),
             }
         }
         caller.map_or(Ok(etcd_marker), |(offset, _)| Err(DecodeError::Caller { at: offset }))
     }
 
-    /// Takes the next record from `entry`: a request, the user who sent the next request, or the marker of an entry from etcd's
-    /// log. `offset` is the record's position in the entry, for errors.
+    /// Takes the next record from `entry`. `offset` is its position, for errors.
     fn decode_record(offset: usize, entry: &mut Bytes) -> Result<Record, DecodeError> {
         require_bytes(offset, entry, RECORD_HEADER_BYTES)?;
         let invalid = |source| DecodeError::Message { at: offset, source };
@@ -670,8 +684,7 @@ impl Batch {
             .map(Record::Command)
     }
 
-    /// Decodes a request, and rejects contents that are valid protobuf but that this release cannot apply. `offset` is the
-    /// request's position in its entry, for errors.
+    /// Also rejects contents that are valid protobuf, but that this release cannot apply.
     fn decode_request(
         offset: usize,
         kind: CommandKind,
@@ -679,7 +692,8 @@ impl Batch {
     ) -> Result<Command, DecodeError> {
         let command = Command::decode(kind, message);
         let command = command.map_err(|source| DecodeError::Message { at: offset, source })?;
-        // `None` is an auth request, and `step: None` a migration step, that this release does not know.
+        // `None` is an auth request, and `step: None` a migration step, that this release does not
+        // know.
         match command.ok_or(DecodeError::Auth { at: offset })? {
             Command::Migration(migration::MigrationRequest { step: None }) => {
                 Err(DecodeError::Migration { at: offset })
@@ -696,8 +710,7 @@ impl Batch {
         }
     }
 
-    /// Set only if this entry was translated from etcd's log. The marker says by how much the entry has raised etcd's v2 index
-    /// for a change of the members or of the cluster version.
+    /// Set if this entry was translated from etcd's log.
     pub fn etcd_marker(&self) -> Option<FromEtcd> {
         self.etcd_marker
     }
@@ -706,7 +719,6 @@ impl Batch {
         &self.commands
     }
 
-    /// Each request of the entry in order, with the user who sent it, if the entry names one.
     pub fn requests(&self) -> impl Iterator<Item = (&Command, Option<&Caller>)> {
         let mut callers = self.callers.iter().peekable();
         self.commands.iter().enumerate().map(move |(index, command)| {
@@ -723,14 +735,12 @@ impl Batch {
     }
 }
 
-/// Takes the message of the record that begins at byte `offset`: the next `length` bytes of `entry`.
 #[inline]
 fn take_message(offset: usize, entry: &mut Bytes, length: usize) -> Result<Bytes, DecodeError> {
     require_bytes(offset, entry, length)?;
     Ok(entry.split_to(length))
 }
 
-/// Fails unless `entry` has `needed_bytes` left. `offset` is the current record's position in the entry, for the error.
 fn require_bytes(offset: usize, entry: &Bytes, needed_bytes: usize) -> Result<(), DecodeError> {
     match needed_bytes.saturating_sub(entry.remaining()) {
         0 => Ok(()),

@@ -8,15 +8,16 @@ use super::meta::StoreMeta;
 /// The state of compactions that exists only in memory. [`StoreMeta`] has the stored part.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Compactions {
-    /// The revision up to which a compaction has begun to remove old versions of keys, so that they may be missing.
+    /// The revision up to which a compaction has begun to remove old versions of keys, so that they
+    /// may be missing.
     pub(super) removal_started: Revision,
-    /// The compacted revision before the last compaction. `None` if there was none since the store was opened.
+    /// The compacted revision before the last compaction. `None` if there was none since the store
+    /// was opened.
     pub(super) previous_compacted: Option<Revision>,
 }
 
 impl Compactions {
-    /// Makes the revisions before `revision` unreadable. The engine removes them later, in background jobs. Fails for a compacted
-    /// or future revision.
+    /// Makes the revisions before `revision` unreadable.
     pub(super) fn compact(
         &mut self,
         meta: &mut StoreMeta,
@@ -33,7 +34,6 @@ impl Compactions {
         Ok(())
     }
 
-    /// Records that superseded changes up to `revision` may be missing.
     pub(super) fn record_removal_started(&mut self, revision: Revision) {
         self.removal_started = self.removal_started.max(revision);
     }

@@ -1,7 +1,7 @@
 //! Evaluates the compares of a transaction, in slices.
 //!
-//! A compare over a range holds if it holds for every key in it. For a missing key, values compare false with any relation,
-//! and numbers compare as zero.
+//! A compare over a range holds if it holds for every key in it. For a missing key, values compare
+//! false with any relation, and numbers compare as zero.
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -21,20 +21,19 @@ use super::work::{self, spend};
 /// Progress in the compares of one transaction and those nested in it.
 #[derive(Debug, Default)]
 pub(super) struct Compares {
-    /// Index of the current transaction's next compare. All earlier ones were true. A paused evaluation resumes here.
+    /// Index of the current transaction's next compare. All earlier ones were true. A paused
+    /// evaluation resumes here.
     next_compare: usize,
     /// The keys that a paused compare has yet to visit. `None` if no compare is paused.
     unvisited_keys: Option<UserKeyBounds>,
-    /// Cost of the keys and values compared so far; a transaction that exceeds a limit is rejected. Deleted keys cost nothing, so
-    /// that all members compute the same cost.
+    /// Cost of the keys and values compared so far; a transaction that exceeds a limit is rejected.
+    /// Deleted keys cost nothing, so that all members compute the same cost.
     compared_cost: u64,
 }
 
 impl Compares {
-    /// Whether all of `compares` hold in the newest state of `reader`. With `is_limited`, fails once the transaction's compared
-    /// keys exceed the store's live keys plus [`limits::COMPARED_KEYS_MAX`]. Bytes of compared values count towards that too.
-    /// Returns `Pending` when the budget `work`, in units of about one copied byte, is spent: call it again with the same
-    /// `compares`.
+    /// Whether all `compares` hold in the newest state. `is_limited` enforces
+    /// [`limits::COMPARED_KEYS_MAX`]. After `Pending`, call it again with the same `compares`.
     pub(super) fn all_hold(
         &mut self,
         reader: &EngineReader,
@@ -58,14 +57,11 @@ impl Compares {
         Poll::Ready(Ok(all_hold))
     }
 
-    /// Whether the transaction has compared more than `COMPARED_KEYS_MAX` keys beyond the number of live keys in the store.
     fn is_over_limit(&self, reader: &EngineReader) -> bool {
         let compared_keys = self.compared_cost / work::COMPARED_KEY_COST as u64;
         compared_keys > limits::COMPARED_KEYS_MAX + reader.live_keys()
     }
 
-    /// Whether `compare` holds for every key of its range. `Pending` if the budget `work` runs out first: the next call
-    /// continues.
     fn holds_for_range(
         &mut self,
         reader: &EngineReader,
@@ -93,7 +89,8 @@ impl Compares {
             return Poll::Pending;
         }
         spend(work, work::OPERATION_COST);
-        // As in etcd, the value of a missing key fails every compare, and its numbers count as zero.
+        // As in etcd, the value of a missing key fails every compare, and its numbers count as
+        // zero.
         if !has_keys {
             holds = compare.target != CompareTarget::Value as i32
                 && relation_holds(compare, compare_number(compare, None));
@@ -102,8 +99,8 @@ impl Compares {
     }
 }
 
-/// Whether a compare tests values with `>` or `<`. Unlike `=` and `!=`, these must read a stored value even if the lengths
-/// differ.
+/// Whether a compare tests values with `>` or `<`. Unlike `=` and `!=`, these must read a stored
+/// value even if the lengths differ.
 pub(super) fn compares_value_order(compare: &Compare) -> bool {
     compare.target == CompareTarget::Value as i32
         && [CompareResult::Greater as i32, CompareResult::Less as i32].contains(&compare.result)
@@ -117,15 +114,12 @@ pub(super) fn value_operand(compare: &Compare) -> &[u8] {
     }
 }
 
-/// The result of comparing one key with the operand of a compare.
 struct Comparison {
     order: Ordering,
     /// Bytes of the stored value that were read.
     read_value_bytes: usize,
 }
 
-/// Orders the target field of `live` against the operand in `compare`. Also returns how many bytes of the value were read, which
-/// the caller charges to its work budget.
 fn compare_key(compare: &Compare, live: &LiveKeyValue<'_>) -> Checked<Comparison> {
     if compare.target != CompareTarget::Value as i32 {
         return Ok(Comparison { order: compare_number(compare, Some(live)), read_value_bytes: 0 });
@@ -142,8 +136,9 @@ fn compare_key(compare: &Compare, live: &LiveKeyValue<'_>) -> Checked<Comparison
     })
 }
 
-/// Orders a revision, the version or the lease of `live` against the operand in `compare`. A missing key (`None`) counts as zero,
-/// and so does an operand that is missing or of the wrong type. An unknown target gives `Equal`.
+/// Orders a revision, the version or the lease of `live` against the operand in `compare`. A
+/// missing key (`None`) counts as zero, and so does an operand that is missing or of the wrong
+/// type. An unknown target gives `Equal`.
 fn compare_number(compare: &Compare, live: Option<&LiveKeyValue<'_>>) -> Ordering {
     let Ok(target) = CompareTarget::try_from(compare.target) else { return Ordering::Equal };
     let actual = live.map_or(0, |live| match target {

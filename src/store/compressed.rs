@@ -1,7 +1,8 @@
-//! Puts and transactions with compressed values, as they are in entries.
+//! Puts and transactions with compressed values, as they appear in entries.
 //!
-//! In such a request, each value of a put begins with a byte for its [`ValueForm`], unless it is empty. Values in compares stay
-//! as they are. Clients cannot send such requests: they have their own [kinds](super::command::CommandKind).
+//! In such a request, each put's value is *marked*: unless it is empty, it begins with a byte for
+//! its [`ValueForm`], even if it stays uncompressed. Values in compares are unchanged. Clients
+//! cannot send these requests, because they have their own [kinds](super::command::CommandKind).
 
 use bytes::Bytes;
 use memchr::memmem;
@@ -11,38 +12,41 @@ use urd_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use super::compression;
 use super::value::{StoredValue, ValueForm};
 
-/// At most this many bytes of a request's values are compressed, which takes up to 3 ms. Further values stay plain.
+/// At most this many bytes of a request's values are compressed, which takes up to 3 ms. Further
+/// values stay plain.
 const COMPRESSED_BYTES_PER_REQUEST: usize = 1 << 20;
-/// Values shorter than this are not compressed: they would save too little to justify decompression on each read.
+/// Values shorter than this are not compressed: they would save too little to justify decompression
+/// on each read.
 pub const VALUE_BYTES_MIN: usize = 1536;
-/// A value is stored compressed only if it shrinks to this fraction or less. This excludes random text such as base64, for which
-/// compression would save only a quarter and double the time of a read.
+/// A value is stored compressed only if it shrinks to this fraction or less. This excludes random
+/// text such as base64, for which compression would save only a quarter and double the time of a
+/// read.
 const COMPRESSED_FRACTION_MAX: (usize, usize) = (2, 3);
-/// Values with a higher compression ratio are stored uncompressed, so that little data on disk cannot expand to a huge response.
+/// Values with a higher compression ratio are stored uncompressed, so that little data on disk
+/// cannot expand to a huge response.
 const COMPRESSION_RATIO_MAX: usize = 32;
 /// [`looks_random`] reads so many bytes at so many places of a value.
 const SAMPLE_BYTES: usize = 32;
 const SAMPLES: usize = 16;
-/// A value looks random if two of its bytes are equal less often than with so many equally likely symbols. base64 has 64, and
-/// text and Kubernetes' objects act like 30 at most. Without repetitions, 40 shrink to two thirds.
+/// A value looks random if two of its bytes are equal less often than with so many equally likely
+/// symbols. base64 has 64, and text and Kubernetes' objects act like 30 at most. Without
+/// repetitions, 40 shrink to two thirds.
 const RANDOM_SYMBOLS_MIN: usize = 50;
-/// Where [`has_repetitions`] samples a value, in 997ths of its length. The steps are uneven and 997 is prime, so that in a value
-/// of equal records the samples fall on different parts of a record.
+/// Where [`has_repetitions`] samples a value, in 997ths of its length. The steps are uneven and 997
+/// is prime, so that in a value of equal records the samples fall on different parts of a record.
 const WORD_PLACES: [usize; 6] = [191, 337, 523, 659, 839, 971];
 const WORD_PLACE_SCALE: usize = 997;
 /// The length of each sample of [`has_repetitions`].
 const WORD_BYTES: usize = 8;
 
-/// A copy of the put with a compressed value. `None` if that saves too little. The compressed value begins with a byte that names
-/// the compression.
+/// A copy of the put with a compressed value. `None` if that saves too little.
 pub fn put(request: &PutRequest) -> Option<PutRequest> {
     let mut budget_bytes = COMPRESSED_BYTES_PER_REQUEST;
     let value = compress_and_mark(&request.value, &mut budget_bytes)?;
     Some(PutRequest { value, ..request.clone() })
 }
 
-/// A copy of the transaction with compressed values. `None` if that saves too little. In the copy, each put's value begins with a
-/// byte that names its compression, also if it stays uncompressed.
+/// A copy of the transaction with compressed values. `None` if that saves too little.
 pub fn txn(request: &TxnRequest) -> Option<TxnRequest> {
     if !any_put(request, &|put| put.value.len() >= VALUE_BYTES_MIN) {
         return None;
@@ -58,8 +62,7 @@ pub fn txn(request: &TxnRequest) -> Option<TxnRequest> {
     if any_compressed { Some(request) } else { None }
 }
 
-/// Compresses a value, and prefixes the byte that marks it as zstd. `None` if that saves too little, or if the value is longer
-/// than `budget_bytes`, the bytes that the request may still compress.
+/// `None` if compression saves too little, or the value exceeds the request's remaining budget.
 fn compress_and_mark(value: &[u8], budget_bytes: &mut usize) -> Option<Bytes> {
     if value.len() > *budget_bytes {
         return None;
@@ -72,8 +75,8 @@ fn compress_and_mark(value: &[u8], budget_bytes: &mut usize) -> Option<Bytes> {
     Some(marked.into())
 }
 
-/// Appends the compressed value to `out`. False if the value is to stay plain: it is short, or shrinks too little or too much.
-/// The caller must then discard `out`, which may have grown.
+/// Appends the compressed value to `out`. False if the value is to stay plain: it is short, or
+/// shrinks too little or too much. The caller must then discard `out`, which may have grown.
 fn compress(value: &[u8], out: &mut Vec<u8>) -> bool {
     let len_before = out.len();
     let (numerator, denominator) = COMPRESSED_FRACTION_MAX;
@@ -82,12 +85,11 @@ fn compress(value: &[u8], out: &mut Vec<u8>) -> bool {
         // Two quick estimates spare encrypted values the compression.
         && (!looks_random(value) || has_repetitions(value))
         && compression::compress(value, bytes_max, out)
-        // Refuse extreme ratios, so that little data on disk cannot expand to a huge response.
         && out.len() - len_before > value.len() / COMPRESSION_RATIO_MAX
 }
 
-/// Whether the bytes of `value` are spread as evenly as those of encrypted data or of base64, so that only repetitions shrink it.
-/// `value` must have at least `VALUE_BYTES_MIN` bytes.
+/// Whether the bytes of `value` are spread as evenly as those of encrypted data or of base64, so
+/// that only repetitions shrink it. `value` must have at least `VALUE_BYTES_MIN` bytes.
 fn looks_random(value: &[u8]) -> bool {
     let mut occurrences = [0_usize; 256];
     let mut equal_pairs = 0;
@@ -100,12 +102,13 @@ fn looks_random(value: &[u8]) -> bool {
             sampled += 1;
         }
     }
-    // Among `n` equally likely symbols, one pair in `n` is equal. The right side is the number of all sampled pairs.
+    // Among `n` equally likely symbols, one pair in `n` is equal. The right side is the number of
+    // all sampled pairs.
     equal_pairs * RANDOM_SYMBOLS_MIN < sampled * (sampled - 1) / 2
 }
 
-/// Whether any of six sampled words also occurs earlier in `value`. That is likely if repetitions can shrink it by a third.
-/// `value` must have at least `VALUE_BYTES_MIN` bytes.
+/// Whether any of six sampled words also occurs earlier in `value`. That is likely if repetitions
+/// can shrink it by a third. `value` must have at least `VALUE_BYTES_MIN` bytes.
 fn has_repetitions(value: &[u8]) -> bool {
     WORD_PLACES.iter().any(|place| {
         let (earlier, rest) = value.split_at((value.len() - WORD_BYTES) * place / WORD_PLACE_SCALE);
@@ -113,7 +116,8 @@ fn has_repetitions(value: &[u8]) -> bool {
     })
 }
 
-/// The form in which to store an imported value: compressed into `buffer` if that saves enough, or else unchanged.
+/// The form in which to store an imported value: compressed into `buffer` if that saves enough, or
+/// else unchanged.
 pub(super) fn compress_if_worthwhile<'a>(
     value: StoredValue<'a>,
     buffer: &'a mut Vec<u8>,
@@ -123,7 +127,6 @@ pub(super) fn compress_if_worthwhile<'a>(
     if is_compressed { StoredValue::stored(ValueForm::Zstd, buffer) } else { value }
 }
 
-/// Prefixes a value with the byte that marks it as uncompressed. An empty value stays empty.
 fn mark_as_plain(value: &[u8]) -> Bytes {
     if value.is_empty() { Bytes::new() } else { [&[ValueForm::Plain as u8], value].concat().into() }
 }
@@ -137,7 +140,6 @@ pub(super) enum ValueEncoding {
 }
 
 impl ValueEncoding {
-    /// The value of a put as it is to be stored: without any first byte that names the compression.
     pub(super) fn value_of(self, request: &PutRequest) -> StoredValue<'_> {
         match self {
             Self::Plain => StoredValue::plain(&request.value),
@@ -147,28 +149,28 @@ impl ValueEncoding {
     }
 }
 
-/// Parses a put's value, in which the first byte names the compression. `None` if it is invalid, but damage within a compressed
-/// value is only found by [`StoredValue::is_readable`].
+/// `None` if the value is malformed. Only [`StoredValue::is_readable`] finds damage inside a
+/// compressed value.
 pub(super) fn parse_marked(marked: &[u8]) -> Option<StoredValue<'_>> {
     let Some((&form, stored)) = marked.split_first() else { return Some(StoredValue::EMPTY) };
     Some(StoredValue::stored(ValueForm::from_number(form)?, stored))
         .filter(|value| value.is_well_formed())
 }
 
-/// Decompresses the value of a put, which gives the request as its client sent it.
+/// The put as its client sent it.
 pub(super) fn decompress_put(request: &PutRequest) -> PutRequest {
     PutRequest { value: decompress_value(&request.value), ..request.clone() }
 }
 
-/// Decompresses the values of a transaction, which gives the request as its client sent it.
+/// The transaction as its client sent it.
 pub(super) fn decompress_txn(request: &TxnRequest) -> TxnRequest {
     let mut request = request.clone();
     for_each_put_mut(&mut request, &mut |put| put.value = decompress_value(&put.value));
     request
 }
 
-/// Decompresses a value whose first byte names its compression. An invalid value gives an empty one, so that a tool can print any
-/// log. A leader appends no such value: it has compressed the value itself, or `Batch::check` has verified it.
+/// An invalid value becomes an empty one, so that a tool can print any log. A leader never appends
+/// such a value, because it either compressed the value itself or verified it with `Batch::check`.
 fn decompress_value(marked: &[u8]) -> Bytes {
     parse_marked(marked)
         .filter(|value| value.is_readable())
@@ -185,7 +187,6 @@ pub(super) fn any_put(request: &TxnRequest, predicate: &impl Fn(&PutRequest) -> 
     })
 }
 
-/// Calls `change` for each put of the transaction, in both branches and at any depth.
 fn for_each_put_mut(request: &mut TxnRequest, change: &mut impl FnMut(&mut PutRequest)) {
     for RequestOp { request } in request.success.iter_mut().chain(&mut request.failure) {
         match request {

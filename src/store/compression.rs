@@ -1,7 +1,8 @@
 //! Compresses values with zstd and a [dictionary](super::dictionary).
 //!
-//! A compressed value is one zstd frame with the length of its contents. It has no checksum, since entries and pages have
-//! theirs, and no dictionary id. Each thread has its own contexts, with a few hundred kilobytes of memory.
+//! A compressed value is one zstd frame with the length of its contents. It has no checksum, since
+//! entries and pages have theirs, and no dictionary id. Each thread has its own contexts, with a
+//! few hundred kilobytes of memory.
 
 use std::cell::RefCell;
 use std::io;
@@ -14,9 +15,10 @@ use zstd::zstd_safe::{CParameter, find_frame_compressed_size, get_frame_content_
 
 use super::dictionary::DICTIONARY;
 
-/// The levels of zstd that are tried, in this order. Level -1 leaves literals as they are, so its values take half the time to
-/// read. Level 1 codes them, which also shrinks values with few repetitions, such as hexadecimal text. `.cargo/config.toml`
-/// leaves the algorithms of higher levels out of the build.
+/// The levels of zstd that are tried, in this order. Level -1 leaves literals as they are, so its
+/// values take half the time to read. Level 1 codes them, which also shrinks values with few
+/// repetitions, such as hexadecimal text. `.cargo/config.toml` leaves the algorithms of higher
+/// levels out of the build.
 const LEVELS: [i32; 2] = [-1, 1];
 const PARAMETERS_ARE_VALID: &str = "invariant: zstd accepts these constant parameters";
 
@@ -32,16 +34,17 @@ thread_local! {
         RefCell::new(Decompressor::with_prepared_dictionary(&DECODER).expect(PARAMETERS_ARE_VALID));
 }
 
-/// Appends `value` to `out`, compressed with zstd. Returns false, and appends nothing, if the result would exceed `bytes_max`, or
-/// if `value` exceeds `REQUEST_BYTES_MAX`, which only values imported from etcd can.
+/// Appends `value` to `out`, compressed with zstd. Returns false, and appends nothing, if the
+/// result would exceed `bytes_max`, or if `value` exceeds `REQUEST_BYTES_MAX`, which only values
+/// imported from etcd can.
 pub(super) fn compress(value: &[u8], bytes_max: usize, out: &mut Vec<u8>) -> bool {
     if value.len() > limits::REQUEST_BYTES_MAX {
         return false;
     }
-    // Give zstd a slice of `bytes_max` bytes at the end of `out`, so that it fails if the result would be longer.
+    // Give zstd a slice of `bytes_max` bytes at the end of `out`, so that it fails if the result
+    // would be longer.
     let len_before = out.len();
     out.resize(len_before + bytes_max, 0);
-    // Try zstd's levels in order, and take the first whose result fits.
     let written_bytes = COMPRESSORS.with_borrow_mut(|compressors| {
         compressors
             .iter_mut()
@@ -51,8 +54,6 @@ pub(super) fn compress(value: &[u8], bytes_max: usize, out: &mut Vec<u8>) -> boo
     written_bytes.is_some()
 }
 
-/// A zstd compressor with the built-in dictionary. Its frames declare the value's length. They have no checksum, since entries
-/// and pages have theirs, and no dictionary id.
 fn new_compressor(
     dictionary: &'static EncoderDictionary<'static>,
 ) -> io::Result<Compressor<'static>> {
@@ -63,7 +64,8 @@ fn new_compressor(
     Ok(compressor)
 }
 
-/// The uncompressed length that a zstd frame declares. `None` if the header is invalid or the length exceeds `REQUEST_BYTES_MAX`.
+/// The uncompressed length that a zstd frame declares. `None` if the header is invalid or the
+/// length exceeds `REQUEST_BYTES_MAX`.
 pub(super) fn value_len(frame: &[u8]) -> Option<usize> {
     let bytes = usize::try_from(get_frame_content_size(frame).ok()??).ok()?;
     if bytes > limits::REQUEST_BYTES_MAX {
@@ -72,7 +74,8 @@ pub(super) fn value_len(frame: &[u8]) -> Option<usize> {
     Some(bytes)
 }
 
-/// Whether `bytes` is exactly one zstd frame with a valid uncompressed length. Does not decompress it.
+/// Whether `bytes` is exactly one zstd frame with a valid uncompressed length. Does not decompress
+/// it.
 pub(super) fn is_frame(bytes: &[u8]) -> bool {
     value_len(bytes).is_some() && find_frame_compressed_size(bytes) == Ok(bytes.len())
 }

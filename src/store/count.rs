@@ -1,8 +1,9 @@
 //! Counts all keys of a range, even if its scan stops at the request's limit.
 //!
-//! The engine counts at any revision without a walk. At an old one, it reads the leaves in which keys were created or deleted
-//! since then, and a client that lists a range in pages asks for the count of the rest with each page. So the latest counts are
-//! remembered ([`RangeCountCache`]), and the next page only subtracts the keys between its range and the remembered one.
+//! The engine counts at any revision without a walk. At an old one, it reads the leaves in which
+//! keys were created or deleted since then, and a client that lists a range in pages asks for the
+//! count of the rest with each page. So the latest counts are remembered ([`RangeCountCache`]), and
+//! the next page only subtracts the keys between its range and the remembered one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use super::walk::UserKeyBounds;
 const CACHED_COUNTS_MAX: usize = 512;
 /// The count of a range is not cached if its bounds have more bytes than this.
 const CACHED_BOUNDS_BYTES_MAX: usize = 8 * 1024;
-/// The work of reading one index entry while keys are counted, in units of about one copied byte.
+/// The [work](super::work) of counting one index entry.
 const INDEX_ENTRY_COST_BYTES: usize = 8;
 
 /// A cached result: the number of keys that the range `bounds` had just after `as_of_change`.
@@ -28,13 +29,15 @@ struct RangeCount {
     key_count: u64,
 }
 
-/// A cache of the key counts of ranges at older revisions, in the order of insertion. All views of a store share it, since the
-/// pages of a paginated list may be requested at any shard. It saves work, and changes no result.
+/// A cache of the key counts of ranges at older revisions, in the order of insertion. All views of
+/// a store share it, since the pages of a paginated list may be requested at any shard. It saves
+/// work, and changes no result.
 #[derive(Debug, Default)]
 pub(super) struct RangeCountCache(Mutex<VecDeque<Arc<RangeCount>>>);
 
 impl RangeCountCache {
-    /// The smallest cached key count at `as_of_change`, among the ranges that contain `bounds` and have the same end.
+    /// The smallest cached key count at `as_of_change`, among the ranges that contain `bounds` and
+    /// have the same end.
     fn find(&self, bounds: &UserKeyBounds, as_of_change: ChangeId) -> Option<Arc<RangeCount>> {
         let contains = |cached: &&Arc<RangeCount>| {
             let UserKeyBounds { from, to, .. } = &cached.bounds;
@@ -43,8 +46,9 @@ impl RangeCountCache {
         self.0.lock().iter().filter(contains).min_by_key(|cached| cached.key_count).cloned()
     }
 
-    /// Caches a range's key count, and drops `replaced`, the count for the previous page of the same paginated list. So each list
-    /// takes one cache slot, and does not evict the counts of other lists.
+    /// Caches a range's key count, and drops `replaced`, the count for the previous page of the
+    /// same paginated list. So each list takes one cache slot, and does not evict the counts of
+    /// other lists.
     fn remember(&self, range_count: RangeCount, replaced: Option<&Arc<RangeCount>>) {
         let mut cache = self.0.lock();
         cache.retain(|other| !replaced.is_some_and(|replaced| Arc::ptr_eq(replaced, other)));
@@ -55,12 +59,13 @@ impl RangeCountCache {
     }
 }
 
-/// Computes the `count` of a range response: all keys in the range, including those beyond the request's limit.
+/// Computes the `count` of a range response: all keys in the range, including those beyond the
+/// request's limit.
 #[derive(Clone, Debug)]
 pub(super) enum Counter {
-    /// The count is complete.
     Known(u64),
-    /// The keys that the range scan has visited so far. The scan cannot stop at the request's limit.
+    /// The keys that the range scan has visited so far. The scan cannot stop at the request's
+    /// limit.
     Visited(u64),
     Past(Box<PastCount>),
 }
@@ -71,20 +76,18 @@ pub(super) struct PastCount {
     cache: Arc<RangeCountCache>,
     bounds: UserKeyBounds,
     as_of_change: ChangeId,
-    /// The cached key count of a range with the same end as `bounds` and an earlier start. If set, the result is this count minus
-    /// the keys between the two starts.
+    /// The cached key count of a range with the same end as `bounds` and an earlier start. If set,
+    /// the result is this count minus the keys between the two starts.
     enclosing: Option<Arc<RangeCount>>,
     progress: CountProgress,
 }
 
 impl Counter {
-    /// Prepares to count the keys that the range `bounds` had at an older revision, just after `as_of_change`.
     pub(super) fn at_past_revision(
         cache: &Arc<RangeCountCache>,
         bounds: &UserKeyBounds,
         as_of_change: ChangeId,
     ) -> Self {
-        // The cached count for the previous page of a paginated list, if any, saves counting the whole range again.
         let enclosing = cache.find(bounds, as_of_change);
         RarePath::CountFromCache.mark_test_coverage_if(enclosing.is_some());
         Self::Past(Box::new(PastCount {
@@ -96,35 +99,33 @@ impl Counter {
         }))
     }
 
-    /// Whether the range scan must visit all keys to count them, even those beyond the request's limit.
     pub(super) fn needs_all_keys(&self) -> bool {
         matches!(self, Self::Visited(_))
     }
 
-    /// Adds one to the count for a key that the range scan has visited. Does nothing if the count is computed without the scan.
     pub(super) fn count_visited_key(&mut self) {
         if let Self::Visited(key_count) = self {
             *key_count += 1;
         }
     }
 
-    /// Returns a range response's `count`, once its key-values are read. `None` if `budget_bytes` ran out first: call it again.
+    /// Returns a range response's `count`, once its key-values are read. `None` if `budget_bytes`
+    /// ran out first: call it again.
     pub(super) fn finish(
         &mut self,
         reader: &EngineReader,
         budget_bytes: &mut usize,
     ) -> Checked<Option<u64>> {
-        // Only a count at a past revision has work left. All others are complete once the scan has ended.
         let PastCount { cache, bounds, as_of_change, enclosing, progress } = match self {
             Self::Known(key_count) | Self::Visited(key_count) => return Ok(Some(*key_count)),
             Self::Past(past_count) => &mut **past_count,
         };
-        // If the count of a larger range with the same end is cached, count only its keys before this range, and subtract them.
         let (from, to) = match enclosing {
             Some(enclosing) => (&enclosing.bounds.from[..], Some(&bounds.from[..])),
             None => bounds.range(),
         };
-        // The engine's budget is in index entries. Convert to that unit and back, and allow one so that each call makes progress.
+        // The engine's budget is in index entries. Convert to that unit and back, and allow one so
+        // that each call makes progress.
         let mut index_entries_left = (*budget_bytes / INDEX_ENTRY_COST_BYTES).max(1);
         let counted_keys =
             reader.count_at(progress, from, to, *as_of_change, &mut index_entries_left)?;
@@ -135,7 +136,6 @@ impl Counter {
         if bounds.from.len() + bounds.to.as_ref().map_or(0, Vec::len) <= CACHED_BOUNDS_BYTES_MAX {
             let result =
                 RangeCount { bounds: bounds.clone(), as_of_change: *as_of_change, key_count };
-            // This count replaces the larger range's, which was for the previous page of the same paginated list.
             cache.remember(result, enclosing.as_ref());
         }
         *self = Self::Known(key_count);

@@ -1,8 +1,9 @@
 //! The dictionary with which values are compressed: what most objects of Kubernetes have in common.
 //!
-//! It has zstd's format. After the statistics of typical values come made-up objects, in the forms in which API servers store
-//! them: the beginning of a custom resource's definition and a custom resource, as JSON; the managed fields of a Deployment;
-//! and a Pod, as protobuf. The bytes at the end cost least to refer to.
+//! It has zstd's format. After the statistics of typical values come made-up objects, in the forms
+//! in which API servers store them: the beginning of a custom resource's definition and a custom
+//! resource, as JSON; the managed fields of a Deployment; and a Pod, as protobuf. The bytes at the
+//! end cost least to refer to.
 //!
 //! Every compressed value needs these bytes, so they never change. A better dictionary gets another
 //! [`ValueForm`](super::value::ValueForm).

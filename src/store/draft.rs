@@ -1,11 +1,13 @@
 //! Responses that lack their key-values.
 //!
-//! Applying an entry does its compares and writes, and reads no key-values: every member and every replay would pay for them.
-//! For each range, and for each `prev_kv`, it records what to read and after which change. Only the member that answers reads
-//! them, from the view that publishes the entry. That view has all versions that are needed, because a compaction removes
-//! nothing until one pass after the compaction was published.
+//! Applying an entry does its compares and writes, and reads no key-values: every member and every
+//! replay would pay for them. For each range, and for each `prev_kv`, it records what to read and
+//! after which change. Only the member that answers reads them, from the view that publishes the
+//! entry. That view has all versions that are needed, because a compaction removes nothing until
+//! one pass after the compaction was published.
 //!
-//! A short draft is completed at once ([`ResponseDraft::complete`]), a long one in parts ([`LargeRead`](super::LargeRead)).
+//! A short draft is completed at once ([`ResponseDraft::complete`]), a long one in parts
+//! ([`LargeRead`](super::LargeRead)).
 
 use std::task::{Poll, ready};
 
@@ -25,23 +27,26 @@ use super::scan::Scan;
 use super::view::View;
 use super::work::{self, spend};
 
-/// Estimated memory of one transaction operation while its response is built: request, response and scan.
+/// Estimated memory of one transaction operation while its response is built: request, response and
+/// scan.
 pub(super) const OPERATION_BYTES: usize = 1024;
 
-/// The response to an applied put, deletion or transaction, without its key-values. Only the responding member reads those.
+/// The response to an applied put, deletion or transaction, without its key-values.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ResponseDraft {
     pub(super) response: Operation,
-    /// The pending reads of key-values that the response lacks, in the order of the operations.
+    /// In the order of the operations.
     pub(super) reads: Vec<DeferredRead>,
     /// Number of ranges, puts and deletions in the request, including those of nested transactions.
     pub(super) operation_count: usize,
 }
 
-/// A read of the key-values for one operation's response, postponed until the entry is applied and published.
+/// A read of the key-values for one operation's response, postponed until the entry is applied and
+/// published.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct DeferredRead {
-    /// Which operation of the request gets the key-values. Counts ranges, puts and deletions from 0, nested ones included.
+    /// Which operation of the request gets the key-values. Counts ranges, puts and deletions from
+    /// 0, nested ones included.
     pub(super) operation_index: usize,
     request: RangeRequest,
     /// The response's key-values are read from the store as it was right after this change.
@@ -49,7 +54,6 @@ pub(super) struct DeferredRead {
 }
 
 impl DeferredRead {
-    /// Prepares the scan that reads the deferred key-values from `view`, as they were right after the change `until`.
     pub(super) fn begin_scan(&self, view: &View) -> Checked<Scan> {
         assert!(self.until.revision <= view.revision(), "invariant: the view contains the request");
         let scan = separate_damage(Scan::new(view, &self.request, self.until))?;
@@ -57,7 +61,8 @@ impl DeferredRead {
     }
 }
 
-/// Runs the operations of one request, and records which key-values must be read later for its response.
+/// Runs the operations of one request, and records which key-values must be read later for its
+/// response.
 #[derive(Debug, Default)]
 pub(super) struct ResponseBuilder {
     pub(super) reads: Vec<DeferredRead>,
@@ -75,8 +80,8 @@ struct DeletionStart {
 }
 
 impl ResponseBuilder {
-    /// Postpones the read of a validated range request, and returns its response without key-values. `last_change` is the store's
-    /// last change before this operation. `work` is the budget left before a pause, in units of about one copied byte.
+    /// Defers a validated range, and returns its response without key-values. `last_change` is the
+    /// store's last change before this operation.
     pub(super) fn defer_range(
         &mut self,
         request: &RangeRequest,
@@ -95,8 +100,7 @@ impl ResponseBuilder {
         })
     }
 
-    /// Applies a validated put, and takes its cost from the budget `work`, in units of about one copied byte. If the put asks for
-    /// `prev_kv`, records that the previous key-value must be read later.
+    /// Applies a validated put, and defers the read of `prev_kv`.
     pub(super) fn apply_put(
         &mut self,
         writer: &mut KeyWriter<'_>,
@@ -115,14 +119,12 @@ impl ResponseBuilder {
         Ok(PutResponse { header: header(writer.revision()), prev_kv: None })
     }
 
-    /// Deletes the keys of a range, and postpones the read for `prev_kv`. `Pending` if the budget `work` runs out first.
     pub(super) fn apply_delete(
         &mut self,
         writer: &mut KeyWriter<'_>,
         request: &DeleteRangeRequest,
         work: &mut usize,
     ) -> Poll<Checked<DeleteRangeResponse>> {
-        // Remember where the deletion began. A call that continues a paused deletion keeps that position.
         let start = *self.paused_deletion_start.get_or_insert(DeletionStart {
             last_change: writer.last_change(),
             change_count: writer.change_count(),
@@ -145,12 +147,10 @@ impl ResponseBuilder {
         }))
     }
 
-    /// Records that the current operation's response needs the key-values of `request`, as they were after the change `until`.
     fn defer_read(&mut self, request: RangeRequest, until: ChangeId) {
         self.reads.push(DeferredRead { operation_index: self.operation_count, request, until });
     }
 
-    /// Moves on to the request's next range, put or deletion. Deferred reads name their operation by this count.
     fn advance_to_next_operation(&mut self) {
         debug_assert!(
             self.paused_deletion_start.is_none(),
@@ -159,13 +159,10 @@ impl ResponseBuilder {
         self.operation_count += 1;
     }
 
-    /// Whether the request being applied has neither postponed reads of key-values nor a partly applied range deletion.
     pub(super) fn is_empty(&self) -> bool {
         self.reads.is_empty() && self.paused_deletion_start.is_none()
     }
 
-    /// Combines `response`, which lacks its key-values, with the postponed reads that will supply them, and with the number of
-    /// the request's ranges, puts and deletions.
     pub(super) fn into_draft(self, response: Operation) -> ResponseDraft {
         ResponseDraft { response, reads: self.reads, operation_count: self.operation_count }
     }
@@ -177,7 +174,6 @@ impl ResponseDraft {
         &self.response
     }
 
-    /// The revision in the response's header.
     pub fn revision(&self) -> Revision {
         let header = match &self.response {
             Operation::ResponseRange(response) => &response.header,
@@ -188,7 +184,8 @@ impl ResponseDraft {
         Revision(header.map_or(0, |header| header.revision))
     }
 
-    /// Encodes the response as protobuf, without its key-values and without a transaction's nested responses.
+    /// Encodes the response as protobuf, without its key-values and without a transaction's nested
+    /// responses.
     pub fn head(&self) -> Vec<u8> {
         match &self.response {
             Operation::ResponseRange(response) => response.encode_to_vec(),

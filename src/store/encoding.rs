@@ -21,7 +21,8 @@ const VERSION_TAG: u8 = 4 << 3;
 const VALUE_TAG: u8 = 5 << 3 | 2;
 const LEASE_TAG: u8 = 6 << 3;
 
-/// Values longer than this are copied piece by piece into a [response that is encoded in parts](super::large).
+/// Values longer than this are copied piece by piece into a [response that is encoded in
+/// parts](super::large).
 const LONG_VALUE_BYTES: usize = 16 * 1024;
 
 /// A response header with the store's revision. The API layer fills in the other fields.
@@ -33,15 +34,15 @@ pub(super) fn header(revision: Revision) -> Option<ResponseHeader> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeyValueShape {
     Whole,
-    /// A key-value without value and lease. etcd serves `keys_only` from its index, which has neither.
+    /// A key-value without value and lease. etcd serves `keys_only` from its index, which has
+    /// neither.
     WithoutValueAndLease,
-    /// A key-value with its lease but no value, as etcd returns it for a `keys_only` range that is sorted by value.
+    /// A key-value with its lease but no value, as etcd returns it for a `keys_only` range that is
+    /// sorted by value.
     WithoutValue,
 }
 
 impl KeyValueShape {
-    /// The fields that the key-values in the response to `request` have. etcd serves `keys_only` from its index, which has no
-    /// leases, unless the range is sorted by value.
     pub(super) fn of(request: &RangeRequest) -> Self {
         match request.keys_only {
             false => Self::Whole,
@@ -56,14 +57,12 @@ impl KeyValueShape {
         if self == Self::Whole { live.load() } else { Ok(live.with_value(StoredValue::EMPTY)) }
     }
 
-    /// The lease to report for a key: 0 if this shape leaves it out.
     pub(super) fn lease_or_zero(self, lease: LeaseId) -> LeaseId {
         if self == Self::WithoutValueAndLease { LeaseId(0) } else { lease }
     }
 }
 
-/// Copies a stored version into a `KeyValue` message. `shape` says which fields the response includes: a `keys_only` range may
-/// omit the lease. An omitted value is already empty in `live`.
+/// A value that `shape` omits must already be empty in `live`.
 pub(super) fn to_key_value(live: &LoadedKeyValue<'_>, shape: KeyValueShape) -> KeyValue {
     KeyValue {
         key: Bytes::copy_from_slice(live.key),
@@ -75,7 +74,8 @@ pub(super) fn to_key_value(live: &LoadedKeyValue<'_>, shape: KeyValueShape) -> K
     }
 }
 
-/// Appends a key-value with the fields of `shape` to a response, as its field `tag`. Returns the bytes written.
+/// Appends a key-value with the fields of `shape` to a response, as its field `tag`. Returns the
+/// bytes written.
 #[inline]
 pub(super) fn encode_key_value(
     tag: u8,
@@ -100,14 +100,14 @@ pub(super) struct KeyValueFields<'a, V = StoredValue<'a>> {
 }
 
 impl<'a, V: ValueLength> KeyValueFields<'a, V> {
-    /// Prepares to encode `live` as a `KeyValue` with the fields that `shape` selects.
     pub(super) fn of(live: &'a LiveKeyValue<'a, V>, shape: KeyValueShape) -> Self {
         let value_bytes =
             if shape == KeyValueShape::Whole { live.record.value.length() } else { 0 };
         Self { live, value_bytes, lease: shape.lease_or_zero(live.record.lease) }
     }
 
-    /// Length of the `KeyValue` as protobuf. Empty and zero fields take no bytes, and each tag takes one.
+    /// Length of the `KeyValue` as protobuf. Empty and zero fields take no bytes, and each tag
+    /// takes one.
     pub(super) fn encoded_len(&self) -> usize {
         bytes_field_len(self.live.key.len())
             + number_field_len(self.live.record.create_revision.0)
@@ -122,8 +122,9 @@ impl<'a, V: ValueLength> KeyValueFields<'a, V> {
         delimited_field_bytes(self.encoded_len())
     }
 
-    /// Writes the `tag` and the length that precede this `KeyValue` in a response. Also reserves space for the `KeyValue`,
-    /// unless its value is [long](LONG_VALUE_BYTES): such a value may be copied in parts.
+    /// Writes the `tag` and the length that precede this `KeyValue` in a response. Also reserves
+    /// space for the `KeyValue`, unless its value is [long](LONG_VALUE_BYTES): such a value may be
+    /// copied in parts.
     pub(super) fn encode_tag_and_length(&self, tag: u8, out: &mut BytesMut) {
         let bytes = self.encoded_len();
         if !self.has_long_value() {
@@ -132,7 +133,8 @@ impl<'a, V: ValueLength> KeyValueFields<'a, V> {
         encode_tagged(tag, bytes as u64, out);
     }
 
-    /// Encodes the `KeyValue` up to its value's bytes: key, revisions, version, and the value's tag and length.
+    /// Encodes the `KeyValue` up to its value's bytes: key, revisions, version, and the value's tag
+    /// and length.
     pub(super) fn encode_before_value(&self, out: &mut impl BufMut) {
         encode_key(self.live.key, out);
         encode_number(CREATE_REVISION_TAG, self.live.record.create_revision.0, out);
@@ -143,7 +145,6 @@ impl<'a, V: ValueLength> KeyValueFields<'a, V> {
         }
     }
 
-    /// Whether the value is longer than [`LONG_VALUE_BYTES`].
     pub(super) fn has_long_value(&self) -> bool {
         self.value_bytes > LONG_VALUE_BYTES
     }
@@ -155,7 +156,7 @@ impl<'a, V: ValueLength> KeyValueFields<'a, V> {
 }
 
 impl<'a> KeyValueFields<'a> {
-    /// The value to encode. For a `keys_only` range it is empty: `value_bytes` is then 0, whatever is stored.
+    /// The value to encode, which is empty for a `keys_only` range.
     pub(super) fn value(&self) -> StoredValue<'a> {
         if self.value_bytes == 0 { StoredValue::EMPTY } else { self.live.record.value }
     }
@@ -177,14 +178,14 @@ fn number_field_len(number: i64) -> usize {
     }
 }
 
-/// Encodes a varint field, unless it is zero: proto3 omits zeros.
 fn encode_number(tag: u8, number: i64, out: &mut impl BufMut) {
     if number != 0 {
         encode_tagged(tag, number as u64, out);
     }
 }
 
-/// Encodes a tag of one byte and a varint: the value of an integer field, or the length of a length-delimited one.
+/// Encodes a tag of one byte and a varint: the value of an integer field, or the length of a
+/// length-delimited one.
 #[inline]
 pub(super) fn encode_tagged(tag: u8, number: u64, out: &mut impl BufMut) {
     out.put_u8(tag);
@@ -197,7 +198,8 @@ pub(super) fn delimited_field_bytes(content: usize) -> usize {
     1 + encoded_len_varint(content as u64) + content
 }
 
-/// The size of a protobuf field of type `bytes` with `content` bytes and a tag of one byte. proto3 omits an empty one.
+/// The size of a protobuf field of type `bytes` with `content` bytes and a tag of one byte. proto3
+/// omits an empty one.
 #[inline]
 pub(super) fn bytes_field_len(content: usize) -> usize {
     if content == 0 { 0 } else { delimited_field_bytes(content) }

@@ -7,12 +7,12 @@ use super::command::{Batch, Command};
 use super::compare::{compares_value_order, value_operand};
 use super::work::{CHECK_COST, COMPARED_KEY_COST, DELETED_KEY_COST, OPERATION_COST};
 
-/// The estimated work of a request that has no upper bound, since it depends on the stored data: practically infinite.
+/// The estimate for a request whose work depends on the stored data.
 const UNBOUNDED_WORK: usize = usize::MAX / 2;
 
 impl Batch {
-    /// The most work that applying this batch may take, whatever the store contains, in units of about one copied byte. Half of
-    /// `usize::MAX` if there is no such bound.
+    /// An upper bound on the work of this batch, whatever the store contains. Half of `usize::MAX`
+    /// if there is none.
     pub fn work_max(&self) -> usize {
         capped_sum(self.commands().iter().map(command_work_max))
     }
@@ -22,7 +22,6 @@ fn capped_sum(parts: impl Iterator<Item = usize>) -> usize {
     parts.fold(0, |sum, part| sum.saturating_add(part).min(UNBOUNDED_WORK))
 }
 
-/// The most work that applying a request may take. `UNBOUNDED_WORK` if that depends on the stored data, as for a lease's keys.
 fn command_work_max(command: &Command) -> usize {
     match command {
         Command::Put(request) | Command::CompressedPut(request) => put_work_max(request),
@@ -38,7 +37,7 @@ fn command_work_max(command: &Command) -> usize {
     }
 }
 
-/// The most work that a put may take, in units of about one copied byte. `ignore_value` copies a stored value of any length.
+/// `ignore_value` copies a stored value of any length.
 fn put_work_max(request: &PutRequest) -> usize {
     match request.ignore_value {
         true => UNBOUNDED_WORK,
@@ -46,7 +45,6 @@ fn put_work_max(request: &PutRequest) -> usize {
     }
 }
 
-/// The most work that a deletion may take, in units of about one copied byte. A range may have any number of keys.
 fn deletion_work_max(request: &DeleteRangeRequest) -> usize {
     match request.range_end.is_empty() {
         true => OPERATION_COST + DELETED_KEY_COST + request.key.len(),
@@ -54,7 +52,7 @@ fn deletion_work_max(request: &DeleteRangeRequest) -> usize {
     }
 }
 
-/// The most work that applying a transaction may take. It counts both branches, since either may be chosen.
+/// Counts both branches, because either may be taken.
 fn txn_work_max(request: &TxnRequest) -> usize {
     let operations = request.success.iter().chain(&request.failure).map(|op| match &op.request {
         Some(Request::RequestPut(put)) => put_work_max(put),
@@ -69,8 +67,7 @@ fn txn_work_max(request: &TxnRequest) -> usize {
     )
 }
 
-/// The most work that a compare may take, in units of about one copied byte. A range may have any number of keys, and `<` or `>`
-/// on values reads a stored value of any length.
+/// `<` and `>` on values read a stored value of any length.
 fn compare_work_max(compare: &Compare) -> usize {
     match compares_value_order(compare) || !compare.range_end.is_empty() {
         true => UNBOUNDED_WORK,

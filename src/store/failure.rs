@@ -3,7 +3,8 @@
 use urd_base::error::Rejected;
 use urd_engine::{Checked, Damage};
 
-/// Lets `?` pass on both kinds of failure within the store. Callers get them apart, from [`separate_damage`].
+/// Lets `?` pass on both kinds of failure within the store. Callers get them apart, from
+/// [`separate_damage`].
 #[derive(Debug)]
 pub(crate) enum RequestFailure<E = Rejected> {
     /// Every member refuses the request in the same way, so this is its outcome.
@@ -25,7 +26,8 @@ impl From<Rejected> for RequestFailure {
     }
 }
 
-/// Splits a request's failure: damage of this member's files goes to the outer result, a refusal of the request to the inner one.
+/// Splits a request's failure: damage of this member's files goes to the outer result, a refusal of
+/// the request to the inner one.
 #[inline]
 pub(crate) fn separate_damage<T, E>(result: Result<T, RequestFailure<E>>) -> Checked<Result<T, E>> {
     match result {

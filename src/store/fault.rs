@@ -23,7 +23,6 @@ impl StoreFault {
         Self { text: format!("{text}: {NEWER}"), is_from_newer_release: true, damage: None }
     }
 
-    /// Whether the store is unreadable because a newer release wrote it, rather than because of damage.
     pub fn is_newer(&self) -> bool {
         self.is_from_newer_release
     }
@@ -40,8 +39,8 @@ impl From<Box<Damage>> for StoreFault {
     }
 }
 
-/// Turns the result of decoding tables into an option: `None` if the records were read, and are invalid. Damaged files stay an
-/// error.
+/// Turns the result of decoding tables into an option: `None` if the records were read, and are
+/// invalid. Damaged files stay an error.
 pub(super) fn none_if_invalid<T>(result: Result<T, StoreFault>) -> Checked<Option<T>> {
     match result {
         Err(StoreFault { damage: Some(damage), .. }) => Err(damage),

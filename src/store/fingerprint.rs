@@ -1,4 +1,5 @@
-//! Identifies the data with which a cluster is founded, so that founders can compare theirs.
+//! Identifies the data with which a cluster bootstraps, so that its bootstrap peers can compare
+//! theirs.
 
 use crc32c::crc32c_append;
 use serde::{Deserialize, Serialize};
@@ -9,7 +10,8 @@ use urd_engine::Checked;
 use super::keys;
 use super::view::View;
 
-/// Describes restored data. Members with equal fingerprints were restored from the same backup, and in the same way.
+/// Describes restored data. Members with equal fingerprints were restored from the same backup, and
+/// in the same way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataFingerprint {
     /// `None` if the backup is of etcd, or of an earlier release.
@@ -18,20 +20,21 @@ pub struct DataFingerprint {
     term: u64,
     revision: Revision,
     compacted: Revision,
-    /// The `HashKV` of the keys, and a CRC-32C of the other tables, which include the history and the members.
+    /// The `HashKV` of the keys, and a CRC-32C of the other tables, which include the history and
+    /// the members.
     hashes: [u32; 2],
 }
 
 impl DataFingerprint {
-    /// A fingerprint of all data, by which the initial members of a cluster check that they were restored from the same backup.
-    /// It does not depend on how far compacted changes are removed.
+    /// The result does not depend on how many compacted changes have been removed.
     pub fn of(view: &View) -> Checked<Self> {
         let keys_hash =
             view.hash_kv(Revision(0))?.expect("invariant: the newest revision can be hashed");
         let mut tables_hash = 0;
         let mut records = view.snapshot().cursor_at(&[])?;
         while let Some((key, value)) = records.try_next()? {
-            // Skip the meta record: it says how far this member has removed compacted changes, which differs between members.
+            // Skip the meta record: it says how far this member has removed compacted changes,
+            // which differs between members.
             if key != keys::META_KEY {
                 tables_hash = crc32c_append(crc32c_append(tables_hash, key), value);
             }

@@ -1,19 +1,21 @@
 //! Hashes with which members compare their data.
 //!
-//! [`HashScan`] computes etcd's HashKV, so that equal histories give equal hashes on Urd and on etcd: CRC-32C over `"key"`
-//! and then, in order of revision, each change's revision (main, `_`, sub, big-endian, `t` after a tombstone's) and its
-//! `mvccpb.KeyValue` (for a tombstone only the key).
+//! [`HashScan`] computes etcd's HashKV, so that equal histories give equal hashes on Urd and on
+//! etcd: CRC-32C over `"key"` and then, in order of revision, each change's revision (main, `_`,
+//! sub, big-endian, `t` after a tombstone's) and its `mvccpb.KeyValue` (for a tombstone only the
+//! key).
 //!
-//! Members remove compacted changes at their own pace, so the hash must not depend on which of them are still there.
-//! For a hash up to revision r, of the changes at or before the compacted revision c:
+//! Members remove compacted changes at their own pace, so the hash must not depend on which of them
+//! are still there. For a hash up to revision r, of the changes at or before the compacted revision
+//! c:
 //! - the newest change of its key at r counts, unless it is a tombstone;
-//! - if *no* key lives at r, all changes count that the compaction keeps (etcd drops its rule if its set of kept revisions
-//!   is empty);
+//! - if *no* key lives at r, all changes count that the compaction keeps (etcd drops its rule if
+//!   its set of kept revisions is empty);
 //! - a tombstone at c itself never counts (versions of etcd differ in keeping it).
 //!
-//! [`StoreHash`] covers the tables and the history, for `Maintenance.Hash`. Like etcd's, it differs between members whose
-//! removal of compacted changes has progressed differently. It hashes values as they are stored, so it can also differ between
-//! members that different releases have imported.
+//! [`StoreHash`] covers the tables and the history, for `Maintenance.Hash`. Like etcd's, it differs
+//! between members whose removal of compacted changes has progressed differently. It hashes values
+//! as they are stored, so it can also differ between members that different releases have imported.
 
 use std::ops::ControlFlow;
 
@@ -30,14 +32,16 @@ use super::work::spend;
 
 /// The name of etcd's bucket of keys, which HashKV hashes first.
 const ETCD_KEY_BUCKET: &[u8] = b"key";
-/// Fixed overhead that each hashed change adds to its size, when it is charged to the `budget_bytes` of a `step` call.
+/// Fixed overhead that each hashed change is charged.
 const CHANGE_COST_BYTES: usize = 64;
-/// Fixed overhead that [`StoreHash`] charges for each part of a record, such as its key or its value.
+/// Fixed overhead that [`StoreHash`] charges for each part of a record, such as its key or its
+/// value.
 const PART_COST_BYTES: usize = 32;
 /// Bytes that are hashed at once: CRC-32C is several times as fast on long pieces.
 const HASHED_AT_ONCE_BYTES: usize = 32 << 10;
 
-/// The CRC-32C of the keys' history as etcd's `HashKV` returns it, with the revisions that it covers.
+/// The CRC-32C of the keys' history as etcd's `HashKV` returns it, with the revisions that it
+/// covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
     pub hash: u32,
@@ -53,13 +57,17 @@ pub struct HashScan {
     view: View,
     /// The last revision to hash. It may be negative, because clients may request any number.
     revision: Revision,
-    /// The compacted revision. Up to it, superseded changes and tombstones are not hashed, whether removed yet or not.
+    /// The compacted revision. Up to it, superseded changes and tombstones are not hashed, whether
+    /// removed yet or not.
     compacted: Revision,
-    /// Superseded key versions up to the compacted revision, which HashKV skips. `None` until the scan begins to collect them.
+    /// Superseded key versions up to the compacted revision, which HashKV skips. `None` until the
+    /// scan begins to collect them.
     superseded: Option<ReplacedVersions>,
-    /// A resumable search for any live key at `revision`: etcd's HashKV treats compacted revisions differently if there is none.
+    /// A resumable search for any live key at `revision`: etcd's HashKV treats compacted revisions
+    /// differently if there is none.
     live_key_search: Walk,
-    /// The changes after the compacted revision that were read to collect `superseded`. Hashing them then spares a second read.
+    /// The changes after the compacted revision that were read to collect `superseded`. Hashing
+    /// them then spares a second read.
     newer_changes: ChangeHasher,
     /// The changes from the beginning of the history up to the first that `newer_changes` has.
     older_changes: ChangeHasher,
@@ -73,13 +81,12 @@ struct ChangeHasher {
     first_change: Option<ChangeId>,
     hash: u32,
     hashed_bytes: usize,
-    /// Encoded changes that are not hashed yet. They are gathered because CRC-32C is faster on long inputs.
+    /// Encoded changes, gathered until they reach `HASHED_AT_ONCE_BYTES`.
     unhashed: BytesMut,
 }
 
 impl ChangeHasher {
-    /// Adds the bytes that etcd's HashKV hashes for a change: its key in etcd's bucket (main revision, `_`, sub revision, and `t`
-    /// for a tombstone), and its `KeyValue`. Returns their number.
+    /// Adds a change in etcd's encoding, and returns its length.
     fn add(&mut self, change: &HistoryChange<'_>) -> usize {
         if self.unhashed.len() >= HASHED_AT_ONCE_BYTES {
             self.flush();
@@ -110,8 +117,8 @@ impl ChangeHasher {
 }
 
 impl View {
-    /// The hash of all revisions up to `revision` (0: the newest), equal to etcd's for the same history. [`HashScan`] does the
-    /// same in slices.
+    /// The hash of all revisions up to `revision` (0: the newest), equal to etcd's for the same
+    /// history. [`HashScan`] does the same in slices.
     pub fn hash_kv(&self, revision: Revision) -> Checked<Result<HashKv, Rejected>> {
         let hash = match HashScan::new(self.clone(), revision) {
             Ok(mut scan) => scan.step(usize::MAX)?,
@@ -122,7 +129,8 @@ impl View {
 }
 
 impl HashScan {
-    /// Begins a HashKV of `view` up to `revision`; 0 means the newest. Fails for a compacted or future revision.
+    /// Begins a HashKV of `view` up to `revision`; 0 means the newest. Fails for a compacted or
+    /// future revision.
     pub fn new(view: View, revision: Revision) -> Result<Self, Rejected> {
         let newest = view.revision();
         let compacted = view.compacted();
@@ -137,12 +145,12 @@ impl HashScan {
         Ok(Self::up_to(view, revision, compacted))
     }
 
-    /// Begins a HashKV up to the last compacted revision, as if only the compaction before it (`previous_compacted`) had
-    /// happened. `None` if the last compaction has begun to remove versions, or if there was none since the member started.
+    /// Begins a HashKV up to the last compacted revision, as if only the compaction before it
+    /// (`previous_compacted`) had happened. `None` if the last compaction has begun to remove
+    /// versions, or if there was none since the member started.
     pub fn before_compaction(view: View) -> Option<Self> {
         let previous_compacted = view.previous_compacted()?;
-        // Superseded changes are removed some time after their compaction. `started_compaction` is the revision up to which that
-        // has begun. Without any compaction it may be 0, while the compacted revision is -1.
+        // Without any compaction, `started_compaction` may be 0 while the compacted revision is -1.
         if view.started_compaction() > previous_compacted.max(Revision(0)) {
             return None;
         }
@@ -150,31 +158,28 @@ impl HashScan {
         Some(Self::up_to(view, revision, previous_compacted))
     }
 
-    /// Begins a HashKV of the changes up to `revision`, as if the store were compacted at `compacted`. `step` does the work.
+    /// Begins a HashKV of the changes up to `revision`, as if the store were compacted at
+    /// `compacted`. `step` does the work.
     fn up_to(view: View, revision: Revision, compacted: Revision) -> Self {
         Self {
             view,
             revision,
             compacted,
-            // The versions to skip, which `step` has yet to collect.
             superseded: None,
-            // As in etcd, a version counts as superseded as of `revision` if any key exists then, or else as of `compacted`.
             live_key_search: Walk::new(
                 UserKeyBounds::all(),
                 ChangeId::last_of(revision),
                 Direction::Ascending,
             ),
-            // Collecting reads the newer changes, and hashes them on the way. The two CRCs are joined at the end.
             newer_changes: ChangeHasher::default(),
             older_changes: ChangeHasher::default(),
             next_change: ChangeId::first_of(Revision(0)),
         }
     }
 
-    /// Continues the HashKV over about `budget_bytes` of the store. Returns `None` until the hash is complete.
+    /// Continues the HashKV over about `budget_bytes` of the store. Returns `None` until the hash
+    /// is complete.
     pub fn step(&mut self, mut budget_bytes: usize) -> Checked<Option<HashKv>> {
-        // HashKV skips the versions up to the compacted revision that are overwritten or deleted as of `reference`. That is the
-        // requested revision, or as in etcd the compacted one if the requested one has no live key.
         if self.superseded.is_none() {
             let Some(reference) = self.find_reference_revision(&mut budget_bytes)? else {
                 return Ok(None);
@@ -187,20 +192,19 @@ impl HashScan {
         if !self.hash_slice(budget_bytes)? {
             return Ok(None);
         }
-        // Join the CRCs. `newer_changes` has the changes after the compacted revision that were hashed while `superseded` was
-        // collected, to spare a second read. `older_changes` has the rest.
         let hash = self.older_changes.hash_after(crc32c(ETCD_KEY_BUCKET));
         let hash = self.newer_changes.hash_after(hash);
         Ok(Some(HashKv { hash, compact_revision: self.compacted, revision: self.revision }))
     }
 
-    /// Of the key versions up to the compacted revision, HashKV includes only those still current at a reference revision.
-    /// Returns that revision: the requested one, or as in etcd the compacted one if the requested one has no live key. `None` if
-    /// `budget_bytes` run out.
+    /// Of the key versions up to the compacted revision, HashKV includes only those still current
+    /// at a reference revision. Returns that revision: the requested one, or as in etcd the
+    /// compacted one if the requested one has no live key. `None` if `budget_bytes` run out.
     fn find_reference_revision(&mut self, budget_bytes: &mut usize) -> Checked<Option<Revision>> {
         let compacted = self.compacted;
         if compacted < Revision(0) || self.revision < Revision(0) {
-            // Skip the search for a live key: with nothing compacted or a negative revision, HashKV hashes no compacted version.
+            // Skip the search for a live key: with nothing compacted or a negative revision, HashKV
+            // hashes no compacted version.
             return Ok(Some(compacted));
         }
         let mut reference = compacted;
@@ -211,8 +215,7 @@ impl HashScan {
         Ok(if progress == WalkProgress::Done { Some(reference) } else { None })
     }
 
-    /// Hashes changes until `budget_bytes` are spent. True if the hash is complete. There are two passes over the history, whose
-    /// CRCs the caller joins: `newer_changes` has the end of the history, and `older_changes` all before it.
+    /// Hashes changes until `budget_bytes` are spent. Returns whether the hash is complete.
     fn hash_slice(&mut self, mut budget_bytes: usize) -> Checked<bool> {
         let Self {
             view,
@@ -226,9 +229,9 @@ impl HashScan {
         } = self;
         let reader = view.snapshot();
         let superseded = superseded.as_mut().expect("invariant: `step` has set it");
-        // First pass, which may take several calls: find the overwritten or deleted versions that HashKV skips. It may begin
-        // before `compacted`, since versions are removed in the background. It ends at `revision`, or as in etcd at `compacted`
-        // if no key exists at `revision`. It hashes the changes after `compacted` (-1 if there is none), to spare a second read.
+        // First pass: find the superseded versions, up to the reference revision, and hash the
+        // changes after `compacted` on the way. It may begin before `compacted`, because versions
+        // are removed in the background.
         let hash_if_later = |change: &HistoryChange<'_>| {
             let is_later = change.id.revision > (*compacted).max(Revision(0));
             let bytes = if is_later { newer_changes.add(change) } else { change.value.len() };
@@ -238,7 +241,8 @@ impl HashScan {
         if !reader.collect_replaced(superseded, &mut budget_bytes, hash_if_later)? {
             return Ok(false);
         }
-        // Second pass: hash from the beginning of the history up to the first change that is hashed already.
+        // Second pass: hash from the beginning of the history up to the first change that is hashed
+        // already.
         let is_earlier =
             |id: &ChangeId| id.revision <= *revision && Some(*id) != newer_changes.first_change;
         let mut changes = reader.changes(*next_change)?;
@@ -248,8 +252,8 @@ impl HashScan {
                 return Ok(false);
             }
             spend(&mut budget_bytes, CHANGE_COST_BYTES);
-            // Skip what the compaction removes, whether this member has removed it yet or not: superseded versions here, and
-            // tombstones below.
+            // Skip what the compaction removes, whether this member has removed it yet or not:
+            // superseded versions here, and tombstones below.
             if superseded.skip(&mut changes) {
                 continue;
             }
@@ -267,27 +271,26 @@ impl HashScan {
 pub struct StoreHash {
     view: View,
     hash: u32,
-    /// The next key to hash in the store's unversioned tables, such as leases and users. `None` once all are hashed.
+    /// The next key to hash in the store's unversioned tables, such as leases and users. `None`
+    /// once all are hashed.
     next_table_key: Option<Vec<u8>>,
     next_change: ChangeId,
 }
 
 impl StoreHash {
-    /// Begins a hash of the unversioned tables (leases, users and so on), and then of all changes of keys.
     pub fn new(view: View) -> Self {
         Self {
             view,
             hash: crc32c(&[]),
-            // The empty key sorts first. `None` would mean that the tables are done.
             next_table_key: Some(Vec::new()),
             next_change: Default::default(),
         }
     }
 
-    /// Hashes about `budget_bytes` more of the store's tables and history. Returns `None` until the hash is complete.
+    /// Hashes about `budget_bytes` more of the store's tables and history. Returns `None` until the
+    /// hash is complete.
     pub fn step(&mut self, mut budget_bytes: usize) -> Checked<Option<u32>> {
         let Self { view, hash, next_table_key, next_change } = self;
-        // The tables come first. Once they are hashed, `next_table_key` stays `None`, and later calls continue in the history.
         if let Some(from) = next_table_key.take() {
             let mut cursor = view.snapshot().cursor_at(&from)?;
             while let Some((key, value)) = cursor.try_next()? {
@@ -315,7 +318,6 @@ impl StoreHash {
     }
 }
 
-/// Extends the CRC-32C `hash` by the `parts` of one record. Each takes its length and a fixed amount from `budget_bytes`.
 fn hash_record(hash: &mut u32, parts: &[&[u8]], budget_bytes: &mut usize) {
     for part in parts {
         *hash = crc32c_append(*hash, part);

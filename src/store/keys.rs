@@ -1,6 +1,8 @@
-//! The keys of the engine's tables. The first byte is the table. Numbers are big-endian, so that byte order is their order.
+//! The keys of the engine's tables. The first byte is the table. Numbers are big-endian, so that
+//! byte order is their order.
 //!
-//! Users' keys are not in a table: the engine keeps their versions, each with a [`record`](super::record).
+//! Users' keys are not in a table: the engine keeps their versions, each with a
+//! [`record`](super::record).
 //!
 //! | table | key | value |
 //! |---|---|---|
@@ -10,30 +12,32 @@
 //! | `alarm` | `04`, kind (4), member (8) | nothing |
 //! | `member` | `05`, member (8) | `Member` message ([`members`](super::members)) |
 //! | `removed` | `06`, member (8) | nothing |
-//! | `version` | `07` | the [cluster version](urd_base::version) (1); without a record, the first version |
+//! | `version` | `07` | the [cluster version](urd_base::version) (1); absent for the first one |
 //! | `auth` | `08` | whether authentication is enabled, and the auth revision ([`super::auth`]) |
 //! | `user` | `09`, name | `authpb.User` message |
 //! | `role` | `0A`, name | `authpb.Role` message |
-//! | `migration_record` | `0B` | progress of a migration ([`super::migration`]) |
-//! | `migration_record` | `0B`, part (4) | changes of a revision that is not complete yet |
-//! | `migration_record` | `0B 00` | the hold on the leases of a finished migration |
-//! | `migration_record` | `0B 01` | the history of a migration's source |
+//! | `migration` | `0B` | progress of a migration ([`super::migration`]) |
+//! | `migration` | `0B`, part (4) | changes of a revision that is not complete yet |
+//! | `migration` | `0B 00` | the hold on the leases of a finished migration |
+//! | `migration` | `0B 01` | the history of a migration's source |
 //! | `downgrade` | `0C` | the target of an enabled downgrade, such as `3.6.0` |
 //! | `compressed` | `0D` | nothing; it exists if there may be [compressed values](super::compressed) |
 //! | `history` | `0E` | the [history](urd_base::history) of the data |
 //! | `history` | `0E 00` | the [id of the raft log](urd_base::history::LogId) |
-//! | `history` | `0E 01`, index (8) | the [mark](super::history::TermNonce) at that index: term (8), number (8) |
-//! | `disk` | `0F`, member (8) | the id of the member's disk (8, little-endian) |
+//! | `history` | `0E 01`, index (8) | [term nonce](super::history::TermNonce): term (8), number (8) |
+//! | `disk` | `0F`, member (8) | directory id (8, little-endian) |
 //! | `v2 expiring` | `10`, expiration (8), created index (8), node's name | nothing |
 //! | `v2 node` | `11`, node's name | [`v2::record`](super::v2) |
 //! | `v2 history` | `12`, index (8) | [`v2::history`](super::v2) |
 //! | `v2 numbers` | `13` | [`v2::meta`](super::v2) |
 //!
-//! The name of a v2 node is a byte for its space (`1`: clients' keys, `2`: auth), and `00` and a name for each part of its
-//! path. `00` and `01` in a name become `01 01` and `01 02`. So the contents of a directory follow it as one range, depth
-//! first, in the order of names. Expirations and lease ids have their sign flipped.
+//! The name of a v2 node is a byte for its space (`1`: clients' keys, `2`: auth), and `00` and a
+//! name for each part of its path. `00` and `01` in a name become `01 01` and `01 02`. So the
+//! contents of a directory follow it as one range, depth first, in the order of names. Expirations
+//! and lease ids have their sign flipped.
 //!
-//! Encoders of long keys write into a buffer that the caller reuses.
+//! Encoders of long keys write into a buffer that the caller reuses. The `parse_*` functions return
+//! `None` for a key of another table.
 
 use urd_base::ids::{LeaseId, MemberId};
 use urd_proto::etcdserverpb::AlarmMember;
@@ -58,7 +62,8 @@ pub(super) const V2_NODE: u8 = 0x11;
 pub(super) const V2_HISTORY: u8 = 0x12;
 const V2_NUMBERS: u8 = 0x13;
 
-/// Length of a table byte and a lease id: a whole key of the table `lease`, or the prefix of one in `attached`.
+/// Length of a table byte and a lease id: a whole key of the table `lease`, or the prefix of one in
+/// `attached`.
 const LEASE_KEY_BYTES: usize = 1 + 8;
 
 pub(super) const META_KEY: &[u8] = &[META];
@@ -80,7 +85,7 @@ pub(super) const SOURCE_KEY: &[u8] = &[MIGRATION, 1];
 pub(super) const DOWNGRADE_KEY: &[u8] = &[DOWNGRADE];
 pub(super) const HAS_COMPRESSED_KEY: &[u8] = &[COMPRESSED];
 pub(super) const HISTORY_KEY: &[u8] = &[HISTORY];
-/// `LOG_ID_KEY..DISKS_END` spans the id of the log, the marks and the table `disk`.
+/// `LOG_ID_KEY..DISKS_END` spans the log id, the term nonces and the table `disk`.
 pub(super) const LOG_ID_KEY: &[u8] = &[HISTORY, 0];
 const TERM_NONCE_PREFIX: &[u8] = &[HISTORY, 1];
 pub(super) const DISKS_END: &[u8] = &[DISK + 1];
@@ -94,7 +99,6 @@ pub(super) fn alarm(kind: i32, member: u64) -> Vec<u8> {
     [&[ALARM][..], &kind.to_be_bytes(), &member.to_be_bytes()].concat()
 }
 
-/// The alarm type and the member id in an `alarm` key; `None` if the key is of another table.
 pub(super) fn parse_alarm_key(key: &[u8]) -> Option<AlarmMember> {
     let (kind, member) = key.strip_prefix(&[ALARM])?.split_first_chunk::<4>()?;
     Some(AlarmMember {
@@ -107,49 +111,40 @@ pub(super) fn member(id: MemberId) -> [u8; 9] {
     numbered(MEMBER, id.0)
 }
 
-/// The member id in a `member` key; `None` if the key is of another table.
 pub(super) fn parse_member_key(key: &[u8]) -> Option<MemberId> {
     parse_number(MEMBER, key).map(MemberId)
 }
 
-/// The key of the record that marks a member as removed: the table's byte, then the id.
 pub(super) fn removed_member(id: MemberId) -> [u8; 9] {
     numbered(REMOVED, id.0)
 }
 
-/// The member id in a `removed` key; `None` if the key is of another table.
 pub(super) fn parse_removed_key(key: &[u8]) -> Option<MemberId> {
     parse_number(REMOVED, key).map(MemberId)
 }
 
-/// The key of the random number with which a leader began its term at raft index `index`.
 pub(super) fn nonce(index: u64) -> Vec<u8> {
     [TERM_NONCE_PREFIX, &index.to_be_bytes()].concat()
 }
 
-/// The raft index in the key of a mark, the random number with which a leader began its term there. `None` for any other key.
 pub(super) fn parse_nonce_key(key: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(key.strip_prefix(TERM_NONCE_PREFIX)?.try_into().ok()?))
 }
 
-/// The key of the record with the random id of a member's data directory.
 pub(super) fn disk(id: MemberId) -> [u8; 9] {
     numbered(DISK, id.0)
 }
 
-/// The member id in a key of the table that has the random id of each member's data directory. `None` for any other key.
 pub(super) fn parse_disk_key(key: &[u8]) -> Option<MemberId> {
     parse_number(DISK, key).map(MemberId)
 }
 
-/// The key of record `number` in a table: the table's byte, and the number in big-endian order.
 pub(super) fn numbered(table: u8, number: u64) -> [u8; 9] {
     let mut key = [table; 9];
     key[1..].copy_from_slice(&number.to_be_bytes());
     key
 }
 
-/// The record number in a key made by `numbered`; `None` if the key is of another table.
 pub(super) fn parse_number(table: u8, key: &[u8]) -> Option<u64> {
     let number = key.strip_prefix(&[table])?;
     Some(u64::from_be_bytes(number.try_into().ok()?))
@@ -159,7 +154,6 @@ pub(super) fn user(name: &[u8]) -> Vec<u8> {
     [&[USER], name].concat()
 }
 
-/// The user's name in a key of the table `user`; `None` if the key is of another table.
 pub(super) fn parse_user_key(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(&[USER])
 }
@@ -168,27 +162,26 @@ pub(super) fn role(name: &[u8]) -> Vec<u8> {
     [&[ROLE], name].concat()
 }
 
-/// The role's name in a `role` key; `None` if the key is of another table.
 pub(super) fn parse_role_key(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(&[ROLE])
 }
 
-/// The key under which a migration stores part number `part` of a revision that spans several raft entries.
+/// The key under which a migration stores part number `part` of a revision that spans several raft
+/// entries.
 pub(super) fn staged_part(part: u32) -> Vec<u8> {
     [&[MIGRATION][..], &part.to_be_bytes()].concat()
 }
 
-/// Whether a key is of one of v2's tables.
 pub(super) fn is_v2(key: &[u8]) -> bool {
     matches!(key.first(), Some(&(V2_EXPIRING..=V2_NUMBERS)))
 }
 
-/// Whether a key is in one of the tables of users and roles.
 pub(super) fn is_auth(key: &[u8]) -> bool {
     matches!(key.first(), Some(&(AUTH | USER | ROLE)))
 }
 
-/// Whether `key` is well-formed for its table. Checks `value` only for the cluster version. Not for the tables of auth and v2.
+/// Whether `key` is well-formed for its table. Checks `value` only for the cluster version. Not for
+/// the tables of auth and v2.
 pub(super) fn is_well_formed(key: &[u8], value: &[u8]) -> bool {
     match key.first() {
         // These keys are the table's byte and an id of 8 bytes.
@@ -196,21 +189,20 @@ pub(super) fn is_well_formed(key: &[u8], value: &[u8]) -> bool {
         Some(&ATTACHED) => key.len() >= LEASE_KEY_BYTES,
         Some(&META) => key == META_KEY,
         Some(&VERSION) => key == VERSION_KEY && value.len() == 1,
-        // A migration's records: its progress (only the table's byte), the stored parts of a large revision (plus a number of 4
-        // bytes), the record that keeps copied leases from expiring, and the description of the copied cluster.
+        // 1 byte is the progress record, and 5 bytes are a staged part.
         Some(&MIGRATION) => {
             matches!(key.len(), 1 | 5) || key == LEASE_HOLD_KEY || key == SOURCE_KEY
         }
         Some(&DOWNGRADE) => key == DOWNGRADE_KEY,
         Some(&COMPRESSED) => key == HAS_COMPRESSED_KEY,
-        // The random ids that identify the data: of their lineage, of the raft log, and of each leader's term (a mark).
         Some(&HISTORY) => key == HISTORY_KEY || key == LOG_ID_KEY || parse_nonce_key(key).is_some(),
         Some(&ALARM) => parse_alarm_key(key).is_some(),
         _ => false,
     }
 }
 
-/// The key of lease `id` in `table`. An id may be negative: its sign bit is flipped, so that byte order is numeric order.
+/// The key of lease `id` in `table`. An id may be negative: its sign bit is flipped, so that byte
+/// order is numeric order.
 fn table_and_lease(table: u8, id: LeaseId) -> [u8; LEASE_KEY_BYTES] {
     numbered(table, (id.0 ^ i64::MIN).cast_unsigned())
 }
@@ -219,12 +211,12 @@ pub(super) fn lease(id: LeaseId) -> [u8; LEASE_KEY_BYTES] {
     table_and_lease(LEASE, id)
 }
 
-/// The lease id in a `lease` key; `None` if the key is of another table.
 pub(super) fn parse_lease_key(key: &[u8]) -> Option<LeaseId> {
     parse_lease_and_rest(key, LEASE).map(|(id, _)| id)
 }
 
-/// Writes the table key that attaches `user_key` to a lease. An empty `user_key` gives the prefix of all the lease's keys.
+/// Writes the table key that attaches `user_key` to a lease. An empty `user_key` gives the prefix
+/// of all the lease's keys.
 pub(super) fn encode_attached(buffer: &mut Vec<u8>, id: LeaseId, user_key: &[u8]) {
     buffer.clear();
     buffer.extend_from_slice(&table_and_lease(ATTACHED, id));
@@ -237,12 +229,10 @@ pub(super) fn attached_end(id: LeaseId) -> Vec<u8> {
         .map_or(ATTACHED_END.to_vec(), |next| table_and_lease(ATTACHED, LeaseId(next)).to_vec())
 }
 
-/// The lease id and the user key in an `attached` key; `None` if the key is of another table.
 pub(super) fn parse_attached_key(key: &[u8]) -> Option<(LeaseId, &[u8])> {
     parse_lease_and_rest(key, ATTACHED)
 }
 
-/// Splits a key of `table` into its lease id, with the sign bit flipped back, and the bytes after it. `None` for another table.
 fn parse_lease_and_rest(key: &[u8], table: u8) -> Option<(LeaseId, &[u8])> {
     let (id, rest) = key.strip_prefix(&[table])?.split_first_chunk()?;
     Some((LeaseId(i64::from_be_bytes(*id) ^ i64::MIN), rest))

@@ -1,8 +1,10 @@
-//! Responses that are too large to be encoded at once: first measured, then encoded in parts from their view.
+//! Responses that are too large to be encoded at once: first measured, then encoded in parts from
+//! their view.
 //!
-//! gRPC sends the length of a message before the message. So a first walk adds up the length of the response
-//! ([`LargeRead`]), and a second one encodes it ([`LargeMessage`]), a part whenever the connection has space. Between two parts
-//! only the position of the second walk is kept, whatever the response's size. Long values are copied in parts, too.
+//! gRPC sends the length of a message before the message. So a first walk adds up the length of the
+//! response ([`LargeRead`]), and a second one encodes it ([`LargeMessage`]), a part whenever the
+//! connection has space. Between two parts only the position of the second walk is kept, whatever
+//! the response's size. Long values are copied in parts, too.
 
 use std::collections::VecDeque;
 
@@ -22,30 +24,32 @@ use super::scan::{RangeSink, Scan, ScanEnd, ScanMeasure};
 use super::view::View;
 use super::work::{self, spend};
 
-/// Scan budget for one part of a large response. It bounds the time spent on records that are skipped.
+/// Scan budget for one part of a large response. It bounds the time spent on records that are
+/// skipped.
 const PART_WORK_BYTES: usize = 512 * 1024;
 /// A key-value with this cost spends a scan's whole budget, so that the scan pauses after it.
 const PAUSE_COST: usize = usize::MAX;
 /// Tag of `TxnResponse.responses`: field 3, length-delimited.
 const RESPONSES_TAG: u8 = 3 << 3 | 2;
-/// Tags of `PutResponse.prev_kv` and `DeleteRangeResponse.prev_kvs`: fields 2 and 3, length-delimited.
+/// Tags of `PutResponse.prev_kv` and `DeleteRangeResponse.prev_kvs`: fields 2 and 3,
+/// length-delimited.
 const PREV_KV_TAG: u8 = 2 << 3 | 2;
 const PREV_KVS_TAG: u8 = 3 << 3 | 2;
 
-/// A large response while its length is being computed: gRPC sends the length before the message.
+/// A large response that is being measured.
 #[derive(Debug)]
 pub struct LargeRead {
     view: View,
-    /// The large response without its key-values, which are read from the store while it is sent.
+    /// The response without its key-values.
     response: Operation,
-    /// The key-values of a range request that were already encoded when its response turned out to be large.
+    /// The key-values of a range request that were already encoded when its response turned out to
+    /// be large.
     encoded_key_values: Bytes,
-    /// The response's reads of ranges and `prev_kv`s that are still to be measured, in order.
+    /// In the order of the operations.
     unmeasured_reads: std::vec::IntoIter<DeferredRead>,
-    /// The range or `prev_kv` read that is being measured.
     current_read: Option<CurrentRead>,
     measured_reads: VecDeque<MeasuredRead>,
-    /// Encoded size of the large response's key-values, counting only the ranges and `prev_kv`s that are completely measured.
+    /// Encoded size of the key-values of `measured_reads`.
     finished_reads_bytes: u64,
     /// Estimated memory that the unsent response holds, except for the range scan in progress.
     held_bytes: usize,
@@ -67,12 +71,11 @@ struct MeasuredRead {
 }
 
 impl LargeRead {
-    /// Continues a range request whose response turned out to be large. `encoded_key_values` has its first key-values. `scan`
-    /// reads the rest, whose encoded size `measure` will add up. `held_bytes` estimates the unsent response's memory.
+    /// Continues a range whose response turned out to be large. `scan` reads what follows
+    /// `encoded_key_values`.
     pub fn range(scan: RangeScan, encoded_key_values: Bytes) -> Self {
         let (view, scan) = scan.into_parts();
         let response = Operation::ResponseRange(RangeResponse::default());
-        // A draft is a response without its key-values.
         let read =
             Self::draft(view, ResponseDraft { response, reads: Vec::new(), operation_count: 1 });
         let current_read = Some(CurrentRead {
@@ -83,13 +86,11 @@ impl LargeRead {
         Self { held_bytes: encoded_key_values.len(), encoded_key_values, current_read, ..read }
     }
 
-    /// Prepares to read from `view` the key-values that the response in `draft` lacks. Later calls of `measure` add up their
-    /// encoded size, since gRPC sends a message's length first. `held_bytes` estimates the unsent response's memory.
+    /// Prepares to read the key-values that `draft` lacks.
     pub fn draft(view: View, draft: ResponseDraft) -> Self {
         Self {
             view,
             response: draft.response,
-            // Only `Self::range` begins with some key-values already encoded.
             encoded_key_values: Bytes::new(),
             unmeasured_reads: draft.reads.into_iter(),
             current_read: None,
@@ -99,8 +100,7 @@ impl LargeRead {
         }
     }
 
-    /// Adds up the encoded size of the response's key-values, one range or `prev_kv` read after the other, until about
-    /// `budget_bytes` have been read. True once the length is known.
+    /// Measures until about `budget_bytes` have been read. Returns whether the length is known.
     pub fn measure(&mut self, mut budget_bytes: usize) -> Checked<bool> {
         let snapshot = self.view.snapshot();
         loop {
@@ -131,21 +131,22 @@ impl LargeRead {
         }
     }
 
-    /// Encoded size of the key-values that were visited so far: a lower bound of the large response's length. The first
-    /// key-values may be encoded already. For the later ones, the finished reads and the current one have only added up the
-    /// sizes.
+    /// Encoded size of the key-values visited so far, which is a lower bound on the response's
+    /// length.
     pub fn bytes(&self) -> u64 {
         let current = self.current_read.as_ref().map_or(0, |read| read.measure.encoded.bytes);
         self.encoded_key_values.len() as u64 + self.finished_reads_bytes + current
     }
 
-    /// Estimated memory that the unsent response holds. It grows while [`LargeRead::measure`] computes the response's length,
-    /// because a sorted range keeps its keys. Afterwards it is constant.
+    /// Estimated memory that the unsent response holds. It grows while [`LargeRead::measure`]
+    /// computes the response's length, because a sorted range keeps its keys. Afterwards it is
+    /// constant.
     pub fn held_bytes(&self) -> usize {
         self.held_bytes + self.current_read.as_ref().map_or(0, |read| read.scan.held_bytes())
     }
 
-    /// Turns the response into a message to encode, with the given `header`. [`LargeRead::measure`] must have returned true.
+    /// Turns the response into a message to encode, with the given `header`. [`LargeRead::measure`]
+    /// must have returned true.
     pub fn into_message(mut self, header: ResponseHeader) -> LargeMessage {
         let is_measured = self.current_read.is_none() && self.unmeasured_reads.len() == 0;
         assert!(is_measured, "invariant: the response's length is known");
@@ -171,14 +172,12 @@ impl LargeRead {
 struct MessageBuilder {
     message: LargeMessage,
     measured_reads: VecDeque<MeasuredRead>,
-    /// Index of the next range, put or deletion to add to the response. Used to find that operation's key-values in
-    /// `measured_reads`.
+    /// Index of the next range, put or deletion to add.
     operation_index: usize,
 }
 
 impl MessageBuilder {
-    /// Appends an operation's response to the outgoing message. `response` lacks its key-values: they come from a queue of
-    /// deferred reads, with one for each range and `prev_kv`. Those of a range precede its other fields; the others follow them.
+    /// A range's key-values precede its other fields, whereas `prev_kv`s follow them.
     fn add_response(&mut self, response: Operation) {
         match response {
             Operation::ResponseRange(response) => {
@@ -205,22 +204,21 @@ impl MessageBuilder {
         }
     }
 
-    /// Adds the key-values of the response's next range, put or deletion, as a scan that runs while the response is sent. Returns
-    /// the scan's `more` and `count`, or `None` if that operation reads no key-values. `tag` is the protobuf tag of their field.
+    /// Adds the scan for the next operation's key-values, as the protobuf field `tag`. `None` if
+    /// that operation reads none.
     fn add_deferred_read(&mut self, tag: u8) -> Option<ScanEnd> {
         let operation_index = self.operation_index;
         self.operation_index += 1;
-        // `measured_reads` has the scans in the order of their operations, each with the encoded size of its key-values.
         let MeasuredRead { scan, bytes: encoded_bytes, end, .. } = self
             .measured_reads
             .pop_front_if(|measured| measured.operation_index == operation_index)?;
-        // `left_bytes` counts the bytes that are still to be encoded.
         self.message.left_bytes += encoded_bytes;
         self.message.pieces.push_back(Piece::Range { scan, tag, left_bytes: encoded_bytes });
         Some(end)
     }
 
-    /// Adds an element of `TxnResponse.responses`. The protobuf tags and lengths before it are filled in once its size is known.
+    /// Adds an element of `TxnResponse.responses`. The protobuf tags and lengths before it are
+    /// filled in once its size is known.
     fn add_to_txn(&mut self, response: Option<Operation>) {
         let Some(response) = response else {
             return self.message.push_bytes(Bytes::from_static(&[RESPONSES_TAG, 0]));
@@ -234,7 +232,8 @@ impl MessageBuilder {
         };
         let prefix_index = self.message.pieces.len();
         let len_before = self.message.left_bytes;
-        // A placeholder for the prefix. While the message is built, `left_bytes` is its length so far.
+        // A placeholder for the prefix. While the message is built, `left_bytes` is its length so
+        // far.
         self.message.push_bytes(Bytes::new());
         self.add_response(response);
         let response_bytes = self.message.left_bytes - len_before;
@@ -250,21 +249,22 @@ impl MessageBuilder {
     }
 }
 
-/// A large gRPC response of known length. It is encoded from a view part by part, whenever the connection has space.
+/// A measured response, which is encoded part by part.
 #[derive(Debug)]
 pub struct LargeMessage {
     view: View,
     pieces: VecDeque<Piece>,
-    /// Bytes of the large response that are not encoded yet.
     left_bytes: u64,
-    /// A long value that did not fit into the previous part of the response. The next part continues it.
+    /// A long value that did not fit into the previous part of the response. The next part
+    /// continues it.
     unfinished_value: Option<LongValue>,
 }
 
 #[derive(Debug)]
 enum Piece {
     Bytes(Bytes),
-    /// Key-values of the response that `scan` has yet to read: `left_bytes` when encoded, in fields with the protobuf `tag`.
+    /// Key-values of the response that `scan` has yet to read: `left_bytes` when encoded, in fields
+    /// with the protobuf `tag`.
     Range {
         scan: Box<Scan>,
         tag: u8,
@@ -275,9 +275,9 @@ enum Piece {
 #[derive(Debug)]
 struct LongValue {
     id: ChangeId,
-    /// Number of the value's bytes that were already written to the response.
     written_bytes: usize,
-    /// A long value, decompressed once for all parts of the response. `None` if it is stored plain, or too long to keep.
+    /// A long value, decompressed once for all parts of the response. `None` if it is stored plain,
+    /// or too long to keep.
     decompressed: Option<Bytes>,
 }
 
@@ -291,13 +291,14 @@ impl LargeMessage {
         self.pieces.push_back(Piece::Bytes(bytes));
     }
 
-    /// Bytes of the large response that are not encoded yet: at first its whole length, at the end 0.
+    /// Bytes that are not encoded yet.
     pub fn left(&self) -> u64 {
         self.left_bytes
     }
 
-    /// Encodes the next `part_bytes` of the large response, or more by up to one short key-value. Returns fewer bytes, or none,
-    /// if the range scan has spent its budget on records that it skips.
+    /// Encodes the next `part_bytes` of the large response, or more by up to one short key-value.
+    /// Returns fewer bytes, or none, if the range scan has spent its budget on records that it
+    /// skips.
     pub fn part(&mut self, part_bytes: usize) -> Checked<Bytes> {
         let mut out = BytesMut::with_capacity(part_bytes);
         let view = &self.view;
@@ -313,7 +314,6 @@ impl LargeMessage {
                         self.pieces.pop_front();
                     }
                 }
-                // `left_bytes` is the measured size of the range's key-values that are not encoded yet.
                 Piece::Range { left_bytes: 0, .. } => drop(self.pieces.pop_front()),
                 // Finish a long value that did not fit, before the scan continues.
                 Piece::Range { left_bytes, .. } if self.unfinished_value.is_some() => {
@@ -340,7 +340,8 @@ impl LargeMessage {
                         end.is_none() || *left_bytes == 0,
                         "invariant: a range is as long as it was measured"
                     );
-                    // With bytes left, the scan has paused: the part is full, or the budget is spent.
+                    // With bytes left, the scan has paused: the part is full, or the budget is
+                    // spent.
                     if *left_bytes > 0 || work == 0 {
                         break;
                     }
@@ -352,7 +353,7 @@ impl LargeMessage {
     }
 }
 
-/// Encodes scanned key-values into one part of a large response until it is full. A long value that does not fit is deferred.
+/// Encodes key-values into one part until it is full.
 struct PartSink<'a> {
     out: &'a mut BytesMut,
     part_bytes: usize,
@@ -361,8 +362,8 @@ struct PartSink<'a> {
 }
 
 impl RangeSink for PartSink<'_> {
-    /// Encodes a key-value into the current part of a large response. Of a long value that does not fit, it writes only the bytes
-    /// before the value, and leaves the rest to `unfinished_value`. Returns `PAUSE_COST` as the cost if the scan must pause.
+    /// If a long value does not fit, writes only the fields before it, and leaves the rest to
+    /// `unfinished_value`.
     fn push(&mut self, live: &LiveKeyValue<'_>, shape: KeyValueShape) -> Checked<usize> {
         let fields = KeyValueFields::of(live, shape);
         if fields.has_long_value() && self.out.len() + fields.field_len() > self.part_bytes {
@@ -378,7 +379,8 @@ impl RangeSink for PartSink<'_> {
 }
 
 impl LongValue {
-    /// Appends up to `free_bytes` more of a long value to `out`. Returns true once its key-value is completely encoded.
+    /// Appends up to `free_bytes` more of a long value to `out`. Returns true once its key-value is
+    /// completely encoded.
     fn copy_part(&mut self, view: &View, free_bytes: usize, out: &mut BytesMut) -> Checked<bool> {
         let live = LoadedKeyValue::read_existing(view.snapshot(), self.id)?;
         let fields = KeyValueFields::of(&live, KeyValueShape::Whole);
@@ -390,7 +392,8 @@ impl LongValue {
         } else if value.should_cache_decompressed() {
             out.put_slice(&self.decompressed.get_or_insert_with(|| value.to_bytes())[part]);
         } else {
-            // The value is not compressed, or is too long to cache: then it is decompressed again for each part.
+            // The value is not compressed, or is too long to cache: then it is decompressed again
+            // for each part.
             value.with(|value| out.put_slice(&value[part]));
         }
         self.written_bytes = end;

@@ -1,17 +1,21 @@
 //! Leases and the keys attached to them.
 //!
 //! ```text
-//! lease      varints: granted TTL; remaining TTL at the last checkpoint, 0 for the full TTL; index of the granting entry
+//! lease      varints: granted TTL; remaining TTL at the last checkpoint, 0 for the full TTL;
+//!            index of the granting entry
 //! attached   empty
 //! ```
 //!
-//! A put attaches its key, an overwriting one moves it, a deletion detaches it (`mvcc`). A revocation deletes all attached
-//! keys in one revision, in key order. Without attached keys it makes no revision.
+//! A put attaches its key, an overwriting one moves it, a deletion detaches it (`mvcc`). A
+//! revocation deletes all attached keys in one revision, in key order. Without attached keys it
+//! makes no revision.
 //!
-//! The index distinguishes a lease from an earlier one with the same id, which a client may choose. A leader proposes the
-//! expiry of a lease *as of* some entry; meanwhile the lease may be revoked and its id granted again.
+//! The index distinguishes a lease from an earlier one with the same id, which a client may choose.
+//! A leader proposes the expiry of a lease *as of* some entry; meanwhile the lease may be revoked
+//! and its id granted again.
 //!
-//! The store has no clock. The leader's lessor (in `urd_member`) reads the [`LeaseChange`]s, and proposes the expiry of leases.
+//! The store has no clock. The leader's lessor (in `urd_member`) reads the [`LeaseChange`]s, and
+//! proposes the expiry of leases.
 
 use prost::encoding::{decode_varint, encode_varint};
 use urd_base::ids::{Index, LeaseId};
@@ -25,7 +29,8 @@ use super::view::View;
 pub struct Lease {
     /// The granted TTL, in seconds.
     pub ttl: i64,
-    /// Remaining TTL in seconds at the last lease checkpoint. 0: no checkpoint since the lease was granted or renewed.
+    /// Remaining TTL in seconds at the last lease checkpoint. 0: no checkpoint since the lease was
+    /// granted or renewed.
     pub remaining: i64,
     /// Index of the entry that granted the lease.
     pub granted: Index,
@@ -37,14 +42,12 @@ impl Lease {
     /// The value of `remaining` without a lease checkpoint: the whole TTL remains.
     pub(super) const NO_CHECKPOINT: i64 = 0;
 
-    /// The TTL that a new leader gives the lease: the remaining one of the last lease checkpoint, or without a checkpoint the
-    /// full one.
+    /// The TTL that a new leader gives the lease: the remaining one of the last lease checkpoint,
+    /// or without a checkpoint the full one.
     pub fn seconds_left(&self) -> i64 {
         if self.remaining == Self::NO_CHECKPOINT { self.ttl } else { self.remaining }
     }
 
-    /// Decodes a lease's record: its granted and its remaining TTL in seconds, and the raft index of its grant. `None` if
-    /// invalid.
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
         Some(Self {
             ttl: decode_varint(&mut bytes).ok()?.cast_signed(),
@@ -58,7 +61,6 @@ impl Lease {
         Self::decode(bytes).expect("invariant: a lease's numbers are whole")
     }
 
-    /// The lease's record: varints of its TTL, its remaining TTL, and the raft index of its grant.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut record = Vec::new();
         for number in [self.ttl as u64, self.remaining as u64, self.granted.0] {
@@ -68,25 +70,28 @@ impl Lease {
     }
 }
 
-/// A change that an applied raft entry has made to the leases. The leader's lessor reads these to schedule expiries.
+/// A change that an applied raft entry has made to the leases. The leader's lessor reads these to
+/// schedule expiries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseChange {
     Granted {
         id: LeaseId,
         ttl: i64,
     },
-    /// A client revoked the lease, or it expired.
     Revoked {
         id: LeaseId,
         expired: bool,
     },
-    /// A migration began or ended, so any lease may have changed. During a migration, the source cluster expires the leases.
+    /// A migration began or ended, so any lease may have changed. During a migration, the source
+    /// cluster expires the leases.
     Replaced,
-    /// A lease that was [kept alive after a migration](super::migration::Hold) has expired at etcd, so this cluster may expire it.
+    /// A lease that was [kept alive after a migration](super::migration::Hold) has expired at etcd,
+    /// so this cluster may expire it.
     Released {
         id: LeaseId,
     },
-    /// All leases migrated from etcd may expire from now on. Their TTLs start over, since etcd may have just renewed them.
+    /// All leases migrated from etcd may expire from now on. Their TTLs start over, since etcd may
+    /// have just renewed them.
     HoldEnded,
 }
 
@@ -94,7 +99,8 @@ pub(super) fn find(reader: &EngineReader, id: LeaseId) -> Checked<Option<Lease>>
     Ok(reader.get(&keys::lease(id))?.map(Lease::read))
 }
 
-/// Finds the lease `id`, unless it was granted after raft index `as_of`: then it is a new lease that reuses the id.
+/// Finds the lease `id`, unless it was granted after raft index `as_of`: then it is a new lease
+/// that reuses the id.
 pub(super) fn find_as_of(
     reader: &EngineReader,
     id: LeaseId,
@@ -107,14 +113,14 @@ pub(super) fn insert(engine: &mut Engine, id: LeaseId, lease: &Lease) -> Checked
     engine.insert(&keys::lease(id), &lease.encode())
 }
 
-/// Removes the record of a lease, which must have no attached keys. False if the lease does not exist.
+/// Removes the record of a lease, which must have no attached keys. False if the lease does not
+/// exist.
 pub(super) fn remove(engine: &mut Engine, id: LeaseId) -> Checked<bool> {
     engine.remove(&keys::lease(id))
 }
 
 /// All keys that are attached to a lease, in ascending order.
 pub(super) fn attached_keys(reader: &EngineReader, id: LeaseId) -> Checked<AttachedKeys<'_>> {
-    // The empty key sorts before all others.
     attached_keys_from(reader, id, &[])
 }
 
@@ -129,7 +135,6 @@ pub(super) fn attached_keys_from<'a>(
     reader.cursor_in(&start_key, keys::attached_end(id)).map(AttachedKeys)
 }
 
-/// Reads the keys that are attached to a lease, in their order.
 pub(super) struct AttachedKeys<'a>(TableCursor<'a>);
 
 impl<'a> AttachedKeys<'a> {
@@ -144,7 +149,8 @@ impl View {
         find(self.snapshot(), id)
     }
 
-    /// Calls `visit` for up to `leases_max` leases, from `from` on, sorted by id. Returns the next id, if there are more.
+    /// Calls `visit` for up to `leases_max` leases, from `from` on, sorted by id. Returns the next
+    /// id, if there are more.
     pub fn for_each_lease(
         &self,
         from: LeaseId,
@@ -160,8 +166,8 @@ impl View {
         Ok(records.try_next()?.map(|(id, _)| id))
     }
 
-    /// Calls `visit` for the keys attached to a lease, from `from` on in key order, up to about `bytes_max` bytes of keys.
-    /// Returns the next key, if there are more.
+    /// Calls `visit` for the keys attached to a lease, from `from` on in key order, up to about
+    /// `bytes_max` bytes of keys. Returns the next key, if there are more.
     pub fn for_each_attached(
         &self,
         id: LeaseId,
@@ -181,7 +187,6 @@ impl View {
         Ok(None)
     }
 
-    /// Counts the keys attached to a lease, up to `max`.
     pub fn count_attached(&self, id: LeaseId, max: usize) -> Checked<usize> {
         let mut user_keys = attached_keys(self.snapshot(), id)?;
         let mut count = 0;
@@ -191,16 +196,15 @@ impl View {
         Ok(count)
     }
 
-    /// Whether a lease came from etcd in a migration, and may not expire yet.
+    /// Whether a lease is [held](super::migration::Hold).
     pub fn is_held(&self, id: LeaseId) -> Checked<bool> {
         let Some(hold) = self.lease_hold() else { return Ok(false) };
         Ok(self.lease(id)?.is_some_and(|lease| hold.covers(lease.granted)))
     }
 
-    /// The ids of the leases that came from etcd in a migration and may not expire yet, ascending. This reads all leases.
+    /// The ids of the held leases, ascending. This reads all leases.
     pub fn held_leases(&self) -> Checked<Vec<LeaseId>> {
         let mut held_ids = Vec::new();
-        // After a migration, the hold keeps the leases that were granted up to its end from expiring.
         if let Some(hold) = self.lease_hold() {
             self.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
                 if hold.covers(lease.granted) {

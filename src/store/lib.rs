@@ -1,43 +1,50 @@
 //! The store: etcd's key-value semantics as a deterministic state machine.
 //!
-//! [`Store::apply`] applies entries of the raft log and returns an outcome for each request. [`Store::publish`] returns a
+//! [`Store::apply`] applies entries of the raft log and returns an outcome for each request.
+//! [`Store::publish`] returns a
 //! [`View`]: an immutable state that any shard can read.
 //!
 //! - [`command`]: the bytes of an entry. [`validate`]: checks of a request before it is proposed.
-//! - `store`: owns all parts, and lends them to the modules below. `bootstrap`: its changes outside of entries. `state`: the
-//!   data that it keeps decoded.
-//! - `application`: applies an entry, in slices of `work` if it is long. `apply`: applies one of its requests. `estimate`: how
-//!   long it may be. `outcome`: its results. `failure`: keeps them apart from damage.
-//! - `keys`, `record`, `meta`: the records in the engine. `table_scan`: reads one table of them. `check`: checks them.
+//! - `store`: owns all parts, and lends them to the modules below. `bootstrap`: its changes outside
+//!   of entries. `state`: the data that it keeps decoded.
+//! - `application`: applies an entry, in slices of `work` if it is long. `apply`: applies one of
+//!   its requests. `estimate`: how long it may be. `outcome`: its results. `failure`: keeps them
+//!   apart from damage.
+//! - `keys`, `record`, `meta`: the records in the engine. `table_scan`: reads one table of them.
+//!   `check`: checks them.
 //! - `value`, `compressed`, `compression`, `dictionary`: long values are stored compressed.
 //! - `mvcc`: puts and deletions. `txn`, `compare`: transactions. [`lease`]: leases. [`members`],
 //!   `membership`: the members and their changes. `compactions`: the compacted revision.
-//! - `walk`, `scan`, `sorted`, `count`, `range_scan`: ranges. `encoding`: etcd's messages. `draft`: responses to writes, whose
-//!   key-values are read afterwards. `large`: responses encoded in parts. [`watch`]: changes since a revision. `hash`: compares
-//!   members.
-//! - `changes`, `tables`, `versions`: the whole data, for tools and for files in etcd's format. [`load`]: builds a store from
-//!   another program's data.
-//! - [`storage`]: opens the store's directory, receives snapshots into it, and converts it. `tree`: the B+tree in which earlier
-//!   releases kept all data. Only `storage` uses it.
-//! - `prefetch`: reads pages before the log shard needs them. `look_ups`: finds the keys of an entry's puts together.
-//! - [`auth`]: users and roles. [`v2`]: the keyspace of etcd's v2 API. [`migration_record`]: a migration from another cluster.
+//! - `walk`, `scan`, `sorted`, `count`, `range_scan`: ranges. `encoding`: etcd's messages. `draft`:
+//!   responses to writes, whose key-values are read afterwards. `large`: responses encoded in
+//!   parts. [`watch`]: changes since a revision. `hash`: compares members.
+//! - `changes`, `tables`, `versions`: the whole data, for tools and for files in etcd's format.
+//!   [`load`]: builds a store from another program's data.
+//! - [`storage`]: opens the store's directory, receives snapshots into it, and converts it. `tree`:
+//!   the B+tree in which earlier releases kept all data. Only `storage` uses it.
+//! - `prefetch`: reads pages before the log shard needs them. `look_ups`: finds the keys of an
+//!   entry's puts together.
+//! - [`auth`]: users and roles. [`v2`]: the keyspace of etcd's v2 API. [`migration`]: a migration
+//!   from another cluster.
 //!
 //! # What it may know
 //!
-//! `urd_base`, etcd's messages in `urd_proto`, the engine, and the disk of `urd_wal`. It knows neither raft nor the network, and
-//! not when a lease expires: the lessor of `urd_member` does.
+//! `urd_base`, etcd's messages in `urd_proto`, the engine, and the disk of `urd_wal`. It knows
+//! neither raft nor the network, and not when a lease expires: the lessor of `urd_member` does.
 //!
-//! The [engine](urd_engine) keeps the versions of users' keys, counts them, and removes those that are compacted. The store gives
-//! them etcd's meaning.
+//! The [engine](urd_engine) keeps the versions of users' keys, counts them, and removes those that
+//! are compacted. The store gives them etcd's meaning.
 //!
 //! # What always holds
 //!
-//! - The same entries give the same outcomes and data on every member: applying depends on no clock, random number, socket or
-//!   order of a hash map, nor on where its slices end.
-//! - Entries are applied once, in the order of the log. Views and checkpoints have whole entries, and the position of the last.
+//! - The same entries give the same outcomes and data on every member: applying depends on no
+//!   clock, random number, socket or order of a hash map, nor on where its slices end.
+//! - Entries are applied once, in the order of the log. Views and checkpoints have whole entries,
+//!   and the position of the last.
 //! - A rejected request changes no key.
-//! - [`Damage`] is never an outcome or a rejection: it is the outer error of a [`Checked`]. After it, a scan must be dropped, and
-//!   a store that was applying an entry stays [unfinished](Store::is_applying) for ever.
+//! - [`Damage`] is never an outcome or a rejection: it is the outer error of a [`Checked`]. After
+//!   it, a scan must be dropped, and a store that was applying an entry stays
+//!   [unfinished](Store::is_applying) for ever.
 //! - Changes are removed only up to the compacted revision, which is at most the newest one.
 
 pub mod auth;

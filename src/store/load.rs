@@ -1,7 +1,8 @@
-//! Builds a store from another program's data: all changes with their revisions, and the smaller tables.
+//! Builds a store from another program's data: all changes with their revisions, and the smaller
+//! tables.
 //!
-//! The result has the same `HashKV`. Data that no store may have are rejected with a reason; the caller knows where the
-//! record comes from.
+//! The result has the same `HashKV`. Data that no store may have are rejected with a reason; the
+//! caller knows where the record comes from.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,7 +49,8 @@ pub struct LoadPosition {
 pub enum LoadError<E> {
     /// The data to import cannot be read, or the new store's files cannot be written.
     Other(E),
-    /// An imported change is out of order, has an empty key, or has a revision or version out of range.
+    /// An imported change is out of order, has an empty key, or has a revision or version out of
+    /// range.
     Change { revision: Revision, sub: i64, reason: &'static str },
     /// The newly built store fails its checks when it is opened, which is a bug.
     Store(StoreFault),
@@ -82,7 +84,6 @@ impl ImportedTables {
 
     /// Sets whether authentication is enabled, and the auth revision.
     pub fn auth(&mut self, is_enabled: bool, revision: u64) {
-        // The defaults of a new cluster need no record.
         if let Some(record) = auth::status_record(is_enabled, revision) {
             self.records.insert(keys::AUTH_KEY.to_vec(), record);
         }
@@ -94,13 +95,13 @@ impl ImportedTables {
         self.add_auth_record(keys::user(&user.name), user.encode_to_vec())
     }
 
-    /// Adds a role, with its permissions sorted by key, as the store keeps them. Fails for example if its name is not UTF-8.
+    /// Adds a role, with its permissions sorted by key, as the store keeps them. Fails for example
+    /// if its name is not UTF-8.
     pub fn role(&mut self, mut role: authpb::Role) -> Result<(), &'static str> {
         role.key_permission.sort_by(|a, b| a.key.cmp(&b.key));
         self.add_auth_record(keys::role(&role.name), role.encode_to_vec())
     }
 
-    /// Adds the encoded record of a user or a role. Fails if the store could not decode it.
     fn add_auth_record(&mut self, key: Vec<u8>, record: Vec<u8>) -> Result<(), &'static str> {
         if !auth::is_valid_record(&key, &record) {
             return Err("the name is empty, or not UTF-8");
@@ -118,9 +119,10 @@ impl ImportedTables {
         Ok(())
     }
 
-    /// Builds the store in an empty engine. `changes` returns all changes in the order of revisions. It is called twice: first to
-    /// check them and to find keys whose lease is missing, then to write them. `after_change` is called after each change, so
-    /// that the caller can write a checkpoint to free memory.
+    /// Builds the store in an empty engine. `changes` returns all changes in the order of
+    /// revisions. It is called twice: first to check them and to find keys whose lease is missing,
+    /// then to write them. `after_change` is called after each change, so that the caller can write
+    /// a checkpoint to free memory.
     pub fn build<'a, E, I: Iterator<Item = Result<ImportedChange<'a>, E>>>(
         self,
         position: &LoadPosition,
@@ -136,8 +138,7 @@ impl ImportedTables {
         loader.finish(&self, position).map_err(LoadError::Store)
     }
 
-    /// Checks that the imported changes are valid and ascend by revision. Returns the orphans: if a live key names a lease
-    /// that does not exist, its newest change is an orphan.
+    /// Checks that the changes are valid and in order, and collects the orphans.
     fn check_changes<'a, E>(
         &self,
         changes: impl Iterator<Item = Result<ImportedChange<'a>, E>>,
@@ -158,7 +159,8 @@ impl ImportedTables {
     }
 }
 
-/// The newest changes of live keys that name a missing lease. As in etcd, such a key is kept without a lease.
+/// The newest changes of live keys that name a missing lease. As in etcd, such a key is kept
+/// without a lease.
 #[derive(Clone, Debug, Default)]
 pub struct Orphans {
     changes: BTreeSet<ChangeId>,
@@ -175,8 +177,6 @@ pub struct Loader {
 }
 
 impl Loader {
-    /// Begins to build a store from imported changes in the empty `engine`. `orphans` are the puts of live keys whose lease does
-    /// not exist: they will be stored without a lease.
     pub fn new(engine: Engine, orphans: Orphans) -> Self {
         Self {
             engine,
@@ -192,13 +192,11 @@ impl Loader {
         &mut self.engine
     }
 
-    /// The imported puts that this loader stores without a lease, because their lease does not exist.
     pub fn orphans(&self) -> &Orphans {
         &self.orphans
     }
 
-    /// Adds the next change, and compresses its value if that saves enough. A change in `orphans` names a lease that does not
-    /// exist, and is stored without a lease.
+    /// Adds the next change, and compresses its value if that saves enough.
     pub fn add<E>(&mut self, change: &ImportedChange<'_>) -> Result<(), LoadError<E>> {
         let change_id = check_next_change(change, &mut self.last_change)?;
         let Self { engine, orphans, scratch, compression_buffer, .. } = self;
@@ -212,14 +210,13 @@ impl Loader {
             put.as_ref(),
         )?;
         if put.is_some_and(|put| put.value.form() != ValueForm::Plain) {
-            // This empty record says that the store may have compressed values.
             engine.insert(keys::HAS_COMPRESSED_KEY, &[])?;
         }
         Ok(())
     }
 
-    /// Looks for orphans: live keys with a lease that `tables` lack. If there are new ones, returns all, and the caller must
-    /// begin again with a new loader, which stores them without a lease.
+    /// If there are orphans that this loader did not know, returns all orphans. The caller must
+    /// then start over with a new loader.
     pub fn find_orphans(&self, tables: &ImportedTables) -> Checked<Option<Orphans>> {
         let mut orphans = self.orphans.clone();
         let mut attachments =
@@ -236,8 +233,8 @@ impl Loader {
         Ok(if orphans.changes.len() > self.orphans.changes.len() { Some(orphans) } else { None })
     }
 
-    /// Adds `tables`, and opens the store at `position`. `tables` must have every lease to which a loaded key is attached;
-    /// [`Loader::find_orphans`] checks that.
+    /// Adds `tables`, and opens the store at `position`. `tables` must have every lease to which a
+    /// loaded key is attached; [`Loader::find_orphans`] checks that.
     pub fn finish(
         self,
         tables: &ImportedTables,
@@ -260,7 +257,6 @@ impl Loader {
     }
 }
 
-/// Validates an imported change, and checks that it comes after `last_change`. Returns its id, and stores that in `last_change`.
 fn check_next_change<E>(
     change: &ImportedChange<'_>,
     last_change: &mut Option<ChangeId>,
@@ -273,7 +269,6 @@ fn check_next_change<E>(
     Ok(id)
 }
 
-/// The id of an imported change. Fails if its key is empty, or a revision or its version is out of range.
 fn checked_change_id(change: &ImportedChange<'_>) -> Result<ChangeId, &'static str> {
     let is_in_range = u64::try_from(change.revision.0).is_ok_and(|it| it <= RECEIVED_NUMBER_MAX);
     let sub = match u32::try_from(change.sub) {

@@ -1,4 +1,5 @@
-//! Looks up the keys of an entry's puts together, before the puts are applied. That saves time, and changes no outcome.
+//! Looks up the keys of an entry's puts together, before the puts are applied. That saves time, and
+//! changes no outcome.
 
 use std::collections::VecDeque;
 
@@ -17,17 +18,14 @@ pub(super) struct LookUps {
 }
 
 impl LookUps {
-    /// Keeps the index look-ups that other threads have made for the keys that the next raft entry puts. Each covers the entry's
-    /// commands at the positions `commands`.
     pub(super) fn set_made_in_advance(&mut self, mut look_ups: Vec<LookUp>) {
         look_ups.sort_unstable_by_key(|it| it.commands.start);
         self.made_in_advance = look_ups.into();
     }
 
-    /// Gives the engine's cache the index look-ups for the keys that `batch` puts, for a few dozen commands from `first_command`
-    /// on. Takes them from another thread if it has made them in advance. Otherwise makes them now, expecting the index in
-    /// memory, and so without a prefetch from disk. Does nothing if an earlier call has covered that command, or if it is the
-    /// entry's only one.
+    /// Loads the look-ups for the next few dozen commands into the engine's cache, unless they are
+    /// there already. If no other thread made them in advance, they are made now, without a
+    /// prefetch from disk.
     #[inline]
     pub(super) fn load_into_engine(
         &mut self,

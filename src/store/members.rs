@@ -1,16 +1,18 @@
-//! The members of the cluster: names, URLs, who votes, the cluster [version], and an enabled downgrade.
+//! The members of the cluster: names, URLs, who votes, the cluster [version], and an enabled
+//! downgrade.
 //!
-//! Members are replicated state: changed by entries, and part of checkpoints and snapshots. Raft's configuration follows
-//! from this table ([`Members::conf`]), never the other way round. The id of a removed member stays in a table and is never
-//! used again.
+//! Members are replicated state: changed by entries, and part of checkpoints and snapshots. Raft's
+//! configuration follows from this table ([`Members::conf`]), never the other way round. The id of
+//! a removed member stays in a table and is never used again.
 //!
-//! A *new* cluster begins as if a snapshot at index 1 had been installed ([`Store::bootstrap`](super::Store::bootstrap)). All
-//! first members compute it from the same flags, so it is the same on each. Members that join later get a snapshot, because no
-//! log begins at 1.
+//! A *new* cluster begins as if a snapshot at index 1 had been installed
+//! ([`Store::bootstrap`](super::Store::bootstrap)). All first members compute it from the same
+//! flags, so it is the same on each. Members that join later get a snapshot, because no log begins
+//! at 1.
 //!
-//! Changes are checked when they are applied, only against the table, so that the result is the same on every member.
-//! Before it proposes one, the leader checks that enough members are started and connected (`raft::membership`), and the
-//! api checks URLs.
+//! Changes are checked when they are applied, only against the table, so that the result is the
+//! same on every member. Before it proposes one, the leader checks that enough members are started
+//! and connected (`raft::membership`), and the api checks URLs.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +29,8 @@ use super::history::Recorded;
 use super::keys;
 use super::table_scan::TableScan;
 
-/// The raft index of a new cluster's initial state, which has the first members. The log continues after it.
+/// The raft index of a new cluster's initial state, which has the first members. The log continues
+/// after it.
 pub const FIRST_INDEX: Index = Index(1);
 pub(crate) const FIRST_TERM: Term = Term(1);
 
@@ -37,13 +40,10 @@ pub struct Members {
     version: Version,
     downgrade: Option<String>,
     recorded: Recorded,
-    /// The ids of the removed members, in ascending order.
     removed: Vec<MemberId>,
 }
 
 impl Members {
-    /// Reads the members, the ids of removed ones, the cluster version, the downgrade target and the cluster's history from the
-    /// tables. Fails if a record is invalid.
     pub(super) fn read(reader: &EngineReader) -> Result<Self, StoreFault> {
         let invalid = || StoreFault::new("a member's record is not readable");
         let mut members = Vec::new();
@@ -68,20 +68,16 @@ impl Members {
         Ok(Self { list: members, version, downgrade, recorded, removed })
     }
 
-    /// The random ids by which members recognize their cluster: those of the data's lineage, of the raft log, of the leaders'
-    /// terms, and of each member's data directory.
     pub fn recorded(&self) -> &Recorded {
         &self.recorded
     }
 
-    /// The data's lineage: a random id from their creation (origin), and one for each founding, restore or take-over (timeline).
-    /// `None` until a cluster of an earlier release has got them.
+    /// See [`Recorded::history`].
     pub fn history(&self) -> Option<&ClusterHistory> {
         self.recorded.history.as_ref()
     }
 
-    /// The random id of the cluster's raft log, which all its members share. `None` until a cluster of an earlier release has got
-    /// one, and for restored data until their cluster is formed.
+    /// See [`Recorded::log`].
     pub fn log(&self) -> Option<LogId> {
         self.recorded.log
     }
@@ -96,7 +92,8 @@ impl Members {
         self.downgrade.as_deref()
     }
 
-    /// The cluster and storage version of etcd that clients see: an enabled downgrade's target, or else `ETCD_CLUSTER_VERSION`.
+    /// The cluster and storage version of etcd that clients see: an enabled downgrade's target, or
+    /// else `ETCD_CLUSTER_VERSION`.
     pub fn etcd_version(&self) -> &str {
         self.downgrade().unwrap_or(ETCD_CLUSTER_VERSION)
     }
@@ -155,7 +152,8 @@ impl Members {
         self.voter_ids().filter(|id| counts(*id)).count() > self.voters().count() / 2
     }
 
-    /// Raft's configuration: the ids of the voters and of the learners, as raft's messages have them.
+    /// Raft's configuration: the ids of the voters and of the learners, as raft's messages have
+    /// them.
     pub fn conf(&self) -> (Vec<u64>, Vec<u64>) {
         let learners = self.list.iter().filter(|member| member.is_learner);
         (
@@ -164,13 +162,13 @@ impl Members {
         )
     }
 
-    /// Whether a member other than `except_id` has one of these peer URLs.
     pub(super) fn is_peer_url_taken(&self, except_id: u64, peer_urls: &[String]) -> bool {
         let others = self.list.iter().filter(|member| member.id != except_id);
         others.flat_map(|member| &member.peer_urls).any(|url| peer_urls.contains(url))
     }
 
-    /// Reports removed members that are still listed, and peer URLs that two members share, for the store's consistency check.
+    /// Reports removed members that are still listed, and peer URLs that two members share, for the
+    /// store's consistency check.
     pub(super) fn inconsistencies(&self) -> Vec<String> {
         let mut faults = Vec::new();
         let mut seen_urls = BTreeSet::new();
@@ -191,12 +189,14 @@ impl Members {
     }
 }
 
-/// Whether the member has a name. An added member publishes it after its first start, but an initial member may have it earlier.
+/// Whether the member has a name. An added member publishes it after its first start, but an
+/// initial member may have it earlier.
 pub fn is_started(member: &Member) -> bool {
     !member.name.is_empty()
 }
 
-/// Whether `member` has ever published its client URLs. Its name would prove nothing: initial members have one before they start.
+/// Whether `member` has ever published its client URLs. Its name would prove nothing: initial
+/// members have one before they start.
 pub fn has_run(member: &Member) -> bool {
     !member.client_urls.is_empty()
 }
@@ -211,8 +211,7 @@ pub(super) fn remove_member(engine: &mut Engine, id: MemberId) -> Checked<()> {
     engine.insert(&keys::removed_member(id), b"")
 }
 
-/// Reads the members when the store is opened. Fails if a record is invalid, or if the cluster version is newer than this
-/// release.
+/// Like [`Members::read`], but also fails if the cluster version is newer than this release.
 pub(super) fn open(reader: &EngineReader) -> Result<Members, StoreFault> {
     let members = Members::read(reader)?;
     let version = members.version;

@@ -29,8 +29,7 @@ impl MembershipEditor<'_> {
         self.members.get(MemberId(id)).ok_or(Rejected::MemberNotFound)
     }
 
-    /// Adds a member. If the request `replaces` another member (0: none), removes that one, whose peer URLs the new one may take.
-    /// Records the id of the new member's disk, if the request has it.
+    /// A member that replaces another may take over its peer URLs.
     fn add(&mut self, request: &MemberAdd) -> Result<(), RequestFailure> {
         let MemberAdd { id, ref peer_urls, is_learner, learners_max, auto_promotes, .. } = *request;
         // 0 is not a valid id, and the id of a removed member is never used again.
@@ -43,7 +42,8 @@ impl MembershipEditor<'_> {
         if self.members.is_peer_url_taken(request.replaces, peer_urls) {
             return Err(Rejected::PeerUrlExists.into());
         }
-        // A replaced learner counts too. The proposer of a replacement sets `learners_max` above the number of members.
+        // A replaced learner counts too. The proposer of a replacement sets `learners_max` above
+        // the number of members.
         let learner_count = self.members.iter().filter(|member| member.is_learner).count() as u64;
         if is_learner && learner_count >= learners_max {
             return Err(Rejected::TooManyLearners.into());
@@ -75,7 +75,6 @@ impl MembershipEditor<'_> {
         Ok(())
     }
 
-    /// Makes a learner a voter.
     fn promote(&mut self, id: u64) -> Result<(), RequestFailure> {
         let member = self.find(id)?;
         if !member.is_learner {
@@ -96,7 +95,6 @@ impl MembershipEditor<'_> {
         Ok(())
     }
 
-    /// Raises the cluster version to `version`. It never falls.
     fn raise_version(&mut self, version: Version) -> Checked<()> {
         if version > self.members.version() {
             self.engine.insert(keys::VERSION_KEY, &[version.0])?;
@@ -129,8 +127,7 @@ impl MembershipEditor<'_> {
     }
 }
 
-/// Applies a request about the members, the cluster version or a downgrade. `Identify` stores the random ids of the data's
-/// lineage, of a leader's term and of members' data directories; `recorded()` has those stored so far.
+/// Applies a request about the members, the cluster version, the history or a downgrade.
 pub(super) fn apply(
     engine: &mut Engine,
     state: &mut StoreState,

@@ -1,4 +1,5 @@
-//! The store's position, in one record of the tables, so that a checkpoint always has the log position of its data.
+//! The store's position, in one record of the tables, so that a checkpoint always has the log
+//! position of its data.
 //!
 //! ```text
 //! applied    8    index of the last applied entry
@@ -8,7 +9,8 @@
 //! finished   8    superseded changes up to this revision have been removed; -1 before the first time
 //! ```
 //!
-//! All big-endian. `finished` is this member's own progress, not replicated state. The engine knows it, too.
+//! All big-endian. `finished` is this member's own progress, not replicated state. The engine knows
+//! it, too.
 
 use urd_base::error::Rejected;
 use urd_base::ids::{Index, Revision, Term};
@@ -30,7 +32,8 @@ pub(super) struct StoreMeta {
     pub(super) applied: Index,
     pub(super) term: Term,
     pub(super) revision: Revision,
-    /// The revision of the last compaction, or -1 before the first one. Invariant: at most `revision`.
+    /// The revision of the last compaction, or -1 before the first one. Invariant: at most
+    /// `revision`.
     pub(super) compacted: Revision,
     /// Superseded changes up to this revision have been removed. Invariant: at most `compacted`.
     pub(super) finished_compaction: Revision,
@@ -50,7 +53,6 @@ impl Default for StoreMeta {
 }
 
 impl StoreMeta {
-    /// The store's meta record: its log position and its revisions, as five big-endian numbers.
     pub(super) fn encode(&self) -> [u8; META_BYTES] {
         let numbers = [
             self.applied.0.to_be_bytes(),
@@ -62,7 +64,6 @@ impl StoreMeta {
         numbers.as_flattened().try_into().expect("invariant: five numbers")
     }
 
-    /// Decodes the store's meta record. `None` if the bytes are invalid.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (&[applied, term, revision, compacted, finished_compaction], []) = bytes.as_chunks()
         else {
@@ -95,7 +96,6 @@ impl StoreMeta {
         );
     }
 
-    /// Whether the revision is in range, and -1 (no compaction) <= finished compaction <= compacted revision <= revision.
     fn has_valid_revisions(&self) -> bool {
         (1..=NUMBER_MAX).contains(&self.revision.0.cast_unsigned())
             && self.compacted <= self.revision

@@ -1,8 +1,9 @@
 //! Puts and deletions: one request's changes to keys, all at one new revision.
 //!
-//! As in etcd, the first change of a request takes the next main revision, further ones increment the sub-revision, and a
-//! request that changes nothing takes none. A key's version counts from 1 after its creation; after a deletion the next put
-//! creates the key anew. A request's reads see its own changes so far.
+//! As in etcd, the first change of a request takes the next main revision, further ones increment
+//! the sub-revision, and a request that changes nothing takes none. A key's version counts from 1
+//! after its creation; after a deletion the next put creates the key anew. A request's reads see
+//! its own changes so far.
 //!
 //! Exactly the live keys whose newest version names a lease are attached to it.
 
@@ -24,7 +25,8 @@ use super::value::{StoredValue, UnreadValue};
 use super::walk::{UserKeyBounds, find_newest, walk_newest};
 use super::work::{self, spend};
 
-/// Work budget for one batch of a range deletion or a lease revocation, which collects up to 1024 keys and then deletes them.
+/// Work budget for one batch of a range deletion or a lease revocation, which collects up to 1024
+/// keys and then deletes them.
 const BATCH_WORK: usize = 1024 * work::DELETED_KEY_COST;
 
 /// Buffers for encoding table keys and the metadata of versions, reused by all requests.
@@ -42,7 +44,6 @@ pub(super) struct KeyWriter<'a> {
     /// The newest revision before this request.
     revision_before: Revision,
     change_count: u32,
-    /// Whether the values of the request's puts begin with a byte that names their compression.
     value_encoding: ValueEncoding,
 }
 
@@ -61,7 +62,8 @@ impl<'a> KeyWriter<'a> {
         }
     }
 
-    /// Sets how the request's values are encoded, and how many key changes it made before a pause; 0 for a new request.
+    /// Sets how the request's values are encoded, and how many key changes it made before a pause;
+    /// 0 for a new request.
     pub(super) fn with_progress(self, value_encoding: ValueEncoding, change_count: u32) -> Self {
         Self { value_encoding, change_count, ..self }
     }
@@ -88,7 +90,6 @@ impl<'a> KeyWriter<'a> {
         self.change_count
     }
 
-    /// The id for the request's next key change: the request's new revision, and the next sub-revision.
     fn take_next_change_id(&mut self) -> ChangeId {
         let change = ChangeId { revision: self.revision_before.next(), sub: self.change_count };
         self.change_count =
@@ -96,8 +97,7 @@ impl<'a> KeyWriter<'a> {
         change
     }
 
-    /// Applies a put that [`check_put`] has accepted, and returns whether the key existed. Takes its cost from the budget `work`,
-    /// in units of about one copied byte.
+    /// Applies a put that [`check_put`] has accepted, and returns whether the key existed.
     pub(super) fn put(&mut self, request: &PutRequest, work: &mut usize) -> Checked<bool> {
         let change_id = self.take_next_change_id();
         let (insertion_point, previous) = self.look_up_key(&request.key)?;
@@ -105,7 +105,8 @@ impl<'a> KeyWriter<'a> {
         let lease = if request.ignore_lease { lease_before } else { LeaseId(request.lease) };
         let (create_revision, version) =
             previous.map_or((change_id.revision, 1), |it| (it.create_revision, it.version + 1));
-        // With `ignore_value` the old value is copied, because it borrows from the engine that is about to be written.
+        // With `ignore_value` the old value is copied, because it borrows from the engine that is
+        // about to be written.
         let old_value;
         let value = match previous {
             Some(previous) if request.ignore_value => {
@@ -117,13 +118,13 @@ impl<'a> KeyWriter<'a> {
         spend(work, work::OPERATION_COST + request.key.len() + value.stored_bytes().len());
         let existed = previous.is_some();
         let record = KeyRecord { create_revision, version, lease, value };
-        // This also detaches the key from `lease_before`, if its lease changes.
         self.write_change(insertion_point, lease_before, change_id, &request.key, Some(&record));
         Ok(existed)
     }
 
-    /// Writes a change with the revision and version that another store gave it, in a migration or an import. Earlier versions of
-    /// the key may be missing. `change_id` must be later than all stored changes. Without a record, the change is a deletion.
+    /// Writes a change with the revision and version that another store gave it, in a migration or
+    /// an import. Earlier versions of the key may be missing. `change_id` must be later than all
+    /// stored changes. Without a record, the change is a deletion.
     pub(super) fn write_copied(
         &mut self,
         change_id: ChangeId,
@@ -136,7 +137,8 @@ impl<'a> KeyWriter<'a> {
         Ok(())
     }
 
-    /// Looks up a key. Returns the index position at which to insert its next change, and its newest version if the key exists.
+    /// Looks up a key. Returns the index position at which to insert its next change, and its
+    /// newest version if the key exists.
     #[inline]
     fn look_up_key(
         &self,
@@ -151,8 +153,9 @@ impl<'a> KeyWriter<'a> {
         ))
     }
 
-    /// Appends a key's new version, or without `record` its deletion. Moves the key from its previous lease to the new one.
-    /// `insertion_point` is the key's position in the index, which `look_up_key` has just returned.
+    /// Appends a key's new version, or without `record` its deletion. Moves the key from its
+    /// previous lease to the new one. `insertion_point` is the key's position in the index, which
+    /// `look_up_key` has just returned.
     #[inline]
     fn write_change(
         &mut self,
@@ -169,7 +172,8 @@ impl<'a> KeyWriter<'a> {
         }
     }
 
-    /// Deletes the keys of a range in key order, until `work` is spent. The next call continues at the first key still live.
+    /// Deletes the keys of a range in key order, until `work` is spent. The next call continues at
+    /// the first key still live.
     pub(super) fn delete_range(
         &mut self,
         request: &DeleteRangeRequest,
@@ -185,7 +189,7 @@ impl<'a> KeyWriter<'a> {
         })
     }
 
-    /// Deletes a lease's keys in key order. `Pending` if the budget `work`, in units of about one copied byte, runs out first.
+    /// Deletes a lease's keys in key order, until `work` is spent.
     pub(super) fn delete_attached(&mut self, id: LeaseId, work: &mut usize) -> Poll<Checked<()>> {
         // Each batch starts at the first attached key again: deleting a key also detaches it.
         self.delete_in_batches(work, |engine, keys_to_delete, work| {
@@ -203,7 +207,8 @@ impl<'a> KeyWriter<'a> {
         })
     }
 
-    /// Deletes keys in batches, until none is left or the budget `work` is spent. `collect` finds the keys of each batch.
+    /// Deletes keys in batches, until none is left or the budget `work` is spent. `collect` finds
+    /// the keys of each batch.
     fn delete_in_batches(
         &mut self,
         work: &mut usize,
@@ -223,8 +228,8 @@ impl<'a> KeyWriter<'a> {
         }
     }
 
-    /// Detaches a key from the lease `from`, and attaches it to another lease, `to`. Either may be [`Lease::NONE`]. Does no
-    /// look-up: the caller must know that the key has the lease `from`.
+    /// Either lease may be [`Lease::NONE`]. There is no look-up, so the caller must know that the
+    /// key is attached to `from`.
     fn move_attachment(&mut self, user_key: &[u8], from: LeaseId, to: LeaseId) {
         // An attachment is a table record with an empty value.
         const ATTACHED: Option<&[u8]> = Some(&[]);
@@ -251,8 +256,8 @@ impl<'a> KeyWriter<'a> {
     }
 }
 
-/// Appends a key's version or deletion to the engine, without attaching the key to a lease or detaching it. `metadata` is a
-/// scratch buffer.
+/// Appends a key's version or deletion to the engine, without attaching the key to a lease or
+/// detaching it. `metadata` is a scratch buffer.
 #[inline]
 pub(super) fn append(
     engine: &mut Engine,
@@ -267,7 +272,8 @@ pub(super) fn append(
     engine.put(insertion_point, change_id, key, metadata, record.value.stored_bytes());
 }
 
-/// Checks that a put's lease exists, and that its key exists if the put has `ignore_value` or `ignore_lease`.
+/// Checks that a put's lease exists, and that its key exists if the put has `ignore_value` or
+/// `ignore_lease`.
 pub(super) fn check_put(reader: &EngineReader, request: &PutRequest) -> Result<(), RequestFailure> {
     let id = LeaseId(request.lease);
     if id != Lease::NONE && lease::find(reader, id)?.is_none() {
@@ -280,7 +286,8 @@ pub(super) fn check_put(reader: &EngineReader, request: &PutRequest) -> Result<(
     Ok(())
 }
 
-/// The keys to delete, in one allocation. They are collected first, because a deletion would invalidate the iterator over them.
+/// The keys to delete, in one allocation. They are collected first, because a deletion would
+/// invalidate the iterator over them.
 #[derive(Debug, Default)]
 struct KeysToDelete {
     key_bytes: Vec<u8>,
@@ -289,7 +296,6 @@ struct KeysToDelete {
 }
 
 impl KeysToDelete {
-    /// Adds a key to those to delete, and takes the cost of its deletion from the budget `work`.
     fn push(&mut self, key: &[u8], work: &mut usize) {
         self.key_bytes.extend_from_slice(key);
         self.key_ends.push(self.key_bytes.len());

@@ -26,7 +26,6 @@ pub enum CommandResponse {
     Put(PutResponse),
     DeleteRange(DeleteRangeResponse),
     Txn(TxnResponse),
-    /// The response to a put, a deletion or a transaction, with its key-values (ranges, `prev_kv`) still to be read.
     Draft(Box<ResponseDraft>),
     Compaction(CompactionResponse),
     LeaseGrant(LeaseGrantResponse),
@@ -42,12 +41,14 @@ pub enum CommandResponse {
     MemberUpdate(MemberUpdateResponse),
     /// A member's name and client URLs were stored. Only that member waits for this response.
     MemberPublish,
-    /// A raise of the cluster version, or a record of the history and the disks, was applied. No request waits for this response.
+    /// A `ClusterVersion` or `Identify` command was applied. No request waits for this response.
     ClusterVersion,
-    /// Has only a header, so it decodes as any of etcd's auth responses. For a login, the API layer adds the token.
+    /// Has only a header, so it decodes as any of etcd's auth responses. For a login, the API layer
+    /// adds the token.
     Auth(ResponseWithHeader),
     V2(Box<v2::Outcome>),
-    /// The number of `expire` events of v2 nodes. Only the proposing member waits for this response.
+    /// The number of `expire` events of v2 nodes. Only the proposing member waits for this
+    /// response.
     V2Expiry(u64),
     /// A migration step was applied. Only the migration waits for this response.
     Migration,
@@ -55,8 +56,8 @@ pub enum CommandResponse {
 }
 
 impl ResponseBuilder {
-    /// The response to an applied request: a [`ResponseDraft`] if key-values must still be read for it, or else the final
-    /// response.
+    /// The response to an applied request: a [`ResponseDraft`] if key-values must still be read for
+    /// it, or else the final response.
     pub(super) fn into_response(self, response: Operation) -> CommandResponse {
         match self.reads.is_empty() {
             true => final_response(response),
@@ -65,7 +66,6 @@ impl ResponseBuilder {
     }
 }
 
-/// The outcome of a put, a deletion or a transaction whose response has all its key-values.
 fn final_response(response: Operation) -> CommandResponse {
     match response {
         Operation::ResponsePut(response) => CommandResponse::Put(response),
@@ -76,7 +76,8 @@ fn final_response(response: Operation) -> CommandResponse {
 }
 
 impl ResponseDraft {
-    /// Fills in the response's key-values from `view`. Returns `Err(self)` if that costs more than copying about `work` bytes.
+    /// Fills in the response's key-values from `view`. Returns `Err(self)` if that costs more than
+    /// copying about `work` bytes.
     pub fn complete(
         mut self,
         view: &View,
@@ -102,13 +103,13 @@ impl ResponseDraft {
 
 /// The key-values for the response of one range, put or deletion.
 struct ReadResult {
-    /// Counts the request's ranges, puts and deletions from 0, nested ones included.
     operation_index: usize,
     kvs: Vec<KeyValue>,
     end: ScanEnd,
 }
 
-/// Moves each of the `read_results`, which are in the order of the operations, into the response of its operation.
+/// Moves each of the `read_results`, which are in the order of the operations, into the response of
+/// its operation.
 fn fill_in(response: &mut Operation, read_results: Vec<ReadResult>) {
     let mut read_results = read_results.into_iter().peekable();
     let mut operation_index = 0;

@@ -1,10 +1,13 @@
-//! Prefetching: another thread reads the pages that applying an entry will need, so that the log shard finds them in memory.
+//! Prefetching: another thread reads the pages that applying an entry will need, so that the log
+//! shard finds them in memory.
 //!
-//! That thread does the same walks and look-ups as applying does, on a published view. The view is a little older than the state
-//! that the log shard will see; pages that changed meanwhile are mostly in memory. The log shard reuses the look-ups for the keys
-//! of puts ([`LookUp`]), and repeats all others.
+//! That thread does the same walks and look-ups as applying does, on a published view. The view is
+//! a little older than the state that the log shard will see, but pages that changed meanwhile are
+//! mostly in memory. The log shard reuses the look-ups for the keys of puts ([`LookUp`]), and
+//! repeats all others.
 //!
-//! Each prefetch has a budget in bytes. It never affects an outcome.
+//! Each prefetch has a budget in bytes, and never affects an outcome. It ignores damaged files,
+//! because the read that needs the pages will report them.
 
 use std::hint::black_box;
 use std::ops::{ControlFlow, Range};
@@ -28,11 +31,13 @@ const LOOKUP_COST_BYTES: usize = 64;
 
 /// Most commands in one batched look-up of keys if the index is in memory.
 const COMMANDS_PER_MEMORY_LOOK_UP: usize = 32;
-/// Most commands in one batched look-up if the index is on disk, which reads their leaves in parallel.
+/// Most commands in one batched look-up if the index is on disk, which reads their leaves in
+/// parallel.
 const COMMANDS_PER_DISK_LOOK_UP: usize = 128;
 const KEYS_PER_LOOK_UP: usize = 128;
 
-/// Index look-ups made in advance for a range of a raft entry's commands: the newest version of each key that they put.
+/// Index look-ups made in advance for a range of a raft entry's commands: the newest version of
+/// each key that they put.
 #[derive(Debug)]
 pub struct LookUp {
     pub(super) commands: Range<usize>,
@@ -40,8 +45,7 @@ pub struct LookUp {
 }
 
 impl LookUp {
-    /// Looks up the keys that `batch` puts at the positions `commands`. Covers only a limited number of commands: the result has
-    /// their positions. `residence` says whether the index is in memory or on disk.
+    /// Looks up the put keys of the first few `commands`. The result says which ones it covers.
     pub(super) fn of(
         reader: &EngineReader,
         batch: &Batch,
@@ -59,13 +63,14 @@ impl LookUp {
     }
 }
 
-/// Prefetches about `budget_bytes` of the pages that applying `command` reads. Keys of puts are left to a separate [`LookUp`].
+/// Prefetches about `budget_bytes` of the pages that applying `command` reads. Keys of puts are
+/// left to a separate [`LookUp`].
 pub fn prefetch(view: &View, command: &Command, budget_bytes: usize) {
-    // A damaged file is ignored here: the read that needs these pages will report it.
     Prefetch { view, budget_bytes }.prefetch_command(command).ok();
 }
 
-/// The keys that `commands` put if their transactions succeed, without the puts of nested transactions.
+/// The keys that `commands` put if their transactions succeed, without the puts of nested
+/// transactions.
 fn put_keys(commands: &[Command]) -> impl Iterator<Item = &[u8]> {
     commands.iter().flat_map(|command| {
         let (put, ops) = match command {
@@ -81,8 +86,7 @@ fn put_keys(commands: &[Command]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Looks up the newest version of each key that `batch` puts in its commands at the positions `commands`, a group of commands
-/// at a time. `residence` says whether the index is in memory or on disk.
+/// Looks up the put keys of all `commands`, one group at a time.
 pub fn look_up_puts(
     view: &View,
     batch: &Batch,
@@ -98,16 +102,15 @@ pub fn look_up_puts(
     look_ups
 }
 
-/// Asks the kernel to read the index leaves of all keys that `commands` put, so that the disk reads them in parallel.
+/// Asks the kernel to read the index leaves of all keys that `commands` put, so that the disk reads
+/// them in parallel.
 pub fn request_leaves(view: &View, commands: &[Command]) {
-    // A damaged file is ignored here: the read that needs these pages will report it.
     view.snapshot().request_keys(put_keys(commands)).ok();
 }
 
 /// Prefetches the records of `leases`, and up to `keys_max` attached keys of each.
 pub fn prefetch_leases(view: &View, leases: &[LeaseId], keys_max: usize) {
     for &id in leases {
-        // A damaged file is ignored here: the read that needs these pages will report it.
         black_box((view.lease(id).ok(), view.count_attached(id, keys_max).ok()));
     }
 }
@@ -135,11 +138,11 @@ struct Prefetch<'a> {
 }
 
 impl Prefetch<'_> {
-    /// Reads the pages that applying `command` will need, so that the thread that applies it finds them in memory. `budget_bytes`
-    /// is for this command alone, so v2's prefetch can take a copy.
+    /// The budget is for this command alone, so v2's prefetch can take a copy of it.
     fn prefetch_command(&mut self, command: &Command) -> Checked<()> {
         match command {
-            // A separate `LookUp` reads the put's key. Only a put with `ignore_value` needs more: the key's old value.
+            // A separate `LookUp` reads the put's key. Only a put with `ignore_value` needs more:
+            // the key's old value.
             Command::Put(request) | Command::CompressedPut(request) if !request.ignore_value => {
                 self.prefetch_lease(LeaseId(request.lease))?;
             }
@@ -158,7 +161,8 @@ impl Prefetch<'_> {
                     self.prefetch_revocation(LeaseId(id))?;
                 }
             }
-            // No prefetch for administrative commands: their tables (members, users, roles) are small, and stay in memory.
+            // No prefetch for administrative commands: their tables (members, users, roles) are
+            // small, and stay in memory.
             Command::Compaction(_)
             | Command::Alarm(_)
             | Command::MemberAdd(_)
@@ -170,7 +174,8 @@ impl Prefetch<'_> {
             | Command::Identify(_)
             | Command::Downgrade(_)
             | Command::Auth(_)
-            // Migration steps need no prefetch: the leader awaits each one's outcome, so slow disk reads only slow the migration.
+            // Migration steps need no prefetch: the leader awaits each one's outcome, so slow disk
+            // reads only slow the migration.
             | Command::Migration(_) => {}
             Command::V2(request) => v2::prefetch(self.view, request, self.budget_bytes)?,
             Command::V2Expiry(request) => v2::prefetch_expiry(self.view, request, self.budget_bytes)?,
@@ -178,7 +183,6 @@ impl Prefetch<'_> {
         Ok(())
     }
 
-    /// Prefetches a put's key and lease, and with `ignore_value` the key's old value.
     fn prefetch_put(&mut self, request: &PutRequest) -> Checked<()> {
         let needed_parts =
             if request.ignore_value { NeededParts::KeyAndValue } else { NeededParts::Key };
@@ -186,7 +190,6 @@ impl Prefetch<'_> {
         self.prefetch_lease(LeaseId(request.lease))
     }
 
-    /// Prefetches the newest version of a key, and its value if `needed_parts` includes it.
     fn prefetch_key(&mut self, user_key: &[u8], needed_parts: NeededParts) -> Checked<()> {
         if self.try_spend(LOOKUP_COST_BYTES)
             && let Some(live) = black_box(find_newest(self.view.snapshot(), user_key)?)
@@ -196,7 +199,6 @@ impl Prefetch<'_> {
         Ok(())
     }
 
-    /// Prefetches the keys that a transaction compares, puts or deletes.
     fn prefetch_txn(&mut self, request: &TxnRequest) -> Checked<()> {
         for compare in &request.compare {
             let needed_parts = match compare.target() {
@@ -220,7 +222,6 @@ impl Prefetch<'_> {
         Ok(())
     }
 
-    /// Prefetches the keys of a range.
     fn prefetch_range(
         &mut self,
         key: &[u8],
@@ -228,7 +229,7 @@ impl Prefetch<'_> {
         needed_parts: NeededParts,
     ) -> Checked<()> {
         let reader = self.view.snapshot();
-        // Stop when the prefetch's byte budget is spent. The range's remaining keys are read when the request is applied.
+        // Keys beyond the budget are read when the request is applied.
         _ = walk_newest(
             reader,
             &mut UserKeyBounds::new(key, range_end),
@@ -249,7 +250,6 @@ impl Prefetch<'_> {
         Ok(())
     }
 
-    /// Prefetches the record of a lease and the keys that revoking it will delete, until the budget is spent.
     fn prefetch_revocation(&mut self, id: LeaseId) -> Checked<()> {
         self.prefetch_lease(id)?;
         let mut user_keys = attached_keys(self.view.snapshot(), id)?;

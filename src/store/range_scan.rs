@@ -15,10 +15,12 @@ use super::record::LiveKeyValue;
 use super::scan::{LengthSink, RangeSink, Scan, ScanEnd};
 use super::view::View;
 
-/// When a scan only computes a response's size, it reads no values. A key-value then uses at most this much of a step's budget.
+/// When a scan only computes a response's size, it reads no values. A key-value then uses at most
+/// this much of a step's budget.
 const MEASURING_COST_BYTES_MAX: usize = 512;
 
-/// Encodes the response to a `RangeRequest` in steps of bounded work, which all read the same view of the store.
+/// Encodes the response to a `RangeRequest` in steps of bounded work, which all read the same view
+/// of the store.
 #[derive(Debug)]
 pub struct RangeScan {
     view: View,
@@ -27,18 +29,15 @@ pub struct RangeScan {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RangeStep {
-    /// This step of the range scan has used up its `budget_bytes`, and another step is needed.
+    /// The budget is spent, and another step is needed.
     More,
-    /// The scan has encoded all key-values of the range. Holds the other fields of the `RangeResponse`.
     Done(RangeTail),
 }
 
 /// The result of the first step of a range scan: finished, or a scan to continue.
 #[derive(Debug)]
 pub enum RangeStart {
-    /// The range was too large for the scan's first step. Holds the scan of the rest.
     More(Box<RangeScan>),
-    /// The scan's first step has encoded the whole range. Holds the fields of the `RangeResponse` besides its key-values.
     Done(RangeTail),
 }
 
@@ -58,7 +57,8 @@ impl RangeScan {
         Ok(scan.map(|scan| Self { scan, view }))
     }
 
-    /// Runs the first [step](Self::step) of a range scan. Clones `view` only if more steps are needed, which is rare.
+    /// Runs the first [step](Self::step) of a range scan. Clones `view` only if more steps are
+    /// needed, which is rare.
     #[inline]
     pub fn begin(
         view: &View,
@@ -76,8 +76,9 @@ impl RangeScan {
         }))
     }
 
-    /// Appends key-values, as fields of a `RangeResponse`, until about `budget_bytes` are spent: bytes written, and a small
-    /// cost for each record skipped. One key-value may exceed the budget.
+    /// Appends key-values, as fields of a `RangeResponse`, until about `budget_bytes` are spent:
+    /// bytes written, and a small cost for each record skipped. One key-value may exceed the
+    /// budget.
     pub fn step(&mut self, budget_bytes: usize, out: &mut BytesMut) -> Checked<RangeStep> {
         encode_next(&self.view, &mut self.scan, budget_bytes, out)
     }
@@ -92,14 +93,12 @@ impl RangeScan {
     }
 }
 
-/// Prepares the scan of a range request at its revision. Fails for a compacted or future revision.
 #[inline]
 fn new_scan(view: &View, request: &RangeRequest) -> Result<Scan, RequestFailure> {
     let until = ChangeId::last_of(view.meta().revision_to_read(Revision(request.revision))?);
     Scan::new(view, request, until)
 }
 
-/// Appends the range's next key-values to `out`, until about `budget_bytes` are spent. `Done` has the response's other fields.
 fn encode_next(
     view: &View,
     scan: &mut Scan,
@@ -129,8 +128,6 @@ impl View {
 }
 
 impl RangeSink for Vec<KeyValue> {
-    /// Copies a key-value with the fields of `shape` to the list. Returns the copied bytes, which count against the scan's
-    /// budget.
     fn push(&mut self, live: &LiveKeyValue<'_>, shape: KeyValueShape) -> Checked<usize> {
         let kv = to_key_value(&shape.load(live)?, shape);
         let bytes = kv.key.len() + kv.value.len();
@@ -140,18 +137,15 @@ impl RangeSink for Vec<KeyValue> {
 }
 
 impl RangeSink for BytesMut {
-    /// Encodes a key-value with the fields of `shape` as an element of `RangeResponse.kvs`. Returns the bytes written.
     fn push(&mut self, live: &LiveKeyValue<'_>, shape: KeyValueShape) -> Checked<usize> {
         encode_key_value(KVS_TAG, live, shape, self)
     }
 }
 
 impl RangeSink for LengthSink {
-    /// Adds the size that a key-value would have in `RangeResponse.kvs`. Returns its cost for the scan's budget.
     fn push(&mut self, live: &LiveKeyValue<'_>, shape: KeyValueShape) -> Checked<usize> {
         let bytes = KeyValueFields::of(live, shape).field_len();
         self.bytes += bytes as u64;
-        // Cap the charge to the scan step's byte budget: measuring a response's size reads only the lengths of values.
         Ok(bytes.min(MEASURING_COST_BYTES_MAX))
     }
 }

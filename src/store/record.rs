@@ -1,7 +1,8 @@
-//! One version of one user key. Its value is in the engine's history. Its numbers are the *metadata*, which the index has too:
+//! One version of one user key. Its value is in the engine's history. Its numbers are the
+//! *metadata*, which the index has too:
 //!
 //! ```text
-//! flags      1        bit 1: a lease follows; from bit 2 on: how the value is stored (`value::ValueForm`)
+//! flags      1        bit 1: a lease follows; from bit 2 on: the `ValueForm`
 //! age        varint   mod revision - create revision: 0 for a new key
 //! version    varint   1 for a new key
 //! lease      varint   only when flagged
@@ -46,13 +47,13 @@ pub(super) struct LiveKeyValue<'a, V = UnreadValue<'a>> {
 pub(super) type LoadedKeyValue<'a> = LiveKeyValue<'a, StoredValue<'a>>;
 
 impl<'a> LiveKeyValue<'a> {
-    /// Decodes the key-value of an index entry; `None` for a deletion. The value is read from the history on demand.
+    /// Decodes the key-value of an index entry; `None` for a deletion. The value is read from the
+    /// history on demand.
     #[inline(always)]
     pub(super) fn of_entry(reader: &'a EngineReader, entry: IndexEntry<'a>) -> Option<Self> {
         if !entry.is_live {
             return None;
         }
-        // After the metadata, the index entry has the value's uncompressed length. `form` names its compression, if any.
         let make_value = |form, mut after_metadata: &[u8]| {
             let len = decode_varint(&mut after_metadata).expect(CHECKED_WHEN_STORED) as usize;
             UnreadValue { form, len, reader, id: entry.id }
@@ -68,7 +69,6 @@ impl<'a> LiveKeyValue<'a> {
         Ok(self.with_value(self.record.value.read()?))
     }
 
-    /// This key-value with `value` in place of the reference to its unread value.
     #[inline]
     pub(super) fn with_value(&self, value: StoredValue<'a>) -> LoadedKeyValue<'a> {
         let VersionRecord { create_revision, version, lease, .. } = self.record;
@@ -91,7 +91,8 @@ impl<'a> LoadedKeyValue<'a> {
         Some(Self { key: change.key, id: change.id, record })
     }
 
-    /// Reads the key-value that change `id` wrote. Panics if `reader` lacks that change, or if it is a deletion.
+    /// Reads the key-value that change `id` wrote. Panics if `reader` lacks that change, or if it
+    /// is a deletion.
     pub(super) fn read_existing(reader: &'a EngineReader, id: ChangeId) -> Checked<Self> {
         let live = reader.change(id)?.and_then(|change| Self::of_change(&change));
         Ok(live.expect("invariant: a snapshot keeps its versions"))
@@ -104,7 +105,8 @@ impl<V> LiveKeyValue<'_, V> {
     }
 }
 
-/// Checks a stored change for damage: a put's metadata must decode, and its value must decompress to the recorded length.
+/// Checks a stored change for damage: a put's metadata must decode, and its value must decompress
+/// to the recorded length.
 pub(super) fn is_valid_change(change: &HistoryChange<'_>) -> bool {
     if !change.is_live {
         return true;
@@ -113,14 +115,15 @@ pub(super) fn is_valid_change(change: &HistoryChange<'_>) -> bool {
         let value = StoredValue::stored(compression, change.value);
         value.is_readable() && decode_varint(&mut encoded_length) == Ok(value.len() as u64)
     };
-    // `read` passes the metadata's last field to the closure, and returns the closure's result as `value`.
+    // `read` passes the metadata's last field to the closure, and returns the closure's result as
+    // `value`.
     VersionRecord::read(change.id, change.metadata, is_value_valid)
         .is_some_and(|record| record.value)
 }
 
 impl<V> VersionRecord<V> {
-    /// Decodes the metadata of the key-value that change `change_id` wrote: flags, create revision, version and lease. The
-    /// closure `make_value` gets the value's compression and the bytes after the metadata. `None` if the metadata are invalid.
+    /// Decodes the metadata up to the lease, and passes the value's form and the remaining bytes to
+    /// `make_value`. `None` if the metadata is invalid.
     #[inline]
     pub(super) fn read<'a>(
         change_id: ChangeId,
@@ -129,7 +132,6 @@ impl<V> VersionRecord<V> {
     ) -> Option<Self> {
         let (&flags, mut rest) = bytes.split_first()?;
         let mut next_varint = || decode_varint(&mut rest).ok().map(u64::cast_signed);
-        // The create revision is stored as its distance from the change's revision.
         let age = next_varint().filter(|age| (0..=change_id.revision.0).contains(age))?;
         let version = next_varint().filter(|version| *version >= 0)?;
         let lease = LeaseId(if flags & HAS_LEASE == 0 { 0 } else { next_varint()? });
@@ -139,7 +141,7 @@ impl<V> VersionRecord<V> {
 }
 
 impl KeyRecord<'_> {
-    /// Clears `buffer` and encodes the key-value's metadata into it: flags, create revision, version and lease.
+    /// Replaces the contents of `buffer` with the metadata up to the lease.
     #[inline]
     pub(super) fn encode_metadata(&self, change_id: ChangeId, buffer: &mut Vec<u8>) {
         debug_assert!(
@@ -149,9 +151,7 @@ impl KeyRecord<'_> {
         buffer.clear();
         let has_lease = self.lease != LeaseId(0);
         let lease_flag = if has_lease { HAS_LEASE } else { 0 };
-        // `form` names the value's compression, if any.
         buffer.push(lease_flag | (self.value.form() as u8) << FORM_SHIFT);
-        // The create revision is stored as its distance from the change's revision.
         encode_varint((change_id.revision.0 - self.create_revision.0) as u64, buffer);
         encode_varint(self.version as u64, buffer);
         if has_lease {
@@ -159,8 +159,7 @@ impl KeyRecord<'_> {
         }
     }
 
-    /// Fills `buffer` with what the index keeps of this key version: its metadata and its value's uncompressed length, but not
-    /// the value. The create revision is stored relative to `change_id`, the put that made this version.
+    /// Replaces the contents of `buffer` with the whole metadata.
     #[inline]
     pub(super) fn encode_metadata_and_length(&self, change_id: ChangeId, buffer: &mut Vec<u8>) {
         self.encode_metadata(change_id, buffer);

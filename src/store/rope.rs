@@ -2,7 +2,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// A shorter part is copied at once. That costs less than to keep its memory, and to free it on another thread.
+/// A shorter part is copied at once. That costs less than to keep its memory, and to free it on
+/// another thread.
 const SHARED_BYTES_MIN: usize = 2048;
 
 #[derive(Clone, Debug)]
@@ -15,8 +16,7 @@ pub(super) struct Rope {
 }
 
 impl Rope {
-    /// An empty rope: a list of immutable `pieces`, followed by the buffer `tail`, into which small appends are copied. `bytes`
-    /// is the capacity of that buffer.
+    /// `bytes` is the capacity of `tail`.
     pub(super) fn with_capacity(bytes: usize) -> Self {
         Self { pieces: Vec::new(), piece_bytes: 0, tail: BytesMut::with_capacity(bytes) }
     }
@@ -25,7 +25,8 @@ impl Rope {
         self.piece_bytes + self.tail.len()
     }
 
-    /// Appends `part`. A long one is not copied, and so its memory is kept until [`Rope::into_bytes`].
+    /// Appends `part`. A long one is not copied, and so its memory is kept until
+    /// [`Rope::into_bytes`].
     pub(super) fn append(&mut self, part: &Bytes) {
         if part.len() < SHARED_BYTES_MIN {
             return self.tail.put_slice(part);
@@ -34,8 +35,8 @@ impl Rope {
         self.pieces.extend([self.tail.split().freeze(), part.clone()]);
     }
 
-    /// Appends `other` without its first `skipped_bytes`. A rope's bytes are its immutable `pieces`, followed by its write buffer
-    /// `tail`. The skipped bytes must all be in the first of these.
+    /// Appends `other` without its first `skipped_bytes`, which must all lie in its first piece, or
+    /// in `tail` if it has no pieces.
     pub(super) fn join(&mut self, other: Self, mut skipped_bytes: usize) {
         for piece in other.pieces.into_iter().chain([other.tail.freeze()]) {
             self.append(&piece.slice(std::mem::take(&mut skipped_bytes)..));

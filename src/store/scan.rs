@@ -3,13 +3,14 @@
 //! Combinations of fields have etcd's results, quirks included:
 //! - `count` is the number of keys in the range at the revision, regardless of limit and filters.
 //! - Filters are applied before the limit. `more` means that the limit cut something off.
-//! - The natural order is by key, ascending. A sort target other than the key *without* an order means ascending, but among
-//!   the first `limit + 1` keys of the natural order only.
-//! - Keys that compare equal stay in the natural order. (etcd's sort is not stable beyond a dozen keys.)
+//! - The natural order is by key, ascending. A sort target other than the key *without* an order
+//!   means ascending, but among the first `limit + 1` keys of the natural order only.
+//! - Keys that compare equal stay in the natural order. (etcd's sort is not stable beyond a dozen
+//!   keys.)
 //! - With `keys_only`, a sort by value happens before the values are dropped.
 //!
-//! In key order, each record goes from the history directly into the sink. For other orders, the scan first collects the keys
-//! ([`sorted`](super::sorted)), and then reads the records again.
+//! In key order, each record goes from the history directly into the sink. For other orders, the
+//! scan first collects the keys ([`sorted`](super::sorted)), and then reads the records again.
 
 use std::ops::ControlFlow;
 
@@ -43,7 +44,8 @@ pub(super) struct LengthSink {
 #[derive(Debug, Default)]
 pub(super) struct ScanMeasure {
     pub(super) encoded: LengthSink,
-    /// A copy of the range scan that runs ahead to add up the response's size without reading values. The original does not move.
+    /// A copy of the range scan that runs ahead to add up the response's size without reading
+    /// values. The original does not move.
     scan_ahead: Option<Box<Scan>>,
 }
 
@@ -63,7 +65,6 @@ struct Filter {
 }
 
 impl Filter {
-    /// Whether a key-value is within the request's bounds on mod and create revision. A bound of 0 means none.
     fn passes(&self, live: &LiveKeyValue<'_>) -> bool {
         let within = |revision: Revision, min: Revision, max: Revision| {
             (min == Revision(0) || revision >= min) && (max == Revision(0) || revision <= max)
@@ -82,8 +83,8 @@ pub(super) struct Scan {
     order: Order,
     /// The most key-values to yield; `None` for all. Never 0, which means "all" in a request.
     limit: Option<u64>,
-    /// The most keys of the range to consider for the response: 0 for `count_only`, `limit + 1` if the limit is applied before
-    /// the sort (as etcd does for a sort target without a sort order).
+    /// The most keys of the range to consider for the response: 0 for `count_only`, `limit + 1` if
+    /// the limit is applied before the sort (as etcd does for a sort target without a sort order).
     matches_max: Option<u64>,
     /// Number of keys so far that have passed the filters.
     matches: u64,
@@ -91,26 +92,26 @@ pub(super) struct Scan {
     more: bool,
 }
 
-/// The fields `more` and `count` of a `RangeResponse`, which are known once the range's scan has ended.
+/// The fields `more` and `count` of a `RangeResponse`, which are known once the range's scan has
+/// ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ScanEnd {
     pub(super) more: bool,
     pub(super) count: i64,
 }
 
-/// Whether the scan may stop before the end of the range (`limit`, `count_only`), so that `count` must be computed separately.
+/// Whether the scan may stop before the end of the range (`limit`, `count_only`), so that `count`
+/// must be computed separately.
 fn may_stop_early(request: &RangeRequest) -> bool {
     !request.range_end.is_empty() && (request.count_only || request.limit > 0)
 }
 
-/// Whether a range request has no sort order, or sorts by key in ascending order.
 pub(super) fn is_default_order(request: &RangeRequest) -> bool {
     request.sort_order == SortOrder::None as i32
         || (request.sort_target == SortTarget::Key as i32
             && request.sort_order == SortOrder::Ascend as i32)
 }
 
-/// Whether a range filters by create or mod revision.
 pub(super) fn has_revision_filter(request: &RangeRequest) -> bool {
     request.min_mod_revision != 0
         || request.max_mod_revision != 0
@@ -119,7 +120,8 @@ pub(super) fn has_revision_filter(request: &RangeRequest) -> bool {
 }
 
 impl Scan {
-    /// Prepares a range request's scan of the keys as of the change `until`, which must still be readable in `view`.
+    /// Prepares a range request's scan of the keys as of the change `until`, which must still be
+    /// readable in `view`.
     pub(super) fn new(
         view: &View,
         request: &RangeRequest,
@@ -132,8 +134,8 @@ impl Scan {
         let bounds = UserKeyBounds::new(&request.key, &request.range_end);
         let limit = u64::try_from(request.limit).ok().filter(|&limit| limit > 0);
         let reader = view.snapshot();
-        // `count` includes keys beyond the limit. If the scan may stop before them, the engine counts: at once for the newest
-        // revision, in steps for a past one.
+        // `count` includes keys beyond the limit. If the scan may stop before them, the engine
+        // counts: at once for the newest revision, in steps for a past one.
         let counter = if !may_stop_early(request) {
             Counter::Visited(0)
         } else if until == ChangeId::last_of(view.revision()) {
@@ -143,8 +145,8 @@ impl Scan {
             Counter::at_past_revision(view.range_count_cache(), &bounds, until)
         };
         let needs_sort = target != SortTarget::Key;
-        // Given a sort target without a sort order or filters, etcd sorts only the first `limit + 1` keys. This scan does the
-        // same.
+        // Given a sort target without a sort order or filters, etcd sorts only the first
+        // `limit + 1` keys. This scan does the same.
         let cuts_before_sort =
             needs_sort && is_default_order(request) && !has_revision_filter(request);
         let direction = match (target, order) {
@@ -171,7 +173,6 @@ impl Scan {
                 false => Order::ByKey,
             },
             limit,
-            // `limit` cuts the response after any sort; this bounds the keys that are collected at all. Neither stops `counter`.
             matches_max: match limit {
                 _ if request.count_only => Some(0),
                 Some(limit) if cuts_before_sort => Some(limit.saturating_add(1)),
@@ -183,8 +184,7 @@ impl Scan {
         })
     }
 
-    /// Passes the range's next key-values to `sink`, and charges their bytes to `budget`. In key order the walk does so itself; a
-    /// sorted range passes them on once all are sorted. `None` if `budget` runs out first: call it again.
+    /// Passes the next key-values to `sink`. `None` if `budget` runs out first: call it again.
     pub(super) fn step(
         &mut self,
         reader: &EngineReader,
@@ -201,8 +201,8 @@ impl Scan {
         Ok(Some(end))
     }
 
-    /// Visits and counts the range's keys, and sorts them if requested. `None` if `budget` runs out first: call it again. In key
-    /// order, the key-values go directly to `sink`.
+    /// Visits and counts the range's keys, and sorts them if requested. `None` if `budget` runs out
+    /// first: call it again. In key order, the key-values go directly to `sink`.
     fn walk_to_end(
         &mut self,
         reader: &EngineReader,
@@ -233,8 +233,8 @@ impl Scan {
         }
     }
 
-    /// Adds up in `measure` the size of the range's remaining key-values, without consuming them. `None` if `budget` runs out:
-    /// call it again, with no call of [`Scan::step`] in between.
+    /// Adds up in `measure` the size of the range's remaining key-values, without consuming them.
+    /// `None` if `budget` runs out: call it again, with no call of [`Scan::step`] in between.
     pub(super) fn measure(
         &mut self,
         reader: &EngineReader,
@@ -242,7 +242,6 @@ impl Scan {
         measure: &mut ScanMeasure,
     ) -> Checked<Option<ScanEnd>> {
         if matches!(self.order, Order::ByKey) {
-            // Run a copy of this scan to its end, into a sink that only adds up lengths.
             let scan_ahead = measure.scan_ahead.get_or_insert_with(|| Box::new(self.clone()));
             scan_ahead.walk.prefetches_values = false;
             let Some(end) = scan_ahead.step(reader, budget, &mut measure.encoded)? else {
@@ -252,7 +251,8 @@ impl Scan {
             self.counter = Counter::Known(end.count.cast_unsigned());
             return Ok(Some(end));
         }
-        // A sorted scan needs no copy: it keeps the keys that it has walked, and knows their encoded size.
+        // A sorted scan needs no copy: it keeps the keys that it has walked, and knows their
+        // encoded size.
         let Some(end) = self.walk_to_end(reader, budget, &mut measure.encoded)? else {
             return Ok(None);
         };
@@ -262,10 +262,8 @@ impl Scan {
         Ok(Some(end))
     }
 
-    /// Visits the range's next keys until `budget` is spent. Those that pass the filters (`matches`) go to `sink` or into the
-    /// sort, with the fields that `shape` selects. `limit` bounds the response: in key order, one further match sets `more`.
-    /// `matches_max` is 0 for `count_only`, and `limit + 1` where etcd sorts only that many keys. After either bound, the walk
-    /// goes on only if it has to count the remaining keys.
+    /// Visits keys until `budget` is spent, and passes the matches to `sink` or to the sort. Once
+    /// it has enough matches, it continues only if it has to count the remaining keys.
     fn walk_slice(
         &mut self,
         reader: &EngineReader,

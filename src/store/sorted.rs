@@ -1,7 +1,8 @@
 //! The keys of a range that is sorted by something other than the key.
 //!
-//! Each key is inserted at its place as the scan comes to it, so no slice has to sort everything. With a limit, only so many are
-//! kept. A sort by value keeps their values until the walk has ended.
+//! Each key is inserted at its place as the scan comes to it, so no slice has to sort everything.
+//! With a limit, only so many are kept. A sort by value keeps their values until the walk has
+//! ended.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -14,11 +15,13 @@ use super::record::LiveKeyValue;
 use super::walk::{WalkProgress, find_at};
 use super::work::spend;
 
-/// Estimated memory overhead of each key in the map that sorts a range, in addition to the bytes of the key and its value.
+/// Estimated memory overhead of each key in the map that sorts a range, in addition to the bytes of
+/// the key and its value.
 const MAP_ENTRY_BYTES: usize = 168;
-/// Estimated memory overhead of each key in the finished result of a sorted range, in addition to the key's bytes.
+/// Estimated memory overhead of each key in the finished result of a sorted range, in addition to
+/// the key's bytes.
 const QUEUE_ENTRY_BYTES: usize = 64;
-/// The work to insert, remove or look up one key of a sorted range, in units of about one copied byte.
+/// The [work](super::work) of inserting, removing or looking up one key.
 const KEY_WORK: usize = 128;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,7 +33,6 @@ enum SortKey {
 }
 
 impl SortKey {
-    /// Length of the copy of a value that this sort key holds; 0 if it is a number.
     fn value_bytes(&self) -> usize {
         match self {
             Self::Number(_) | Self::NumberDescending(_) => 0,
@@ -68,7 +70,7 @@ impl Sorted {
         Self { target, order, ..Self::default() }
     }
 
-    /// Inserts a key in sort order, and keeps only the first `limit` keys. Returns the work, in units of about one copied byte.
+    /// Inserts a key, keeps only the first `limit` keys, and returns the work spent.
     pub(super) fn insert(
         &mut self,
         live: &LiveKeyValue<'_>,
@@ -100,7 +102,6 @@ impl Sorted {
         Ok(work)
     }
 
-    /// The field of a key-value by which the range is sorted, wrapped so that it compares in the requested direction.
     fn sort_key(&self, live: &LiveKeyValue<'_>) -> Checked<SortKey> {
         let number = match self.target {
             SortTarget::Version => live.record.version,
@@ -121,8 +122,8 @@ impl Sorted {
         })
     }
 
-    /// Moves the keys from the sorting map to the queue that `drain_in_order` reads, and frees the values by which they were
-    /// sorted. Call it after the last insertion, and again while it returns `More`, which means that the work `budget` is spent.
+    /// Moves the keys to `sorted_queue`, and frees the values by which they were sorted. Call it
+    /// after the last insertion, until it returns `Done`.
     pub(super) fn finish_sorting(&mut self, budget: &mut usize) -> WalkProgress {
         while let Some(((sort_key, _), key)) = self.sort_map.pop_first() {
             self.held_bytes -= MAP_ENTRY_BYTES - QUEUE_ENTRY_BYTES + sort_key.value_bytes();
@@ -135,8 +136,8 @@ impl Sorted {
         WalkProgress::Done
     }
 
-    /// Passes the next key-values in sort order to `visit`, which returns its cost, until the work `budget` is spent. Call
-    /// [`Sorted::finish_sorting`] first.
+    /// Passes the next key-values in sort order to `visit`, which returns its cost, until the work
+    /// `budget` is spent. Call [`Sorted::finish_sorting`] first.
     pub(super) fn drain_in_order(
         &mut self,
         reader: &EngineReader,
@@ -146,7 +147,8 @@ impl Sorted {
         while let Some(SortedKey { key, id, encoded_bytes }) = self.sorted_queue.pop_front() {
             self.encoded_bytes -= encoded_bytes;
             self.held_bytes -= QUEUE_ENTRY_BYTES + key.len();
-            // The sort has kept only the key and the id of its change, so look up the key-value again.
+            // The sort has kept only the key and the id of its change, so look up the key-value
+            // again.
             let live =
                 find_at(reader, &key, id)?.expect("invariant: a snapshot keeps its versions");
             spend(budget, visit(&live)?.saturating_add(KEY_WORK));
@@ -157,7 +159,8 @@ impl Sorted {
         Ok(WalkProgress::Done)
     }
 
-    /// Encoded size in the response of the key-values that [`Sorted::drain_in_order`] has still to visit.
+    /// Encoded size in the response of the key-values that [`Sorted::drain_in_order`] has still to
+    /// visit.
     pub(super) fn encoded_bytes(&self) -> u64 {
         self.encoded_bytes
     }
@@ -167,7 +170,6 @@ impl Sorted {
         self.has_dropped_keys
     }
 
-    /// Estimated memory of the keys and values that the sort holds.
     pub(super) fn held_bytes(&self) -> usize {
         self.held_bytes
     }

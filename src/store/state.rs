@@ -14,7 +14,6 @@ use super::meta::StoreMeta;
 use super::migration::{self, Hold, MigrationRecord, Phase};
 use super::v2::V2Meta;
 
-/// The store's state that is kept decoded in memory: log position, revisions, members, users, alarms and migration.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StoreState {
     pub(super) meta: StoreMeta,
@@ -30,7 +29,8 @@ pub(super) struct StoreState {
 }
 
 impl StoreState {
-    /// Decodes the tables that the store keeps in memory. Fails if a table is damaged, or was written by a newer version.
+    /// Decodes the tables that the store keeps in memory. Fails if a table is damaged, or was
+    /// written by a newer version.
     pub(super) fn open(reader: &EngineReader, meta: StoreMeta) -> Result<Self, StoreFault> {
         Ok(Self {
             meta,
@@ -38,7 +38,6 @@ impl StoreState {
             auth: Arc::new(Auth::read(reader)?),
             alarms: RaisedAlarms::read(reader)?,
             v2: V2Meta::open(reader)?,
-            // The progress of a migration, and the record that keeps its leases from expiring afterwards.
             migration_record: migration::open(reader)?.map(Arc::new),
             hold: Hold::open(reader)?,
             may_have_compressed_values: reader.get(HAS_COMPRESSED_KEY)?.is_some(),
@@ -54,18 +53,17 @@ impl StoreState {
         Ok(())
     }
 
-    /// Records that the store may have compressed values.
     pub(super) fn record_has_compressed(&mut self, engine: &mut Engine) -> Checked<()> {
         if !self.may_have_compressed_values {
             self.may_have_compressed_values = true;
-            // The record is empty: only its existence counts.
             engine.insert(HAS_COMPRESSED_KEY, &[])?;
         }
         Ok(())
     }
 
-    /// Whether a migration is copying its source's snapshot. Compaction waits meanwhile: on an incomplete copy it could remove a
-    /// tombstone while an older version of the key stays, and the deleted key would reappear.
+    /// Whether a migration is copying its source's snapshot. Compaction waits meanwhile: on an
+    /// incomplete copy it could remove a tombstone while an older version of the key stays, and the
+    /// deleted key would reappear.
     pub(super) fn is_copying(&self) -> bool {
         self.migration_record
             .as_ref()

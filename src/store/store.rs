@@ -1,4 +1,5 @@
-//! The store: owns the engine and the decoded state, applies entries, publishes views, and hands out background work.
+//! The store: owns the engine and the decoded state, applies entries, publishes views, and hands
+//! out background work.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -31,10 +32,12 @@ use super::v2::{V2Importer, V2Meta};
 use super::view::{View, ViewParts};
 use super::work::without_pausing;
 
-/// The most changes that etcd makes in its v2 store for a change of the members or of the cluster version.
+/// The most changes that etcd makes in its v2 store for a change of the members or of the cluster
+/// version.
 const ETCD_V2_CHANGES_MAX: u32 = 2;
 
-/// The state machine that applies raft entries. Only its owner writes; other threads read its published views.
+/// The state machine that applies raft entries. Only its owner writes; other threads read its
+/// published views.
 #[derive(Debug, Default)]
 pub struct Store {
     pub(super) engine: Engine,
@@ -46,16 +49,16 @@ pub struct Store {
     scratch: Scratch,
     /// A long entry that is applied in part.
     paused_entry: Option<Box<EntryProgress>>,
-    /// The damage that has interrupted an entry. The store then has a part of that entry, and must be dropped.
+    /// The damage that has interrupted an entry. The store then has a part of that entry, and must
+    /// be dropped.
     damage: Option<Box<Damage>>,
-    /// The record of the store's numbers in the engine. With it a publication reads no file, and cannot fail.
+    /// The meta record as the engine has it. Replacing a record needs its old value, so keeping it
+    /// here means that publishing reads no file and cannot fail.
     stored_meta: Option<StoreMeta>,
-    /// The record of v2's numbers in the engine.
+    /// The same for v2's record.
     stored_v2: Option<V2Meta>,
     look_ups: LookUps,
-    /// The changes of leases that the last applied raft entry has made, in order.
     lease_changes: Vec<LeaseChange>,
-    /// The logins and token invalidations of the last applied entry.
     auth_changes: Vec<auth::TokenChange>,
 }
 
@@ -65,19 +68,16 @@ impl Store {
         Self::with_empty_engine(Engine::new())
     }
 
-    /// Opens the store that `engine` holds. Fails if its tables are damaged, or were written by a newer version.
+    /// Opens the store that `engine` holds. Fails if its tables are damaged, or were written by a
+    /// newer version.
     pub fn open(engine: Engine) -> Result<Self, StoreFault> {
-        // Verify the checksums of the unversioned tables (leases, users and so on), unless they are too large to read now.
         engine.verify_small_tables()?;
-        // The meta record has the store's numbers: its applied index and term, and its revisions.
         let mut meta = match engine.get(META_KEY)? {
             Some(record) => StoreMeta::decode(record)
                 .ok_or_else(|| StoreFault::new("the store's numbers are not readable"))?,
             None if engine.statistics().records == 0 => return Ok(Self::with_empty_engine(engine)),
             None => return Err(StoreFault::new("there are records, but not the store's numbers")),
         };
-        // Publishing, which makes changes visible to readers, also saves the meta record and v2's index and counters. The engine
-        // needs a record's old value to replace it, so keep both values: publishing then reads no file.
         let stored_meta = Some(meta);
         let stored_v2 = engine.get(V2_NUMBERS_KEY)?.and_then(V2Meta::decode);
         // The engine itself knows how far it has removed compacted changes.
@@ -86,7 +86,8 @@ impl Store {
             return Err(StoreFault::new("changes are removed that are not compacted"));
         }
         let state = StoreState::open(&engine, meta)?;
-        // Assume that all compacted changes may be gone: the data may come from a member or an etcd that has removed them.
+        // Assume that all compacted changes may be gone: the data may come from a member or an etcd
+        // that has removed them.
         let compactions = Compactions { removal_started: meta.compacted, previous_compacted: None };
         let mut store =
             Self { engine, state, compactions, stored_meta, stored_v2, ..Self::default() };
@@ -94,15 +95,16 @@ impl Store {
         Ok(store)
     }
 
-    /// A new store on an engine without records. Publishes its initial state, so that views can be taken.
+    /// A new store on an engine without records. Publishes its initial state, so that views can be
+    /// taken.
     fn with_empty_engine(engine: Engine) -> Self {
         let mut store = Self { engine, ..Self::default() };
         store.publish_engine();
         store
     }
 
-    /// Applies one entry: its requests in order, with one outcome for each. Every entry is applied once and in the log's order.
-    /// Readers see the changes after [`Store::publish`].
+    /// Applies one entry: its requests in order, with one outcome for each. Every entry is applied
+    /// once and in the log's order. Readers see the changes after [`Store::publish`].
     pub fn apply(
         &mut self,
         index: Index,
@@ -112,8 +114,8 @@ impl Store {
         without_pausing(|work| self.apply_slice(index, term, batch, work))
     }
 
-    /// Applies a raft entry. Returns `Pending` when the budget `work`, in units of about one copied byte, is spent: the next call
-    /// must be for the same entry.
+    /// Applies an entry until the [`work`](super::work) budget is spent. After `Pending`, the next
+    /// call must be for the same entry.
     ///
     /// # Errors
     /// A file is damaged. The entry has no outcomes, and every later call fails in the same way.
@@ -128,19 +130,16 @@ impl Store {
         self.continue_entry(index, term, batch, work).map_err(|damage| self.remember_damage(damage))
     }
 
-    /// Fails if a damaged file has interrupted an earlier entry.
     fn check_no_damage(&self) -> Checked<()> {
         self.damage.clone().map_or(Ok(()), Err)
     }
 
-    /// Keeps the damage that has interrupted an entry, so that all later attempts to apply fail with it. Returns a copy.
     #[cold]
     fn remember_damage(&mut self, damage: Box<Damage>) -> Box<Damage> {
         self.damage.insert(damage).clone()
     }
 
-    /// Begins to apply an entry, or continues the paused one. If the budget `work`, in units of about one copied byte, runs out,
-    /// keeps the entry's progress for the next call.
+    /// Begins to apply an entry, or continues the paused one.
     fn continue_entry(
         &mut self,
         index: Index,
@@ -163,8 +162,9 @@ impl Store {
         outcomes.map(Ok)
     }
 
-    /// Applies the requests of an entry until the store has revision `until`, and skips the rest. Returns whether that revision
-    /// is reached.
+    /// Applies an entry's requests up to revision `until`, and returns whether the store has
+    /// reached it. This is for point-in-time restores: the rest of the entry is dropped for good,
+    /// and the entry counts as applied.
     pub fn apply_until(
         &mut self,
         index: Index,
@@ -176,9 +176,6 @@ impl Store {
         self.replay_until(index, term, batch, until).map_err(|damage| self.remember_damage(damage))
     }
 
-    /// Applies an entry's requests up to revision `until`, and returns whether the store has reached it. This is for a restore to
-    /// a point in time: the rest of the entry is dropped for good, and the entry counts as applied. An expiry of several leases
-    /// and a migration's copied changes make several revisions, so they are split.
     fn replay_until(
         &mut self,
         index: Index,
@@ -193,9 +190,8 @@ impl Store {
                 if applier.state.meta.revision >= until {
                     break;
                 }
-                // `apply` pauses when its budget `work` is spent, and resumes from a `RequestProgress`. Here it needs neither.
-                // The outcome is dropped: this is a replay, and the client got its response when the entry was first applied.
-                // Only damage of a file ends the replay.
+                // The client got its outcome when the entry was first applied, so only damage
+                // matters here.
                 drop(separate_damage(without_pausing(|work| {
                     applier.apply(
                         &single_revision_request,
@@ -210,7 +206,6 @@ impl Store {
         Ok(self.state.meta.revision >= until)
     }
 
-    /// Checks that the entry follows the last applied one, and forgets that one's changes of leases and tokens.
     fn begin_entry(&mut self, index: Index, term: Term, batch: &Batch) -> Checked<()> {
         let StoreMeta { applied, term: applied_term, .. } = self.state.meta;
         assert!(!self.is_applying(), "invariant: entry {index} begins after the last has ended");
@@ -221,8 +216,9 @@ impl Store {
         );
         self.lease_changes.clear();
         self.auth_changes.clear();
-        // etcd keeps its members and its version in its v2 store, where an entry from its log makes up to two changes.
-        // Add as many events that clients cannot see, to keep the v2 index equal to etcd's.
+        // etcd keeps its members and its version in its v2 store, where an entry from its log makes
+        // up to two changes. Add as many events that clients cannot see, to keep the v2 index equal
+        // to etcd's.
         if let Some(etcd_marker) = batch.etcd_marker() {
             for _ in 0..etcd_marker.v2_changes.min(ETCD_V2_CHANGES_MAX) {
                 self.v2_importer().add_invisible_event()?;
@@ -231,7 +227,6 @@ impl Store {
         Ok(())
     }
 
-    /// Lends the store's parts to the code that applies the requests of the entry `index`.
     fn applier(&mut self, index: Index, batch: &Batch) -> Applier<'_> {
         Applier {
             engine: &mut self.engine,
@@ -246,7 +241,6 @@ impl Store {
         }
     }
 
-    /// Records an entry as applied, and drops the index look-ups that were made for its puts.
     fn end_entry(&mut self, index: Index, term: Term) {
         self.look_ups = LookUps::default();
         self.state.meta.applied = index;
@@ -254,13 +248,14 @@ impl Store {
         self.state.meta.assert_valid();
     }
 
-    /// Accepts index look-ups that other threads have made for the next entry's puts. They save time, and change no outcome.
+    /// Accepts index look-ups that other threads have made for the next entry's puts. They save
+    /// time, and change no outcome.
     pub fn offer(&mut self, look_ups: Vec<LookUp>) {
         self.look_ups.set_made_in_advance(look_ups);
     }
 
-    /// Whether an entry is applied in part. Until its end the store must not be published, compacted or replaced.
-    /// An entry that has met damage never ends.
+    /// Whether an entry is applied in part. Until its end the store must not be published,
+    /// compacted or replaced. An entry that has met damage never ends.
     pub fn is_applying(&self) -> bool {
         self.paused_entry.is_some() || self.damage.is_some()
     }
@@ -275,13 +270,14 @@ impl Store {
         &self.auth_changes
     }
 
-    /// The changes of leases that the last applied entry has made, in order. The leader's lessor sets its timers by them.
+    /// The changes of leases that the last applied entry has made, in order. The leader's lessor
+    /// sets its timers by them.
     pub fn lease_changes(&self) -> &[LeaseChange] {
         &self.lease_changes
     }
 
-    /// The revision of the last compaction, if the engine has yet to remove the old versions of keys. `None` while a migration is
-    /// still copying changes up to that revision.
+    /// The revision of the last compaction, if the engine has yet to remove the old versions of
+    /// keys. `None` while a migration is still copying changes up to that revision.
     pub fn pending_compaction(&self) -> Option<Revision> {
         let StoreMeta { compacted, finished_compaction, .. } = self.state.meta;
         let has_all_changes = !self.state.is_copying()
@@ -292,8 +288,8 @@ impl Store {
         Some(compacted)
     }
 
-    /// The engine's next background job among the `allowed` ones, such as a checkpoint or a compaction. All applied entries must
-    /// be published.
+    /// The engine's next background job among the `allowed` ones, such as a checkpoint or a
+    /// compaction. All applied entries must be published.
     #[inline]
     pub fn next_job(&mut self, allowed: AllowedJobs) -> Option<EngineJob> {
         self.assert_published();
@@ -304,14 +300,14 @@ impl Store {
         self.engine.next_job(allowed)
     }
 
-    /// Begins a checkpoint, even if other background jobs are due. All applied entries must be published.
+    /// Begins a checkpoint, even if other background jobs are due. All applied entries must be
+    /// published.
     pub fn begin_checkpoint(&mut self) -> EngineJob {
         self.assert_published();
         self.engine.begin_checkpoint()
     }
 
-    /// Panics unless all applied entries are complete and published (visible to readers). Publishing also stores the applied
-    /// index, which a checkpoint must have together with the data.
+    /// Publishing stores the applied index, which a checkpoint needs along with the data.
     fn assert_published(&self) {
         let is_published = !self.is_applying() && self.applied() == self.published.meta.applied;
         assert!(is_published, "invariant: a checkpoint has whole entries, and their last index");
@@ -322,14 +318,16 @@ impl Store {
         let statistics = self.engine.finish(result);
         // The job may have removed compacted changes.
         self.state.meta.finished_compaction = finished_compaction_of(&self.engine);
-        // Watchers and hashes assume that the history is complete after the revision up to which removal has started. So raise
-        // that revision at least to the one up to which removal has finished.
+        // Watchers and hashes assume that the history is complete after the revision up to which
+        // removal has started. So raise that revision at least to the one up to which removal has
+        // finished.
         self.compactions.record_removal_started(self.state.meta.finished_compaction);
         self.state.meta.assert_valid();
         statistics
     }
 
-    /// Does a part of a compaction on this thread, for a store that is only in memory. True when the compaction is complete.
+    /// Does a part of a compaction on this thread, for a store that is only in memory. True when
+    /// the compaction is complete.
     pub fn run_compaction(&mut self) -> bool {
         let compact_until = self.pending_compaction();
         if let Some(job) =
@@ -360,7 +358,8 @@ impl Store {
         }
     }
 
-    /// Publishes the store, and writes a checkpoint. No other checkpoint, and no compaction, may be under way.
+    /// Publishes the store, and writes a checkpoint. No other checkpoint, and no compaction, may be
+    /// under way.
     pub async fn write_checkpoint<D: Disk>(&mut self, disk: &D) -> Result<(), EngineError> {
         self.publish_engine();
         let job = self.begin_checkpoint();
@@ -383,15 +382,14 @@ impl Store {
         self.view()
     }
 
-    /// Writes the store's log position and revisions, and v2's index and counters, to their records. Then makes all applied
-    /// changes visible to new views.
+    /// Writes the meta records, and makes all applied changes visible to new views.
     fn publish_engine(&mut self) {
         assert!(!self.is_applying(), "invariant: readers see whole entries");
         if self.state.is_copying() {
-            // Drop the cached key counts of ranges: a migration's initial copy adds keys at past revisions, which outdates them.
+            // Drop the cached key counts of ranges: a migration's initial copy adds keys at past
+            // revisions, which outdates them.
             self.state.range_count_cache = Arc::default();
         }
-        // `set_known` is given the old record, so it reads no file, and publishing cannot fail.
         let old_record = self.stored_meta.replace(self.state.meta).map(|it| it.encode());
         let old_record = old_record.as_ref().map(|it| &it[..]);
         self.engine.set_known(META_KEY, old_record, Some(&self.state.meta.encode()));
@@ -423,7 +421,6 @@ impl Store {
         self.state.meta.applied
     }
 
-    /// The term of the last applied raft entry.
     pub fn term(&self) -> Term {
         self.state.meta.term
     }
@@ -438,17 +435,19 @@ impl Store {
         &self.state.auth
     }
 
-    /// Progress of the migration, as of the last applied entry. `None`: this cluster follows no other one.
+    /// Progress of the migration, as of the last applied entry. `None`: this cluster follows no
+    /// other one.
     pub fn migration_record(&self) -> Option<&MigrationRecord> {
         self.state.migration_record.as_deref()
     }
 
-    /// The record that keeps etcd's leases from expiring after a migration, as of the last applied entry. `None`: all may expire.
+    /// The hold on migrated leases, as of the last applied entry.
     pub fn lease_hold(&self) -> Option<Hold> {
         self.state.hold
     }
 
-    /// Checks the consistency of the published data, and returns the faults found. Takes time proportional to the data's size.
+    /// Checks the consistency of the published data, and returns the faults found. Takes time
+    /// proportional to the data's size.
     pub fn check(&self) -> Vec<StoreFault> {
         check(&self.view())
     }
@@ -464,7 +463,8 @@ impl Store {
     }
 }
 
-/// The revision up to which the engine has removed superseded changes. -1 before its first compaction.
+/// The revision up to which the engine has removed superseded changes. -1 before its first
+/// compaction.
 fn finished_compaction_of(reader: &EngineReader) -> Revision {
     reader.compacted().unwrap_or(NOT_COMPACTED)
 }

@@ -2,15 +2,15 @@
 
 use urd_engine::{Checked, EngineReader, TableCursor};
 
-/// A scan of one table in the order of its keys. It ends at the first key that `decode_key` refuses.
+/// A scan of one table in key order. All tables share one key space, so it ends at the first key
+/// that `decode_key` refuses.
 pub(crate) struct TableScan<'a, K> {
     cursor: TableCursor<'a>,
     decode_key: fn(&'a [u8]) -> Option<K>,
 }
 
 impl<'a, K> TableScan<'a, K> {
-    /// Begins a scan of one table at the first record at or after the key `from`. It ends at the first key that `decode_key`
-    /// refuses.
+    /// Begins at the first record at or after `from`.
     pub(crate) fn new(
         reader: &'a EngineReader,
         from: &[u8],
@@ -19,19 +19,16 @@ impl<'a, K> TableScan<'a, K> {
         Ok(Self { cursor: reader.cursor_at(from)?, decode_key })
     }
 
-    /// The next record's decoded key and its value. `None` at the table's end: all tables share one key space, and `decode_key`
-    /// refuses the keys of the next table. Do not call it again after `None`.
+    /// Do not call it again after `None`.
     pub(crate) fn try_next(&mut self) -> Checked<Option<(K, &'a [u8])>> {
         let Some((key, value)) = self.cursor.try_next()? else { return Ok(None) };
         Ok((self.decode_key)(key).map(|key| (key, value)))
     }
 
-    /// The decoded keys of the remaining records.
     pub(crate) fn keys(mut self) -> impl Iterator<Item = Checked<K>> {
         std::iter::from_fn(move || self.try_next().transpose()).map(|record| Ok(record?.0))
     }
 
-    /// Counts the remaining records.
     pub(crate) fn count(self) -> Checked<u64> {
         self.keys().try_fold(0, |count, key| key.map(|_| count + 1))
     }

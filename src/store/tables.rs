@@ -1,4 +1,5 @@
-//! Leases, users, roles and v2's records with the order and keys of etcd's buckets, for copies of the store in etcd's format.
+//! Leases, users, roles and v2's records with the order and keys of etcd's buckets, for copies of
+//! the store in etcd's format.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -9,10 +10,12 @@ use urd_engine::Checked;
 use super::keys;
 use super::view::View;
 
-/// A table of the store that can be read with the keys and order of a bbolt bucket, for copies in etcd's format.
+/// A table of the store that can be read with the keys and order of a bbolt bucket, for copies in
+/// etcd's format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExportedTable {
-    /// etcd's bucket `lease`. Its keys are ids as unsigned big-endian numbers; [`lease`](super::lease) describes the records.
+    /// etcd's bucket `lease`. Its keys are ids as unsigned big-endian numbers;
+    /// [`lease`](super::lease) describes the records.
     Leases,
     /// etcd's bucket `authUsers`, which maps names to `authpb.User`.
     Users,
@@ -23,8 +26,8 @@ pub enum ExportedTable {
 }
 
 impl ExportedTable {
-    /// Calls `visit` for the table's records, with the keys and in the order of etcd's bucket, until it returns false. Begins
-    /// at the bucket's key `from`; empty means the first.
+    /// Calls `visit` for the table's records, with the keys and in the order of etcd's bucket,
+    /// until it returns false. Begins at the bucket's key `from`; empty means the first.
     pub fn for_each_entry(
         self,
         view: &View,
@@ -44,8 +47,8 @@ impl ExportedTable {
         Ok(())
     }
 
-    /// The ranges of the engine's keys that hold this table's records, in the order of etcd's bucket. They begin at `from`, which
-    /// is a key of that bucket.
+    /// The ranges of the engine's keys that hold this table's records, in the order of etcd's
+    /// bucket. They begin at `from`, which is a key of that bucket.
     fn engine_ranges(self, from: &[u8]) -> Vec<Range<Vec<u8>>> {
         let lease_key = |id| keys::lease(id).to_vec();
         match self {
@@ -63,7 +66,8 @@ impl ExportedTable {
         }
     }
 
-    /// Converts a key in one of the table's ranges to the key of etcd's bucket. `None` if it is malformed.
+    /// Converts a key in one of the table's ranges to the key of etcd's bucket. `None` if it is
+    /// malformed.
     fn bucket_key(self, key: &[u8]) -> Option<Cow<'_, [u8]>> {
         Some(match self {
             Self::Leases => keys::parse_lease_key(key)?.0.to_be_bytes().to_vec().into(),
@@ -74,7 +78,8 @@ impl ExportedTable {
     }
 }
 
-/// The lease id in a key of etcd's bucket. An empty key gives 0, the lowest id, since etcd sorts ids as unsigned numbers.
+/// The lease id in a key of etcd's bucket. An empty key gives 0, the lowest id, since etcd sorts
+/// ids as unsigned numbers.
 fn lease_id_in(key: &[u8]) -> LeaseId {
     LeaseId(key.try_into().map_or(0, i64::from_be_bytes))
 }

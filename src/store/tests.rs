@@ -71,7 +71,8 @@ impl Feed {
         outcome
     }
 
-    /// Applies an entry with several commands. If a response lacks key-values, publishes the entry and reads them.
+    /// Applies an entry with several commands. If a response lacks key-values, publishes the entry
+    /// and reads them.
     fn apply_all(&mut self, commands: &[&Command]) -> Vec<CommandOutcome> {
         let outcomes = self.apply_in_slices(commands, usize::MAX, |_| {});
         let mut complete = |response| match response {

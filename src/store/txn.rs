@@ -1,12 +1,12 @@
 //! Transactions: compares, then one of two lists of operations.
 //!
 //! The order is etcd's:
-//! 1. *All* compares are evaluated on the state before the transaction, including those of nested transactions in the
-//!    chosen branches. The operations' writes do not affect them.
-//! 2. All operations of the chosen branches are checked, in order, on the same state. The first error rejects the whole
-//!    transaction, so that nothing has to be undone.
-//! 3. The operations run in order; each sees the changes of those before it. Their key-values are not read here: see
-//!    [`draft`](super::draft).
+//! 1. *All* compares are evaluated on the state before the transaction, including those of nested
+//!    transactions in the chosen branches. The operations' writes do not affect them.
+//! 2. All operations of the chosen branches are checked, in order, on the same state. The first
+//!    error rejects the whole transaction, so that nothing has to be undone.
+//! 3. The operations run in order; each sees the changes of those before it. Their key-values are
+//!    not read here: see [`draft`](super::draft).
 //!
 //! Each step runs in slices of [`work`].
 //!
@@ -36,7 +36,6 @@ use super::validate;
 use super::view::View;
 use super::work::{self, spend};
 
-/// The nesting depth of a transaction that is not inside another one.
 const OUTERMOST_DEPTH: usize = 0;
 
 /// Whether a transaction has only ranges, in both branches. A nested transaction is not a range.
@@ -44,7 +43,8 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
     both_branches(request).all(|op| matches!(op.request, Some(Request::RequestRange(_))))
 }
 
-/// Whether a transaction has a put or a deletion, in any branch and at any depth. Only then does it go through raft.
+/// Whether a transaction has a put or a deletion, in any branch and at any depth. Only then does it
+/// go through raft.
 pub fn has_writes(request: &TxnRequest) -> bool {
     both_branches(request).any(|op| match &op.request {
         Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) => true,
@@ -53,7 +53,8 @@ pub fn has_writes(request: &TxnRequest) -> bool {
     })
 }
 
-/// Whether a transaction has only serializable ranges, so that any member may serve it from its own state.
+/// Whether a transaction has only serializable ranges, so that any member may serve it from its own
+/// state.
 pub fn is_serializable(request: &TxnRequest) -> bool {
     both_branches(request)
         .all(|op| matches!(&op.request, Some(Request::RequestRange(range)) if range.serializable))
@@ -80,15 +81,19 @@ fn chosen_branch(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
 #[derive(Debug, Default)]
 pub(super) struct TxnProgress {
     compares: Compares,
-    /// Stack of the nested transactions whose chosen branch is being validated, the outermost first.
+    /// Stack of the nested transactions whose chosen branch is being validated, the outermost
+    /// first.
     checking_stack: Vec<BranchCheck>,
-    /// Start key of an earlier `DeleteRange` of this transaction that has no upper bound. A put with `ignore_value` or
-    /// `ignore_lease` at or above this key must fail. Other deletions are not tracked: `validate` rejects any that overlap a put.
+    /// Start key of an earlier `DeleteRange` of this transaction that has no upper bound. A put
+    /// with `ignore_value` or `ignore_lease` at or above this key must fail. Other deletions are
+    /// not tracked: `validate` rejects any that overlap a put.
     open_deletion_start: Option<Bytes>,
-    /// Whether the compares succeeded, for the outer transaction and each nested one that will run, in the order of execution.
+    /// Whether the compares succeeded, for the outer transaction and each nested one that will run,
+    /// in the order of execution.
     chosen_branches: VecDeque<bool>,
     has_chosen_all: bool,
-    /// While operations run: the responses of the transactions that have begun and not ended, the outermost first.
+    /// While operations run: the responses of the transactions that have begun and not ended, the
+    /// outermost first.
     running_stack: Vec<TxnResponse>,
 }
 
@@ -109,10 +114,7 @@ struct StateBefore<'a> {
 }
 
 impl TxnProgress {
-    /// Runs a transaction until it ends or `work` is spent. The next call continues it. All compares and checks come first,
-    /// against the state before the transaction. Then the operations run; `response_builder` records which key-values to read
-    /// later for the response. With `has_compare_limit`, the transaction is rejected if its compares read too many keys. It is
-    /// set once all members know that limit, except for entries from etcd's log.
+    /// Runs a transaction until it ends or `work` is spent.
     pub(super) fn apply(
         &mut self,
         writer: &mut KeyWriter<'_>,
@@ -142,9 +144,8 @@ impl TxnProgress {
         Poll::Ready(Ok(TxnResponse { header: header(writer.revision()), ..response }))
     }
 
-    /// Evaluates the compares of the transaction nested `depth` deep, and checks that no operation of its chosen branch will
-    /// fail. Appends the result of the compares to `chosen_branches`. `Pending` if the budget `work` runs out: the next call
-    /// resumes from `checking_stack`.
+    /// Steps 1 and 2 for the transaction at `depth`: evaluates its compares, and checks the
+    /// operations of the chosen branch.
     fn choose_branches(
         &mut self,
         state_before: &StateBefore<'_>,
@@ -157,7 +158,6 @@ impl TxnProgress {
         }
         // A transaction that is not on the stack yet has still to evaluate its compares.
         if depth == self.checking_stack.len() {
-            // If `has_compare_limit` is true, compares that read too many keys reject the transaction.
             let StateBefore { reader, has_compare_limit, .. } = *state_before;
             let compares =
                 self.compares.all_hold(reader, &request.compare, has_compare_limit, work);
@@ -186,7 +186,7 @@ impl TxnProgress {
         Poll::Ready(Ok(()))
     }
 
-    /// Checks that an operation of a chosen branch will not fail, before any has run, so that nothing has to be undone.
+    /// Checks that an operation of a chosen branch will not fail.
     fn check_operation(
         &mut self,
         state_before: &StateBefore<'_>,
@@ -202,8 +202,6 @@ impl TxnProgress {
                     return Err(Rejected::KeyNotFound.into());
                 }
             }
-            // A later put that keeps its key's value or lease fails if this deletion removes the key. Only deletions without an
-            // upper bound matter: `validate` rejects others that overlap a later put.
             Request::RequestDeleteRange(delete)
                 if *delete.range_end == [0] && !is_deleted(&delete.key) =>
             {
@@ -214,9 +212,7 @@ impl TxnProgress {
         Ok(())
     }
 
-    /// Runs the chosen branch of the transaction that is nested `depth` deep. `run_operation` runs a range, a put or a deletion.
-    /// `chosen_branches` has the results of the compares, in the order of execution. Returns `Pending` when the budget `work`, in
-    /// units of about one copied byte, is spent: the next call continues.
+    /// Step 3 for the transaction at `depth`. `run_operation` runs a range, a put or a deletion.
     fn run_branch(
         &mut self,
         request: &TxnRequest,
@@ -224,13 +220,14 @@ impl TxnProgress {
         work: &mut usize,
         run_operation: &mut impl FnMut(&Request, &mut usize) -> Poll<Checked<Response>>,
     ) -> Poll<Checked<TxnResponse>> {
-        // A transaction that is not on the stack yet begins its response. After a pause, the responses so far say where to
-        // continue.
+        // A transaction that is not on the stack yet begins its response. After a pause, the
+        // responses so far say where to continue.
         if depth == self.running_stack.len() {
             let succeeded =
                 self.chosen_branches.pop_front().expect("invariant: each has chosen a branch");
             let responses = Vec::with_capacity(chosen_branch(request, succeeded).len());
-            // The response of a nested transaction has an empty header. The caller replaces the outermost one.
+            // The response of a nested transaction has an empty header. The caller replaces the
+            // outermost one.
             let header = Some(ResponseHeader::default());
             self.running_stack.push(TxnResponse { header, succeeded, responses });
         }
@@ -256,8 +253,9 @@ impl TxnProgress {
     }
 }
 
-/// Checks a range within a transaction. Unlike in a plain range, only 0 means the newest revision: a negative one is rejected if
-/// it is below the compacted revision, which is -1 before the first compaction.
+/// Checks a range within a transaction. Unlike in a plain range, only 0 means the newest revision:
+/// a negative one is rejected if it is below the compacted revision, which is -1 before the first
+/// compaction.
 fn check_range(meta: &StoreMeta, request: &RangeRequest) -> Result<(), Rejected> {
     validate::range(request)?;
     match Revision(request.revision) {
@@ -288,8 +286,7 @@ impl TxnRead {
         }
     }
 
-    /// Continues the read-only transaction for about `work` units, each the time to copy one byte. The response lacks its
-    /// key-values, which are read later. Do not call it again after `Ready`.
+    /// Continues until `work` is spent. Do not call it again after `Ready`.
     pub fn step(&mut self, work: usize) -> Checked<Poll<Result<ResponseDraft, Rejected>>> {
         match self.draft_response(work) {
             Poll::Ready(result) => separate_damage(result).map(Poll::Ready),
@@ -297,12 +294,11 @@ impl TxnRead {
         }
     }
 
-    /// Evaluates the compares, and then drafts the response: the key-values of its ranges are read later. `Pending` if the budget
-    /// `work` runs out first.
     fn draft_response(&mut self, mut work: usize) -> Poll<Result<ResponseDraft, RequestFailure>> {
         let Self { view, request, progress, response_builder } = self;
         let newest = view.revision();
-        // The limit on the number of compared keys keeps a transaction from blocking all writes. A read blocks none.
+        // The limit on the number of compared keys keeps a transaction from blocking all writes. A
+        // read blocks none.
         let state_before =
             StateBefore { reader: view.snapshot(), meta: view.meta(), has_compare_limit: false };
         ready!(progress.choose_branches(&state_before, request, OUTERMOST_DEPTH, &mut work))?;

@@ -1,8 +1,9 @@
-//! Checks requests regardless of the store's content, before they are proposed or read. The checks have etcd's order, so that
-//! clients get the same error as from etcd.
+//! Checks requests regardless of the store's content, before they are proposed or read. The checks
+//! have etcd's order, so that clients get the same error as from etcd.
 //!
-//! Applied requests are not checked again: the limit on operations is each member's own flag, and members with different
-//! limits must apply the same entry in the same way. Compactions need no check.
+//! Applied requests are not checked again: the limit on operations is each member's own flag, and
+//! members with different limits must apply the same entry in the same way. Compactions need no
+//! check.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -17,7 +18,6 @@ use urd_proto::etcdserverpb::{
 
 use super::scan::{has_revision_filter, is_default_order};
 
-/// Checks a range request before it is served, regardless of the store's content.
 pub fn range(request: &RangeRequest) -> Result<(), Rejected> {
     if request.key.is_empty() {
         return Err(Rejected::EmptyKey);
@@ -30,7 +30,8 @@ pub fn range(request: &RangeRequest) -> Result<(), Rejected> {
     Ok(())
 }
 
-/// Checks a range request whose response is streamed. It may have neither a custom sort order nor revision filters.
+/// Checks a range request whose response is streamed. It may have neither a custom sort order nor
+/// revision filters.
 pub fn range_stream(request: &RangeRequest) -> Result<(), Rejected> {
     range(request)?;
     if !is_default_order(request) {
@@ -42,7 +43,6 @@ pub fn range_stream(request: &RangeRequest) -> Result<(), Rejected> {
     Ok(())
 }
 
-/// Checks a put before it is proposed, regardless of the store's content.
 pub fn put(request: &PutRequest) -> Result<(), Rejected> {
     if request.key.is_empty() {
         return Err(Rejected::EmptyKey);
@@ -65,8 +65,9 @@ pub fn lease_grant(request: &LeaseGrantRequest) -> Result<(), Rejected> {
     if request.ttl > limits::LEASE_TTL_MAX { Err(Rejected::LeaseTtlTooLarge) } else { Ok(()) }
 }
 
-/// Checks a transaction with all its operations. `ops_max` limits the length of `compare`, `success` and `failure`. A nested
-/// transaction's limit is its parent's limit minus the length of the parent's longest list.
+/// Checks a transaction with all its operations. `ops_max` limits the length of `compare`,
+/// `success` and `failure`. A nested transaction's limit is its parent's limit minus the length of
+/// the parent's longest list.
 pub fn txn(request: &TxnRequest, ops_max: usize) -> Result<(), Rejected> {
     check_compares_and_operations(request, ops_max)?;
     // Collecting a branch's writes fails if it changes a key twice.
@@ -75,7 +76,6 @@ pub fn txn(request: &TxnRequest, ops_max: usize) -> Result<(), Rejected> {
     Ok(())
 }
 
-/// Checks the number of operations, and each compare and operation. Nested transactions get what is left of `ops_max`.
 fn check_compares_and_operations(request: &TxnRequest, ops_max: usize) -> Result<(), Rejected> {
     let TxnRequest { compare, success, failure } = request;
     let longest_list_len = compare.len().max(success.len()).max(failure.len());
@@ -86,7 +86,6 @@ fn check_compares_and_operations(request: &TxnRequest, ops_max: usize) -> Result
     success.iter().chain(failure).try_for_each(|op| check_operation(op, ops_left))
 }
 
-/// Checks one operation of a transaction. `ops_max` limits the lists of a nested transaction.
 fn check_operation(op: &RequestOp, ops_max: usize) -> Result<(), Rejected> {
     match &op.request {
         Some(Request::RequestRange(request)) => range(request),
@@ -100,12 +99,14 @@ fn check_operation(op: &RequestOp, ops_max: usize) -> Result<(), Rejected> {
 
 /// The keys that a list of operations may put, and the ranges that it may delete.
 ///
-/// Used to reject a transaction that changes a key twice, by etcd's rules. A put conflicts with another put of its key, and with
-/// a deletion of its key, also across nested transactions. As in etcd, there is no conflict:
+/// Used to reject a transaction that changes a key twice, by etcd's rules. A put conflicts with
+/// another put of its key, and with a deletion of its key, also across nested transactions. As in
+/// etcd, there is no conflict:
 ///
 /// - between the `success` and `failure` branches of a transaction, since only one of them runs;
 /// - between a put in one nested transaction and a deletion in a *later* one;
-/// - with a deletion whose `range_end` is `\0` ("from this key on"), which etcd's check treats as an empty range.
+/// - with a deletion whose `range_end` is `\0` ("from this key on"), which etcd's check treats as
+///   an empty range.
 ///
 /// In the last two cases a key changes twice in one revision, with different sub-revisions.
 #[derive(Default)]
@@ -115,8 +116,8 @@ struct WriteSet<'a> {
 }
 
 impl<'a> WriteSet<'a> {
-    /// Collects the puts and deletions of one branch. Fails if they change a key twice. The three loops are in etcd's order,
-    /// which decides whether a put conflicts with a deletion.
+    /// Collects the puts and deletions of one branch. Fails if they change a key twice. The three
+    /// loops are in etcd's order, which decides whether a put conflicts with a deletion.
     fn of(ops: &'a [RequestOp]) -> Result<Self, Rejected> {
         let mut writes = Self::default();
         for op in ops {
@@ -137,7 +138,8 @@ impl<'a> WriteSet<'a> {
         Ok(writes)
     }
 
-    /// Adds the puts and deletions of a nested transaction. Both of its branches may put the same key, since only one runs.
+    /// Adds the puts and deletions of a nested transaction. Both of its branches may put the same
+    /// key, since only one runs.
     fn add_nested(&mut self, request: &'a TxnRequest) -> Result<(), Rejected> {
         let success = Self::of(&request.success)?;
         let failure = Self::of(&request.failure)?;
@@ -150,7 +152,6 @@ impl<'a> WriteSet<'a> {
         Ok(())
     }
 
-    /// Adds the key of a put. Fails if the transaction already puts or deletes that key.
     fn add_put(&mut self, key: &'a [u8]) -> Result<(), Rejected> {
         if self.deletions.contains(key) || !self.puts.insert(key) {
             return Err(Rejected::DuplicateKey);
@@ -159,7 +160,8 @@ impl<'a> WriteSet<'a> {
     }
 }
 
-/// A set of keys given by points and ranges. Adjacent ranges are merged, so that a lookup has one candidate.
+/// A set of keys given by points and ranges. Adjacent ranges are merged, so that a lookup has one
+/// candidate.
 #[derive(Default)]
 struct KeySet<'a> {
     single_keys: BTreeSet<&'a [u8]>,
@@ -168,7 +170,6 @@ struct KeySet<'a> {
 }
 
 impl<'a> KeySet<'a> {
-    /// Adds the key or the range that a deletion removes.
     fn insert(&mut self, request: &'a DeleteRangeRequest) {
         if request.range_end.is_empty() {
             self.single_keys.insert(&request.key);
@@ -177,12 +178,14 @@ impl<'a> KeySet<'a> {
         }
     }
 
-    /// Adds the keys `from..to`. An empty range adds nothing. That includes a `to` of `\0`, as in etcd's check.
+    /// Adds the keys `from..to`. An empty range adds nothing. That includes a `to` of `\0`, as in
+    /// etcd's check.
     fn insert_range(&mut self, mut from: &'a [u8], mut to: &'a [u8]) {
         if from >= to {
             return;
         }
-        // Merge all ranges that overlap or adjoin [from, to), going backwards from the last one that begins at or before `to`.
+        // Merge all ranges that overlap or adjoin [from, to), going backwards from the last one
+        // that begins at or before `to`.
         while let Some((&other_from, &other_to)) = self.ranges.range(..=to).next_back()
             && other_to >= from
         {

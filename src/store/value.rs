@@ -1,8 +1,8 @@
 //! A user's value as records and entries have it: as it came, or compressed.
 //!
-//! The member that serves the client compresses long values before it proposes the request (`compressed`), so the log, the
-//! other members and the engine have fewer bytes. They are decompressed only when a client, a hash or a copy in etcd's format
-//! needs them.
+//! The member that serves the client compresses long values before it proposes the request
+//! (`compressed`), so the log, the other members and the engine have fewer bytes. They are
+//! decompressed only when a client, a hash or a copy in etcd's format needs them.
 
 use std::cell::Cell;
 
@@ -33,14 +33,16 @@ impl ValueForm {
     }
 }
 
-/// A value whose stored bytes are in memory or were verified. Two are equal if they have the same compression and bytes.
+/// A value whose stored bytes are in memory or were verified. Two are equal if they have the same
+/// compression and bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredValue<'a> {
     form: ValueForm,
     bytes: &'a [u8],
 }
 
-/// The value of change `id`, of which the index has only the length. Its bytes are read from the history on demand.
+/// The value of change `id`, of which the index has only the length. Its bytes are read from the
+/// history on demand.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct UnreadValue<'a> {
     pub(super) form: ValueForm,
@@ -51,7 +53,6 @@ pub(super) struct UnreadValue<'a> {
 }
 
 impl<'a> UnreadValue<'a> {
-    /// Reads the value's stored bytes from the engine's history. The index has only its length and its compression.
     #[inline]
     pub(super) fn read(self) -> Checked<StoredValue<'a>> {
         if self.len == 0 {
@@ -86,12 +87,12 @@ const CHECKED_WHEN_STORED: &str = "invariant: a compressed value was checked bef
 impl<'a> StoredValue<'a> {
     pub(super) const EMPTY: Self = Self::plain(&[]);
 
-    /// Wraps an uncompressed value.
     pub const fn plain(bytes: &'a [u8]) -> Self {
         Self::stored(ValueForm::Plain, bytes)
     }
 
-    /// Wraps the bytes of a value that is stored in `form`. They must be [well-formed](StoredValue::is_well_formed).
+    /// Wraps the bytes of a value that is stored in `form`. They must be
+    /// [well-formed](StoredValue::is_well_formed).
     pub(super) const fn stored(form: ValueForm, bytes: &'a [u8]) -> Self {
         Self { form, bytes }
     }
@@ -108,8 +109,8 @@ impl<'a> StoredValue<'a> {
         self.len() == 0
     }
 
-    /// Calls `visit` with the uncompressed value. A compressed one is decompressed into a buffer that this thread reuses, unless
-    /// it has grown too large.
+    /// Calls `visit` with the uncompressed value. A compressed one is decompressed into a buffer
+    /// that this thread reuses, unless it has grown too large.
     pub fn with<T>(self, visit: impl FnOnce(&[u8]) -> T) -> T {
         if self.form == ValueForm::Plain {
             return visit(self.stored_bytes());
@@ -124,7 +125,6 @@ impl<'a> StoredValue<'a> {
         result
     }
 
-    /// Appends the uncompressed value to `out`.
     pub(super) fn append_uncompressed(self, out: &mut BytesMut) {
         if self.form == ValueForm::Plain {
             return out.extend_from_slice(self.stored_bytes());
@@ -135,8 +135,9 @@ impl<'a> StoredValue<'a> {
             .expect(CHECKED_WHEN_STORED);
     }
 
-    /// Whether the value is compressed, and short enough that a response sent in parts keeps a decompressed copy. Longer values
-    /// are decompressed again for each part, so that slow clients hold little memory.
+    /// Whether the value is compressed, and short enough that a response sent in parts keeps a
+    /// decompressed copy. Longer values are decompressed again for each part, so that slow clients
+    /// hold little memory.
     pub(super) fn should_cache_decompressed(self) -> bool {
         self.form != ValueForm::Plain && self.len() <= BUFFER_BYTES_MAX
     }
@@ -164,7 +165,8 @@ impl<'a> StoredValue<'a> {
         self.form == ValueForm::Plain || compression::is_frame(self.stored_bytes())
     }
 
-    /// Whether the value is uncompressed, or decompresses without an error. The check decompresses all of it.
+    /// Whether the value is uncompressed, or decompresses without an error. The check decompresses
+    /// all of it.
     pub(super) fn is_readable(self) -> bool {
         self.form == ValueForm::Plain
             || compression::value_len(self.stored_bytes()).is_some_and(|len| {

@@ -19,8 +19,8 @@ pub struct StoredVersion<'a> {
     pub value: Option<KeyRecord<'a>>,
 }
 
-/// Calls `visit` for all versions of keys that begin with `prefix`, until it breaks: sorted by key, the newest version first.
-/// Deletions at the compacted revision may be missing.
+/// Calls `visit` for all versions of keys that begin with `prefix`, until it breaks: sorted by key,
+/// the newest version first. Deletions at the compacted revision may be missing.
 pub fn for_each_version<B>(
     view: &View,
     prefix: &[u8],
@@ -42,7 +42,8 @@ pub fn for_each_version<B>(
     Ok(ControlFlow::Continue(()))
 }
 
-/// Calls `visit` for the changes from revision `first` on, in order, until it breaks. Unpublished changes are included.
+/// Calls `visit` for the changes from revision `first` on, in order, until it breaks. Unpublished
+/// changes are included.
 pub fn for_each_change<B>(
     store: &Store,
     first: Revision,

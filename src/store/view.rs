@@ -15,7 +15,8 @@ use super::migration::{Hold, MigrationRecord};
 use super::state::StoreState;
 use super::v2::meta::V2Meta;
 
-/// An immutable state of the store that any thread can read. Clones share it, and keep its memory and its files alive.
+/// An immutable state of the store that any thread can read. Clones share it, and keep its memory
+/// and its files alive.
 #[derive(Clone, Debug)]
 pub struct View(Arc<ViewParts>);
 
@@ -39,7 +40,6 @@ impl View {
         &self.0.state.meta
     }
 
-    /// The cache of how many keys ranges had at past revisions, which speeds up paginated lists.
     pub(super) fn range_count_cache(&self) -> &Arc<RangeCountCache> {
         &self.0.state.range_count_cache
     }
@@ -49,12 +49,12 @@ impl View {
         self.0.state.alarms.of_kind(wanted)
     }
 
-    /// The v2 API's index, the extent of its event history, its request statistics, and whether it has authentication enabled.
     pub(super) fn v2(&self) -> &V2Meta {
         &self.0.state.v2
     }
 
-    /// The table of members. A change replaces it, so `Arc::ptr_eq` shows whether two views have the same.
+    /// The table of members. A change replaces it, so `Arc::ptr_eq` shows whether two views have
+    /// the same.
     pub fn members(&self) -> &Arc<Members> {
         &self.0.state.members
     }
@@ -68,8 +68,7 @@ impl View {
         self.0.state.migration_record.as_deref()
     }
 
-    /// Set after a migration while the leases copied from etcd must not expire here, because etcd may still renew them. It has
-    /// etcd's cluster id, and the raft index at which the migration ended: leases granted up to it are held.
+    /// The hold on migrated leases, if there is one.
     pub fn lease_hold(&self) -> Option<Hold> {
         self.0.state.hold
     }
@@ -79,13 +78,11 @@ impl View {
         EngineExport::new(&self.0.snapshot)
     }
 
-    /// Whether the data may contain [compressed values](super::compressed).
     pub(super) fn may_have_compressed_values(&self) -> bool {
         self.0.state.may_have_compressed_values
     }
 
-    /// Whether Urd's first release could read this view: it has no compressed values, users and roles have never changed, no
-    /// migration runs (`migration_record`), and none has left leases that must not expire yet (`hold`).
+    /// Whether Urd's first release could read this view.
     pub fn fits_first_release(&self) -> bool {
         let StoreState { may_have_compressed_values, auth, migration_record, hold, .. } =
             &self.0.state;
@@ -95,7 +92,6 @@ impl View {
             && hold.is_none()
     }
 
-    /// Index and term of the last raft entry that this view contains.
     pub fn stamp(&self) -> Stamp {
         Stamp { index: self.applied(), term: self.term() }
     }
@@ -104,17 +100,20 @@ impl View {
         self.0.state.meta.revision
     }
 
-    /// The compacted revision: earlier ones cannot be read. -1 before the first compaction, as in etcd.
+    /// The compacted revision: earlier ones cannot be read. -1 before the first compaction, as in
+    /// etcd.
     pub fn compacted(&self) -> Revision {
         self.0.state.meta.compacted
     }
 
-    /// The compacted revision as it was before the last compaction. `None` without a compaction since the store was opened.
+    /// The compacted revision as it was before the last compaction. `None` without a compaction
+    /// since the store was opened.
     pub(crate) fn previous_compacted(&self) -> Option<Revision> {
         self.0.compactions.previous_compacted
     }
 
-    /// Superseded changes up to this revision have been removed. A *physical* compaction waits for this.
+    /// Superseded changes up to this revision have been removed. A *physical* compaction waits for
+    /// this.
     pub fn finished_compaction(&self) -> Revision {
         self.0.state.meta.finished_compaction
     }

@@ -1,7 +1,7 @@
 //! Walks the keys of a range at a revision, and visits the visible version of each live key.
 //!
-//! Between slices a walk keeps only its position, so it can serve a range of any size in bounded slices on any shard.
-//! [`scan`](super::scan) filters, sorts and limits.
+//! Between slices a walk keeps only its position, so it can serve a range of any size in bounded
+//! slices on any shard. [`scan`](super::scan) filters, sorts and limits.
 
 use std::ops::ControlFlow;
 use std::task::Poll;
@@ -15,14 +15,16 @@ use super::work::spend;
 
 /// Cost of reading one key in the budget of a scan step, besides the bytes that it yields.
 const KEY_COST_BYTES: usize = 32;
-/// The most values that are prefetched together. Values are scattered over the history, so each is a cache miss.
+/// The most values that are prefetched together. Values are scattered over the history, so each is
+/// a cache miss.
 const BATCH_KEYS_MAX: usize = 32;
 
 /// A range of user keys, from `from` up to and without `to`.
 #[derive(Clone, Debug)]
 pub(super) struct UserKeyBounds {
     pub(super) from: Vec<u8>,
-    /// The exclusive end, never before `from`. `None`: all keys from `from` on, or only `from` if `is_one_key`.
+    /// The exclusive end, never before `from`. `None`: all keys from `from` on, or only `from` if
+    /// `is_one_key`.
     pub(super) to: Option<Vec<u8>>,
     /// Whether the range was given as one key.
     pub(super) is_one_key: bool,
@@ -43,7 +45,8 @@ impl UserKeyBounds {
         Self::new(&[], &[0])
     }
 
-    /// The key range's start and its exclusive end, `None` if unbounded. Must not be called if `is_one_key`.
+    /// The key range's start and its exclusive end, `None` if unbounded. Must not be called if
+    /// `is_one_key`.
     pub(super) fn range(&self) -> (&[u8], Option<&[u8]>) {
         debug_assert!(!self.is_one_key);
         (&self.from, self.to.as_deref())
@@ -61,7 +64,6 @@ pub(super) struct Walk {
     /// The walk sees the keys as they were right after this change; later changes are invisible.
     until: ChangeId,
     direction: Direction,
-    /// The part of the range that the walk has yet to visit.
     unvisited: UserKeyBounds,
     /// Whether the walk's callback reads the keys' values. This flag only affects prefetching.
     pub(super) prefetches_values: bool,
@@ -73,9 +75,10 @@ impl Walk {
         Self { until, direction, unvisited: bounds, prefetches_values: false }
     }
 
-    /// Visits keys until none is left, `visit` breaks, or `budget` is spent. Each key costs the byte count that `visit` returns.
-    /// A range adds a fixed cost per key; for a single key, the caller's cost per operation covers that. Reads at least one key,
-    /// if there is one. Do not call it again after `Done`.
+    /// Visits keys until none is left, `visit` breaks, or `budget` is spent. Each key costs the
+    /// byte count that `visit` returns. A range adds a fixed cost per key; for a single key, the
+    /// caller's cost per operation covers that. Reads at least one key, if there is one. Do not
+    /// call it again after `Done`.
     pub(super) fn run(
         &mut self,
         reader: &EngineReader,
@@ -91,7 +94,6 @@ impl Walk {
         Ok(WalkProgress::Done)
     }
 
-    /// Visits the keys of a range until `budget` is spent. `Done` if no key is left or `visit` has stopped the walk.
     fn run_range(
         &mut self,
         reader: &EngineReader,
@@ -108,8 +110,8 @@ impl Walk {
             Direction::Descending => key >= from,
         };
         let mut batch = Vec::<(&[u8], Option<IndexEntry<'_>>)>::new();
-        // Keys are read in batches, so that their values can be prefetched together. Batches begin small, since `visit` may stop
-        // after a few keys.
+        // Keys are read in batches, so that their values can be prefetched together. Batches begin
+        // small, since `visit` may stop after a few keys.
         let mut batch_len = 2;
         let mut last_key = None;
         let (next_key, last_visited_key) = 'walk: loop {
@@ -127,7 +129,8 @@ impl Walk {
                 reader.prefetch_changes(live.map(|entry| entry.id))?;
             }
             for &(key, entry) in &batch {
-                // Pause once the budget is spent, but not before the first key, so that each call makes progress.
+                // Pause once the budget is spent, but not before the first key, so that each call
+                // makes progress.
                 if *budget == 0
                     && let Some(last_key) = last_key
                 {
@@ -156,8 +159,9 @@ impl Walk {
     }
 }
 
-/// Visits the newest version of each live key in the range `unvisited`, until `visit` breaks. Only `visit` takes its costs
-/// from the budget `work`. If it runs out, returns `Pending` and leaves the unvisited range in `unvisited`.
+/// Visits the newest version of each live key in the range `unvisited`, until `visit` breaks. Only
+/// `visit` takes its costs from the budget `work`. If it runs out, returns `Pending` and leaves the
+/// unvisited range in `unvisited`.
 pub(super) fn walk_newest<'a>(
     reader: &'a EngineReader,
     unvisited: &mut UserKeyBounds,
@@ -189,7 +193,8 @@ pub(super) fn walk_newest<'a>(
     Poll::Ready(Ok(()))
 }
 
-/// The version of `key` that is visible right after the change `until`. `None` if the key did not exist then.
+/// The version of `key` that is visible right after the change `until`. `None` if the key did not
+/// exist then.
 #[inline]
 pub(super) fn find_at<'a>(
     reader: &'a EngineReader,
@@ -208,7 +213,8 @@ pub(super) fn find_newest<'a>(
     find_at(reader, key, ChangeId::MAX)
 }
 
-/// Whether `change` is the newest of its key at `revision`, which must not be before the last finished compaction.
+/// Whether `change` is the newest of its key at `revision`, which must not be before the last
+/// finished compaction.
 pub(super) fn is_newest_at(
     reader: &EngineReader,
     change: &urd_engine::HistoryChange<'_>,

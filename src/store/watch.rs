@@ -1,7 +1,8 @@
 //! The changes since a revision, for watchers. They are read from a view.
 //!
-//! The history has the changes in their order, so a slow watcher can continue where it stopped, unless that was compacted.
-//! One revision may have any number of changes, so a reader can also stop within one ([`walk_changes`]).
+//! The history has the changes in their order, so a slow watcher can continue where it stopped,
+//! unless that was compacted. One revision may have any number of changes, so a reader can also
+//! stop within one ([`walk_changes`]).
 
 use std::ops::{ControlFlow, Range};
 
@@ -20,7 +21,8 @@ use super::record::LoadedKeyValue;
 use super::view::View;
 use super::walk::find_at;
 
-/// Reading the history for watchers has a budget in bytes. Each change costs this much of it, plus the size of its event.
+/// Reading the history for watchers has a budget in bytes. Each change costs this much of it, plus
+/// the size of its event.
 pub const CHANGE_COST_BYTES: usize = 256;
 
 /// Tags of `WatchResponse.events`, and of the fields of `Event`.
@@ -64,8 +66,9 @@ impl WatchedChange<'_> {
     }
 }
 
-/// Calls `visit` for each change in `revisions`, until `budget_bytes` are spent, but does not stop within a revision. A change
-/// costs the bytes that `visit` returns, plus a fixed amount. Returns the revision at which the next call must continue.
+/// Calls `visit` for each change in `revisions`, until `budget_bytes` are spent, but does not stop
+/// within a revision. A change costs the bytes that `visit` returns, plus a fixed amount. Returns
+/// the revision at which the next call must continue.
 pub fn for_each_change(
     view: &View,
     revisions: Range<Revision>,
@@ -87,8 +90,8 @@ pub fn for_each_change(
     Ok(stopped_at.map_or(view.revision().next().min(revisions.end), WatchPosition::revision))
 }
 
-/// Calls `visit` for each change from `start` on and before revision `end`. Returns where `visit` breaks, `None` if it never
-/// does.
+/// Calls `visit` for each change from `start` on and before revision `end`. Returns where `visit`
+/// breaks, `None` if it never does.
 pub fn walk_changes(
     view: &View,
     start: WatchPosition,
@@ -105,7 +108,8 @@ pub fn walk_changes(
     Ok(None)
 }
 
-/// An event as a field of a `WatchResponse`. Its size is known before its values are copied or decompressed.
+/// An event as a field of a `WatchResponse`. Its size is known before its values are copied or
+/// decompressed.
 pub struct EventField<'a> {
     change: WatchedChange<'a>,
     /// The key-value that a put wrote. `None` for a deletion.
@@ -114,7 +118,8 @@ pub struct EventField<'a> {
 }
 
 impl EventField<'_> {
-    /// Calls `visit` with the watch event for `change`. The event borrows its values from the store instead of copying them.
+    /// Calls `visit` with the watch event for `change`. The event borrows its values from the store
+    /// instead of copying them.
     pub fn with<T>(
         view: &View,
         change: WatchedChange<'_>,
@@ -136,8 +141,8 @@ impl EventField<'_> {
         delimited_field_bytes(self.event_bytes())
     }
 
-    /// Appends the event to `out` as an element of `WatchResponse.events`. A put omits `type`, whose default is `PUT`. The `kv`
-    /// of a deletion has only the key and the mod revision.
+    /// Appends the event to `out` as an element of `WatchResponse.events`. A put omits `type`,
+    /// whose default is `PUT`. The `kv` of a deletion has only the key and the mod revision.
     pub fn encode(&self, out: &mut BytesMut) {
         out.reserve(self.bytes());
         encode_tagged(EVENTS_TAG, self.event_bytes() as u64, out);
@@ -170,14 +175,16 @@ impl EventField<'_> {
                 .map_or(0, |prev_kv| delimited_field_bytes(prev_kv.encoded_len()))
     }
 
-    /// Length of a deletion's `KeyValue` as protobuf: its key, and its mod revision with a tag of one byte.
+    /// Length of a deletion's `KeyValue` as protobuf: its key, and its mod revision with a tag of
+    /// one byte.
     fn tombstone_bytes(&self) -> usize {
         let key = bytes_field_len(self.change.key.len());
         key + 1 + encoded_len_varint(self.change.revision().0.cast_unsigned())
     }
 }
 
-/// The `prev_kv` of a change's event. `None` if it is not requested, the key did not exist, or the revision before is compacted.
+/// The `prev_kv` of a change's event. `None` if it is not requested, the key did not exist, or the
+/// revision before is compacted.
 fn find_prev_kv<'a>(
     view: &'a View,
     change: WatchedChange<'_>,
@@ -193,7 +200,8 @@ fn find_prev_kv<'a>(
     live.map(|live| live.load()).transpose()
 }
 
-/// The event that watchers get for a change. The `kv` of a deletion has only the key and the mod revision.
+/// The event that watchers get for a change. The `kv` of a deletion has only the key and the mod
+/// revision.
 pub fn event(view: &View, change: WatchedChange<'_>, wants_prev_kv: bool) -> Checked<Event> {
     let copy_key_value = |live: LoadedKeyValue<'_>| to_key_value(&live, KeyValueShape::Whole);
     let kind = if change.is_delete() { EventType::Delete } else { EventType::Put };

@@ -1,21 +1,20 @@
 //! The unit in which applying entries and reading ranges are cut into slices.
 //!
-//! One unit of work takes about as long as copying a byte into a response. A function that takes `work: &mut usize` subtracts
-//! its work, and returns [`Poll::Pending`] once none is left. Called again with the same request, it continues. Each call
-//! with work left makes progress.
+//! One unit of work takes about as long as copying a byte into a response. A function that takes
+//! `work: &mut usize` subtracts its work, and returns [`Poll::Pending`] once none is left. Called
+//! again with the same request, it continues. Each call with work left makes progress.
 
 use std::task::Poll;
 
-/// Fixed cost of a request, a compare or a transaction's operation, in units of about one copied byte. Keys cost extra.
+/// Fixed cost of a request, a compare or a transaction's operation. Keys cost extra.
 pub(super) const OPERATION_COST: usize = 512;
-/// Cost of checking a transaction's operation before it runs, in units of about one copied byte.
+/// Cost of checking a transaction's operation before it runs.
 pub(super) const CHECK_COST: usize = 256;
-/// Cost of comparing one key of a range, without its value, in units of about one copied byte.
+/// Cost of comparing one key of a range, without its value.
 pub(super) const COMPARED_KEY_COST: usize = 64;
-/// Cost of deleting a key or a v2 node, without the bytes of its name, in units of about one copied byte.
+/// Cost of deleting a key or a v2 node, without the bytes of its name.
 pub(super) const DELETED_KEY_COST: usize = 2048;
 
-/// Subtracts `units` from `work`, the budget left before the caller must pause. A unit is about the time to copy one byte.
 pub(super) fn spend(work: &mut usize, units: usize) {
     *work = work.saturating_sub(units);
 }

@@ -4,9 +4,9 @@ use std::fmt;
 
 /// The connection preface: the first bytes that a client sends.
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// Size of an HTTP/2 frame header.
 pub const HEAD_BYTES: usize = 9;
-/// HTTP/2's default size limit of a frame's payload. Neither the server nor the load generator advertises a higher one.
+/// HTTP/2's default size limit of a frame's payload. Neither the server nor the load generator
+/// advertises a higher one.
 pub const PAYLOAD_BYTES_MAX: usize = 16_384;
 /// The stream id of a frame that is about the whole connection.
 pub const WHOLE_CONNECTION: u32 = 0;
@@ -73,7 +73,6 @@ impl FrameHeader {
         })
     }
 
-    /// Encodes the header in big-endian: 3 bytes of payload length, the type, the flags, and 4 bytes of stream id.
     #[inline]
     pub fn to_bytes(self) -> [u8; HEAD_BYTES] {
         let [_, l0, l1, l2] = (self.length as u32).to_be_bytes();

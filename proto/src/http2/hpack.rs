@@ -1,7 +1,8 @@
-//! Header blocks (HPACK, RFC 7541): a [`HeaderDecoder`] with its dynamic table, and functions that encode single fields.
+//! Header blocks (HPACK, RFC 7541): a [`HeaderDecoder`] with its dynamic table, and functions that
+//! encode single fields.
 //!
-//! There is no general encoder with a dynamic table: the server and the load generator send nearly the same headers all the
-//! time, and manage these few table entries themselves.
+//! There is no general encoder with a dynamic table: the server and the load generator send nearly
+//! the same headers all the time, and manage these few table entries themselves.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -80,14 +81,15 @@ const STATIC_TABLE: [(&str, &str); 61] = [
 pub const STATIC_ENTRIES: usize = STATIC_TABLE.len();
 /// Default size of a dynamic table.
 pub const TABLE_BYTES_DEFAULT: usize = 4096;
-/// Bytes that HPACK adds to the name and value in the size of a table entry or a header field (RFC 7541, section 4.1).
+/// Bytes that HPACK adds to the name and value in the size of a table entry or a header field (RFC
+/// 7541, section 4.1).
 pub const ENTRY_OVERHEAD_BYTES: usize = 32;
 
 /// The name index of a literal field whose name is in no table, and follows as a string.
 pub const NEW_NAME: usize = 0;
 
-/// The first byte of an item in a header block: a bit pattern for its type, and then the first bits of an integer (RFC 7541,
-/// sections 5 and 6).
+/// The first byte of an item in a header block: a bit pattern for its type, and then the first bits
+/// of an integer (RFC 7541, sections 5 and 6).
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Prefix {
     pattern: u8,
@@ -107,7 +109,6 @@ impl Prefix {
     const STRING: Self = Self { pattern: 0x00, integer_bits: 7 };
 }
 
-/// Why a header block could not be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderError {
     #[error("header block ends inside a field")]
@@ -124,7 +125,8 @@ pub enum HeaderError {
     ListTooLarge,
 }
 
-/// The header fields of one decoded header block, in order. Its buffers can be reused for the next block.
+/// The header fields of one decoded header block, in order. Its buffers can be reused for the next
+/// block.
 #[derive(Clone, Debug)]
 pub struct HeaderFields {
     /// The names and values of all header fields, concatenated.
@@ -136,7 +138,7 @@ pub struct HeaderFields {
 }
 
 impl HeaderFields {
-    /// Creates an empty header list, limited to `list_bytes_max` bytes of names and values plus [`ENTRY_OVERHEAD_BYTES`] a field.
+    /// `list_bytes_max` limits the names and values, plus [`ENTRY_OVERHEAD_BYTES`] per field.
     #[must_use]
     pub fn new(list_bytes_max: usize) -> Self {
         Self { bytes: Vec::new(), name_and_value_ends: Vec::new(), list_bytes: 0, list_bytes_max }
@@ -154,14 +156,12 @@ impl HeaderFields {
         self.list_bytes > self.list_bytes_max
     }
 
-    /// Whether the header list is over twice its size limit. Decoding then stops, to bound its work: each further byte of the
-    /// header block could expand to a large entry of the dynamic table.
+    /// Decoding stops at this point to bound its work, because each further byte of the block could
+    /// expand to a large entry of the dynamic table.
     fn is_over_twice_the_limit(&self) -> bool {
         self.list_bytes / 2 > self.list_bytes_max
     }
 
-    /// Yields the name and value of each header field. They are stored one after the other, so a field begins where the previous
-    /// value ends.
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let field_begins = std::iter::once(0)
@@ -182,7 +182,6 @@ impl HeaderFields {
         self.name_and_value_ends.last().map_or(0, |(_, value_end)| *value_end)
     }
 
-    /// Appends a header field, unless the list is then over its size limit.
     fn push(&mut self, name: &[u8], value: &[u8]) {
         self.bytes.extend_from_slice(name);
         let name_end = self.bytes.len();
@@ -190,10 +189,10 @@ impl HeaderFields {
         self.end_field(name_end);
     }
 
-    /// Ends the field whose name and value were just appended to `bytes`. Drops it if the header list is over its size limit.
+    /// Ends the field whose name and value were just appended to `bytes`. Drops it if the header
+    /// list is over its size limit.
     fn end_field(&mut self, name_end: usize) {
         let field_begin = self.next_field_offset();
-        // HTTP/2 counts a fixed overhead for each field against the limit.
         self.list_bytes += self.bytes.len() - field_begin + ENTRY_OVERHEAD_BYTES;
         if self.overflowed() {
             self.bytes.truncate(field_begin);
@@ -232,7 +231,8 @@ pub struct HeaderDecoder {
 }
 
 impl HeaderDecoder {
-    /// Creates a decoder. `table_bytes` is the size limit of the dynamic table that this side has advertised.
+    /// Creates a decoder. `table_bytes` is the size limit of the dynamic table that this side has
+    /// advertised.
     #[must_use]
     pub fn new(table_bytes: usize) -> Self {
         Self {
@@ -251,7 +251,8 @@ impl HeaderDecoder {
     ) -> Result<(), HeaderError> {
         fields.clear();
         while let Some(&first_byte) = block.first() {
-            // The first byte's leading zeros select an indexed field, a literal or a table size update (RFC 7541, section 6).
+            // The first byte's leading zeros select an indexed field, a literal or a table size
+            // update (RFC 7541, section 6).
             match first_byte.leading_zeros() {
                 0 => {
                     let (name, value) = self.look_up(take_integer(&mut block, Prefix::INDEXED)?)?;
@@ -262,7 +263,6 @@ impl HeaderDecoder {
                 // A literal that is never indexed is decoded in the same way.
                 _ => self.take_literal(&mut block, Prefix::WITHOUT_INDEXING, fields)?,
             }
-            // Bound the work: each further byte of the block could expand to a large entry of the dynamic table.
             if fields.is_over_twice_the_limit() {
                 return Err(HeaderError::ListTooLarge);
             }
@@ -270,7 +270,8 @@ impl HeaderDecoder {
         Ok(())
     }
 
-    /// The name and value at an HPACK index. Indexes begin at 1 with the static table, and go on with the dynamic one.
+    /// The name and value at an HPACK index. Indexes begin at 1 with the static table, and go on
+    /// with the dynamic one.
     fn look_up(&self, index: usize) -> Result<(&[u8], &[u8]), HeaderError> {
         let position = index.checked_sub(1).ok_or(HeaderError::NoSuchEntry)?;
         if let Some((name, value)) = STATIC_TABLE.get(position) {
@@ -280,7 +281,6 @@ impl HeaderDecoder {
         Ok(entry.name_and_value())
     }
 
-    /// Decodes a literal field from `block` into `fields`. With [`Prefix::WITH_INDEXING`], also adds it to the dynamic table.
     fn take_literal(
         &mut self,
         block: &mut &[u8],
@@ -290,7 +290,6 @@ impl HeaderDecoder {
         let field_begin = fields.next_field_offset();
         match take_integer(block, prefix)? {
             NEW_NAME => take_string(block, &mut fields.bytes)?,
-            // Take only the name from the table entry.
             index => fields.bytes.extend_from_slice(self.look_up(index)?.0),
         }
         let name_end = fields.bytes.len();
@@ -303,17 +302,16 @@ impl HeaderDecoder {
         Ok(())
     }
 
-    /// Adds `entry` to the dynamic table, after evicting the oldest entries to make space for it.
     fn add_to_table(&mut self, entry: Entry) {
         self.evict_down_to(self.table_bytes_max.saturating_sub(entry.size_in_table()));
-        // An entry that is larger than the table empties it, and is not stored (RFC 7541, section 4.4).
+        // An entry that is larger than the table empties it, and is not stored (RFC 7541, section
+        // 4.4).
         if entry.size_in_table() <= self.table_bytes_max {
             self.table_bytes += entry.size_in_table();
             self.entries.push_front(entry);
         }
     }
 
-    /// Applies the peer's dynamic table size update. Fails if it exceeds the limit that this side has advertised.
     fn resize_table(&mut self, new_bytes_max: usize) -> Result<(), HeaderError> {
         if new_bytes_max > self.table_bytes_advertised {
             return Err(HeaderError::TableResized);
@@ -323,7 +321,6 @@ impl HeaderDecoder {
         Ok(())
     }
 
-    /// Removes the oldest entries of the dynamic table until its size is at most `target_bytes`.
     fn evict_down_to(&mut self, target_bytes: usize) {
         while self.table_bytes > target_bytes {
             let Some(oldest) = self.entries.pop_back() else { return };
@@ -332,7 +329,8 @@ impl HeaderDecoder {
     }
 }
 
-/// Decodes an HPACK string into `out`. Its first bit shows whether it is Huffman-coded (RFC 7541, section 5.2).
+/// Decodes an HPACK string into `out`. Its first bit shows whether it is Huffman-coded (RFC 7541,
+/// section 5.2).
 fn take_string(block: &mut &[u8], out: &mut Vec<u8>) -> Result<(), HeaderError> {
     let huffman_coded = block.first().ok_or(HeaderError::Truncated)? & 0x80 != 0;
     let length = take_integer(block, Prefix::STRING)?;
@@ -346,7 +344,8 @@ fn take_string(block: &mut &[u8], out: &mut Vec<u8>) -> Result<(), HeaderError> 
 
 /// Reads an integer that begins in a byte of the form `prefix` (RFC 7541, section 5.1).
 fn take_integer(block: &mut &[u8], prefix: Prefix) -> Result<usize, HeaderError> {
-    /// The most continuation bytes of an HPACK integer. Five carry 35 bits, more than any length in a frame needs.
+    /// The most continuation bytes of an HPACK integer. Five carry 35 bits, more than any length in
+    /// a frame needs.
     const CONTINUATION_BYTES_MAX: u32 = 5;
 
     let &first = block.split_off_first().ok_or(HeaderError::Truncated)?;
@@ -366,8 +365,8 @@ fn take_integer(block: &mut &[u8], prefix: Prefix) -> Result<usize, HeaderError>
     Err(HeaderError::IntegerTooLarge)
 }
 
-/// Appends a header field as an HPACK literal. `name_index` is the table index of its name, or [`NEW_NAME`]. Only in that
-/// case is `name` written.
+/// Appends a header field as an HPACK literal. `name_index` is the table index of its name, or
+/// [`NEW_NAME`]. Only in that case is `name` written.
 #[inline]
 pub fn put_literal(
     out: &mut Vec<u8>,

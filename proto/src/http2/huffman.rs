@@ -1,7 +1,7 @@
 //! Decodes HPACK's Huffman code (RFC 7541, section 5.2 and appendix B).
 //!
-//! The code is canonical: code words of the same length ascend with the symbol. So the tables are computed from the lengths, at
-//! compile time.
+//! The code is canonical: code words of the same length ascend with the symbol. So the tables are
+//! computed from the lengths, at compile time.
 
 /// Code lengths of the 256 byte values, in bits (RFC 7541, appendix B).
 #[rustfmt::skip]
@@ -24,12 +24,14 @@ const CODE_LENGTHS: [u8; 256] = [
     26, 27, 26, 26, 27, 27, 27, 27, 27, 28, 27, 27, 27, 27, 27, 26,
 ];
 
-/// Length of the longest code words. The last of them is the end-of-string symbol, which no valid string contains.
+/// Length of the longest code words. The last of them is the end-of-string symbol, which no valid
+/// string contains.
 const CODE_LENGTH_MAX: usize = 30;
 /// The most one-bits with which a Huffman-coded string may be padded to whole bytes.
 const PADDING_BITS_MAX: u32 = 7;
 
-/// Decoding tables. For each code length: the first code word, the number of code words, and where their symbols begin.
+/// Decoding tables. For each code length: the first code word, the number of code words, and where
+/// their symbols begin.
 struct Tables {
     first_code: [u32; CODE_LENGTH_MAX + 1],
     code_count: [u32; CODE_LENGTH_MAX + 1],
@@ -39,7 +41,6 @@ struct Tables {
 
 const TABLES: Tables = tables();
 
-/// Computes the decoding tables from the code lengths. HPACK's code is canonical: words of one length ascend with the symbol.
 const fn tables() -> Tables {
     let mut tables = Tables {
         first_code: [0; CODE_LENGTH_MAX + 1],
@@ -66,12 +67,14 @@ const fn tables() -> Tables {
         tables.code_count[length] = (symbol_count - tables.symbols_offset[length]) as u32;
         length += 1;
     }
-    // The code must be complete: the only unassigned code word is the end-of-string symbol, which is all ones.
+    // The code must be complete: the only unassigned code word is the end-of-string symbol, which
+    // is all ones.
     assert!(symbol_count == 256 && code == (1 << CODE_LENGTH_MAX) - 1);
     tables
 }
 
-/// Decodes the Huffman-coded HPACK string `input`, and appends it to `output`. `None` if it is invalid.
+/// Decodes the Huffman-coded HPACK string `input`, and appends it to `output`. `None` if it is
+/// invalid.
 pub(super) fn decode(input: &[u8], output: &mut Vec<u8>) -> Option<()> {
     // The shortest code word has 5 bits.
     output.reserve(input.len() * 8 / 5);
@@ -84,7 +87,8 @@ pub(super) fn decode(input: &[u8], output: &mut Vec<u8>) -> Option<()> {
             if code_length > CODE_LENGTH_MAX {
                 return None;
             }
-            // The code words of one length are consecutive numbers. If the bits so far are one of them, emit its symbol.
+            // The code words of one length are consecutive numbers. If the bits so far are one of
+            // them, emit its symbol.
             let code_index = code.wrapping_sub(TABLES.first_code[code_length]);
             if code >= TABLES.first_code[code_length] && code_index < TABLES.code_count[code_length]
             {
@@ -104,13 +108,11 @@ pub(super) fn decode(input: &[u8], output: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
-/// Encodes `input` in HPACK's Huffman code, padded to whole bytes with one bits.
 #[cfg(test)]
 pub(super) fn encode(input: &[u8]) -> Vec<u8> {
     let mut bits = Vec::new();
     for &byte in input {
         let length = CODE_LENGTHS[byte as usize] as usize;
-        // `symbols` is grouped by code length. The symbols of a group have consecutive codes, from its `first_code` on.
         let offset = TABLES.symbols_offset[length];
         let nth = TABLES.symbols[offset..].iter().position(|&s| s == byte).unwrap() as u32;
         let code = TABLES.first_code[length] + nth;

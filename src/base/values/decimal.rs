@@ -1,7 +1,7 @@
 //! Multiplies decimal numbers in texts with units.
 
-/// Returns `number`, such as `1.5`, times `unit`. Computes with integers, so the result is exact. Returns `None` if the text
-/// is not a decimal number without a sign, or the result overflows.
+/// Returns `number`, such as `1.5`, times `unit`. Computes with integers, so the result is exact.
+/// Returns `None` if the text is not a decimal number without a sign, or the result overflows.
 pub(crate) fn multiply_decimal(number: &str, unit: i64) -> Option<i64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if (whole.is_empty() && fraction.is_empty())
@@ -11,7 +11,8 @@ pub(crate) fn multiply_decimal(number: &str, unit: i64) -> Option<i64> {
     }
     let mut value = if whole.is_empty() { 0 } else { whole.parse::<i64>().ok()? };
     value = value.checked_mul(unit)?;
-    // Ignore fraction digits after the 18th: even for hours, they are below a nanosecond. 18 digits times `unit` need `u128`.
+    // Ignore fraction digits after the 18th: even for hours, they are below a nanosecond. 18 digits
+    // times `unit` need `u128`.
     let fraction = fraction.get(..18).unwrap_or(fraction);
     let numerator: u128 = if fraction.is_empty() { 0 } else { fraction.parse().ok()? };
     let denominator = 10_u128.pow(fraction.len() as u32);
@@ -19,8 +20,8 @@ pub(crate) fn multiply_decimal(number: &str, unit: i64) -> Option<i64> {
     value.checked_add(i64::try_from(fraction_value).ok()?)
 }
 
-/// The sum of numbers with units, like `1h30m`. `None` if the text is invalid, `unit_size` does not know a unit, or the sum
-/// overflows.
+/// The sum of numbers with units, like `1h30m`. `None` if the text is invalid, `unit_size` does not
+/// know a unit, or the sum overflows.
 pub(crate) fn sum_with_units(
     mut text: &str,
     unit_size: impl Fn(&str) -> Option<i64>,

@@ -1,13 +1,15 @@
 //! Suggests valid values for invalid ones such as `8G`, `1d`, `100ms` or `10.0.0.1:2379`.
 //!
-//! Suggestions are only shown in errors. They are never used as values, so they may be wrong guesses.
+//! Suggestions are only shown in errors. They are never used as values, so they may be wrong
+//! guesses.
 
 use super::decimal::{multiply_decimal, sum_with_units};
 use crate::url::Url;
 
 const SECOND: i64 = 1_000_000_000;
 
-/// The units of time that a mistyped duration may have: each unit's spellings, and its length in nanoseconds.
+/// The units of time that a mistyped duration may have: each unit's spellings, and its length in
+/// nanoseconds.
 const TIME_UNITS: &[(&[&str], i64)] = &[
     (&["ns", "nanosecond", "nanoseconds"], 1),
     (&["us", "µs", "μs", "usec", "microsecond", "microseconds"], 1_000),
@@ -19,7 +21,8 @@ const TIME_UNITS: &[(&[&str], i64)] = &[
     (&["w", "week", "weeks"], 7 * 24 * 3600 * SECOND),
 ];
 
-/// Units of size in lower case, without a final `b` or `ib`. They are powers of 1024, as in etcd's documentation.
+/// Units of size in lower case, without a final `b` or `ib`. They are powers of 1024, as in etcd's
+/// documentation.
 const SIZE_PREFIXES: [&str; 5] = ["k", "m", "g", "t", "p"];
 
 /// Returns the advice for a value that is not a whole number, such as the size `8GB`, or `1e6`.
@@ -35,7 +38,6 @@ pub(crate) fn for_number(text: &str) -> String {
     }
 }
 
-/// Returns the advice for a value that is not a duration.
 pub(crate) fn for_duration(text: &str) -> String {
     if let Some(nanoseconds) = guess_nanoseconds(text) {
         return format!("write {}", format_in_go_units(nanoseconds));
@@ -73,12 +75,13 @@ pub(crate) fn for_url(text: &str) -> String {
     }
 }
 
-/// Converts a duration with units, such as `1s`, to milliseconds. `None` if it is invalid or below 1 ms.
+/// Converts a duration with units, such as `1s`, to milliseconds. `None` if it is invalid or below
+/// 1 ms.
 pub(crate) fn guess_milliseconds(text: &str) -> Option<i64> {
     guess_nanoseconds(text).map(|nanoseconds| nanoseconds / (SECOND / 1000)).filter(|it| *it > 0)
 }
 
-/// Parses a size such as `8G`, `1.5 GiB` or `512MB` to bytes. The prefixes `k`, `m`, `g`, `t` and `p` are powers of 1024.
+/// Parses a size such as `8G`, `1.5 GiB` or `512MB`.
 fn guess_bytes(text: &str) -> Option<i64> {
     let text = text.trim().to_ascii_lowercase();
     let unit_begin = text.find(|c: char| !c.is_ascii_digit() && c != '.')?;
@@ -103,7 +106,8 @@ fn guess_integer(text: &str) -> Option<i64> {
     integer_from_float(&joined)
 }
 
-/// Parses a whole number that may be written with an exponent or a decimal point, such as `8e9` or `100.0`.
+/// Parses a whole number that may be written with an exponent or a decimal point, such as `8e9` or
+/// `100.0`.
 pub fn integer_from_float(text: &str) -> Option<i64> {
     let is_decimal = text.contains(|c: char| c.is_ascii_digit())
         && text.chars().all(|c| c.is_ascii_digit() || matches!(c, '.' | 'e' | 'E' | '+' | '-'));
@@ -127,7 +131,6 @@ fn guess_nanoseconds(text: &str) -> Option<i64> {
     sum_with_units(&text, unit_nanoseconds).filter(|total| *total > 0)
 }
 
-/// Formats a duration in the largest of Go's units `h`, `m`, `s`, `ms` and `ns` that gives a whole number.
 fn format_in_go_units(nanoseconds: i64) -> String {
     let units = [("h", 3600 * SECOND), ("m", 60 * SECOND), ("s", SECOND), ("ms", SECOND / 1000)];
     let (unit_name, unit_nanoseconds) =

@@ -1,6 +1,7 @@
 //! Parses values as Go's flag package and etcd do. The command-line tools use these functions too.
 //!
-//! Errors contain Go's reason, a semicolon and the correct syntax (see `hints`). The caller adds the name of the flag.
+//! Errors contain Go's reason, a semicolon and the correct syntax (see `hints`). The caller adds
+//! the name of the flag.
 
 mod decimal;
 pub mod hints;
@@ -25,9 +26,9 @@ pub fn boolean(text: &str) -> Result<bool, String> {
     }
 }
 
-/// Parses a number without a sign. As in Go, it may have a prefix (`0x`, `0o`, `0b` or `0`) and `_` between digits.
+/// Parses a number without a sign. As in Go, it may have a prefix (`0x`, `0o`, `0b` or `0`) and `_`
+/// between digits.
 pub fn unsigned(text: &str) -> Result<u64, String> {
-    // Without a sign, the digits to parse are also the full text, on which an error bases its advice.
     parse_digits(text, text)
 }
 
@@ -40,8 +41,7 @@ pub fn integer(text: &str) -> Result<i64, String> {
     value.ok_or_else(|| "value out of range".to_owned())
 }
 
-/// Parses `digits`, which is `full_text` without its sign, in Go's syntax: `0x`, `0b`, `0o` or `0` selects the base, and `_` may
-/// separate digits. The advice in an error refers to `full_text`.
+/// Parses `digits`, which is `full_text` without its sign. An error's advice refers to `full_text`.
 fn parse_digits(digits: &str, full_text: &str) -> Result<u64, String> {
     let lower = digits.to_ascii_lowercase();
     let (digits, radix) = match lower.as_bytes() {
@@ -64,7 +64,8 @@ fn parse_digits(digits: &str, full_text: &str) -> Result<u64, String> {
         .map_err(|_| "value out of range".to_owned())
 }
 
-/// Parses a plain number of milliseconds. For a duration with a unit, such as `1s`, the error suggests the number.
+/// Parses a plain number of milliseconds. For a duration with a unit, such as `1s`, the error
+/// suggests the number.
 pub fn milliseconds(text: &str) -> Result<u64, String> {
     unsigned(text).map_err(|reason| match hints::guess_milliseconds(text) {
         Some(milliseconds) => format!("{PARSE_ERROR}; write the milliseconds: {milliseconds}"),
@@ -72,7 +73,8 @@ pub fn milliseconds(text: &str) -> Result<u64, String> {
     })
 }
 
-/// Parses a number of bytes with an optional unit: `512M`, `512MiB` and `536870912` are the same, as for systemd.
+/// Parses a number of bytes with an optional unit: `512M`, `512MiB` and `536870912` are the same,
+/// as for systemd.
 pub fn bytes(text: &str) -> Result<u64, String> {
     let text = text.trim();
     let unit_begin = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
@@ -93,7 +95,8 @@ pub fn bytes(text: &str) -> Result<u64, String> {
     bytes.ok_or_else(|| "value out of range".to_owned())
 }
 
-/// Parses a duration as Go does: `1h30m`, `1.5s`, `-5s`, `0`. Returns nanoseconds, because it may be negative.
+/// Parses a duration as Go does: `1h30m`, `1.5s`, `-5s`, `0`. Returns nanoseconds, because it may
+/// be negative.
 pub fn nanoseconds(text: &str) -> Result<i64, String> {
     go_nanoseconds(text).ok_or_else(|| format!("{PARSE_ERROR}; {}", hints::for_duration(text)))
 }
@@ -109,7 +112,8 @@ fn go_nanoseconds(text: &str) -> Option<i64> {
     Some(if text.starts_with('-') { -total } else { total })
 }
 
-/// The length of one of Go's units of time. Microseconds may have the micro sign or the Greek letter mu.
+/// The length of one of Go's units of time. Microseconds may have the micro sign or the Greek
+/// letter mu.
 fn unit_nanoseconds(unit: &str) -> Option<i64> {
     Some(match unit {
         "ns" => 1,

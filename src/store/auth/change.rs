@@ -1,7 +1,8 @@
 //! Applies requests that change users and roles.
 //!
-//! Errors and auth revisions are those of etcd. Each change of a record raises the revision, and so does disabling
-//! authentication. Enabling it does not, nor does granting a role that the user already has.
+//! Errors and auth revisions are those of etcd. Each change of a record raises the revision, and so
+//! does disabling authentication. Enabling it does not, nor does granting a role that the user
+//! already has.
 
 use std::sync::Arc;
 
@@ -24,8 +25,7 @@ use crate::failure::RequestFailure;
 use crate::keys;
 use crate::migration::MigratedUsers;
 
-/// Applies a request of the Auth API, such as adding a user. The caller's permission must already be checked. Adds logins and
-/// token invalidations to `token_changes`.
+/// Applies an auth request whose caller has already been authorized.
 pub(crate) fn apply(
     engine: &mut Engine,
     auth: &mut Arc<Auth>,
@@ -35,7 +35,7 @@ pub(crate) fn apply(
     Editor { engine, auth, token_changes }.apply(request)
 }
 
-/// Replaces all users and roles by those of another cluster. Adds token invalidations to `token_changes`.
+/// Replaces all users and roles with those of a migration's source.
 pub(crate) fn replace(
     engine: &mut Engine,
     auth: &mut Arc<Auth>,
@@ -62,8 +62,7 @@ pub(crate) fn replace(
     Ok(())
 }
 
-/// Decodes the users and roles that a migration copies from another cluster. Fails with `MigrationMismatch` if they are invalid, or
-/// if the auth revision is 0: it begins at 1.
+/// Decodes and validates copied users and roles. A valid auth revision begins at 1.
 fn decode_copied(request: &MigratedUsers) -> Result<Auth, Rejected> {
     let mut auth = Auth::default();
     auth.is_enabled = request.is_enabled;
@@ -82,7 +81,8 @@ fn decode_copied(request: &MigratedUsers) -> Result<Auth, Rejected> {
     Ok(auth)
 }
 
-/// Writes the records of all users and roles in `auth`, and its status. Removes the records that only `old_auth` has.
+/// Writes the records of all users and roles in `auth`, and its status. Removes the records that
+/// only `old_auth` has.
 fn write_all_records(engine: &mut Engine, auth: &Auth, old_auth: &Auth) -> Checked<()> {
     for user in old_auth.users().filter(|old| auth.user(old.name()).is_none()) {
         engine.remove(&keys::user(user.name().as_bytes()))?;
@@ -109,7 +109,8 @@ struct Editor<'a> {
 }
 
 impl Editor<'_> {
-    /// Mutable access to the users and roles. It copies them all if a published view shares them, so use it only for changes.
+    /// Mutable access to the users and roles. It copies them all if a published view shares them,
+    /// so use it only for changes.
     fn auth_mut(&mut self) -> &mut Auth {
         Arc::make_mut(self.auth)
     }
@@ -131,7 +132,6 @@ impl Editor<'_> {
         }
     }
 
-    /// Enables authentication, which needs a user `root` with the role `root`. As in etcd, this does not raise the auth revision.
     fn enable(&mut self) -> Result<(), RequestFailure> {
         if self.auth.is_enabled {
             return Ok(());
@@ -146,7 +146,6 @@ impl Editor<'_> {
         Ok(())
     }
 
-    /// Disables authentication, which raises the auth revision and invalidates all tokens.
     fn disable(&mut self) -> Checked<()> {
         if self.auth.is_enabled {
             self.auth_mut().is_enabled = false;
@@ -156,7 +155,8 @@ impl Editor<'_> {
         Ok(())
     }
 
-    /// Applies a login whose password the proposer has verified. Fails if users or roles have changed since then.
+    /// Applies a login whose password the proposer has verified. Fails if users or roles have
+    /// changed since then.
     fn authenticate(&mut self, request: &Authenticate) -> Result<(), Rejected> {
         if !self.auth.is_enabled {
             return Err(Rejected::AuthNotEnabled);
@@ -166,14 +166,12 @@ impl Editor<'_> {
         if request.revision != self.auth.revision {
             return Err(Rejected::AuthOldRevision);
         }
-        // Only simple tokens are in the request, for each member to store. For a signed token (JWT) it is empty.
         if !request.token.is_empty() {
             self.token_changes.push(TokenChange::Login { user, token: request.token.clone() });
         }
         Ok(())
     }
 
-    /// Adds a user without roles. The proposer has already hashed the password.
     fn add_user(&mut self, request: &AuthUserAddRequest) -> Result<(), RequestFailure> {
         if request.name.is_empty() {
             return Err(Rejected::UserNameEmpty.into());
@@ -195,7 +193,6 @@ impl Editor<'_> {
         })
     }
 
-    /// Deletes a user, and invalidates the user's tokens. `root` cannot be deleted while authentication is enabled.
     fn delete_user(&mut self, name: &str) -> Result<(), RequestFailure> {
         if self.auth.is_enabled && name == ROOT {
             return Err(Rejected::InvalidAuthManagement.into());
@@ -208,7 +205,7 @@ impl Editor<'_> {
         Ok(())
     }
 
-    /// Sets a user's password, and invalidates the user's tokens. A user that was created without a password gets none.
+    /// A user that was created without a password does not get one.
     fn change_password(
         &mut self,
         request: &AuthUserChangePasswordRequest,
@@ -239,7 +236,6 @@ impl Editor<'_> {
         self.commit_user(&record)
     }
 
-    /// Takes a role from a user. The user `root` must keep the role `root` while authentication is enabled.
     fn revoke_role(&mut self, request: &AuthUserRevokeRoleRequest) -> Result<(), RequestFailure> {
         if self.auth.is_enabled && request.name == ROOT && request.role == ROOT {
             return Err(Rejected::InvalidAuthManagement.into());
@@ -262,7 +258,6 @@ impl Editor<'_> {
         self.commit_role(&authpb::Role { name: name.to_owned().into(), key_permission: Vec::new() })
     }
 
-    /// Deletes a role, and takes it from all users. The role `root` cannot be deleted while authentication is enabled.
     fn delete_role(&mut self, name: &str) -> Result<(), RequestFailure> {
         if self.auth.is_enabled && name == ROOT {
             return Err(Rejected::InvalidAuthManagement.into());
@@ -280,7 +275,6 @@ impl Editor<'_> {
         Ok(())
     }
 
-    /// Gives a role a permission on a key range. The role's permissions stay sorted by key.
     fn grant_permission(
         &mut self,
         request: &AuthRoleGrantPermissionRequest,
@@ -291,8 +285,8 @@ impl Editor<'_> {
         }
         let mut record = self.existing_role(&request.name)?.to_record();
         let permissions = &mut record.key_permission;
-        // As in etcd, a grant replaces only the role's first permission with the same key, and only if its range end matches too.
-        // Otherwise the grant adds a permission.
+        // As in etcd, a grant replaces only the role's first permission with the same key, and only
+        // if its range end matches too. Otherwise the grant adds a permission.
         let first_at_or_after_key = permissions.iter_mut().find(|it| it.key >= granted.key);
         match first_at_or_after_key.filter(|it| has_key_range(it, &granted.key, &granted.range_end))
         {
@@ -336,7 +330,8 @@ impl Editor<'_> {
     fn write_user(&mut self, record: &authpb::User) -> Checked<()> {
         let bytes = Bytes::from(record.encode_to_vec());
         self.engine.insert(&keys::user(&record.name), &bytes)?;
-        // Build the cached user from a fresh copy: `record` may point into the raft entry's buffer, and keep all of it in memory.
+        // Build the cached user from a fresh copy: `record` may point into the raft entry's buffer,
+        // and keep all of it in memory.
         let user = User::decode(&record.name, bytes);
         self.auth_mut().set_user(user.expect("invariant: a request's names are UTF-8"));
         Ok(())
@@ -356,13 +351,12 @@ impl Editor<'_> {
         self.write_status()
     }
 
-    /// Stores whether authentication is enabled, and the auth revision.
     fn write_status(&mut self) -> Checked<()> {
         self.engine.insert(keys::AUTH_KEY, &self.auth.encode_status())
     }
 }
 
-/// Decodes the password hash of a request from base64. Invalid base64 gives `NoPasswordUser`, because etcd returns that error.
+/// Invalid base64 gives `NoPasswordUser`, as in etcd.
 fn decode_password_hash(hashed_password: &str) -> Result<Bytes, Rejected> {
     BASE64.decode(hashed_password).map(Bytes::from).map_err(|_| Rejected::NoPasswordUser)
 }

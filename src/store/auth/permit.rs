@@ -1,18 +1,19 @@
 //! Checks the permissions of requests.
 //!
-//! | request | needs |
-//! |---|---|
-//! | put | to write the key; to read it for `prev_kv`; to write all keys of the lease that it names |
-//! | deletion | to write the range; to read it for `prev_kv` |
-//! | transaction | to read what it compares, and what each operation of both branches needs, also of the one that is not taken |
-//! | revocation of a lease | to write all keys attached to it |
-//! | change of users, roles, members or alarms | the role `root` |
+//! - A put needs write access to its key and to all keys of its lease, and read access for
+//!   `prev_kv`.
+//! - A deletion needs write access to its range, and read access for `prev_kv`.
+//! - A transaction needs read access to what it compares, and whatever the operations of both
+//!   branches need.
+//! - Revoking a lease needs write access to all its keys.
+//! - Changing users, roles, members or alarms needs the role `root`.
 //!
-//! The keys attached to a lease are not checked one by one: within a range that the caller may use, the walk continues
-//! after its end. So it takes one lookup for each range of the caller, and one more.
+//! A lease's keys are not checked one by one. Once a key falls in a permitted range, the search
+//! continues after that range, so it takes one lookup per range, plus one.
 //!
-//! A caller without a name or with an old auth revision is rejected at the first key that a request names. A request without
-//! keys passes, as in etcd.
+//! A caller without a name or with an old auth revision is rejected at the first key that a request
+//! names. A request without keys passes, as in etcd. The methods of [`View`] allow everything while
+//! authentication is disabled.
 
 use urd_base::error::Rejected;
 use urd_base::ids::LeaseId;
@@ -29,7 +30,8 @@ use crate::failure::{RequestFailure, separate_damage};
 use crate::lease::{Lease, attached_keys_from};
 use crate::view::View;
 
-/// Checks that `caller` has the permissions for `command`. Call it only while authentication is enabled.
+/// Checks that `caller` has the permissions for `command`. Call it only while authentication is
+/// enabled.
 pub(crate) fn permit(
     auth: &Auth,
     reader: &EngineReader,
@@ -46,8 +48,8 @@ pub(crate) fn permit(
         }
         Command::Auth(AuthRequest::Authenticate(_)) => Ok(()),
         Command::Auth(_) => Ok(auth.check_root(caller)?),
-        // Membership changes and downgrades need `root`, unless they have no caller: those come from a member, or from the v2
-        // API, which has its own users.
+        // Membership changes and downgrades need `root`, unless they have no caller: those come
+        // from a member, or from the v2 API, which has its own users.
         Command::MemberAdd(_)
         | Command::MemberRemove(_)
         | Command::MemberPromote(_)
@@ -94,21 +96,19 @@ impl<'a> Permit<'a> {
         Ok(self.access?.check_range(KeyAccess::Write, key, range_end)?)
     }
 
-    /// Checks that the caller may write the key, use its lease, and for `prev_kv` read the key.
     fn check_put(&self, request: &PutRequest) -> Result<(), RequestFailure> {
         self.check_write(&request.key, &[])?;
-        // A put needs write access to all keys of its lease, so that a caller cannot use a lease that it may not revoke.
+        // A put needs write access to all keys of its lease, so that a caller cannot use a lease
+        // that it may not revoke.
         self.check_lease_keys(LeaseId(request.lease), KeyAccess::Write)?;
         if request.prev_kv { self.check_read(&request.key, &[]) } else { Ok(()) }
     }
 
-    /// Checks that the caller may write the range, and for `prev_kv` read it.
     fn check_delete_range(&self, request: &DeleteRangeRequest) -> Result<(), RequestFailure> {
         self.check_write(&request.key, &request.range_end)?;
         if request.prev_kv { self.check_read(&request.key, &request.range_end) } else { Ok(()) }
     }
 
-    /// Checks that the caller may read all compared keys, and may run the operations of both branches, whichever is taken.
     fn check_txn(&self, request: &TxnRequest) -> Result<(), RequestFailure> {
         let TxnRequest { compare, success, failure } = request;
         compare.iter().try_for_each(|compare| self.check_read(&compare.key, &compare.range_end))?;
@@ -131,11 +131,9 @@ impl<'a> Permit<'a> {
         if id == Lease::NONE || self.auth.check_root(self.caller).is_ok() {
             return Ok(());
         }
-        // One look-up for each permitted range is enough: the search for attached keys continues after that range's end.
         let mut start_key: &[u8] = &[];
         while let Some(user_key) = attached_keys_from(self.reader, id, start_key)?.try_next()? {
-            // `access` is an error if the user is missing or unknown, or has an outdated auth revision. A lease without keys
-            // needs no permission, so that error arises only here. `None` means that the caller may use all keys.
+            // A lease without keys needs no permission, so an error in `access` only counts here.
             let Some(ranges) = self.access?.permitted_ranges(needed) else { return Ok(()) };
             let end = ranges.end_of_range_with(user_key).ok_or(Rejected::PermissionDenied)?;
             match end {
@@ -148,7 +146,7 @@ impl<'a> Permit<'a> {
 }
 
 impl View {
-    /// Checks that `caller` may run `command`, by this view's users and roles. `Ok` while authentication is disabled.
+    /// Checks that `caller` may run `command`.
     pub fn permit(
         &self,
         caller: Option<&Caller>,
@@ -157,7 +155,7 @@ impl View {
         self.check_if_enabled(|| permit(self.auth(), self.snapshot(), caller, command))
     }
 
-    /// Checks that `caller` may run a read-only transaction, by this view's roles. `Ok` while authentication is disabled.
+    /// Checks that `caller` may run a read-only transaction.
     pub fn permit_txn(
         &self,
         caller: Option<&Caller>,
@@ -169,8 +167,7 @@ impl View {
         })
     }
 
-    /// Checks that the caller may read all keys attached to a lease, before they are listed. `Ok` while authentication is
-    /// disabled.
+    /// Checks that `caller` may list a lease's keys.
     pub fn permit_lease_keys(
         &self,
         caller: Option<&Caller>,
@@ -179,8 +176,7 @@ impl View {
         self.permit_lease(caller, id, KeyAccess::Read)
     }
 
-    /// Checks that the caller may write all keys attached to a lease, as keeping it alive needs. `Ok` while authentication is
-    /// disabled.
+    /// Checks that `caller` may keep a lease alive.
     pub fn permit_lease_renewal(
         &self,
         caller: Option<&Caller>,
@@ -189,7 +185,6 @@ impl View {
         self.permit_lease(caller, id, KeyAccess::Write)
     }
 
-    /// Checks that `caller` has the `needed` access to all keys attached to a lease. `Ok` while authentication is disabled.
     fn permit_lease(
         &self,
         caller: Option<&Caller>,
@@ -201,7 +196,6 @@ impl View {
         })
     }
 
-    /// Runs a `check` of permissions, unless authentication is disabled.
     fn check_if_enabled(
         &self,
         check: impl FnOnce() -> Result<(), RequestFailure>,

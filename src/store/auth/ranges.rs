@@ -1,8 +1,8 @@
 //! Sets of keys that permissions cover.
 //!
-//! A permission covers one key (no range end), all keys from `key` on (range end `\0`), or those in `[key, range_end)`.
-//! Overlapping and adjacent ranges are merged, so a request for a range needs one lookup, even if only several permissions
-//! of several roles cover it together.
+//! A permission covers one key (no range end), all keys from `key` on (range end `\0`), or those in
+//! `[key, range_end)`. Overlapping and adjacent ranges are merged, so a request for a range needs
+//! one lookup, even if only several permissions of several roles cover it together.
 
 use bytes::Bytes;
 use urd_proto::authpb::Permission;
@@ -19,7 +19,6 @@ pub(super) enum RangeEnd {
 }
 
 impl RangeEnd {
-    /// Converts etcd's `range_end` to an exclusive end: empty means only `key`, and `\0` means no upper bound.
     fn of(key: &[u8], range_end: &Bytes) -> Self {
         match &range_end[..] {
             [] => Self::Before([key, &[0]].concat().into()),
@@ -33,7 +32,6 @@ impl RangeEnd {
         self.first_key_after().is_none_or(|end| key <= end)
     }
 
-    /// The first key after the range; `None` if the range is open-ended.
     fn first_key_after(&self) -> Option<&[u8]> {
         match self {
             Self::Before(key) => Some(key),
@@ -47,7 +45,8 @@ impl RangeEnd {
 pub(super) struct PermittedRanges(Vec<(Bytes, RangeEnd)>);
 
 impl PermittedRanges {
-    /// The keys of the permissions that have the type `wanted` or `Readwrite`. Unknown types give no permission, as in etcd.
+    /// The keys of the permissions that have the type `wanted` or `Readwrite`. Unknown types give
+    /// no permission, as in etcd.
     fn of<'a>(permissions: impl Iterator<Item = &'a Permission>, wanted: Type) -> Self {
         let matching = permissions
             .filter(|it| it.perm_type == wanted as i32 || it.perm_type == Type::Readwrite as i32);
@@ -56,7 +55,6 @@ impl PermittedRanges {
         )
     }
 
-    /// Sorts ranges of (start key, end), and joins those that overlap or touch.
     fn merge(mut ranges: Vec<(Bytes, RangeEnd)>) -> Self {
         ranges.sort_unstable();
         let mut merged: Vec<(Bytes, RangeEnd)> = Vec::with_capacity(ranges.len());
@@ -80,8 +78,7 @@ impl PermittedRanges {
         if end.first_key_after().is_none_or(|end| key < end) { Some(end) } else { None }
     }
 
-    /// Whether these permitted ranges cover `key`, and all keys from there up to a request's `range_end`. As in etcd, an empty
-    /// `range_end` means only `key`.
+    /// Whether all keys of a request's range are permitted.
     pub(super) fn contains(&self, key: &[u8], range_end: &[u8]) -> bool {
         self.end_of_range_with(key).is_some_and(|end| match range_end {
             [] => true,
@@ -91,7 +88,6 @@ impl PermittedRanges {
     }
 }
 
-/// The access that a request needs to a key: read or write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeyAccess {
     Read,
@@ -106,7 +102,6 @@ pub(super) struct Grants {
 }
 
 impl Grants {
-    /// The ranges that these permissions cover together.
     pub(super) fn of<'a>(permissions: impl Iterator<Item = &'a Permission> + Clone) -> Self {
         Self {
             read: PermittedRanges::of(permissions.clone(), Type::Read),
@@ -122,7 +117,8 @@ impl Grants {
     }
 }
 
-/// Whether a permission's range is valid: `key` is not empty, and the range contains at least one key.
+/// Whether a permission's range is valid: `key` is not empty, and the range contains at least one
+/// key.
 pub(super) fn is_valid_range(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (range_end.is_empty() || range_end == OPEN_END || key < range_end)
 }
@@ -152,7 +148,8 @@ mod tests {
         }
     }
 
-    /// Ranges begin and end at keys of up to two bytes, so keys of up to three bytes show whether a range is covered.
+    /// Ranges begin and end at keys of up to two bytes, so keys of up to three bytes show whether a
+    /// range is covered.
     #[test]
     fn merged_ranges_have_the_keys_that_the_permissions_have_one_by_one() {
         let ends = keys(2);

@@ -10,8 +10,8 @@ use urd_proto::etcdserverpb::{
     AuthUserRevokeRoleRequest,
 };
 
-/// A request of etcd's Auth service that goes through the log. `password` is always empty; `hashed_password` has the bcrypt
-/// hash in base64, as in etcd.
+/// A request of etcd's Auth service that goes through the log. `password` is always empty;
+/// `hashed_password` has the bcrypt hash in base64, as in etcd.
 #[derive(Clone, PartialEq, prost::Oneof)]
 #[prost(skip_debug)]
 pub enum AuthRequest {
@@ -47,20 +47,21 @@ pub enum AuthRequest {
 pub struct Authenticate {
     #[prost(string, tag = "1")]
     pub user: String,
-    /// The new token, which every member learns through [`TokenChange::Login`]. Empty for signed tokens, which members do not
-    /// store.
+    /// The new token, which every member learns through [`TokenChange::Login`]. Empty for signed
+    /// tokens, which members do not store.
     #[prost(string, tag = "2")]
     pub token: String,
-    /// The auth revision at which the password was verified. If it has changed, the login is rejected with
-    /// [`AuthOldRevision`](urd_base::error::Rejected::AuthOldRevision), and the proposer verifies the password again.
+    /// The auth revision at which the password was verified. If it has changed, the login is
+    /// rejected with [`AuthOldRevision`](urd_base::error::Rejected::AuthOldRevision), and the
+    /// proposer verifies the password again.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
 }
 
-/// A login, or a change that invalidates tokens. Each member that keeps tokens updates them accordingly.
+/// A login, or a change that invalidates tokens. Each member that keeps tokens updates them
+/// accordingly.
 #[derive(Clone, PartialEq, Eq)]
 pub enum TokenChange {
-    /// A token was made for a user.
     Login {
         user: Arc<str>,
         token: String,
@@ -74,7 +75,7 @@ pub enum TokenChange {
     Disabled,
 }
 
-/// Leaves the token of a login out of the debug output, because it is a secret.
+/// Omits the token.
 impl fmt::Debug for TokenChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -120,7 +121,7 @@ impl fmt::Debug for AuthRequest {
     }
 }
 
-/// Prints a login without its token, which is a secret.
+/// Omits the token.
 impl fmt::Debug for Authenticate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { user, revision, .. } = self;

@@ -1,7 +1,8 @@
 //! All users and roles as of one entry.
 //!
-//! A change replaces only the users and roles that it affects, and shares the others with the state before. The ranges of
-//! several roles are merged at the first check, and kept for all users with the same roles.
+//! A change replaces only the users and roles that it affects, and shares the others with the state
+//! before. The ranges of several roles are merged at the first check, and kept for all users with
+//! the same roles.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -46,9 +47,9 @@ pub struct Auth {
 #[derive(Clone)]
 struct RoleSet {
     roles: Arc<[String]>,
-    /// Number of users that have exactly this set of roles. At 0, the slot can be reused for another set.
+    /// At 0, the slot can be reused for another set.
     user_count: usize,
-    /// The merged key ranges of a set of roles, computed at the first permission check. Shared by views until a role changes.
+    /// Computed at the first permission check, and shared by views until a role changes.
     grants: Arc<OnceLock<Arc<Grants>>>,
 }
 
@@ -106,7 +107,7 @@ impl User {
             no_password: options.is_some_and(|options| options.no_password),
             is_root: roles.iter().any(|role| role == ROOT),
             roles: roles.into(),
-            // A placeholder: `Auth::set_user` assigns the index of the user's set of roles.
+            // A placeholder until `Auth::set_user`.
             role_set: usize::MAX,
         })
     }
@@ -186,7 +187,8 @@ impl Role {
         &self.name
     }
 
-    /// The role's permissions, sorted by key. `root` has all permissions, whatever was granted to it.
+    /// The role's permissions, sorted by key. `root` has all permissions, whatever was granted to
+    /// it.
     pub fn permissions(&self) -> Vec<Permission> {
         if &*self.name == ROOT {
             let range_end = Bytes::from_static(OPEN_END);
@@ -213,7 +215,6 @@ impl<'a> Access<'a> {
         }
     }
 
-    /// Fails with `PermissionDenied` unless the caller has `access` to all keys of a request's range.
     pub(super) fn check_range(
         self,
         access: KeyAccess,
@@ -256,7 +257,7 @@ impl Auth {
         self.roles.values().map(|role| &**role)
     }
 
-    /// Adds or replaces a user. Users with the same roles share one `RoleSet`, which caches their permitted key ranges.
+    /// Adds or replaces a user.
     pub(super) fn set_user(&mut self, mut user: User) {
         user.role_set = self.join_role_set(&user.roles);
         if let Some(replaced_user) = self.users.insert(Arc::clone(&user.name), Arc::new(user)) {
@@ -264,15 +265,12 @@ impl Auth {
         }
     }
 
-    /// Removes a user. Users with the same roles share a reference-counted cache of their permitted key ranges (`role_set`),
-    /// which is freed with the last of them.
     pub(super) fn remove_user(&mut self, name: &str) {
         if let Some(user) = self.users.remove(name) {
             self.leave_role_set(user.role_set);
         }
     }
 
-    /// Decrements the user count of the role set at `index`, and frees its merged ranges after the last user.
     fn leave_role_set(&mut self, index: usize) {
         let role_set = &mut self.role_sets[index];
         role_set.user_count -= 1;
@@ -281,7 +279,8 @@ impl Auth {
         }
     }
 
-    /// Counts one more user with exactly these `roles`, and returns the index of that set in `role_sets`.
+    /// Counts one more user with exactly these `roles`, and returns the index of that set in
+    /// `role_sets`.
     fn join_role_set(&mut self, roles: &Arc<[String]>) -> usize {
         if let Some(index) =
             self.role_sets.iter().position(|it| it.user_count > 0 && it.roles == *roles)
@@ -289,7 +288,6 @@ impl Auth {
             self.role_sets[index].user_count += 1;
             return index;
         }
-        // `grants` caches the permitted key ranges. The first permission check fills it.
         let new_set = RoleSet { roles: Arc::clone(roles), user_count: 1, grants: Arc::default() };
         if let Some(unused_index) = self.role_sets.iter().position(|it| it.user_count == 0) {
             self.role_sets[unused_index] = new_set;
@@ -309,7 +307,7 @@ impl Auth {
         self.roles.remove(name);
     }
 
-    /// Drops the cached permitted key ranges of each set of roles that contains `role`. Older views keep their caches.
+    /// Older views keep their cached grants.
     fn drop_cached_grants(&mut self, role: &str) {
         for role_set in &mut self.role_sets {
             if role_set.roles.iter().any(|name| name == role) {
@@ -318,7 +316,6 @@ impl Auth {
         }
     }
 
-    /// The key ranges that all roles of `user` permit together. They are merged once for all users with the same set of roles.
     fn grants(&self, user: &User) -> &Grants {
         self.role_sets[user.role_set].grants.get_or_init(|| {
             let roles: Vec<&Role> = user.roles.iter().filter_map(|name| self.role(name)).collect();
@@ -340,9 +337,10 @@ impl Auth {
         Ok(if user.is_root { Access::Root } else { Access::Granted(self.grants(user)) })
     }
 
-    /// Checks that the caller may read a range of keys. `Ok` while authentication is disabled. Fails with
-    /// [`Rejected::PermissionDenied`], with [`Rejected::UserNameEmpty`] without a caller, or with [`Rejected::AuthOldRevision`]
-    /// if the caller was authenticated at another auth revision than the current one.
+    /// Checks that the caller may read a range of keys. `Ok` while authentication is disabled.
+    /// Fails with [`Rejected::PermissionDenied`], with [`Rejected::UserNameEmpty`] without a
+    /// caller, or with [`Rejected::AuthOldRevision`] if the caller was authenticated at another
+    /// auth revision than the current one.
     pub fn check_range(
         &self,
         caller: Option<&Caller>,
@@ -356,8 +354,8 @@ impl Auth {
         self.check_revision(caller)
     }
 
-    /// Checks that the caller has the role `root`. `Ok` while authentication is disabled. As in etcd, the auth revision of the
-    /// caller's credentials is not checked.
+    /// Checks that the caller has the role `root`. `Ok` while authentication is disabled. As in
+    /// etcd, the auth revision of the caller's credentials is not checked.
     pub fn check_root(&self, caller: Option<&Caller>) -> Result<(), Rejected> {
         if !self.is_enabled {
             return Ok(());
@@ -367,8 +365,8 @@ impl Auth {
         if user.is_root { Ok(()) } else { Err(Rejected::PermissionDenied) }
     }
 
-    /// Rejects a read if the auth revision at which the caller was authenticated is not this state's. If the caller's is newer,
-    /// this member lags.
+    /// Rejects a read if the auth revision at which the caller was authenticated is not this
+    /// state's. If the caller's is newer, this member lags.
     pub(super) fn check_revision(&self, caller: Option<&Caller>) -> Result<(), Rejected> {
         match caller {
             Some(caller) if caller.revision != self.revision => Err(Rejected::AuthOldRevision),
@@ -399,12 +397,12 @@ impl Auth {
         faults
     }
 
-    /// Encodes the auth status: whether authentication is enabled (1 byte), and the auth revision (8).
+    /// Encodes the auth status: whether authentication is enabled (1 byte), and the auth revision
+    /// (8).
     pub(super) fn encode_status(&self) -> Vec<u8> {
         [&[u8::from(self.is_enabled)][..], &self.revision.to_be_bytes()].concat()
     }
 
-    /// Reads the auth state, with all users and roles, from the tables. Fails if a record is invalid.
     pub(crate) fn read(reader: &EngineReader) -> Result<Self, StoreFault> {
         let invalid = || StoreFault::new("the record of a user or a role is not readable");
         let mut auth = Self::default();
@@ -442,7 +440,8 @@ impl fmt::Debug for Auth {
     }
 }
 
-/// Encodes the record of whether auth is enabled, and its revision. `None` for a new cluster's defaults, which need no record.
+/// Encodes the record of whether auth is enabled, and its revision. `None` for a new cluster's
+/// defaults, which need no record.
 pub(crate) fn status_record(is_enabled: bool, revision: u64) -> Option<Vec<u8>> {
     let auth = Auth { is_enabled, revision: revision.max(FIRST_REVISION), ..Auth::default() };
     if auth == Auth::default() {

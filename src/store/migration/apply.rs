@@ -1,7 +1,7 @@
 //! Applies the steps of a migration.
 //!
-//! Every step is checked before it changes anything: the data come from another program, and a leader may have proposed a
-//! step for an older state.
+//! Every step is checked before it changes anything: the data come from another program, and a
+//! leader may have proposed a step for an older state.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -33,10 +33,12 @@ use crate::table_scan::TableScan;
 use crate::value::ValueForm;
 use crate::work::{self, spend};
 
-/// Placeholder TTL of a lease that a copied key refers to. The lease must not expire before etcd has reported its real TTL.
+/// Placeholder TTL of a lease that a copied key refers to. The lease must not expire before etcd
+/// has reported its real TTL.
 const PLACEHOLDER_TTL: i64 = LEASE_TTL_MAX;
 
-/// Applies the steps of a migration. A step may change keys, leases, users, the compacted revision and the history.
+/// Applies the steps of a migration. A step may change keys, leases, users, the compacted revision
+/// and the history.
 pub(crate) struct Migrator<'a> {
     pub(crate) engine: &'a mut Engine,
     pub(crate) state: &'a mut StoreState,
@@ -49,7 +51,7 @@ pub(crate) struct Migrator<'a> {
 }
 
 impl Migrator<'_> {
-    /// Applies a migration step until `work` is spent. `unwritten` keeps the key changes that are left for the next call.
+    /// Applies a step until `work` is spent. `unwritten` keeps the changes for the next call.
     pub(crate) fn apply(
         &mut self,
         request: &MigrationRequest,
@@ -64,10 +66,7 @@ impl Migrator<'_> {
         self.write_changes(unwritten, work).map_err(RequestFailure::from)
     }
 
-    /// Applies a migration step, except for its key changes: it leaves those in `unwritten`, for the caller to write. `migration_record` is
-    /// a copy of the migration's progress record, which is stored at the end. Three steps end the migration instead: `Finish`
-    /// with a complete copy, `Failover` if the source is lost, and `TakeOver`, which does either and also records in the data's
-    /// lineage that they have left the source.
+    /// Applies a step, except for its key changes, which it leaves in `unwritten`.
     fn apply_step(
         &mut self,
         request: &MigrationRequest,
@@ -75,7 +74,7 @@ impl Migrator<'_> {
     ) -> Result<(), RequestFailure> {
         let step = request.step.as_ref().ok_or(Rejected::MigrationMismatch)?;
         let mut migration_record = match (step, self.migration_record()) {
-            // `Release` allows copied leases to expire. It comes after the migration's end, when there is no progress record.
+            // `Release` comes after the migration has ended, when there is no record.
             (Step::Release(request), _) => return self.release_leases(request),
             (Step::Begin(request), _) => self.begin_or_resume(*request)?,
             (_, Some(migration_record)) if migration_record.phase() != Phase::Aborted => {
@@ -99,13 +98,11 @@ impl Migrator<'_> {
             Step::Leases(request) => copy_leases(self.engine, self.index, request)?,
             Step::Users(request) => {
                 auth::replace(self.engine, &mut self.state.auth, self.auth_changes, request)?;
-                // `is_marked` asks to record that the source's users are copied.
                 migration_record.has_users |= request.is_marked;
             }
             Step::Compaction(request) => self.copy_compaction(&migration_record, *request)?,
             Step::Clear(request) => self.clear_copy(&mut migration_record, *request)?,
             Step::SetPhase(request) => set_phase(&mut migration_record, *request)?,
-            // Settled: the copied compactions, leases and users match those of the source, which takes no more writes.
             Step::Settled(_) if migration_record.phase() == Phase::Switching => {
                 migration_record.is_settled = true
             }
@@ -123,7 +120,6 @@ impl Migrator<'_> {
         self.state.migration_record.as_deref()
     }
 
-    /// Keeps all leases that exist now from expiring, since the etcd cluster `cluster_id` may still renew them.
     fn begin_hold(&mut self, cluster_id: u64) -> Checked<()> {
         let hold = Hold { cluster_id, index: self.index.0 };
         self.engine.insert(LEASE_HOLD_KEY, &hold.encode_to_vec())?;
@@ -131,16 +127,14 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// Allows the listed leases to expire, or with `ends_hold` all of them. After a migration, the leases that were copied from
-    /// etcd are held (kept from expiring), because etcd may still renew them.
     fn release_leases(&mut self, request: &Release) -> Result<(), RequestFailure> {
         let hold = self.state.hold.ok_or(Rejected::NotMigrating)?;
         for id in request.leases.iter().copied().map(LeaseId) {
             if let Some(lease) =
                 lease::find(self.engine, id)?.filter(|lease| hold.covers(lease.granted))
             {
-                // Only leases granted up to the end of the migration are held, so moving the grant to this entry releases the
-                // lease.
+                // Only leases granted up to the end of the migration are held, so moving the grant
+                // to this entry releases the lease.
                 lease::insert(self.engine, id, &Lease { granted: self.index, ..lease })?;
                 self.lease_changes.push(LeaseChange::Released { id });
             }
@@ -153,9 +147,7 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// Ends the migration whose progress is `migration_record`: with a complete copy (finish), or because the source is lost (failover).
-    /// From here on, this cluster's changes are not the source's. So it adds a new id (timeline) to the history, the list of
-    /// clusters that have had the data, unless neither cluster has such a list.
+    /// Ends the migration, and begins a new timeline unless neither cluster has a history.
     fn take_over(
         &mut self,
         migration_record: &mut MigrationRecord,
@@ -169,7 +161,8 @@ impl Migrator<'_> {
             End::Failover(request) => self.fail_over(migration_record, request)?,
         }
         if let Some(next_history) = next_history {
-            // `Identify` is a compare-and-swap of the history. Here it expects the stored history, so it always matches.
+            // `Identify` is a compare-and-swap of the history. Here it expects the stored history,
+            // so it always matches.
             let request = Identify::history(self.state.members.history(), &next_history);
             request.apply(self.engine, self.state.members.recorded())?;
             self.state.reload_members(self.engine)?;
@@ -177,9 +170,8 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// The cluster history (the record of which log the data came from) that this cluster gets when it stops following its
-    /// source. The new `timeline` branches off after `copied_revision`: from the source's history if that is recorded, or else
-    /// from this cluster's. `None` if neither has a history yet.
+    /// The history in which `timeline` branches off after `copied_revision`: from the source's
+    /// history if that is recorded, or else from this cluster's. `None` if neither has one.
     fn branched_history(
         &self,
         timeline: Timeline,
@@ -197,13 +189,12 @@ impl Migrator<'_> {
         })
     }
 
-    /// Ends a migration whose copy is complete. On request, keeps the copied leases from expiring while etcd may renew them.
+    /// Ends a migration whose copy is complete.
     fn finish_migration(
         &mut self,
         migration_record: &MigrationRecord,
         request: Finish,
     ) -> Result<(), RequestFailure> {
-        // A settled copy has the source's leases, users and compactions. It also needs the source's final revision.
         if !migration_record.is_settled || migration_record.revision != request.revision {
             return Err(Rejected::MigrationMismatch.into());
         }
@@ -214,8 +205,7 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// Removes the migration's progress and its source's history, which ends the migration. Reports to the leader's expiry timers
-    /// that any lease may have changed.
+    /// Removes the migration's records, which ends it.
     fn remove_progress(&mut self) -> Checked<()> {
         self.engine.remove(SOURCE_KEY)?;
         self.engine.remove(MIGRATION_KEY)?;
@@ -224,8 +214,9 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// Ends a migration whose source is lost, maybe with changes that were never copied. Raises the revision, and compacts all
-    /// earlier ones, so that each watch fails and no client keeps a lost change in its cache.
+    /// Ends a migration whose source is lost, maybe with changes that were never copied. Raises the
+    /// revision, and compacts all earlier ones, so that each watch fails and no client keeps a lost
+    /// change in its cache.
     fn fail_over(
         &mut self,
         migration_record: &mut MigrationRecord,
@@ -240,13 +231,11 @@ impl Migrator<'_> {
             checked_revision(request.raised).filter(|it| *it > self.state.meta.revision);
         let raised_revision = raised_revision.ok_or(Rejected::MigrationMismatch)?;
         self.state.meta.revision = raised_revision;
-        // Drop the stored parts of a revision that spans several raft entries: its last part will never arrive.
         drop_staged_parts(self.engine, migration_record)?;
         self.remove_progress()?;
         Ok(self.compact_and_cut_off_watchers(raised_revision)?)
     }
 
-    /// Stores the migration's progress record, if it has changed.
     fn store_progress(&mut self, migration_record: MigrationRecord) -> Checked<()> {
         if self.migration_record() != Some(&migration_record) {
             self.engine.insert(MIGRATION_KEY, &migration_record.encode_to_vec())?;
@@ -255,9 +244,8 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// Returns the progress record of a new migration, or that of the running one if it copies the same cluster. A new one needs
-    /// a store without keys, leases and users. It has seen no snapshot of the source yet, and so knows no compacted revision of
-    /// one.
+    /// The record of a new migration, which needs an empty store, or of the running one if it has
+    /// the same source.
     fn begin_or_resume(&mut self, request: Begin) -> Result<MigrationRecord, RequestFailure> {
         if let Some(migration_record) = self.migration_record() {
             let is_same_migration = migration_record.cluster_id == request.cluster_id
@@ -276,7 +264,8 @@ impl Migrator<'_> {
         {
             return Err(Rejected::NotEmpty.into());
         }
-        // Clear the history first: even an empty store may have been compacted, and copied changes may precede that revision.
+        // Clear the history first: even an empty store may have been compacted, and copied changes
+        // may precede that revision.
         self.remove_all_keys()?;
         // From now on the source expires the leases, so the leader must reset its timers.
         self.lease_changes.push(LeaseChange::Replaced);
@@ -287,8 +276,8 @@ impl Migrator<'_> {
         })
     }
 
-    /// Records the revisions of the source's snapshot whose keys are copied next. Fails if they do not fit the data copied so
-    /// far.
+    /// Records the revisions of the source's snapshot whose keys are copied next. Fails if they do
+    /// not fit the data copied so far.
     fn begin_snapshot(
         &mut self,
         migration_record: &mut MigrationRecord,
@@ -300,23 +289,24 @@ impl Migrator<'_> {
         if !is_copying || !is_valid || !migration_record.can_continue_from(request) {
             return Err(Rejected::MigrationMismatch);
         }
-        // `migration_record.revision` is the last revision copied so far, or 0. Copying ends at `snapshot_revision`, which must not go back
-        // if a resumed copy gets an older snapshot, as from a lagging member of the source.
+        // Copying ends at `snapshot_revision`, which must not go back if a resumed copy gets an
+        // older snapshot, for example from a lagging member of the source.
         migration_record.snapshot_revision = revision.max(migration_record.revision);
         migration_record.snapshot_compacted = compacted;
-        // The newest revision that the source is known to have.
         migration_record.source_revision = migration_record.source_revision.max(revision);
         // An empty store has revision 1.
         if self.state.meta.revision > Revision(migration_record.revision.max(1)) {
-            // The store is ahead only if copied keys were deleted to start over, which resets just `migration_record.revision`. Advance to
-            // the snapshot's revisions, so that watchers that missed changes get a compaction error.
+            // The store is ahead only if copied keys were deleted to start over, which resets just
+            // `migration_record.revision`. Advance to the snapshot's revisions, so that watchers
+            // that missed changes get a compaction error.
             self.state.meta.revision = self.state.meta.revision.max(Revision(revision));
             self.compact_and_cut_off_watchers(Revision(compacted))?;
         }
         Ok(())
     }
 
-    /// Writes copied key changes with the source's revisions and versions, until the budget `work` is spent.
+    /// Writes copied key changes with the source's revisions and versions, until the budget `work`
+    /// is spent.
     fn write_changes(
         &mut self,
         changes: &mut UnwrittenChanges,
@@ -334,10 +324,12 @@ impl Migrator<'_> {
         if changes.len() == 0 { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
-    /// Writes the table records that a copied put needs: its lease, and the flag for compressed values. Returns the key's record.
+    /// Writes the table records that a copied put needs: its lease, and the flag for compressed
+    /// values. Returns the key's record.
     fn prepare_put<'a>(&mut self, change: &'a Change) -> Checked<KeyRecord<'a>> {
         let lease = LeaseId(change.lease);
-        // A key may arrive before its lease. A placeholder with the longest TTL stands in until the lease is copied.
+        // A key may arrive before its lease. A placeholder with the longest TTL stands in until the
+        // lease is copied.
         if lease != Lease::NONE && lease::find(self.engine, lease)?.is_none() {
             let placeholder = Lease {
                 ttl: PLACEHOLDER_TTL,
@@ -358,15 +350,14 @@ impl Migrator<'_> {
         })
     }
 
-    /// Moves the migration from copying the source's snapshot to following its changes.
     fn end_copying(&mut self, migration_record: &mut MigrationRecord) -> Result<(), Rejected> {
-        // `migration_record.revision` is the last copied revision. It is negative while the copied data are being deleted to start over.
         let is_copying =
             migration_record.phase() == Phase::Copying && migration_record.revision >= 0;
         if !is_copying || migration_record.revision > migration_record.snapshot_revision {
             return Err(Rejected::MigrationMismatch);
         }
-        // Advance to the revision of the source's snapshot. The last copied change may be older, if later ones were compacted.
+        // Advance to the revision of the source's snapshot. The last copied change may be older, if
+        // later ones were compacted.
         migration_record.revision = migration_record.snapshot_revision;
         self.state.meta.revision =
             self.state.meta.revision.max(Revision(migration_record.revision));
@@ -375,14 +366,16 @@ impl Migrator<'_> {
         self.compact_and_cut_off_watchers(Revision(migration_record.snapshot_compacted))
     }
 
-    /// Compacts to `revision`, and at once keeps lagging watchers from reading earlier changes, since some may be missing. A
-    /// normal compaction lets watchers read those changes until their removal begins.
+    /// Compacts to `revision`, and at once keeps lagging watchers from reading earlier changes,
+    /// since some may be missing. A normal compaction lets watchers read those changes until their
+    /// removal begins.
     fn compact_and_cut_off_watchers(&mut self, revision: Revision) -> Result<(), Rejected> {
         self.compactions.record_removal_started(revision);
         self.compact_to(revision)
     }
 
-    /// Repeats a compaction of the source. Fails while its snapshot is being copied, or if that revision is not copied yet.
+    /// Repeats a compaction of the source. Fails while its snapshot is being copied, or if that
+    /// revision is not copied yet.
     fn copy_compaction(
         &mut self,
         migration_record: &MigrationRecord,
@@ -396,7 +389,6 @@ impl Migrator<'_> {
         self.compact_to(Revision(request.revision))
     }
 
-    /// Compacts to `revision`, unless the store is already compacted that far.
     fn compact_to(&mut self, revision: Revision) -> Result<(), Rejected> {
         if revision > self.state.meta.compacted {
             self.compactions.compact(&mut self.state.meta, revision)?;
@@ -404,8 +396,9 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// Removes the data that a migration has copied. The leader proposes this as a series of `Clear` requests. The first may
-    /// already remove all keys, since clients cannot read during the series. The last also removes the leases.
+    /// Removes the data that a migration has copied. The leader proposes this as a series of
+    /// `Clear` requests. The first may already remove all keys, since clients cannot read during
+    /// the series. The last also removes the leases.
     fn clear_copy(
         &mut self,
         migration_record: &mut MigrationRecord,
@@ -418,20 +411,20 @@ impl Migrator<'_> {
         if !request.is_last && checked_revision(request.up_to).is_none() {
             return Err(Rejected::MigrationMismatch.into());
         }
-        // A revision that spans several raft entries is stored in parts until it is whole.
         drop_staged_parts(self.engine, migration_record)?;
-        // This also removes the attachments of keys to leases.
         self.remove_all_keys()?;
         if request.is_last {
             self.engine.remove_range(keys::LEASES_BEGIN, keys::LEASES_END)?;
         }
         migration_record.set_phase(Phase::Copying);
-        // The copied revision is negative until the series ends, so that no copied change is accepted meanwhile.
+        // The copied revision is negative until the series ends, so that no copied change is
+        // accepted meanwhile.
         migration_record.revision = if request.is_last { 0 } else { -1 };
         Ok(())
     }
 
-    /// Removes all keys with their history and their attachments to leases. The engine then has no compaction either.
+    /// Removes all keys with their history and their attachments to leases. The engine then has no
+    /// compaction either.
     fn remove_all_keys(&mut self) -> Checked<()> {
         self.engine.clear_keys();
         self.state.meta.finished_compaction = NOT_COMPACTED;
@@ -439,9 +432,9 @@ impl Migrator<'_> {
     }
 }
 
-/// Aborts a migration, or moves it between following the source and switching over from it. A switch has to compare leases, users
-/// and compactions with the source again, so `is_settled` is reset. Other steps begin and end the copying phase. An abort is
-/// final: `apply_step` refuses an aborted migration before it calls this function.
+/// Aborts a migration, or moves it between following and switching. `is_settled` is reset, because
+/// each switch has to compare with the source again. An abort is final, because `apply_step`
+/// refuses all later steps.
 fn set_phase(migration_record: &mut MigrationRecord, request: SetPhase) -> Result<(), Rejected> {
     let is_allowed = match (migration_record.phase(), request.phase()) {
         (_, Phase::Aborted) => true,
@@ -461,12 +454,8 @@ fn set_phase(migration_record: &mut MigrationRecord, request: SetPhase) -> Resul
     Ok(())
 }
 
-/// Stores the cluster history of a migration's source, and the source's raft index up to which it is copied. That history is the
-/// data's lineage, with a random timeline id for each founding, restore or take-over. This cluster will continue it when the
-/// migration ends.
 fn record_source(engine: &mut Engine, source: &Source) -> Result<(), RequestFailure> {
     let history = source.history().ok_or(Rejected::MigrationMismatch)?;
-    // `PENDING` is the placeholder timeline of restored data whose cluster is not formed yet.
     if history.timeline == Timeline::PENDING || source.index().0 > NUMBER_MAX {
         return Err(Rejected::MigrationMismatch.into());
     }
@@ -474,8 +463,9 @@ fn record_source(engine: &mut Engine, source: &Source) -> Result<(), RequestFail
     Ok(())
 }
 
-/// Creates, updates and removes leases as a migration's source has them. New ones count as granted at raft index `index`. A lease
-/// that still has keys here stays, until a later request lists it again.
+/// Creates, updates and removes leases as a migration's source has them. New ones count as granted
+/// at raft index `index`. A lease that still has keys here stays, until a later request lists it
+/// again.
 fn copy_leases(engine: &mut Engine, index: Index, request: &Leases) -> Result<(), RequestFailure> {
     let is_valid = |lease: &super::MigratedLease| {
         lease.id != Lease::NONE.0

@@ -1,7 +1,9 @@
-//! A migration: the copy of another cluster's keys, leases and users, while this cluster follows that one.
+//! A migration: the copy of another cluster's keys, leases and users, while this cluster follows
+//! that one.
 //!
-//! The leader reads from an etcd and proposes the data as [`MigrationRequest`]s. The store writes each change with the revision,
-//! sub-revision, version and lease that etcd gave it, so both have the same `HashKV`. `apply` applies the requests.
+//! The leader reads from an etcd and proposes the data as [`MigrationRequest`]s. The store writes
+//! each change with the revision, sub-revision, version and lease that etcd gave it, so both have
+//! the same `HashKV`. `apply` applies the requests.
 //!
 //! ```text
 //! Begin    -> Copying: from a snapshot. Changes come in the order of revisions, each revision whole.
@@ -15,11 +17,13 @@
 //! TakeOver -> Finish or Failover, and a new timeline begins.
 //! ```
 //!
-//! **Progress** is a record in the tables ([`MigrationRecord`]), so it always matches the data. [`Changes`] name the revision that they
-//! follow. A request that was proposed twice, or after a lost one, is rejected and changes nothing.
+//! **Progress** is a record in the tables ([`MigrationRecord`]), so it always matches the data.
+//! [`Changes`] name the revision that they follow. A request that was proposed twice, or after a
+//! lost one, is rejected and changes nothing.
 //!
-//! **Clients' writes** are rejected with [`Rejected::Migrating`](urd_base::error::Rejected::Migrating) until the migration ends.
-//! Changes of the members, alarms, logins and the cluster version continue.
+//! **Clients' writes** are rejected with
+//! [`Rejected::Migrating`](urd_base::error::Rejected::Migrating) until the migration ends. Changes
+//! of the members, alarms, logins and the cluster version continue.
 
 mod apply;
 mod hold;
@@ -49,7 +53,8 @@ pub struct MigrationRecord {
     pub cluster_id: u64,
     #[prost(enumeration = "Phase", tag = "2")]
     pub phase: i32,
-    /// The source's changes are copied up to this revision. 0: none yet. Negative while the copy is cleared to start over.
+    /// The source's changes are copied up to this revision. 0: none yet. Negative while the copy is
+    /// cleared to start over.
     #[prost(int64, tag = "3")]
     pub revision: i64,
     #[prost(int64, tag = "4")]
@@ -60,16 +65,20 @@ pub struct MigrationRecord {
     /// The compacted revision of the source's latest snapshot, negative if there was no compaction.
     #[prost(int64, tag = "6")]
     pub snapshot_compacted: i64,
-    /// In [`Phase::Switching`]: whether the copied compactions, leases and users match those of the source etcd.
+    /// In [`Phase::Switching`]: whether the copied compactions, leases and users match those of the
+    /// source etcd.
     #[prost(bool, tag = "8")]
     pub is_settled: bool,
-    /// Counts the attempts to switch over from etcd: how often the phase became [`Phase::Switching`].
+    /// Counts the attempts to switch over from etcd: how often the phase became
+    /// [`Phase::Switching`].
     #[prost(uint32, tag = "9")]
     pub switches: u32,
-    /// Whether the source's users are copied, so that it is known if authentication is enabled. See [`MigratedUsers::is_marked`].
+    /// Whether the source's users are copied, so that it is known if authentication is enabled. See
+    /// [`MigratedUsers::is_marked`].
     #[prost(bool, tag = "10")]
     pub has_users: bool,
-    /// Number of stored parts of a revision that spans several entries. They are applied when the last part arrives.
+    /// Number of stored parts of a revision that spans several entries. They are applied when the
+    /// last part arrives.
     #[prost(uint32, tag = "7")]
     staged: u32,
 }
@@ -81,7 +90,8 @@ pub enum Phase {
     Copying = 0,
     /// The cluster has a complete copy of the source, and applies each new change of the source.
     Following = 1,
-    /// The source etcd takes no more writes. Its leases, users and compactions are compared with the copy once more.
+    /// The source etcd takes no more writes. Its leases, users and compactions are compared with
+    /// the copy once more.
     Switching = 2,
     /// An operator ended the migration. The data stay as they are.
     Aborted = 3,
@@ -90,7 +100,7 @@ pub enum Phase {
 /// A step of the migration, proposed by the leader.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MigrationRequest {
-    /// The migration step to apply. `None` if this release does not know it.
+    /// `None` if this release does not know the step.
     #[prost(oneof = "Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
     pub step: Option<Step>,
 }
@@ -100,7 +110,8 @@ pub enum Step {
     /// Begins a migration. The store must be empty.
     #[prost(message, tag = "1")]
     Begin(Begin),
-    /// Begins to copy a snapshot of the source cluster: records its newest and its compacted revision. Its keys follow.
+    /// Begins to copy a snapshot of the source cluster: records its newest and its compacted
+    /// revision. Its keys follow.
     #[prost(message, tag = "2")]
     Snapshot(SourceSnapshot),
     #[prost(message, tag = "3")]
@@ -113,7 +124,6 @@ pub enum Step {
     /// Replaces all users and roles.
     #[prost(message, tag = "6")]
     Users(MigratedUsers),
-    /// Compacts the copy to the revision to which the source has compacted.
     #[prost(message, tag = "7")]
     Compaction(MigratedCompaction),
     /// Removes the data copied from the source cluster, so that copying can start over.
@@ -124,10 +134,11 @@ pub enum Step {
     /// Ends the migration: the cluster accepts clients' writes after this entry.
     #[prost(message, tag = "10")]
     Finish(Finish),
-    /// Records that compactions, leases and users match the source's. Changes of keys may still be missing.
+    /// Records that compactions, leases and users match the source's. Changes of keys may still be
+    /// missing.
     #[prost(message, tag = "11")]
     Settled(Settled),
-    /// Lets copied leases expire, which they cannot do right after a migration. Needs `Feature::MigrationHold`.
+    /// Lets held leases expire. Needs `Feature::MigrationHold`.
     #[prost(message, tag = "12")]
     Release(Release),
     /// Ends the migration without contacting the source cluster. Needs `Feature::Failover`.
@@ -142,7 +153,8 @@ pub enum Step {
 }
 
 impl MigrationRequest {
-    /// Whether the values of all key changes in this migration step have a known form and satisfy `is_valid`.
+    /// Whether the values of all key changes in this migration step have a known form and satisfy
+    /// `is_valid`.
     pub(super) fn all_values_satisfy(&self, is_valid: impl Fn(StoredValue<'_>) -> bool) -> bool {
         let Some(Step::Changes(request)) = &self.step else { return true };
         request.changes.iter().all(|change| change.stored_value().is_some_and(&is_valid))
@@ -155,8 +167,8 @@ impl MigrationRequest {
         if request.has_more || request.changes.is_empty() {
             return vec![self.clone()];
         }
-        // Each step names the revision that it follows. Only the first step can complete a revision whose earlier parts are
-        // staged, so it keeps the part number, and the others get 0.
+        // Each step names the revision that it follows. Only the first step can complete a revision
+        // whose earlier parts are staged, so it keeps the part number, and the others get 0.
         let mut after = request.after;
         let mut steps = Vec::new();
         for changes in request.changes.chunk_by(|one, other| one.revision == other.revision) {
@@ -184,19 +196,18 @@ pub struct Begin {
 pub struct SourceSnapshot {
     #[prost(int64, tag = "1")]
     pub revision: i64,
-    /// The compacted revision of the source cluster's snapshot, negative if there was no compaction.
+    /// Negative if there was no compaction.
     #[prost(int64, tag = "2")]
     pub compacted: i64,
 }
 
 impl MigrationRecord {
-    /// Whether copying can resume from the source's new `snapshot`: true unless the source has compacted changes that are not
-    /// copied yet. If false, the copied data must be [cleared](Step::Clear) first.
+    /// Whether copying can resume from the source's new `snapshot`: true unless the source has
+    /// compacted changes that are not copied yet. If false, the copied data must be
+    /// [cleared](Step::Clear) first.
     pub fn can_continue_from(&self, snapshot: SourceSnapshot) -> bool {
         let is_nothing_copied = self.revision == 0;
-        // The source has not compacted since the snapshot from which the last copying began.
         let has_no_new_compaction = snapshot.compacted <= self.snapshot_compacted;
-        // `self.revision` is the last copied revision. It is negative while the copy is being cleared.
         let misses_nothing =
             self.revision >= 0 && (has_no_new_compaction || snapshot.compacted <= self.revision);
         is_nothing_copied || misses_nothing
@@ -205,23 +216,26 @@ impl MigrationRecord {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Changes {
-    /// The revision up to which the source must already be copied ([`MigrationRecord::revision`]) for these key changes to apply.
+    /// Must equal [`MigrationRecord::revision`], or the step is rejected.
     #[prost(int64, tag = "1")]
     pub after: i64,
-    /// Key changes from the source cluster, in the order of revisions and sub-revisions.
+    /// In the order of revisions and sub-revisions.
     #[prost(message, repeated, tag = "2")]
     pub changes: Vec<Change>,
     /// The source etcd's newest revision, as last reported to this cluster's leader.
     #[prost(int64, tag = "3")]
     pub source_revision: i64,
-    /// Position of this entry, from 0, among those that carry one revision that is too large for a single entry.
+    /// Position of this entry, from 0, among those that carry one revision that is too large for a
+    /// single entry.
     #[prost(uint32, tag = "4")]
     pub part: u32,
-    /// Whether a later step has more changes of the same source revision. Readers see a revision only once it is complete.
+    /// Whether a later step has more changes of the same source revision. Readers see a revision
+    /// only once it is complete.
     #[prost(bool, tag = "5")]
     pub has_more: bool,
-    /// A fragment of an encoded [`Changes`] with uncompressed values, used when a single key change is too large for one raft
-    /// entry. If set, `has_more` must be true and `changes` empty. Needs `Feature::MigrationHold`.
+    /// A fragment of an encoded [`Changes`] with uncompressed values, used when a single key change
+    /// is too large for one raft entry. If set, `has_more` must be true and `changes` empty. Needs
+    /// `Feature::MigrationHold`.
     #[prost(bytes = "bytes", tag = "6")]
     pub piece: bytes::Bytes,
 }
@@ -245,12 +259,13 @@ pub struct Change {
     /// The id of the key's lease, or 0 without a lease.
     #[prost(int64, tag = "7")]
     pub lease: i64,
-    /// The value's compression: 0 for none, 1 for zstd. Compression needs `Feature::CompressedValues`.
+    /// The value's compression: 0 for none, 1 for zstd. Compression needs
+    /// `Feature::CompressedValues`.
     #[prost(uint32, tag = "8")]
     pub form: u32,
 }
 
-/// Key changes from the source cluster that a migration step has accepted, but not yet written to the store.
+/// Changes that a step has accepted but not yet written.
 pub(crate) type UnwrittenChanges = std::vec::IntoIter<Change>;
 
 impl Change {
@@ -262,7 +277,6 @@ impl Change {
         self.version == 0
     }
 
-    /// Whether the change has a key, and its revisions and its version are in range.
     fn is_valid(&self) -> bool {
         let is_valid_put = (1..=self.revision).contains(&self.create_revision)
             && (1..=NUMBER_MAX).contains(&self.version.cast_unsigned());
@@ -281,8 +295,7 @@ impl Change {
         }
     }
 
-    /// The change's value as it is stored: plain, or with the compression that `form` names. `None` if this release cannot read
-    /// it.
+    /// `None` if this release cannot read the value.
     pub(super) fn stored_value(&self) -> Option<StoredValue<'_>> {
         let form = ValueForm::from_number(u8::try_from(self.form).ok()?)?;
         Some(StoredValue::stored(form, &self.value)).filter(|value| value.is_well_formed())
@@ -297,8 +310,8 @@ pub struct Leases {
     /// The source cluster's leases to create or update in the copy.
     #[prost(message, repeated, tag = "1")]
     pub set: Vec<MigratedLease>,
-    /// Ids of leases that the source no longer has. A lease that still has keys in the copy stays until a later step lists it
-    /// again.
+    /// Ids of leases that the source no longer has. A lease that still has keys in the copy stays
+    /// until a later step lists it again.
     #[prost(int64, repeated, tag = "2")]
     pub gone: Vec<i64>,
 }
@@ -327,12 +340,13 @@ pub struct MigratedUsers {
     pub users: Vec<authpb::User>,
     #[prost(message, repeated, tag = "4")]
     pub roles: Vec<authpb::Role>,
-    /// Whether to record in [`MigrationRecord::has_users`] that the source's users are copied. Needs `Feature::MigrationHold`.
+    /// Whether to record in [`MigrationRecord::has_users`] that the source's users are copied.
+    /// Needs `Feature::MigrationHold`.
     #[prost(bool, tag = "5")]
     pub is_marked: bool,
 }
 
-/// Prints a summary of the copied users, without their password hashes.
+/// Omits the password hashes.
 impl std::fmt::Debug for MigratedUsers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("MigratedUsers")
@@ -353,18 +367,19 @@ pub struct MigratedCompaction {
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Clear {
-    /// Only for earlier releases, which clear the copied data in several steps: the revision up to which this step clears.
+    /// Only for earlier releases, which clear the copied data in several steps: the revision up to
+    /// which this step clears.
     #[prost(int64, tag = "1")]
     pub up_to: i64,
-    /// Whether this step completes clearing the data copied from the source: it also removes the leases, and resets the copied
-    /// revision to 0.
+    /// The last step also removes the leases, and resets the copied revision to 0.
     #[prost(bool, tag = "2")]
     pub is_last: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct SetPhase {
-    /// The new phase of the migration: [`Phase::Following`], [`Phase::Switching`] or [`Phase::Aborted`].
+    /// The new phase of the migration: [`Phase::Following`], [`Phase::Switching`] or
+    /// [`Phase::Aborted`].
     #[prost(enumeration = "Phase", tag = "1")]
     pub phase: i32,
 }
@@ -377,14 +392,16 @@ pub struct Finish {
     /// etcd's final revision. The migration ends only if the copy has exactly this revision.
     #[prost(int64, tag = "1")]
     pub revision: i64,
-    /// Keeps the copied leases from expiring after the migration ([`Hold`]). Needs `Feature::MigrationHold`.
+    /// Keeps the copied leases from expiring after the migration ([`Hold`]). Needs
+    /// `Feature::MigrationHold`.
     #[prost(bool, tag = "2")]
     pub holds_leases: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct StandbyFailover {
-    /// The last revision copied from the source cluster before the failover. Must equal [`MigrationRecord::revision`].
+    /// The last revision copied from the source cluster before the failover. Must equal
+    /// [`MigrationRecord::revision`].
     #[prost(int64, tag = "1")]
     pub revision: i64,
     /// The revision to which a failover raises the store. All revisions before it are compacted.
@@ -392,8 +409,8 @@ pub struct StandbyFailover {
     pub raised: i64,
 }
 
-/// The end of a migration together with a new timeline: both happen, or neither. The timeline's origin and parent are the
-/// [`Source`]'s if that is recorded, and otherwise this cluster's.
+/// The end of a migration together with a new timeline: both happen, or neither. The timeline's
+/// origin and parent are the [`Source`]'s if that is recorded, and otherwise this cluster's.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct TakeOver {
     /// The new timeline, which the proposer has drawn at random.
@@ -421,22 +438,19 @@ impl From<End> for Step {
     }
 }
 
-/// Reads the migration's record, if there is one. Fails if it is damaged.
 pub(super) fn open(reader: &EngineReader) -> Result<Option<MigrationRecord>, StoreFault> {
     read(reader)?.map_err(|error| {
         StoreFault::new(&format!("the record of the migration is not readable: {error}"))
     })
 }
 
-/// Reads the progress record of a migration from another cluster. `None` if there is no migration. The outer error is a damaged
-/// file, the inner one an invalid record.
+/// The outer error is a damaged file, the inner one an invalid record.
 pub(super) fn read(
     reader: &EngineReader,
 ) -> Checked<Result<Option<MigrationRecord>, prost::DecodeError>> {
     Ok(reader.get(MIGRATION_KEY)?.map(MigrationRecord::decode).transpose())
 }
 
-/// Converts a number from a migration step to a revision. `None` if it is negative or above `NUMBER_MAX`.
 fn checked_revision(number: i64) -> Option<Revision> {
     let is_valid = u64::try_from(number).is_ok_and(|number| number <= NUMBER_MAX);
     if is_valid { Some(Revision(number)) } else { None }

@@ -7,7 +7,8 @@ use urd_engine::{Checked, EngineReader};
 
 use crate::keys::SOURCE_KEY;
 
-/// The source's history, and how far the copy has it. The leader proposes it, and the store keeps it until the migration ends.
+/// The source's history, and how far the copy has it. The leader proposes it, and the store keeps
+/// it until the migration ends.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Source {
     #[prost(bytes = "vec", tag = "1")]
@@ -17,29 +18,25 @@ pub struct Source {
 }
 
 impl Source {
-    /// Describes the Urd cluster that a migration copies. `history` is the lineage of its data. `index` is an entry of its raft
-    /// log up to which all key changes are copied, or 0.
     #[must_use]
     pub fn new(history: &ClusterHistory, index: Index) -> Self {
         Self { history: history.encode(), index: index.0 }
     }
 
-    /// Reads the record about a migration's source: the ids of the clusters that have had its data, and the index up to which its
-    /// raft log is copied. `None` if the source is etcd, or has not reported them yet. An invalid record counts as none: it is
-    /// validated before it is written, and the store's consistency check reports it.
+    /// `None` if the source is etcd, or has not reported its history yet. An invalid record counts
+    /// as none, because it is validated before it is written, and the consistency check reports it.
     pub fn read(reader: &EngineReader) -> Checked<Option<Self>> {
         Ok(reader.get(SOURCE_KEY)?.and_then(|record| Self::decode(record).ok()))
     }
 
-    /// The lineage of the copied cluster's data: the random ids of its founding, restores and take-overs. `None` if its encoding
-    /// is invalid.
+    /// `None` if the encoding is invalid.
     #[must_use]
     pub fn history(&self) -> Option<ClusterHistory> {
         ClusterHistory::decode(&self.history)
     }
 
-    /// An entry of the source's log up to which all key changes are copied, or 0. A watch reports no indexes, so later entries
-    /// may be copied too.
+    /// An entry of the source's log up to which all key changes are copied, or 0. A watch reports
+    /// no indexes, so later entries may be copied too.
     #[must_use]
     pub fn index(&self) -> Index {
         Index(self.index)

@@ -1,5 +1,5 @@
-//! Checks the key changes that a migration copies. The parts of a revision that spans several entries are *staged* in a table
-//! until the last one arrives, so that readers see whole revisions.
+//! Checks the key changes that a migration copies. The parts of a revision that spans several
+//! entries are *staged* in a table until the last one arrives, so that readers see whole revisions.
 
 use bytes::Bytes;
 use prost::Message;
@@ -13,26 +13,25 @@ use crate::keys;
 use crate::meta::StoreMeta;
 use crate::value::ValueForm;
 
-/// Validates key changes from a migration's source, records the progress, and returns the changes to write. Those of a
-/// revision that spans several requests are kept back until its last request.
+/// Validates the changes, records the progress, and returns the changes that are ready to write.
 pub(super) fn accept_changes(
     engine: &mut Engine,
     meta: &mut StoreMeta,
     migration_record: &mut MigrationRecord,
     request: &Changes,
 ) -> Result<Vec<Change>, RequestFailure> {
-    // The changes must directly follow the last copied revision. That rejects a request that was proposed twice, or after a lost
-    // one.
+    // The changes must directly follow the last copied revision. That rejects a request that was
+    // proposed twice, or after a lost one.
     if request.after != migration_record.revision
         || !are_valid_changes(Revision(request.after), &request.changes)
     {
         return Err(Rejected::MigrationMismatch.into());
     }
-    // A first part begins the revision anew, so drop the parts that an interrupted attempt has stored.
+    // A first part begins the revision anew, so drop the parts that an interrupted attempt has
+    // stored.
     if request.part == 0 {
         drop_staged_parts(engine, migration_record)?;
     }
-    // `staged` counts the stored parts of the current revision, so it is the number of the part that must come next.
     if request.part != migration_record.staged {
         return Err(Rejected::MigrationMismatch.into());
     }
@@ -51,14 +50,12 @@ pub(super) fn accept_changes(
         migration_record.revision = last.revision;
         meta.revision = meta.revision.max(Revision(last.revision));
     }
-    // The source's newest known revision. The last copied one, `migration_record.revision`, may lag behind it.
     migration_record.source_revision = request.source_revision.max(migration_record.revision);
     Ok(changes)
 }
 
-/// Reassembles the copied changes of a revision that was split over several raft entries. `last_part` is the final part. It has
-/// no `piece`: the leader puts those only into parts that another one follows. Its `after` is the last revision that was
-/// completely copied before.
+/// Reassembles a staged revision. `last_part` has no `piece`, because the leader puts pieces only
+/// into parts that another one follows.
 fn join_staged_parts(
     engine: &Engine,
     migration_record: &MigrationRecord,
@@ -74,7 +71,8 @@ fn join_staged_parts(
         pieces.extend_from_slice(&part.piece);
     }
     changes.extend_from_slice(&last_part.changes);
-    // A change that is too large for one entry came as pieces of an encoded `Changes`, with uncompressed values.
+    // A change that is too large for one entry came as pieces of an encoded `Changes`, with
+    // uncompressed values.
     if !pieces.is_empty() {
         let large_changes = Changes::decode(Bytes::from(pieces)).ok().map(|it| it.changes);
         let is_plain = |change: &Change| change.form == ValueForm::Plain as u32;
@@ -89,7 +87,6 @@ fn join_staged_parts(
     }
 }
 
-/// Removes the stored parts of a copied revision that spans several raft entries, and resets their count in `migration_record`.
 pub(super) fn drop_staged_parts(
     engine: &mut Engine,
     migration_record: &mut MigrationRecord,
@@ -100,7 +97,7 @@ pub(super) fn drop_staged_parts(
     Ok(())
 }
 
-/// Whether copied key changes are in order and later than revision `after`, and have valid keys, revisions and versions.
+/// Whether the changes are valid, in order, and later than `after`.
 fn are_valid_changes(after: Revision, changes: &[Change]) -> bool {
     let ids = std::iter::once(ChangeId::last_of(after)).chain(changes.iter().map(Change::id));
     checked_revision(after.0).is_some()

@@ -1,8 +1,9 @@
-//! The store's directory: opens it, sends and receives snapshots, and converts it from and to the format of earlier releases.
+//! The store's directory: opens it, sends and receives snapshots, and converts it from and to the
+//! format of earlier releases.
 //!
-//! The [engine](urd_engine) writes the files. Where a directory or a stream has the earlier format instead, `tree` copies its
-//! records into new files beside it, and one rename puts them in its place. So a kill or a full disk loses nothing. Callers do
-//! not see which format it was.
+//! The [engine](urd_engine) writes the files. Where a directory or a stream has the earlier format
+//! instead, `tree` copies its records into new files beside it, and one rename puts them in its
+//! place. So a kill or a full disk loses nothing. Callers do not see which format it was.
 
 mod directory;
 mod receive;

@@ -6,8 +6,8 @@ use urd_wal::disk::Disk;
 use super::directory::CONVERSION_STEP_BYTES;
 use crate::tree;
 
-/// Writes a received snapshot to the store's directory. Only one import may use a directory at a time. After an error its files
-/// are removed, and the directory is as before.
+/// Writes a received snapshot to the store's directory. Only one import may use a directory at a
+/// time. After an error its files are removed, and the directory is as before.
 pub struct SnapshotImport<D: Disk> {
     disk: D,
     conversion_step_bytes: u64,
@@ -21,18 +21,18 @@ enum Importer<D: Disk> {
 }
 
 impl<D: Disk> SnapshotImport<D> {
-    /// Prepares to receive a snapshot into `disk`. One from an earlier release is converted in steps, to bound the memory.
     pub fn new(disk: D) -> Self {
         Self::in_steps(disk, CONVERSION_STEP_BYTES)
     }
 
-    /// An import that buffers about `conversion_step_bytes` at a time if it has to convert the snapshot of an earlier release.
+    /// An import that buffers about `conversion_step_bytes` at a time if it has to convert the
+    /// snapshot of an earlier release.
     pub fn in_steps(disk: D, conversion_step_bytes: u64) -> Self {
         Self { disk, conversion_step_bytes, importer: None }
     }
 
-    /// Writes the next chunk of the received snapshot to disk, and flushes it. The first chunk decides the format: the engine's
-    /// files, or the B+tree of an earlier release.
+    /// Writes the next chunk of the received snapshot to disk, and flushes it. The first chunk
+    /// decides the format: the engine's files, or the B+tree of an earlier release.
     pub async fn write(mut self, chunk: &[u8]) -> Result<Self, EngineError> {
         let disk = self.disk.clone();
         let importer = match self.importer.take() {
@@ -49,9 +49,8 @@ impl<D: Disk> SnapshotImport<D> {
         Ok(self)
     }
 
-    /// Makes the received snapshot durable. This release sends the engine's `Files`. An earlier one sends a B+tree (`Tree`),
-    /// which is now converted to such files, about `conversion_step_bytes` at a time. Fails if the snapshot is incomplete or
-    /// unreadable.
+    /// Makes the snapshot durable, after converting it if it is an earlier release's tree. Fails if
+    /// it is incomplete or unreadable.
     pub async fn finish(self) -> Result<StagedStore<D>, EngineError> {
         match self.importer {
             Some(Importer::Files(import)) => import.finish().await,

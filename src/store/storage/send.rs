@@ -23,13 +23,15 @@ impl SnapshotExport {
         Self(Exporter::Files(Box::new(view.export())))
     }
 
-    /// Whether a snapshot for a member that understands `version` must be converted first, which reads and writes all data.
+    /// Whether a snapshot for a member that understands `version` must be converted first, which
+    /// reads and writes all data.
     pub fn needs_conversion(version: Version) -> bool {
         !version.has(Feature::FileSnapshots)
     }
 
-    /// A snapshot for a member that understands `version`. A conversion writes a temporary file to `disk`, and unlinks it.
-    /// `file_number` is part of the file's name, so concurrent calls need different numbers.
+    /// A snapshot for a member that understands `version`. A conversion writes a temporary file to
+    /// `disk`, and unlinks it. `file_number` is part of the file's name, so concurrent calls need
+    /// different numbers.
     pub async fn for_version<D: Disk>(
         disk: &D,
         view: &View,
@@ -59,7 +61,8 @@ impl SnapshotExport {
         }
     }
 
-    /// The snapshot's next chunk, or `None` after the last one. This method may wait for the disk, so do not call it on a shard.
+    /// The snapshot's next chunk, or `None` after the last one. This method may wait for the disk,
+    /// so do not call it on a shard.
     ///
     /// # Errors
     /// A file of this member is damaged.

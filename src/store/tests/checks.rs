@@ -141,7 +141,8 @@ fn wrong_numbers_are_found() {
 /// Unreadable records are reported, even if the page is sound.
 #[test]
 fn unreadable_records_are_found() {
-    // No numbers, an endless one, a creation before the first revision, no lease, and another length than the value's.
+    // No numbers, an endless one, a creation before the first revision, no lease, and another
+    // length than the value's.
     for metadata in
         [&b""[..], b"\x00\xff", b"\x00\x09\x01\x00", b"\x02\x00\x01", b"\x00\x01\x02\x07"]
     {

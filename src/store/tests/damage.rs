@@ -89,7 +89,8 @@ fn a_flipped_bit_gives_the_right_result_or_damage() {
     assert!(failed_reads > 0 && failed_entries > 0, "{failed_reads}, {failed_entries}");
 }
 
-/// A prefetch has no result. A planted record that breaks the decoder's invariant shows which leases it reads.
+/// A prefetch has no result. A planted record that breaks the decoder's invariant shows which
+/// leases it reads.
 #[test]
 fn a_prefetch_reads_only_the_listed_leases() {
     let mut store = Store::new();

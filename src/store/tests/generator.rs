@@ -70,7 +70,8 @@ impl Generator {
         }
     }
 
-    /// Mostly the newest revision; otherwise an existing one, one that is slightly too high, or a negative one.
+    /// Mostly the newest revision; otherwise an existing one, one that is slightly too high, or a
+    /// negative one.
     fn revision(&mut self, newest: i64) -> i64 {
         match self.rng.u8(..10) {
             0..5 => 0,

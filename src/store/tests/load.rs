@@ -85,7 +85,8 @@ fn contents(view: &View) -> ImportedTables {
     contents
 }
 
-/// The keys of all records in the tables, but not the mark of compression: a store that is built compresses long values.
+/// The keys of all table records except the compression flag, because building a store compresses
+/// long values.
 fn table_keys(view: &View) -> Vec<Vec<u8>> {
     let all = crate::tests::records(view.snapshot().cursor_at(&[])).map(|(key, _)| key.to_vec());
     all.filter(|key| key != keys::HAS_COMPRESSED_KEY).collect()
@@ -98,7 +99,7 @@ fn a_store_built_from_random_changes_has_the_same_records() {
         let mut generator = Generator::new(seed);
         for entries in 0..[5, 60, 400][generator.rng().usize(..3)] {
             let command = generator.command(feed.view().revision().0, entries);
-            // The store has rejected it.
+            // The store may reject it.
             drop(feed.apply(&command));
             if generator.rng().u8(..9) == 0 {
                 feed.store.run_compaction();

@@ -75,8 +75,8 @@ fn long_txn(rng: &mut Rng, depth: usize, puts: &mut usize) -> (TxnRequest, usize
     (TxnRequest { compare, ..txn_of(operations) }, compared)
 }
 
-/// Applies `command` in slices of [`WORK`], each of which may change only so many records. Returns the response and the number
-/// of slices.
+/// Applies `command` in slices of [`WORK`], each of which may change only so many records. Returns
+/// the response and the number of slices.
 fn apply_bounded(feed: &mut Feed, command: &Command) -> (CommandResponse, usize) {
     let mut records = feed.store.statistics().records;
     let mut slices = 0;

@@ -141,7 +141,8 @@ fn only_the_first_disk_of_a_member_is_recorded() {
     feed.finish();
 }
 
-/// Before the version is raised, there is no record of it, because the first release would take it for damage.
+/// Before the version is raised, there is no record of it, because the first release would take it
+/// for damage.
 #[test]
 fn the_cluster_version_is_raised_by_an_entry_and_never_falls() {
     let mut feed = feed();
@@ -313,7 +314,7 @@ fn a_member_publishes_its_name_and_changes_its_url() {
     feed.finish();
 }
 
-/// The mark survives what else happens to the member, and ends with its promotion.
+/// The flag survives other changes to the member, and is cleared by its promotion.
 #[test]
 fn a_learner_that_promotes_itself_is_marked() {
     let mut feed = feed();

@@ -89,7 +89,7 @@ fn assert_equal(source: &mut Feed, copy: &mut Feed, at: &str) {
     assert_sound(&copy);
 }
 
-/// The requests that a follower proposes to copy what has changed in the source.
+/// Applies the steps that a migration proposes to copy what has changed in the source.
 fn copy_changes(source: &View, copy: &mut Feed) {
     let after = copy.store.migration_record().expect("it follows").revision;
     let changes = changes_after(source, after);
@@ -140,7 +140,7 @@ fn a_followed_history_gives_the_data_that_requests_give() {
             if is_valid(&command) {
                 source.apply(&command).ok();
             }
-            // Compactions remove changes, so the follower reads before each.
+            // Compactions remove changes, so the migration reads before each.
             if generator.rng().bool() || matches!(command, Command::Compaction(_)) {
                 copy_changes(&source.view(), &mut copy);
             }
@@ -153,7 +153,8 @@ fn a_followed_history_gives_the_data_that_requests_give() {
     }
 }
 
-/// Copies `source` from the position of the copy up to revision `until`, with a few revisions in each entry.
+/// Copies `source` from the position of the copy up to revision `until`, with a few revisions in
+/// each entry.
 fn copy_until(source: &View, copy: &mut Feed, until: i64, rng: &mut fastrand::Rng) {
     let mut after = copy.store.migration_record().expect("it copies").revision;
     let mut changes = changes_after(source, after);

@@ -47,7 +47,8 @@ pub(super) fn range_in_slices(
     Ok(response)
 }
 
-/// Decodes a large response, after measuring it in slices of `budget` bytes and encoding it in parts of random size.
+/// Decodes a large response, after measuring it in slices of `budget` bytes and encoding it in
+/// parts of random size.
 fn in_parts<M: Message + Default>(
     mut read: LargeRead,
     header: ResponseHeader,

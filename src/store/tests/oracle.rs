@@ -1,4 +1,5 @@
-//! The model: a full copy of all keys for each revision. It implements etcd's semantics in the simplest way.
+//! The model: a full copy of all keys for each revision. It implements etcd's semantics in the
+//! simplest way.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};

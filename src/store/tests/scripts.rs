@@ -1,5 +1,5 @@
-//! Runs the scripts in `src/store/scripts`. Each shows one behaviour: commands after `>`, and the store's responses below them.
-//! The whole file is compared.
+//! Runs the scripts in `src/store/scripts`. Each shows one behaviour: commands after `>`, and the
+//! store's responses below them. The whole file is compared.
 //!
 //! `URD_UPDATE_SCRIPTS=1` writes the actual responses. Review the difference.
 //!
@@ -10,7 +10,8 @@
 //!       [min_mod=N] [max_mod=N] [min_create=N] [max_create=N]
 //! txn, then deeper: `if TARGET KEY [END] RELATION VALUE`, `then` and `else`, each with operations
 //! compact N      remove (one job)      records      hash [N]
-//! grant LEASE TTL      revoke LEASE      leases      as of the entry before: expire LEASE...      checkpoint LEASE REMAINING
+//! grant LEASE TTL      revoke LEASE      leases
+//! as of the entry before: expire LEASE...      checkpoint LEASE REMAINING
 //! ```
 //!
 //! Keys: `*` as the end of a range is open, `\0` is a zero byte, `""` is empty.
@@ -188,7 +189,8 @@ fn range_options(mut request: RangeRequest, options: &[&str]) -> RangeRequest {
     request
 }
 
-/// The number of a name. An unknown name gives a number outside of the enumeration, to test such requests.
+/// The number of a name. An unknown name gives a number outside of the enumeration, to test such
+/// requests.
 fn index(names: &[&str], name: &str) -> i32 {
     names.iter().position(|&other| other == name).unwrap_or(names.len()) as i32
 }

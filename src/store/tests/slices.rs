@@ -51,7 +51,8 @@ fn slices_of_any_size_give_the_same_range() {
     feed.finish();
 }
 
-/// The slices before the measurement end in each stage of a scan: its walk, its sort and its output.
+/// The slices before the measurement end in each stage of a scan: its walk, its sort and its
+/// output.
 #[test]
 fn a_range_may_go_on_in_parts_after_any_slice() {
     let view = feed().view();
@@ -122,7 +123,8 @@ fn a_slice_of_changes_ends_only_between_revisions() {
     assert_eq!(next.unwrap(), Revision(3));
 }
 
-/// An export to etcd's format announces its length first, and omits compacted changes that the member has not removed yet.
+/// An export to etcd's format announces its length first, and omits compacted changes that the
+/// member has not removed yet.
 #[test]
 fn blocks_of_the_history_are_read_as_they_were_measured() {
     let mut feed = feed();

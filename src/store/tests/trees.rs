@@ -1,4 +1,5 @@
-//! Conversions from and to the tree of earlier releases keep all data, also if the power fails or the disk is full.
+//! Conversions from and to the tree of earlier releases keep all data, also if the power fails or
+//! the disk is full.
 
 use std::pin::pin;
 
@@ -80,7 +81,8 @@ fn files_and_streams_keep_all_data() {
     }
 }
 
-/// A leaf holds keys of up to 1024 bytes, and records of up to half a page. Longer ones have pages of their own.
+/// A leaf holds keys of up to 1024 bytes, and records of up to half a page. Longer ones have pages
+/// of their own.
 #[test]
 fn long_keys_and_values_are_kept() {
     let mut feed = Feed::new();

@@ -1,4 +1,5 @@
-//! Requests that are invalid regardless of the data. Most are in the scripts; here are those with numbers.
+//! Requests that are invalid regardless of the data. Most are in the scripts; here are those with
+//! numbers.
 
 use urd_base::error::Rejected;
 use urd_proto::etcdserverpb::request_op::Request;

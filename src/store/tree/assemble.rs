@@ -2,16 +2,18 @@
 //!
 //! # Verification
 //!
-//! The bytes come from another process, so nothing in them is trusted. A page must be sound by itself (`untrusted`), be
-//! the one that the page above refers to, and fit the others: keys rise over the whole stream, each separator lies between
-//! the keys that it separates, and sums of live keys, depth and number of records are exact. Pages come in
-//! key order, so comparing each key with the one before is enough. No page can be
-//! missing or come twice, because each takes the place of one reference.
+//! The bytes come from another process, so nothing in them is trusted. A page must be sound by
+//! itself (`untrusted`), be the one that the page above refers to, and fit the others: keys rise
+//! over the whole stream, each separator lies between the keys that it separates, and sums of live
+//! keys, depth and number of records are exact. Pages come in key order, so comparing each key with
+//! the one before is enough. No page can be missing or come twice, because each takes the place of
+//! one reference.
 //!
 //! # Memory
 //!
-//! Each record goes to a [`Build`] when it has arrived. So memory holds only the pages from the root to the newest one, of both
-//! trees, and their long keys. [`receive`](super::receive) writes the new pages.
+//! Each record goes to a [`Build`] when it has arrived. So memory holds only the pages from the
+//! root to the newest one, of both trees, and their long keys. [`receive`](super::receive) writes
+//! the new pages.
 
 use bytes::BytesMut;
 use urd_base::limits::RECEIVED_NUMBER_MAX;
@@ -35,7 +37,8 @@ use crate::meta::Stamp;
 
 /// Length limit of a key or value in a received B+tree, well above the size of the largest request.
 pub(super) const OVERFLOW_BYTES_MAX: usize = 64 << 20;
-/// Page ids that a received tree must leave unused, for the bitmap of free pages at the end of the file.
+/// Page ids that a received tree must leave unused, for the bitmap of free pages at the end of the
+/// file.
 const PAGES_RESERVED: u64 = 1 << 14;
 
 /// Damage in a received snapshot: in one of its pages, or in its header, chunk numbers or trailer.
@@ -50,14 +53,14 @@ enum StreamError {
 #[derive(Default)]
 pub(super) struct Assembly {
     input: InputBuffer,
-    /// The sequence number that the next received chunk of the snapshot must have.
     next_chunk_number: u64,
     /// `None` until the header has arrived.
     tree: Option<IncomingTree>,
     has_trailer: bool,
 }
 
-/// Buffers the received bytes of a snapshot until a whole page has arrived, and computes their checksum.
+/// Buffers the received bytes of a snapshot until a whole page has arrived, and computes their
+/// checksum.
 #[derive(Default)]
 struct InputBuffer {
     bytes: BytesMut,
@@ -67,7 +70,8 @@ struct InputBuffer {
 }
 
 impl InputBuffer {
-    /// Consumes the next `len` received bytes, and adds them to the stream's checksum. `None` if they have not all arrived.
+    /// Consumes the next `len` received bytes, and adds them to the stream's checksum. `None` if
+    /// they have not all arrived.
     fn take(&mut self, len: usize) -> Option<BytesMut> {
         self.checksum.update(self.bytes.get(..len)?);
         self.offset += len as u64;
@@ -76,7 +80,8 @@ impl InputBuffer {
 }
 
 impl Assembly {
-    /// Verifies the next chunk of a snapshot. Returns the pages of the new tree that it completes, with their offset in the file.
+    /// Verifies the next chunk of a snapshot. Returns the pages of the new tree that it completes,
+    /// with their offset in the file.
     pub(super) fn add_chunk(&mut self, chunk: &[u8]) -> Result<Piece, EngineError> {
         self.check_chunk(chunk).map_err(|error| self.refusal(self.input.offset, &error.into()))?;
         self.input.bytes.extend_from_slice(&chunk[CHUNK_NUMBER_BYTES..]);
@@ -92,8 +97,8 @@ impl Assembly {
         Ok(self.tree.as_mut().map(|tree| tree.build.take_pages()).unwrap_or_default())
     }
 
-    /// Returns the remaining pages of the new tree, and its meta page, which gets the snapshot's raft index and term (`stamp`).
-    /// Fails if the snapshot is incomplete.
+    /// Returns the remaining pages of the new tree, and its meta page. Fails if the snapshot is
+    /// incomplete.
     pub(super) fn finish(self) -> Result<[Piece; 2], EngineError> {
         match self.tree {
             Some(IncomingTree { build, header, .. }) if self.has_trailer => {
@@ -113,7 +118,6 @@ impl Assembly {
         ))
     }
 
-    /// Checks that a received snapshot chunk has the expected sequence number, and is not too long.
     fn check_chunk(&self, chunk: &[u8]) -> Result<(), PageMismatch> {
         let Some(number) = chunk.first_chunk::<CHUNK_NUMBER_BYTES>() else {
             return Err(PageMismatch::new("a chunk", format!("{} bytes", chunk.len())));
@@ -132,7 +136,8 @@ impl Assembly {
         Ok(())
     }
 
-    /// Consumes the next part of a received snapshot: its header, a page or its trailer. False if that has not arrived yet.
+    /// Consumes the next part of a received snapshot: its header, a page or its trailer. False if
+    /// that has not arrived yet.
     fn consume_next(&mut self) -> Result<bool, StreamError> {
         let Some(tree) = &mut self.tree else {
             let Some(header) = self.input.take(HEADER_BYTES) else { return Ok(false) };
@@ -168,7 +173,7 @@ impl Assembly {
     }
 }
 
-/// Checks the page count and the CRC in a snapshot stream's `trailer`. `checksum` covers all bytes before the trailer.
+/// `checksum` covers all bytes before the trailer.
 fn check_trailer(
     trailer: &[u8],
     pages: u64,
@@ -193,7 +198,7 @@ fn check_trailer(
     Ok(())
 }
 
-/// The page that must come next in a received snapshot: a tree node, or the overflow pages of a long key or value.
+/// The page that must come next in the stream.
 #[derive(Clone, Copy)]
 enum ExpectedPage {
     Node(PageId),
@@ -202,7 +207,6 @@ enum ExpectedPage {
 }
 
 impl ExpectedPage {
-    /// Length in the snapshot stream of the expected page, or of all overflow pages of the expected key or value.
     fn len_bytes(self) -> usize {
         match self {
             ExpectedPage::Node(_) => PAGE_BYTES,
@@ -215,12 +219,11 @@ impl ExpectedPage {
 
 /// A received page that still waits for some of its children or overflow pages.
 struct OpenNode {
-    /// The page's id in the tree of the member that sends the snapshot.
+    /// The page's id at the sender.
     page: PageId,
     node: Box<TreeNode>,
     /// Index of the page's cell that is being verified.
     cell_index: usize,
-    /// Whether the key at `cell_index` of this B+tree page has been received and checked.
     is_key_checked: bool,
 }
 
@@ -230,7 +233,6 @@ impl OpenNode {
         self.is_key_checked = false;
     }
 
-    /// The longest key that a cell of this page stores inline.
     fn inline_key_bytes_max(&self) -> usize {
         match self.node.kind() {
             PageKind::Leaf => LEAF_KEY_BYTES_MAX,
@@ -242,19 +244,17 @@ impl OpenNode {
 /// Verifies the pages of a received tree in the order of the stream, and copies its records.
 struct IncomingTree {
     header: Header,
-    /// The tree node or overflow pages that must come next in the snapshot stream. `None` once the whole tree has arrived.
+    /// `None` once the whole tree has arrived.
     expected_page: Option<ExpectedPage>,
     /// The nodes that are not complete yet, from the root down.
     stack: Vec<OpenNode>,
     key_order: KeyOrder,
-    /// Number of the snapshot's pages received so far.
     pages: u64,
     build: Build,
 }
 
 impl IncomingTree {
-    /// Checks the numbers in a snapshot's header, and expects the root page next. The bounds keep later additions from
-    /// overflowing.
+    /// Bounds the header's numbers, so that later additions cannot overflow.
     fn new(header: Header) -> Result<IncomingTree, PageMismatch> {
         let Stamp { index, term } = header.stamp;
         for (what, number) in
@@ -278,7 +278,8 @@ impl IncomingTree {
         })
     }
 
-    /// Verifies `bytes` as the page that `expected_page` describes, and determines which page must follow.
+    /// Verifies `bytes` as the page that `expected_page` describes, and determines which page must
+    /// follow.
     fn receive_page(
         &mut self,
         expected_page: ExpectedPage,
@@ -293,14 +294,16 @@ impl IncomingTree {
         Ok(())
     }
 
-    /// Verifies a received leaf or branch, and pushes it on `stack`, where it waits for the pages that it refers to.
+    /// Verifies a received leaf or branch, and pushes it on `stack`, where it waits for the pages
+    /// that it refers to.
     fn receive_node(&mut self, page: PageId, bytes: &[u8]) -> Result<(), TreeDamage> {
         self.verify_trailer_and_count_pages(page, bytes)?;
         let body = bytes.first_chunk().expect("invariant: a page is longer than its body");
         let node = untrusted::validate_node(page, body)?;
         self.check_not_newer_than_snapshot(page, node.commit_number())?;
         let depth = self.stack.len() as u64 + 1;
-        // All leaves, and only leaves, are at the depth that the header names. `expected` is for the error message.
+        // All leaves, and only leaves, are at the depth that the header names. `expected` is for
+        // the error message.
         let (expected, is_at_right_depth) = match node.kind() {
             PageKind::Leaf => ("a branch", depth == self.header.depth),
             PageKind::Branch => ("a leaf", depth < self.header.depth),
@@ -311,7 +314,8 @@ impl IncomingTree {
             expected = format!("{expected} at depth {depth}"),
             found = "the other"
         );
-        // Only the root of an empty tree has no cells, and a root that is a branch has at least two children.
+        // Only the root of an empty tree has no cells, and a root that is a branch has at least two
+        // children.
         let cells_min = match node.kind() {
             _ if depth > 1 => 1,
             PageKind::Leaf => 0,
@@ -327,8 +331,8 @@ impl IncomingTree {
         Ok(())
     }
 
-    /// Verifies the overflow pages of the current cell's long key: it must match the cell's prefix, and be next in order. Error
-    /// messages call such consecutive pages a run.
+    /// Verifies the current cell's long key, which must match the cell's prefix and be next in
+    /// order.
     fn receive_long_key(&mut self, overflow: OverflowRef, bytes: &[u8]) -> Result<(), TreeDamage> {
         let key = self.verify_overflow(overflow, bytes)?;
         let open_node = self.stack.last_mut().expect("invariant: a node refers to these pages");
@@ -352,8 +356,8 @@ impl IncomingTree {
         Ok(())
     }
 
-    /// Verifies the overflow pages of the current cell's long value, and adds the record to the new tree. The record's key is the
-    /// one whose order was checked last. `is_live_key` marks the newest version of a user key that is not deleted.
+    /// Verifies the current cell's long value, and adds the record under the key that was checked
+    /// last.
     fn receive_long_value(
         &mut self,
         overflow: OverflowRef,
@@ -370,8 +374,7 @@ impl IncomingTree {
         Ok(())
     }
 
-    /// Verifies the overflow pages of a long key or value, counts them as received, and returns that key or value. Error messages
-    /// call such consecutive pages a run.
+    /// Verifies and counts overflow pages, and returns their data.
     fn verify_overflow<'a>(
         &mut self,
         overflow: OverflowRef,
@@ -396,7 +399,6 @@ impl IncomingTree {
         Ok(&bytes[OVERFLOW_HEADER_BYTES..][..len as usize])
     }
 
-    /// Fails if a page was written by a later commit of the sender's copy-on-write tree than the one that the snapshot has.
     fn check_not_newer_than_snapshot(
         &self,
         page: PageId,
@@ -412,7 +414,6 @@ impl IncomingTree {
         Ok(())
     }
 
-    /// Verifies the trailer of a node or of overflow pages, and counts the pages.
     fn verify_trailer_and_count_pages(
         &mut self,
         page: PageId,
@@ -420,8 +421,8 @@ impl IncomingTree {
     ) -> Result<(), TreeDamage> {
         verify_trailer(page, bytes).map_err(|mismatch| mismatch.at(page))?;
         self.pages += (bytes.len() / PAGE_BYTES) as u64;
-        // `self.build` packs the received records into a new tree, whose size may differ. Both trees must leave page ids for the
-        // bitmap of free pages.
+        // `self.build` packs the received records into a new tree, whose size may differ. Both
+        // trees must leave page ids for the bitmap of free pages.
         let page_count = self.build.next_page().0.max(FIRST_PAGE.0 + self.pages);
         let pages_max = PAGES_MAX - PAGES_RESERVED;
         ensure!(
@@ -433,8 +434,9 @@ impl IncomingTree {
         Ok(())
     }
 
-    /// Walks the received nodes depth first, up to the next page that has not arrived, and returns that page; `None` after the
-    /// last. On the way, checks the order of keys, and adds complete records to the new tree.
+    /// Walks the received nodes depth first, up to the next page that has not arrived, and returns
+    /// that page; `None` after the last. On the way, checks the order of keys, and adds complete
+    /// records to the new tree.
     fn find_next_page(&mut self) -> Result<Option<ExpectedPage>, TreeDamage> {
         while let Some(open_node) = self.stack.last_mut() {
             if open_node.cell_index == open_node.node.cell_count() {
@@ -466,10 +468,12 @@ impl IncomingTree {
         Ok(None)
     }
 
-    /// Removes the tree node on top of `stack`, once all its children have arrived, and checks its sum of live keys.
+    /// Removes the tree node on top of `stack`, once all its children have arrived, and checks its
+    /// sum of live keys.
     fn complete_node(&mut self) -> Result<(), TreeDamage> {
         let Some(OpenNode { page, node, .. }) = self.stack.pop() else { return Ok(()) };
-        // The page's total of live keys must be the sum over its entries. A branch's entries were checked against its children.
+        // The page's total of live keys must be the sum over its entries. A branch's entries were
+        // checked against its children.
         let sum = (0..node.cell_count())
             .try_fold(0_u64, |sum, index| sum.checked_add(node.live_keys_of_cell(index)));
         ensure!(
@@ -504,7 +508,8 @@ fn check_overflow_len(page: PageId, overflow: OverflowRef) -> Result<(), TreeDam
     Ok(())
 }
 
-/// Remembers the previous leaf key or branch separator of a received snapshot, to check that keys ascend.
+/// Remembers the previous leaf key or branch separator of a received snapshot, to check that keys
+/// ascend.
 #[derive(Default)]
 struct KeyOrder {
     last_key: Vec<u8>,
@@ -513,8 +518,9 @@ struct KeyOrder {
 }
 
 impl KeyOrder {
-    /// Checks the length and the order of the key in the current cell of `open_node`, and marks it as checked. A long key cannot
-    /// be checked yet: then this returns the overflow pages that must arrive first.
+    /// Checks the length and the order of the key in the current cell of `open_node`, and marks it
+    /// as checked. A long key cannot be checked yet: then this returns the overflow pages that must
+    /// arrive first.
     fn check_cell(&mut self, open_node: &mut OpenNode) -> Result<Option<OverflowRef>, TreeDamage> {
         match open_node.node.key(open_node.cell_index) {
             key if open_node.node.kind() == PageKind::Branch && open_node.cell_index == 0 => {
@@ -541,7 +547,8 @@ impl KeyOrder {
         Ok(None)
     }
 
-    /// Checks that `key` sorts after the snapshot's previous key. Only a leaf key may equal the branch separator before it.
+    /// Checks that `key` sorts after the snapshot's previous key. Only a leaf key may equal the
+    /// branch separator before it.
     fn check_next(&mut self, open_node: &OpenNode, key: &[u8]) -> Result<(), TreeDamage> {
         let kind = open_node.node.kind();
         let follows = match (self.last_kind, kind) {

@@ -1,7 +1,8 @@
-//! Builds the pages of a tree from sorted records: each page once, full, and in the order of the file.
+//! Builds the pages of a tree from sorted records: each page once, full, and in the order of the
+//! file.
 //!
-//! [`Build`] numbers the pages without holes and lays them out for a checkpoint file. The caller writes them. Memory holds one
-//! incomplete page for each level of the tree.
+//! [`Build`] numbers the pages without holes and lays them out for a checkpoint file. The caller
+//! writes them. Memory holds one incomplete page for each level of the tree.
 
 use super::cell::{
     BRANCH_CELL_HEADER_BYTES, BranchCell, CellKey, CellValue, KEY_PREFIX_BYTES,
@@ -14,7 +15,8 @@ use super::page_id::PageId;
 use super::run::{overflow_page_count, write_overflow_pages};
 use crate::meta::Stamp;
 
-/// Each page records the commit of the copy-on-write tree that wrote it. A newly built file has only this commit.
+/// Each page records the commit of the copy-on-write tree that wrote it. A newly built file has
+/// only this commit.
 const FIRST_COMMIT_NUMBER: u64 = 1;
 
 const _: () = assert!(FIRST_PAGE.0 == META_PAGES);
@@ -27,9 +29,7 @@ pub(super) struct Build {
     ready_pages: Vec<u8>,
     /// The offset in the file at which `ready_pages` belongs.
     ready_offset: u64,
-    /// Number of records that were added.
     pub(super) records: u64,
-    /// The key of the last record that was added.
     last_key: Vec<u8>,
     /// The incomplete page of each level of the tree, from the leaf up.
     open_pages: Vec<OpenPage>,
@@ -49,7 +49,6 @@ impl OpenPage {
 }
 
 impl Default for Build {
-    /// An empty tree with one open leaf. Its pages will follow the file's two meta pages.
     fn default() -> Build {
         Build {
             ready_pages: Vec::new(),
@@ -62,8 +61,7 @@ impl Default for Build {
 }
 
 impl Build {
-    /// Adds a record to the open leaf. Keys must ascend. `is_live_key` says whether the record is the newest version of a live
-    /// user key.
+    /// Keys must ascend.
     pub(super) fn add(&mut self, key: &[u8], value: &[u8], is_live_key: bool) {
         let is_in_order = self.records == 0 || self.last_key.as_slice() < key;
         assert!(is_in_order, "invariant: the records are added in their order");
@@ -96,10 +94,11 @@ impl Build {
         self.ready_pages.len()
     }
 
-    /// Completes the tree. Returns the remaining pages and the meta page, which must be written in this order. `stamp` is the
-    /// index and term of the last raft entry that the data include.
+    /// Completes the tree. Returns the remaining pages and the meta page, which must be written in
+    /// this order.
     pub(super) fn finish(mut self, stamp: Stamp, format: TreeFormat) -> [Piece; 2] {
-        // Complete the open page of each level below the root, from the leaf up. That may add a level.
+        // Complete the open page of each level below the root, from the leaf up. That may add a
+        // level.
         let mut level = 0;
         while level + 1 < self.open_pages.len() {
             self.end_page(level);
@@ -122,7 +121,8 @@ impl Build {
         [self.take_pages(), (meta.offset(), meta.encode())]
     }
 
-    /// Completes the page of `level`, and appends it to the branch above. If that branch is full, completes it first.
+    /// Completes the page of `level`, and appends it to the branch above. If that branch is full,
+    /// completes it first.
     fn end_page(&mut self, level: usize) {
         let empty_page = OpenPage::new(self.open_pages[level].node.kind());
         let OpenPage { node, separator } =
@@ -150,7 +150,8 @@ impl Build {
         });
     }
 
-    /// The form in which a cell stores `key`. Adds overflow pages for it, if it is longer than `inline_max`.
+    /// The form in which a cell stores `key`. Adds overflow pages for it, if it is longer than
+    /// `inline_max`.
     fn add_key<'a>(&mut self, key: &'a [u8], inline_max: usize) -> CellKey<'a> {
         match key.len() > inline_max {
             true => CellKey::Overflow {
@@ -171,8 +172,6 @@ impl Build {
     }
 }
 
-/// Length of the branch cell that refers to a child with this separator key. Of a long separator, the cell has only a prefix and
-/// a reference to overflow pages.
 fn branch_cell_bytes(separator: &[u8]) -> usize {
     match separator.len() {
         len @ ..=BRANCH_KEY_BYTES_MAX => BRANCH_CELL_HEADER_BYTES + len,
@@ -180,13 +179,14 @@ fn branch_cell_bytes(separator: &[u8]) -> usize {
     }
 }
 
-/// The bitmap of free pages, with no page marked as free. It will be stored at page `bitmap_page`, after the tree's last page.
+/// The bitmap of free pages, with no page marked as free. It will be stored at page `bitmap_page`,
+/// after the tree's last page.
 fn empty_free_bitmap(bitmap_page: PageId) -> Vec<u8> {
     // One bit for each page, in whole words of 64 bits.
     let bitmap_bytes = |pages: usize| 8 * pages.div_ceil(u64::BITS as usize);
     let tree_pages = usize::try_from(bitmap_page.0).expect("invariant: below PAGES_MAX");
-    // The bitmap needs bits for its own pages too: compute its length first without them, then with them. Those bits may make it
-    // one page longer, hence the `+ 1`.
+    // The bitmap needs bits for its own pages too: compute its length first without them, then with
+    // them. Those bits may make it one page longer, hence the `+ 1`.
     vec![0; bitmap_bytes(tree_pages + overflow_page_count(bitmap_bytes(tree_pages)) + 1)]
 }
 

@@ -1,7 +1,8 @@
 //! The encoding of a page's cells: one record in a leaf, one child in a branch.
 //!
-//! A cell is read and written through the same type, which borrows the page. Keys and values too long for a page leave an
-//! [`OverflowRef`] in the cell; a key also leaves its first bytes, which decide most comparisons without its overflow pages.
+//! A cell is read and written through the same type, which borrows the page. Keys and values too
+//! long for a page leave an [`OverflowRef`] in the cell; a key also leaves its first bytes, which
+//! decide most comparisons without its overflow pages.
 
 use bytes::BufMut;
 use urd_base::numbers::{u32_at, u64_at};
@@ -14,7 +15,8 @@ pub(super) const KEY_PREFIX_BYTES: usize = 128;
 
 /// Size of a leaf cell's head: flags (1), key part length (2), value part length (2).
 pub(super) const LEAF_CELL_HEADER_BYTES: usize = 5;
-/// Size of a branch cell's header: flags (1), key part length (2), child page (8), live keys beneath the child (8).
+/// Size of a branch cell's header: flags (1), key part length (2), child page (8), live keys
+/// beneath the child (8).
 pub(super) const BRANCH_CELL_HEADER_BYTES: usize = 19;
 /// Size of a reference to overflow pages: first page (8), length (4).
 pub(super) const OVERFLOW_REF_BYTES: usize = 12;
@@ -53,16 +55,17 @@ impl OverflowRef {
 /// A key as a cell stores it: inline, or as a prefix with a reference to overflow pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CellKey<'a> {
-    /// A key that is short enough to be stored whole in its cell.
     Inline(&'a [u8]),
     /// The key's first [`KEY_PREFIX_BYTES`], and the overflow pages that hold all of it.
-    Overflow { prefix: &'a [u8], overflow: OverflowRef },
+    Overflow {
+        prefix: &'a [u8],
+        overflow: OverflowRef,
+    },
 }
 
 impl<'a> CellKey<'a> {
     pub(super) const EMPTY: CellKey<'static> = CellKey::Inline(&[]);
 
-    /// Decodes the key of a B+tree cell from its `stored` bytes: the whole key, or its prefix and a reference to overflow pages.
     #[inline]
     fn read(flags: u8, stored: &'a [u8]) -> CellKey<'a> {
         if flags & FLAG_KEY_OVERFLOWS == 0 {
@@ -88,7 +91,6 @@ impl<'a> CellKey<'a> {
         }
     }
 
-    /// The overflow pages that hold a long key. `None` if the key is stored in its cell.
     pub(super) fn overflow(&self) -> Option<OverflowRef> {
         match self {
             CellKey::Inline(_) => None,
@@ -103,7 +105,6 @@ impl<'a> CellKey<'a> {
         }
     }
 
-    /// Encodes the key as its cell stores it: its inline bytes, and for a long key the reference to its overflow pages.
     fn write(&self, out: &mut impl BufMut) {
         out.put_slice(self.inline_bytes());
         if let Some(overflow) = self.overflow() {
@@ -128,7 +129,6 @@ impl CellValue<'_> {
         }
     }
 
-    /// The overflow pages that hold a long value. `None` if the value is stored in its cell.
     pub(super) fn overflow(&self) -> Option<OverflowRef> {
         match self {
             CellValue::Inline(_) => None,
@@ -140,14 +140,15 @@ impl CellValue<'_> {
 /// One record in a leaf page: a key and its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LeafCell<'a> {
-    /// Whether the record is the newest version of a live user key. Branches store the sums of these.
+    /// Whether the record is the newest version of a live user key. Branches store the sums of
+    /// these.
     pub(super) is_live_key: bool,
     pub(super) key: CellKey<'a>,
     pub(super) value: CellValue<'a>,
 }
 
 impl<'a> LeafCell<'a> {
-    /// Decodes the leaf cell at the start of `bytes`. `is_live_key` marks the newest version of a user key that is not deleted.
+    /// Decodes the cell at the start of `bytes`.
     #[inline]
     pub(super) fn read(bytes: &'a [u8]) -> LeafCell<'a> {
         let flags = bytes[FLAGS_AT];
@@ -170,7 +171,7 @@ impl<'a> LeafCell<'a> {
         LEAF_CELL_HEADER_BYTES + self.key.len() + self.value.len()
     }
 
-    /// Encodes the leaf cell into `out`, which must have exactly the cell's encoded length.
+    /// `out` must have exactly the cell's length.
     pub(super) fn write(&self, mut out: &mut [u8]) {
         let live_flag = if self.is_live_key { FLAG_LIVE_KEY } else { 0 };
         let value_flag = if self.value.overflow().is_some() { FLAG_VALUE_OVERFLOWS } else { 0 };
@@ -199,7 +200,7 @@ impl BranchCell<'_> {
         BRANCH_CELL_HEADER_BYTES + self.key.len()
     }
 
-    /// Encodes the branch cell into `out`, which must have exactly the cell's encoded length.
+    /// `out` must have exactly the cell's length.
     pub(super) fn write(&self, mut out: &mut [u8]) {
         out.put_u8(self.key.overflow_flag());
         out.put_u16_le(to_u16(self.key.len()));
@@ -209,8 +210,6 @@ impl BranchCell<'_> {
     }
 }
 
-/// Reads the key of the cell at the start of `bytes`. `header_bytes` is the length of the cell's header. The cell's flags say
-/// whether the key is in overflow pages.
 #[inline]
 pub(super) fn read_cell_key(bytes: &[u8], header_bytes: usize) -> CellKey<'_> {
     let key_len = u16_at(bytes, KEY_LEN_AT);

@@ -18,7 +18,7 @@ impl TreeDamage {
     }
 }
 
-/// The expected and the actual value, as text, when verifying the tree's data fails. `PageMismatch::at` adds the page's id.
+/// A [`TreeDamage`] without its page.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected {expected}, found {found}")]
 pub(super) struct PageMismatch {
@@ -31,13 +31,12 @@ impl PageMismatch {
         PageMismatch { expected: expected.to_string(), found: found.to_string() }
     }
 
-    /// This mismatch as damage of `page`.
     pub(super) fn at(self, page: PageId) -> TreeDamage {
         TreeDamage { page, expected: self.expected, found: self.found }
     }
 }
 
-/// If `$holds` is false, makes the enclosing function return a [`TreeDamage`] error built from `$page`, `$expected` and `$found`.
+/// Returns a [`TreeDamage`] from the enclosing function unless `$holds`.
 macro_rules! ensure {
     ($holds:expr, $page:expr, expected = $expected:expr, found = $found:expr) => {
         if !$holds {

@@ -1,5 +1,5 @@
-//! Tells a directory with a tree from one with the engine's files. The tree and the engine's manifest have the same name, and
-//! begin with the same magic bytes and a format number.
+//! Tells a directory with a tree from one with the engine's files. The tree and the engine's
+//! manifest have the same name, and begin with the same magic bytes and a format number.
 
 use urd_engine::{CHECKPOINT_FILE, EngineError};
 use urd_wal::disk::ReadDisk;
@@ -10,7 +10,8 @@ use super::layout::PAGE_BYTES;
 /// The last bytes of a file, in which the engine's trailer is.
 const END_BYTES: u64 = 64;
 
-/// Whether the store's directory has the format of release 0.1.0: its checkpoint file is a tree, which the engine does not read.
+/// Whether the store's directory has the format of release 0.1.0: its checkpoint file is a tree,
+/// which the engine does not read.
 pub async fn has_tree_format<D: ReadDisk>(disk: &D) -> Result<bool, EngineError> {
     let io_error = EngineError::of(disk, "read", CHECKPOINT_FILE);
     let listed = disk.list().await.map_err(&io_error)?;
@@ -26,8 +27,8 @@ pub async fn has_tree_format<D: ReadDisk>(disk: &D) -> Result<bool, EngineError>
     let is_tree_meta_page =
         |page: &&[u8]| format_number(page).is_some_and(|it| it <= TreeFormat::NEWEST as u32);
     let has_data_files = listed.iter().any(|file| urd_engine::is_data_file(&file.name));
-    // A file that ends with the engine's trailer is a manifest, even if damage makes its format number look like a tree's.
-    // Mistaking it for a tree would delete the data files that it lists.
+    // A file that ends with the engine's trailer is a manifest, even if damage makes its format
+    // number look like a tree's. Mistaking it for a tree would delete the data files that it lists.
     let file_end = disk
         .map(CHECKPOINT_FILE, file.bytes.saturating_sub(END_BYTES)..file.bytes)
         .map_err(&io_error)?;
@@ -36,7 +37,8 @@ pub async fn has_tree_format<D: ReadDisk>(disk: &D) -> Result<bool, EngineError>
     }
     let has_newer_format =
         pages.first().and_then(|page| format_number(page)) > Some(TreeFormat::NEWEST as u32);
-    // Without a tree's format number, a file that has no later one and no data files beside it still counts as a tree.
+    // Without a tree's format number, a file that has no later one and no data files beside it
+    // still counts as a tree.
     Ok(pages.iter().any(is_tree_meta_page) || !has_newer_format && !has_data_files)
 }
 

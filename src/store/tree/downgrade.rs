@@ -1,4 +1,5 @@
-//! Makes a tree from a view: for going back to an earlier release, and as a snapshot for a member that runs one.
+//! Makes a tree from a view: for going back to an earlier release, and as a snapshot for a member
+//! that runs one.
 
 use std::io;
 
@@ -10,7 +11,6 @@ use super::records::build_tree;
 use super::upgrade::open_just_written;
 use crate::view::View;
 
-/// Why a tree was not written.
 #[derive(Debug, thiserror::Error)]
 enum WriteFailure {
     #[error(transparent)]
@@ -19,14 +19,15 @@ enum WriteFailure {
     Damaged(#[from] Box<Damage>),
 }
 
-/// Replaces the engine's files by the data of `view` in the format of release 0.1.0. A crash leaves one of the two intact.
+/// Replaces the engine's files by the data of `view` in the format of release 0.1.0. A crash leaves
+/// one of the two intact.
 pub async fn downgrade<D: Disk>(disk: &D, view: &View) -> Result<(), EngineError> {
     const TEMPORARY_FILE: &str = "checkpoint.tree";
     write_tree(disk, view, TEMPORARY_FILE).await?;
     urd_engine::replace(disk, TEMPORARY_FILE).await
 }
 
-/// Writes `view` to the file `name` as an earlier release's B+tree, and syncs it. After an error the file is removed.
+/// Writes and syncs the tree. After an error the file is removed.
 async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), EngineError> {
     urd_engine::remove(disk, name).await?;
     let write = async {
@@ -62,18 +63,19 @@ async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), En
     written
 }
 
-/// Writes `view` as an earlier release's B+tree into the existing file at `path`, with blocking I/O.
+/// Writes the tree into the existing file at `path`, with blocking I/O.
 fn write_file(view: &View, path: &std::path::Path) -> Result<(), WriteFailure> {
     let file = std::fs::File::options().write(true).open(path)?;
     build_tree(view, |(offset, piece)| {
         std::os::unix::fs::FileExt::write_all_at(&file, &piece, offset)?;
-        // Sync after each piece of the tree: a write to the raft log would otherwise wait for all of the tree's dirty pages.
+        // Sync after each piece of the tree: a write to the raft log would otherwise wait for all
+        // of the tree's dirty pages.
         Ok(file.sync_data()?)
     })
 }
 
-/// Prepares a snapshot of `view` for a member of an earlier release. Builds a B+tree in a temporary file, whose name has
-/// `file_number`. The file is unlinked at once: the export can still read it.
+/// Prepares a snapshot of `view` for a member of an earlier release. Builds a B+tree in a temporary
+/// file, whose name has `file_number`. The file is unlinked at once: the export can still read it.
 pub(crate) async fn export<D: Disk>(
     disk: &D,
     view: &View,

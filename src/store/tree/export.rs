@@ -1,7 +1,7 @@
 //! Makes the stream of a tree, in chunks.
 //!
-//! The pages beneath the root are sent as the file holds them. A page comes before the pages it refers to, in key order
-//! (`stream`), so the receiver always knows which page comes next.
+//! The pages beneath the root are sent as the file holds them. A page comes before the pages it
+//! refers to, in key order (`stream`), so the receiver always knows which page comes next.
 
 use bytes::{Bytes, BytesMut};
 
@@ -16,9 +16,9 @@ pub(crate) struct Export {
     tree: Tree,
     /// The pages still to be sent, the next one last.
     pending_pages: Vec<Reference>,
-    /// Exported bytes of the tree that are not sent yet. After a long value they may fill more than one chunk.
+    /// Exported bytes of the tree that are not sent yet. After a long value they may fill more than
+    /// one chunk.
     unsent: BytesMut,
-    /// The sequence number for the header of the exported tree's next chunk.
     next_chunk_number: u64,
     exported_pages: u64,
     checksum: crc32fast::Hasher,
@@ -27,8 +27,6 @@ pub(crate) struct Export {
 }
 
 impl Export {
-    /// Begins the snapshot stream of `tree` with its header. The pages follow depth first, from the root. `stamp` is the index
-    /// and term of the tree's last raft entry.
     pub(super) fn new(tree: Tree) -> Export {
         let MetaPage { format, commit_number, root, depth, records, end_page, stamp, .. } =
             tree.meta;
@@ -47,20 +45,20 @@ impl Export {
         export
     }
 
-    /// Limits the chunks in which the tree is exported to `bytes` bytes. It cannot raise the default limit.
+    /// Lowers the chunk size. It cannot raise it.
     pub(crate) fn in_chunks_of(self, bytes: usize) -> Export {
         Export { chunk_bytes: bytes.clamp(CHUNK_NUMBER_BYTES + 1, CHUNK_BYTES), ..self }
     }
 
-    /// The approximate fraction of the tree's pages that is already exported, 0 to 1. Page ids begin at 0, so `end_page`, the id
-    /// after the last page, is the number of pages.
+    /// The approximate fraction of the pages that has been exported.
     pub(crate) fn progress(&self) -> f64 {
         self.exported_pages as f64
             / self.tree.meta.end_page.0.max(self.exported_pages).max(1) as f64
     }
 
-    /// The exported tree's next chunk, of [`CHUNK_BYTES`] at most; `None` after the last one. It may wait for the disk, so do not
-    /// call it on a shard. An error means that a page of this member's own file is damaged; the export cannot continue.
+    /// The exported tree's next chunk, of [`CHUNK_BYTES`] at most; `None` after the last one. It
+    /// may wait for the disk, so do not call it on a shard. An error means that a page of this
+    /// member's own file is damaged; the export cannot continue.
     pub(crate) fn next_chunk(&mut self) -> Result<Option<Bytes>, TreeDamage> {
         let payload_bytes_max = self.chunk_bytes - CHUNK_NUMBER_BYTES;
         while self.unsent.len() < payload_bytes_max
@@ -77,8 +75,7 @@ impl Export {
         Ok(Some(Bytes::from(chunk)))
     }
 
-    /// Appends a node of the tree to the stream, or else the consecutive overflow pages of a long key or value. Remembers the
-    /// pages that a node refers to. After the last page, ends the stream.
+    /// Appends a node or overflow pages to the stream, and the trailer after the last page.
     fn append_page(&mut self, reference: Reference) -> Result<(), TreeDamage> {
         let bytes = self.tree.map.verified_pages(reference.shape, reference.page)?;
         self.exported_pages += (bytes.len() / PAGE_BYTES) as u64;

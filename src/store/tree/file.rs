@@ -14,7 +14,8 @@ use crate::meta::Stamp;
 
 /// The first bytes of a meta page.
 pub(super) const MAGIC: [u8; 8] = *b"urd-tree";
-/// Number of meta pages in the file. Checkpoints alternate between them: checkpoint `n` uses page `n % META_PAGES`.
+/// Number of meta pages in the file. Checkpoints alternate between them: checkpoint `n` uses page
+/// `n % META_PAGES`.
 pub(super) const META_PAGES: u64 = 2;
 
 /// Offsets within a meta page.
@@ -31,15 +32,16 @@ pub(super) const META_FREE_AT: usize = 64;
 pub(super) const META_INDEX_AT: usize = 72;
 pub(super) const META_TERM_AT: usize = 80;
 
-/// The format of a checkpoint. A release refuses formats that it does not know. Pages have the same layout in all of them;
-/// the records differ.
+/// The format of a checkpoint. A release refuses formats that it does not know. Pages have the same
+/// layout in all of them; the records differ.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u32)]
 pub(crate) enum TreeFormat {
     /// The original format, which every release reads.
     #[default]
     V1 = 1,
-    /// The checkpoint format that adds users, roles and migration state. A release that knows only `V1` must refuse such data.
+    /// The checkpoint format that adds users, roles and migration state. A release that knows only
+    /// `V1` must refuse such data.
     V2 = 2,
     /// The checkpoint format that extends `V2` with compressed values.
     V3 = 3,
@@ -68,8 +70,9 @@ pub(super) struct MetaPage {
     pub(super) format: TreeFormat,
     /// Counts the file's checkpoints from 1.
     pub(super) checkpoint_number: u64,
-    /// Counts the commits of the copy-on-write tree: earlier releases raised it each time they published the tree to readers. No
-    /// page may have a higher one. `FORMAT.md` calls it the version.
+    /// Counts the commits of the copy-on-write tree: earlier releases raised it each time they
+    /// published the tree to readers. No page may have a higher one. `FORMAT.md` calls it the
+    /// version.
     pub(super) commit_number: u64,
     pub(super) root: PageId,
     /// Number of pages on a path from the root to a leaf, both included.
@@ -82,8 +85,9 @@ pub(super) struct MetaPage {
     pub(super) stamp: Stamp,
 }
 
-/// The format number of the meta page `page`, if it is newer than this release reads. `None` also if the number is only damaged:
-/// the checksum then matches once a known number is substituted. A newer format may change all other fields.
+/// The format number of the meta page `page`, if it is newer than this release reads. `None` also
+/// if the number is only damaged: the checksum then matches once a known number is substituted. A
+/// newer format may change all other fields.
 pub(super) fn newer_format(page_id: PageId, page: &[u8]) -> Option<u32> {
     let format = u32_at(page, META_FORMAT_AT);
     if !page.starts_with(&MAGIC) || format <= TreeFormat::NEWEST as u32 {
@@ -99,7 +103,6 @@ pub(super) fn newer_format(page_id: PageId, page: &[u8]) -> Option<u32> {
 }
 
 impl MetaPage {
-    /// Which of the file's two meta pages describes this checkpoint. Checkpoints alternate between them.
     pub(super) fn page_id(&self) -> PageId {
         PageId(self.checkpoint_number % META_PAGES)
     }
@@ -109,8 +112,6 @@ impl MetaPage {
         self.page_id().0 * PAGE_BYTES as u64
     }
 
-    /// The meta page as it is stored in the file, with its trailer (page id and checksum). `end_page` is the id after the
-    /// last page in use, and `stamp` is the last applied raft entry.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut page = vec![0; PAGE_BYTES];
         page[META_MAGIC_AT..META_FORMAT_AT].copy_from_slice(&MAGIC);
@@ -135,8 +136,7 @@ impl MetaPage {
         page
     }
 
-    /// Decodes and verifies the meta page that was read from page `page_id`. Checkpoints alternate between the two meta pages, so
-    /// its checkpoint number must belong to that page.
+    /// Decodes and verifies the meta page that was read from `page_id`.
     pub(super) fn decode(page_id: PageId, page: &[u8]) -> Result<MetaPage, PageMismatch> {
         verify_trailer(page_id, page)?;
         let magic = &page[META_MAGIC_AT..META_FORMAT_AT];

@@ -8,8 +8,9 @@ use super::damage::PageMismatch;
 use super::page_id::PageId;
 
 pub(super) const PAGE_BYTES: usize = 4096;
-/// Size of the trailer (page id and checksum) that ends each page in a file. It is as large as an `Arc`'s two reference counts,
-/// so that earlier releases could keep a page without its trailer in an `Arc` of exactly 4 KiB.
+/// Size of the trailer (page id and checksum) that ends each page in a file. It is as large as an
+/// `Arc`'s two reference counts, so that earlier releases could keep a page without its trailer in
+/// an `Arc` of exactly 4 KiB.
 pub(super) const TRAILER_BYTES: usize = 16;
 /// The most pages that a tree may have, live and free: one tebibyte.
 pub(super) const PAGES_MAX: u64 = 1 << 28;
@@ -25,7 +26,8 @@ pub(super) const TRAILER_PAGE_AT: usize = 0;
 pub(super) const TRAILER_ZERO_AT: usize = 8;
 pub(super) const TRAILER_CRC_AT: usize = 12;
 
-/// Writes the trailer, with `id` and a checksum, into the last bytes of `pages`: one page, or consecutive overflow pages.
+/// Writes the trailer, with `id` and a checksum, into the last bytes of `pages`: one page, or
+/// consecutive overflow pages.
 pub(super) fn write_trailer(id: PageId, pages: &mut [u8]) {
     let trailer_offset = pages.len() - TRAILER_BYTES;
     pages[trailer_offset..][TRAILER_PAGE_AT..TRAILER_ZERO_AT].copy_from_slice(&id.0.to_le_bytes());
@@ -34,7 +36,6 @@ pub(super) fn write_trailer(id: PageId, pages: &mut [u8]) {
     crc.copy_from_slice(&crc32fast::hash(covered).to_le_bytes());
 }
 
-/// Checks the trailer at the end of `pages`: the checksum must match, and the page id must be `id`.
 pub(super) fn verify_trailer(id: PageId, pages: &[u8]) -> Result<(), PageMismatch> {
     let trailer_offset = pages.len() - TRAILER_BYTES;
     let (covered, crc) = pages.split_at(trailer_offset + TRAILER_CRC_AT);

@@ -1,4 +1,5 @@
-//! The pages of a file, mapped into memory for reading. It is the only file of the tree with `unsafe` code.
+//! The pages of a file, mapped into memory for reading. It is the only file of the tree with
+//! `unsafe` code.
 
 use std::fs::File;
 use std::io;
@@ -19,7 +20,6 @@ use super::run::{OVERFLOW_COMMIT_AT, OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT, ove
 /// The type of page that a reference expects: a tree node, or overflow pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
-    /// A page with a leaf or a branch of the B+tree.
     Node,
     /// The consecutive pages of a long key or value.
     Overflow,
@@ -29,29 +29,27 @@ pub(super) struct Map {
     bytes: Bytes,
     /// The name of the mapped file, for error messages.
     name: String,
-    /// The commit number of the opened checkpoint. A page with a higher one is invalid: a later, lost checkpoint has written it.
+    /// The commit number of the opened checkpoint. A page with a higher one is invalid: a later,
+    /// lost checkpoint has written it.
     commit_number_max: u64,
 }
 
 impl Map {
-    /// Maps an earlier release's B+tree file into memory. `name` is for error messages. The map accepts pages of any commit of
-    /// the copy-on-write tree, until the caller has read the meta page and sets `commit_number_max`.
+    /// Accepts pages of any commit, until [`Map::refusing_commits_after`] sets a limit.
     #[allow(unsafe_code)]
     pub(super) fn of_file(name: String, path: &Path) -> io::Result<Map> {
-        // SAFETY: the bytes must not change, and the file must not shrink. This process never writes to a tree's file once it is
-        // complete, and the data directory is locked. The bytes are read as `u8`, which has no invalid values.
+        // SAFETY: the bytes must not change, and the file must not shrink. This process never
+        // writes to a tree's file once it is complete, and the data directory is locked. The bytes
+        // are read as `u8`, which has no invalid values.
         let mapped = unsafe { Mmap::map(&File::open(path)?) }?;
         Ok(Map { bytes: Bytes::from_owner(mapped), name, commit_number_max: u64::MAX })
     }
 
-    /// Wraps the contents of a tree file that was read into memory instead of being mapped. It accepts pages of any commit of the
-    /// copy-on-write tree, until the caller has read the meta page and sets `commit_number_max`.
+    /// Like [`Map::of_file`], for a file that was read into memory.
     pub(super) fn loaded(name: String, bytes: Vec<u8>) -> Map {
         Map { bytes: bytes.into(), name, commit_number_max: u64::MAX }
     }
 
-    /// Treats a page as damaged if a later commit of the copy-on-write tree has written it. Such a page is from a later
-    /// checkpoint, which was lost.
     pub(super) fn refusing_commits_after(self, commit_number_max: u64) -> Map {
         Map { commit_number_max, ..self }
     }
@@ -68,19 +66,21 @@ impl Map {
     /// The B+tree's leaf or branch in page `id`. The caller must have verified that page.
     #[allow(unsafe_code)]
     pub(super) fn node(&self, id: PageId) -> &TreeNode {
-        // SAFETY: `TreeNode` is a transparent wrapper of `[u8; BODY_BYTES]`, the type that the pointer is cast from.
+        // SAFETY: `TreeNode` is a transparent wrapper of `[u8; BODY_BYTES]`, the type that the
+        // pointer is cast from.
         unsafe { &*std::ptr::from_ref(self.header(id).0).cast::<TreeNode>() }
     }
 
-    /// The key or value in the overflow pages that start at `id`. The caller must have verified those pages.
+    /// The key or value in the overflow pages that start at `id`. The caller must have verified
+    /// those pages.
     pub(super) fn overflow_data(&self, id: PageId) -> &[u8] {
         let len = self.header(id).overflow_len();
         &self.pages(id, overflow_page_count(len))
             [OVERFLOW_HEADER_BYTES..OVERFLOW_HEADER_BYTES + len]
     }
 
-    /// The node or the overflow pages at `id`, with the trailer. Verifies the checksum, the commit number, and that they match
-    /// `shape`.
+    /// The node or the overflow pages at `id`, with the trailer. Verifies the checksum, the commit
+    /// number, and that they match `shape`.
     pub(super) fn verified_pages(&self, shape: Shape, id: PageId) -> Result<&[u8], TreeDamage> {
         let end = self.end();
         ensure!(
@@ -107,8 +107,6 @@ impl Map {
         );
         let commit_number = header.commit_number();
         let commit_number_max = self.commit_number_max;
-        // Each page has the number of the tree's commit that wrote it. A higher one than the opened checkpoint's is from a
-        // later checkpoint, which was lost.
         ensure!(
             commit_number <= commit_number_max,
             id,
@@ -143,7 +141,6 @@ impl Map {
     }
 }
 
-/// Reads type, length and commit number from the header of a tree node or of overflow pages.
 struct Header<'a>(&'a [u8; BODY_BYTES]);
 
 impl Header<'_> {
@@ -160,7 +157,6 @@ impl Header<'_> {
         if self.kind() == KIND_OVERFLOW { overflow_page_count(self.overflow_len()) } else { 1 }
     }
 
-    /// The number of the copy-on-write tree's commit that wrote this page.
     fn commit_number(&self) -> u64 {
         u64_at(self.0, if self.kind() == KIND_OVERFLOW { OVERFLOW_COMMIT_AT } else { COMMIT_AT })
     }

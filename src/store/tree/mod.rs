@@ -1,12 +1,15 @@
-//! The B+tree in which releases before the [engine](urd_engine) kept all data: checkpoint formats 1 to 3.
+//! The B+tree in which releases before the [engine](urd_engine) kept all data: checkpoint formats 1
+//! to 3.
 //!
-//! This release only converts it, and only [`storage`](crate::storage) uses this module. `FORMAT.md` specifies the bytes.
+//! This release only converts it, and only [`storage`](crate::storage) uses this module.
+//! `FORMAT.md` specifies the bytes.
 //!
-//! - `detect`: whether a directory has a tree. `upgrade`: converts a tree into files of the engine. `downgrade`: makes a tree
-//!   from a view. `records`: the conversion of the records in both directions.
+//! - `detect`: whether a directory has a tree. `upgrade`: converts a tree into files of the engine.
+//!   `downgrade`: makes a tree from a view. `records`: the conversion of the records in both
+//!   directions.
 //! - `open`, `verify`, `read`: read a file. `build`: makes one from sorted records.
-//! - `export`, `assemble`: make and check the stream that earlier releases send as a snapshot, and that their archives have.
-//!   `receive`: converts such a stream.
+//! - `export`, `assemble`: make and check the stream that earlier releases send as a snapshot, and
+//!   that their archives have. `receive`: converts such a stream.
 
 mod assemble;
 mod build;

@@ -10,14 +10,14 @@ use super::layout::{DEPTH_MAX, FIRST_PAGE, PAGE_BYTES};
 use super::map::Map;
 use super::page_id::PageId;
 
-/// An opened B+tree file, the checkpoint format of earlier releases. Call [`Tree::verify`] before any record is read.
+/// An opened B+tree file, the checkpoint format of earlier releases. Call [`Tree::verify`] before
+/// any record is read.
 pub(super) struct Tree {
     pub(super) map: Map,
     pub(super) meta: MetaPage,
 }
 
 impl Tree {
-    /// Builds the error for a damaged page of this tree, with the file's name and the page's offset.
     pub(super) fn failure(&self, damage: &TreeDamage) -> EngineError {
         damage_error(&self.map, damage.page.0, damage.to_string())
     }
@@ -34,14 +34,14 @@ impl Tree {
     }
 }
 
-/// The error for damage at page number `page` of the mapped tree file. `what` describes it.
 fn damage_error(map: &Map, page: u64, what: String) -> EngineError {
     let file = map.name().to_owned();
     let offset = page.saturating_mul(PAGE_BYTES as u64);
     EngineError::Damaged(Box::new(urd_engine::Damage { file, offset, what }))
 }
 
-/// Opens the newest checkpoint in the B+tree file `name`, if it has one. The file must not be written while the `Tree` exists.
+/// Opens the newest checkpoint in the B+tree file `name`, if it has one. The file must not be
+/// written while the `Tree` exists.
 pub(super) async fn open<D: ReadDisk>(
     disk: &D,
     name: &str,
@@ -61,7 +61,6 @@ pub(super) async fn open<D: ReadDisk>(
     };
     let Some(meta) = newest_meta(&map, warnings)? else { return Ok(None) };
     check_meta(&meta, map.end()).map_err(|what| damage_error(&map, meta.page_id().0, what))?;
-    // Each page names the commit of the copy-on-write tree that wrote it. None may be newer than this checkpoint.
     Ok(Some(Tree { map: map.refusing_commits_after(meta.commit_number), meta }))
 }
 
@@ -85,8 +84,9 @@ fn newest_meta(map: &Map, warnings: &mut Vec<String>) -> Result<Option<MetaPage>
     }
     let newest_valid = valid_pages.into_iter().max_by_key(|meta| meta.checkpoint_number);
     match (&newest_valid, &invalid_pages[..]) {
-        // The file is damaged if both its meta pages are invalid. One invalid page counts as an interrupted checkpoint, which
-        // loses nothing: the log still has the entries since the checkpoint before.
+        // The file is damaged if both its meta pages are invalid. One invalid page counts as an
+        // interrupted checkpoint, which loses nothing: the log still has the entries since the
+        // checkpoint before.
         (None, [_, _]) => return Err(damage_error(map, 0, invalid_pages.join("; "))),
         (None, _) | (Some(_), []) => {}
         (Some(meta), _) => warnings.push(format!(
@@ -99,7 +99,8 @@ fn newest_meta(map: &Map, warnings: &mut Vec<String>) -> Result<Option<MetaPage>
     Ok(newest_valid)
 }
 
-/// Checks that a meta page's numbers are in range for a file of `file_pages` pages: even a forged page can have a valid checksum.
+/// Checks that a meta page's numbers are in range for a file of `file_pages` pages: even a forged
+/// page can have a valid checksum.
 fn check_meta(meta: &MetaPage, file_pages: PageId) -> Result<(), String> {
     let checkpoint = format!("checkpoint {} of {} pages", meta.checkpoint_number, meta.end_page);
     if meta.end_page > file_pages {

@@ -1,14 +1,17 @@
 //! Leaves and branches, as the bytes they have in memory and in a file.
 //!
-//! `FORMAT.md` specifies the layout. A page is a header, an array of slots in key order that grows up, and a heap of cells that
-//! grows down from the end. Pages of earlier releases may have holes in the heap.
+//! `FORMAT.md` specifies the layout. A page is a header, an array of slots in key order that grows
+//! up, and a heap of cells that grows down from the end. Pages of earlier releases may have holes
+//! in the heap.
 //!
-//! A slot holds its cell's offset and the *head* of its key: the four bytes after the prefix that all keys of the page
-//! share. A search compares heads, which are adjacent, and reads a cell only if heads are equal; otherwise each comparison
-//! would read another cache line. A new key may shorten the prefix.
+//! A slot holds its cell's offset and the *head* of its key: the four bytes after the prefix that
+//! all keys of the page share. A search compares heads, which are adjacent, and reads a cell only
+//! if heads are equal; otherwise each comparison would read another cache line. A new key may
+//! shorten the prefix.
 //!
-//! The functions here keep one page sound, its sum of live keys included. They do not compare keys, because that may need
-//! overflow pages (`read`). They trust the bytes: pages are made by this process, or verified when they are read from a file.
+//! The functions here keep one page sound, its sum of live keys included. They do not compare keys,
+//! because that may need overflow pages (`read`). They trust the bytes: pages are made by this
+//! process, or verified when they are read from a file.
 
 use std::ops::Range;
 
@@ -25,25 +28,28 @@ use super::page_id::PageId;
 pub(super) const BODY_BYTES: usize = PAGE_BYTES - TRAILER_BYTES;
 /// Size of a page's header, which the slots follow.
 pub(super) const HEADER_BYTES: usize = 26;
-/// Size of a slot: the key's first bytes after the page's common prefix (4), the cell's offset (2).
+/// Size of a slot: the key's head (4), the cell's offset (2).
 pub(super) const SLOT_BYTES: usize = 6;
 pub(super) const SLOT_HEAD_AT: usize = 0;
 pub(super) const SLOT_OFFSET_AT: usize = 4;
 /// Bytes of a page that are available for slots and cells.
 pub(super) const USABLE_BYTES: usize = BODY_BYTES - HEADER_BYTES;
 
-/// Size limit of a cell. Two cells always fit in a page, so a page that overflows by one can always be split in two.
+/// Size limit of a cell. Two cells always fit in a page, so a page that overflows by one can always
+/// be split in two.
 pub(super) const CELL_BYTES_MAX: usize = USABLE_BYTES / 2 - SLOT_BYTES;
 /// The longest key that a leaf cell holds inline. Longer keys are in overflow pages.
 pub(super) const LEAF_KEY_BYTES_MAX: usize = 1024;
-/// The longest separator that a branch cell holds inline. So a branch has space for at least 14 children, which bounds the depth.
+/// The longest separator that a branch cell holds inline. So a branch has space for at least 14
+/// children, which bounds the depth.
 pub(super) const BRANCH_KEY_BYTES_MAX: usize = 256;
-/// Most bytes of the prefix that a page's keys share. A slot caches the four bytes of its key that follow this prefix. They must
-/// be readable from the page, which holds only the first `KEY_PREFIX_BYTES` of a long key.
+/// The longest common prefix. The head that follows it must lie within the `KEY_PREFIX_BYTES` that
+/// a page holds of a long key.
 pub(super) const COMMON_BYTES_MAX: usize = KEY_PREFIX_BYTES - HEAD_BYTES;
 const HEAD_BYTES: usize = 4;
 
-/// A page's header stores the number of the last inserted cell in twelve bits, so a page must have fewer than 4,096 cells.
+/// A page's header stores the number of the last inserted cell in twelve bits, so a page must have
+/// fewer than 4,096 cells.
 const _: () = assert!(USABLE_BYTES / (SLOT_BYTES + LEAF_CELL_HEADER_BYTES) < 1 << 12);
 const _: () = assert!(BODY_BYTES <= u16::MAX as usize);
 const _: () = assert!(LEAF_CELL_HEADER_BYTES + LEAF_KEY_BYTES_MAX + 64 <= CELL_BYTES_MAX);
@@ -82,7 +88,6 @@ pub(super) enum PageKind {
 }
 
 impl TreeNode {
-    /// An empty leaf or branch, written by the tree's commit `commit_number`. Its cells will grow down from the end of the page.
     pub(super) fn new(kind: PageKind, commit_number: u64) -> TreeNode {
         let mut node = TreeNode { bytes: [0; BODY_BYTES] };
         node.bytes[KIND_AT] = match kind {
@@ -104,7 +109,6 @@ impl TreeNode {
         if self.bytes[KIND_AT] == KIND_LEAF { PageKind::Leaf } else { PageKind::Branch }
     }
 
-    /// Number of cells in this page: a leaf's records, or a branch's children.
     #[inline]
     pub(super) fn cell_count(&self) -> usize {
         u16_at(&self.bytes, CELL_COUNT_AT)
@@ -116,7 +120,6 @@ impl TreeNode {
         u64_at(&self.bytes, LIVE_KEYS_AT)
     }
 
-    /// The number of the copy-on-write tree's commit that wrote this page.
     #[inline]
     pub(super) fn commit_number(&self) -> u64 {
         u64_at(&self.bytes, COMMIT_AT)
@@ -127,7 +130,8 @@ impl TreeNode {
         &self.bytes
     }
 
-    /// Appends the page to `out` as it is stored in a file: with a trailer that has `id` and a checksum.
+    /// Appends the page to `out` as it is stored in a file: with a trailer that has `id` and a
+    /// checksum.
     pub(super) fn write(&self, id: PageId, out: &mut Vec<u8>) {
         let begin = out.len();
         out.extend_from_slice(&self.bytes);
@@ -159,19 +163,20 @@ impl TreeNode {
         read_cell_key(self.cell(index), self.cell_header_bytes())
     }
 
-    /// Length of a prefix, not always the longest, that all keys of the page share. A branch's first key is empty and exempt.
+    /// Length of a prefix, not always the longest, that all keys of the page share. A branch's
+    /// first key is empty and exempt.
     #[inline]
     pub(super) fn common_prefix_len(&self) -> usize {
         usize::from(self.bytes[PREFIX_LEN_AT])
     }
 
-    /// The four key bytes that the slot of cell `index` has, which follow the page's common key prefix.
     #[inline]
     pub(super) fn head(&self, index: usize) -> Head {
         Head::read(&self.bytes, slot_at(index) + SLOT_HEAD_AT)
     }
 
-    /// The index of the first cell with a real key: 0 in a leaf, 1 in a branch. A branch's first key is empty: no lower bound.
+    /// The index of the first cell with a real key: 0 in a leaf, 1 in a branch. A branch's first
+    /// key is empty: no lower bound.
     #[inline]
     pub(super) fn first_keyed_cell(&self) -> usize {
         match self.kind() {
@@ -192,7 +197,8 @@ impl TreeNode {
         PageId(u64_at(self.cell(index), CHILD_AT))
     }
 
-    /// Number of live user keys in cell `index`: 0 or 1 in a leaf, and in a branch the total of that child's subtree.
+    /// Number of live user keys in cell `index`: 0 or 1 in a leaf, and in a branch the total of
+    /// that child's subtree.
     #[inline]
     pub(super) fn live_keys_of_cell(&self, index: usize) -> u64 {
         match self.kind() {
@@ -208,8 +214,7 @@ impl TreeNode {
         self.cell_header_bytes() + u16_at(cell, KEY_LEN_AT) + value_len
     }
 
-    /// Appends a record to a leaf, and updates the page's count of live user keys. The cell's slot gets four bytes of the key,
-    /// which speed up searches. There must be space.
+    /// Appends a record to a leaf. There must be space.
     pub(super) fn push_record(&mut self, cell: &LeafCell<'_>) {
         debug_assert_eq!(self.kind(), PageKind::Leaf);
         cell.write(self.push_cell(cell.len()));
@@ -217,8 +222,7 @@ impl TreeNode {
         self.put_u64(LIVE_KEYS_AT, self.live_keys() + u64::from(cell.is_live_key));
     }
 
-    /// Appends a child to a branch, and updates the page's count of live user keys. The cell's slot gets the key's head: four of
-    /// its bytes, which speed up searches. There must be space.
+    /// Appends a child to a branch. There must be space.
     pub(super) fn push_child(&mut self, cell: &BranchCell<'_>) {
         debug_assert_eq!(self.kind(), PageKind::Branch);
         cell.write(self.push_cell(cell.len()));
@@ -229,8 +233,8 @@ impl TreeNode {
         self.put_u64(LIVE_KEYS_AT, self.live_keys() + cell.live_keys);
     }
 
-    /// Fills the slot of the cell just appended with the four bytes of its `key` that follow the page's common key prefix.
-    /// If `key` does not share that prefix, shortens it and fills all slots again.
+    /// Writes the head of the cell just appended. If `key` does not share the common prefix,
+    /// shortens the prefix and rewrites all heads.
     fn cache_key_bytes_in_slot(&mut self, key: &[u8]) {
         let first_index = self.first_keyed_cell();
         let last_index = self.cell_count() - 1;
@@ -248,7 +252,8 @@ impl TreeNode {
         }
     }
 
-    /// Appends a cell of `len` bytes with its slot, and returns the cell's bytes for the caller to fill.
+    /// Appends a cell of `len` bytes with its slot, and returns the cell's bytes for the caller to
+    /// fill.
     fn push_cell(&mut self, len: usize) -> &mut [u8] {
         assert!(
             self.gap().len() >= len + SLOT_BYTES,
@@ -259,10 +264,12 @@ impl TreeNode {
         set_u16_at(&mut self.bytes, slot_at(index) + SLOT_OFFSET_AT, offset);
         set_u16_at(&mut self.bytes, CELL_COUNT_AT, index + 1);
         set_u16_at(&mut self.bytes, HEAP_START_AT, offset);
-        // Record in the header that cells were inserted in ascending order. Earlier releases use this hint to split the page.
-        // The hint has the cell's index in 12 bits, and then two bits each for recent insertions in rising and in falling order.
+        // Record in the header that cells were inserted in ascending order. Earlier releases use
+        // this hint to split the page. The hint has the cell's index in 12 bits, and then two bits
+        // each for recent insertions in rising and in falling order.
         let rising = index.min(3);
-        // Those releases count an insertion at the hint's previous index as falling, and an empty page's hint has index 0.
+        // Those releases count an insertion at the hint's previous index as falling, and an empty
+        // page's hint has index 0.
         let falling = usize::from(index == 0);
         set_u16_at(&mut self.bytes, SPLIT_HINT_AT, index | rising << 12 | falling << 14);
         &mut self.bytes[offset..offset + len]
@@ -281,7 +288,6 @@ impl TreeNode {
         }
     }
 
-    /// Byte offset of cell `index` in the page.
     #[inline]
     pub(super) fn cell_offset(&self, index: usize) -> usize {
         debug_assert!(index < self.cell_count());
@@ -299,28 +305,23 @@ impl TreeNode {
     }
 }
 
-/// The four bytes of a key that follow its page's common prefix, padded with zeros. If two keys differ in these bytes, a search
-/// can order them without reading the whole keys.
+/// The four bytes of a key that follow its page's common prefix, padded with zeros.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Head(u32);
 
 impl Head {
-    /// The four bytes of `key` after the prefix that all keys of its page share, padded with zeros. A search compares them before
-    /// it reads whole keys.
     #[inline]
     pub(super) fn new(key: &[u8], common_prefix_len: usize) -> Head {
         let rest = key.get(common_prefix_len..).unwrap_or_default();
         Head(u32::from_be_bytes(std::array::from_fn(|at| rest.get(at).copied().unwrap_or(0))))
     }
 
-    /// Reads the four key bytes that a cell's slot caches for searches, at offset `at` of a page.
     #[inline]
     fn read(bytes: &[u8; BODY_BYTES], at: usize) -> Head {
         let head = bytes[at..].first_chunk().expect("invariant: a slot lies within the page");
         Head(u32::from_be_bytes(*head))
     }
 
-    /// Writes these four key bytes into a cell's slot, at offset `at` of a page.
     fn write(self, bytes: &mut [u8; BODY_BYTES], at: usize) {
         bytes[at..at + HEAD_BYTES].copy_from_slice(&self.0.to_be_bytes());
     }

@@ -12,12 +12,11 @@ pub(super) struct Cursor<'a> {
 }
 
 impl Tree {
-    /// A cursor over the B+tree's records from `key` on, in key order.
     pub(super) fn records_from(&self, key: &[u8]) -> Cursor<'_> {
         let mut node = self.map.node(self.meta.root);
         let mut path = Vec::with_capacity(4);
         while node.kind() == PageKind::Branch {
-            // Descend into the last child whose separator is not after `key`. The path has each node's next cell to visit.
+            // Descend into the last child whose separator is not after `key`.
             let next_cell = self.partition_point(node, |separator| separator <= key).max(1);
             path.push((node, next_cell));
             node = self.map.node(node.child(next_cell - 1));
@@ -26,7 +25,6 @@ impl Tree {
         Cursor { tree: self, path }
     }
 
-    /// The value of the record with `key`, if there is one.
     pub(super) fn get(&self, key: &[u8]) -> Option<&[u8]> {
         self.records_from(key).next().filter(|(found, _)| *found == key).map(|(_, value)| value)
     }
@@ -45,7 +43,6 @@ impl Tree {
         low
     }
 
-    /// The key of cell `index` in `node`. A long key is read from its overflow pages.
     fn whole_key<'a>(&'a self, node: &'a TreeNode, index: usize) -> &'a [u8] {
         match node.key(index) {
             CellKey::Inline(key) => key,
@@ -57,7 +54,6 @@ impl Tree {
 impl<'a> Iterator for Cursor<'a> {
     type Item = (&'a [u8], &'a [u8]);
 
-    /// The next record in key order. `path` has the nodes from the root down, each with the index of its next cell.
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let (node, index) = self.path.pop()?;

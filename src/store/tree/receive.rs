@@ -1,5 +1,5 @@
-//! Receives the stream of a tree into a temporary file, and converts that file. Each chunk is verified before any of it is
-//! written (`assemble`).
+//! Receives the stream of a tree into a temporary file, and converts that file. Each chunk is
+//! verified before any of it is written (`assemble`).
 
 use urd_engine::{EngineError, StagedStore};
 use urd_wal::disk::{Disk, File};
@@ -10,7 +10,8 @@ use super::upgrade::{convert, open_just_written};
 
 /// The file that holds the tree until it is converted. Opening the directory removes it.
 const INCOMING_FILE: &str = "checkpoint.incoming";
-/// A member syncs after every write of received pages, so that no large flush delays writes to other files.
+/// A member syncs after every write of received pages, so that no large flush delays writes to
+/// other files.
 const BYTES_PER_SYNC: usize = 0;
 
 /// Receives a snapshot of an earlier release. After an error its files are removed.
@@ -21,7 +22,6 @@ pub(crate) struct Receiver<D: Disk> {
 }
 
 impl<D: Disk> Receiver<D> {
-    /// Begins to receive an earlier release's B+tree into a temporary file. Removes the file that an earlier attempt has left.
     pub(crate) async fn begin(disk: D) -> Result<Self, EngineError> {
         urd_engine::remove(&disk, INCOMING_FILE).await?;
         let file = disk.open_cached(INCOMING_FILE).await.map_err(EngineError::of(
@@ -32,7 +32,6 @@ impl<D: Disk> Receiver<D> {
         Ok(Self { disk, file, assembly: Box::default() })
     }
 
-    /// Verifies the snapshot's next chunk, and writes its pages. After an error the temporary file is removed.
     pub(crate) async fn write(mut self, chunk: &[u8]) -> Result<Self, EngineError> {
         if let Err(failure) = self.write_pages(chunk).await {
             self.discard().await;
@@ -47,7 +46,8 @@ impl<D: Disk> Receiver<D> {
         write_piece(&self.disk, &self.file, piece).await
     }
 
-    /// Completes the tree's file with its meta page, and closes it. Fails if chunks are still missing.
+    /// Completes the tree's file with its meta page, and closes it. Fails if chunks are still
+    /// missing.
     async fn close(self) -> Result<(), EngineError> {
         for piece in self.assembly.finish()? {
             write_piece(&self.disk, &self.file, piece).await?;
@@ -55,7 +55,8 @@ impl<D: Disk> Receiver<D> {
         self.file.close().await.map_err(EngineError::of(&self.disk, "close", INCOMING_FILE))
     }
 
-    /// Converts the received tree into files of the engine, about `step_bytes` at a time. Fails if it is incomplete or damaged.
+    /// Converts the received tree into files of the engine, about `step_bytes` at a time. Fails if
+    /// it is incomplete or damaged.
     pub(crate) async fn finish(self, step_bytes: u64) -> Result<StagedStore<D>, EngineError> {
         let disk = self.disk.clone();
         let conversion = async {
@@ -65,9 +66,10 @@ impl<D: Disk> Receiver<D> {
                 .await
         };
         let converted = conversion.await;
-        // A failure to remove the temporary file is ignored: the next start removes it.
+        // If this fails, the next startup removes the file.
         urd_engine::remove(&disk, INCOMING_FILE).await.ok();
-        // Invalid data came from the sender, so they must not be reported as damage of this member's files.
+        // Invalid data came from the sender, so they must not be reported as damage of this
+        // member's files.
         converted.map_err(|failure| match failure {
             EngineError::Damaged(damage) => EngineError::Refused(damage.what),
             failure => failure,
@@ -75,12 +77,11 @@ impl<D: Disk> Receiver<D> {
     }
 
     pub(crate) async fn discard(self) {
-        // Ignore a failure to remove the partly received snapshot: the next start removes it.
+        // If this fails, the next startup removes the file.
         urd_engine::remove(&self.disk, INCOMING_FILE).await.ok();
     }
 }
 
-/// Writes pages at their offset in the temporary file. Does nothing if `piece` has none.
 async fn write_piece<D: Disk>(disk: &D, file: &D::File, piece: Piece) -> Result<(), EngineError> {
     let pieces = std::iter::once(piece).filter(|(_, bytes)| !bytes.is_empty());
     file.write_pieces(pieces, BYTES_PER_SYNC).await.map_err(EngineError::of(

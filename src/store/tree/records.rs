@@ -1,15 +1,16 @@
 //! Converts between the records of the engine and those of the tree.
 //!
-//! A tree has the same [tables](crate::keys), and two more with the changes of users' keys. Numbers are big-endian.
+//! A tree has the same [tables](crate::keys), and two more with the changes of users' keys. Numbers
+//! are big-endian.
 //!
-//! | table | key | value |
-//! |---|---|---|
-//! | `rev` | `02`, main (8), sub (4) | `p` for a put or `t` for a deletion, user key |
-//! | `rev` | `02`, main (8), sub (4) | `v` for a compressed put, length of the value (varint), user key |
-//! | `kv` | `F0`, user key, `00 00`, !main (8), !sub (4) | `01` for a deletion. Otherwise the [metadata](crate::record) up to the lease, and the value |
+//! - `rev` has the key `02`, main (8), sub (4). Its value is a kind followed by the user key. The
+//!   kind is `p` for a put, `t` for a deletion, or `v` and the value's length (varint) for a
+//!   compressed put.
+//! - `kv` has the key `F0`, user key, `00 00`, !main (8), !sub (4). Its value is `01` for a
+//!   deletion, and otherwise the [metadata](crate::record) up to the lease, followed by the value.
 //!
-//! In `kv`, each `00` of a user key is `00 FF`, and the newest version of each live key is *counted*. During a compaction, a
-//! superseded change may be in `kv` only.
+//! In `kv`, each `00` of a user key is `00 FF`, and the newest version of each live key is
+//! *counted*. During a compaction, a superseded change may be in `kv` only.
 
 use prost::encoding::{decode_varint, encode_varint};
 use urd_base::ids::Revision;
@@ -38,8 +39,9 @@ fn id_bytes(id: ChangeId) -> impl Iterator<Item = u8> {
     id.revision.0.to_be_bytes().into_iter().chain(id.sub.to_be_bytes())
 }
 
-/// The B+tree's key for one version of a user key. Zeros are escaped and `00 00` ends the user key, so that keys keep their
-/// order. The change's id is inverted, so that the newest version comes first.
+/// The B+tree's key for one version of a user key. Zeros are escaped and `00 00` ends the user key,
+/// so that keys keep their order. The change's id is inverted, so that the newest version comes
+/// first.
 fn kv_key(key: &[u8], id: ChangeId) -> Vec<u8> {
     let mut encoded = Vec::with_capacity(2 * key.len() + 3 + ID_BYTES);
     encoded.push(KV_TABLE);
@@ -53,12 +55,11 @@ fn kv_key(key: &[u8], id: ChangeId) -> Vec<u8> {
     encoded
 }
 
-/// Decodes a record of the B+tree's table of changes by revision (`rev`) into the change's id and user key. `None` if malformed.
+/// Decodes a `rev` record into the change's id and user key.
 fn decode_rev_record<'a>(key: &[u8], mut value: &'a [u8]) -> Option<(ChangeId, &'a [u8])> {
     let (main, sub) = key.get(1..)?.split_first_chunk()?;
     let main = i64::from_be_bytes(*main);
     let sub = u32::from_be_bytes(sub.try_into().ok()?);
-    // The first byte is `p` for a put, `t` for a tombstone, or `v` for a compressed put, which the value's length follows.
     match value.split_off_first()? {
         b'p' | b't' => {}
         b'v' => _ = decode_varint(&mut value).ok()?,
@@ -79,7 +80,8 @@ enum KeyVersion<'a> {
 }
 
 impl KeyVersion<'_> {
-    /// Appends this version of `user_key` to `engine`, unless it is compacted. `metadata_buffer` is scratch space.
+    /// Appends this version of `user_key` to `engine`, unless it is compacted. `metadata_buffer` is
+    /// scratch space.
     fn append_to(
         &self,
         engine: &mut Engine,
@@ -106,14 +108,17 @@ pub(super) struct TreeConverter {
     tree: Tree,
     /// The B+tree's key at which the next step begins to copy.
     resume_key: Vec<u8>,
-    /// Revision of a compaction that was interrupted in the B+tree, or -1. Key versions that it would have removed are skipped.
+    /// Revision of a compaction that was interrupted in the B+tree, or -1. Key versions that it
+    /// would have removed are skipped.
     interrupted_compaction: Revision,
-    /// Number of B+tree records read, for progress reports. Each change has two: one ordered by revision, and one by key.
+    /// Number of B+tree records read, for progress reports. Each change has two: one ordered by
+    /// revision, and one by key.
     records_read: u64,
 }
 
 impl TreeConverter {
-    /// Prepares to copy a verified tree. Fails unless the store's meta record in it has the same index and term as its meta page.
+    /// Prepares to copy a verified tree. Fails unless the store's meta record in it has the same
+    /// index and term as its meta page.
     pub(super) fn new(tree: Tree) -> Result<Self, EngineError> {
         let meta = tree.get(META_KEY).and_then(StoreMeta::decode);
         let meta = meta
@@ -121,8 +126,8 @@ impl TreeConverter {
         let meta = meta.ok_or_else(|| {
             tree.invalid("the store's numbers do not match the meta page".to_owned())
         })?;
-        // Converting the B+tree to engine files drops the key versions that an interrupted compaction has left, except during a
-        // migration from etcd, which expects to find all versions that it has copied.
+        // Finish an interrupted compaction, except during a migration, which expects to find all
+        // versions that it has copied.
         let is_migrating = tree.get(MIGRATION_KEY).is_some();
         let finishes_compaction = meta.finished_compaction != meta.compacted && !is_migrating;
         let interrupted_compaction =
@@ -130,11 +135,13 @@ impl TreeConverter {
         Ok(Self { tree, resume_key: Vec::new(), interrupted_compaction, records_read: 0 })
     }
 
-    /// Estimates the peak disk space for converting the B+tree to engine files, including the temporary space for merging them.
+    /// Estimates the peak disk space for converting the B+tree to engine files, including the
+    /// temporary space for merging them.
     pub(super) fn bytes_needed(&self) -> u64 {
-        // A `REV_TABLE` record has the user key of a change, and a `KV_TABLE` record its value. The others are leases, users and
-        // so on. Allow three copies of a user key, one of a value and two of any other record. 80 and 12 are rough allowances in
-        // bytes for the ids, lengths and offsets that the engine stores with each.
+        // A `REV_TABLE` record has the user key of a change, and a `KV_TABLE` record its value. The
+        // others are leases, users and so on. Allow three copies of a user key, one of a value and
+        // two of any other record. 80 and 12 are rough allowances in bytes for the ids, lengths and
+        // offsets that the engine stores with each.
         let sizes = self.tree.records_from(&[]).map(|(key, value)| match key.first() {
             Some(&REV_TABLE) => 3 * value.len() + 80,
             Some(&KV_TABLE) => value.len(),
@@ -143,13 +150,12 @@ impl TreeConverter {
         sizes.map(|bytes| bytes as u64).sum()
     }
 
-    /// The fraction of the B+tree's records that has been copied to the engine, from 0 to 1.
     pub(super) fn progress(&self) -> f64 {
         self.records_read as f64 / self.tree.meta.records.max(self.records_read).max(1) as f64
     }
 
-    /// Copies about `step_bytes` of the tree's records into `engine`. True once all are copied. The scan ends at `KV_TABLE`, the
-    /// last table: its records were copied with their changes.
+    /// Copies about `step_bytes` of the tree's records into `engine`. True once all are copied. The
+    /// scan ends at `KV_TABLE`, the last table: its records were copied with their changes.
     pub(super) fn step(
         &mut self,
         engine: &mut Engine,
@@ -169,8 +175,8 @@ impl TreeConverter {
                 return Err(invalid());
             }
             previous_key = Some(key);
-            // Changes are copied in the order of revisions (`REV_TABLE`). Each looks up its value among the versions by key
-            // (`KV_TABLE`).
+            // Changes are copied in the order of revisions (`REV_TABLE`). Each looks up its value
+            // among the versions by key (`KV_TABLE`).
             if key.first() == Some(&REV_TABLE) {
                 let (change_id, user_key) = decode_rev_record(key, value).ok_or_else(invalid)?;
                 let version =
@@ -193,8 +199,6 @@ impl TreeConverter {
         Ok(true)
     }
 
-    /// Reads from the B+tree the version of `user_key` that change `change_id` wrote. `Compacted` if the tree's interrupted
-    /// compaction would have removed it.
     fn read_version(
         &self,
         change_id: ChangeId,
@@ -202,8 +206,8 @@ impl TreeConverter {
     ) -> Result<KeyVersion<'_>, Unreadable> {
         let wanted_key = kv_key(user_key, change_id);
         let is_in_compaction = change_id.revision <= self.interrupted_compaction;
-        // Of the versions up to the compacted revision, only the newest is kept. A key's versions are stored newest first, so
-        // search for that one, and see whether it is the wanted one.
+        // Of the versions up to the compacted revision, only the newest is kept. A key's versions
+        // are stored newest first, so search for that one, and see whether it is the wanted one.
         let start_key = if is_in_compaction {
             &kv_key(user_key, ChangeId::last_of(self.interrupted_compaction))
         } else {
@@ -226,8 +230,9 @@ impl TreeConverter {
 }
 
 impl TreeFormat {
-    /// The lowest format that can hold the data of `view`. Auth data, a migration or compressed values raise it, so that releases
-    /// without these features refuse the file instead of misreading it.
+    /// The lowest format that can hold the data of `view`. Auth data, a migration or compressed
+    /// values raise it, so that releases without these features refuse the file instead of
+    /// misreading it.
     pub(crate) fn of(view: &View) -> Self {
         if view.may_have_compressed_values() {
             Self::V3
@@ -239,9 +244,9 @@ impl TreeFormat {
     }
 }
 
-/// Converts `view` to the B+tree of earlier releases. `write` gets pages with their file offset, the meta page last. The tree
-/// needs its records in key order: the tables before `REV_TABLE`, all changes by revision, the other tables, and then all
-/// versions by key (`KV_TABLE`).
+/// Converts `view` to the B+tree of earlier releases. `write` gets pages with their file offset,
+/// the meta page last. The tree needs its records in key order: the tables before `REV_TABLE`, all
+/// changes by revision, the other tables, and then all versions by key (`KV_TABLE`).
 pub(super) fn build_tree<E: From<Box<Damage>>>(
     view: &View,
     write: impl FnMut(Piece) -> Result<(), E>,
@@ -249,11 +254,9 @@ pub(super) fn build_tree<E: From<Box<Damage>>>(
     let reader = view.snapshot();
     let mut writer = TreeWriter { build: Build::default(), write };
     writer.add_table_records(reader.cursor_in(&[], vec![REV_TABLE])?)?;
-    // The pass by key reads the index, which may lack the deletions at the compacted revision. So collect them here.
     let tombstones = writer.add_changes_by_revision(view)?;
     writer.add_table_records(reader.cursor_at(&[REV_TABLE])?)?;
     writer.add_versions_by_key(reader, tombstones)?;
-    // The stamp is the index and term of the last applied raft entry.
     writer.build.finish(view.stamp(), TreeFormat::of(view)).into_iter().try_for_each(writer.write)
 }
 
@@ -271,7 +274,6 @@ enum CountsAsLiveKey {
 }
 
 impl<E: From<Box<Damage>>, W: FnMut(Piece) -> Result<(), E>> TreeWriter<W> {
-    /// Adds the B+tree's next record in key order. Writes the completed pages once they have `PIECE_BYTES` together.
     fn add(
         &mut self,
         key: &[u8],
@@ -285,7 +287,6 @@ impl<E: From<Box<Damage>>, W: FnMut(Piece) -> Result<(), E>> TreeWriter<W> {
         (self.write)(self.build.take_pages())
     }
 
-    /// Copies records of the store's unversioned tables, such as leases and users, into the B+tree.
     fn add_table_records(&mut self, mut records: TableCursor<'_>) -> Result<(), E> {
         while let Some((key, value)) = records.try_next()? {
             self.add(key, value, CountsAsLiveKey::No)?;
@@ -293,15 +294,14 @@ impl<E: From<Box<Damage>>, W: FnMut(Piece) -> Result<(), E>> TreeWriter<W> {
         Ok(())
     }
 
-    /// Adds the B+tree's table of changes by revision (`REV_TABLE`). Returns the keys that the tombstones at the compacted
-    /// revision get in its table of versions by key. The B+tree needs them, but the engine's index may have dropped them.
+    /// Adds the table `rev`. Returns the `kv` keys of the tombstones at the compacted revision,
+    /// which the tree needs, but which a compaction keeps only in the history and not in the index.
     fn add_changes_by_revision(&mut self, view: &View) -> Result<Vec<Vec<u8>>, E> {
         let mut record = Vec::new();
         let mut tombstones = Vec::new();
         let mut cursor = view.snapshot().changes(ChangeId::default())?;
         while let Some(change) = cursor.try_next()? {
             record.clear();
-            // A change's record begins with `t` for a tombstone, `p` for a put, or `v` and the length for a compressed put.
             match LoadedKeyValue::of_change(&change).map(|live| live.record.value) {
                 None => record.push(b't'),
                 Some(value) if value.form() == ValueForm::Plain => record.push(b'p'),
@@ -320,15 +320,15 @@ impl<E: From<Box<Damage>>, W: FnMut(Piece) -> Result<(), E>> TreeWriter<W> {
         Ok(tombstones)
     }
 
-    /// Adds the B+tree's table of all versions by user key, from the engine's index. `tombstones` has the B+tree's keys of the
-    /// deletions at the compacted revision, which a compaction drops from the index but keeps in the history.
+    /// Adds the table `kv` from the engine's index and the `tombstones` that it lacks.
     fn add_versions_by_key(
         &mut self,
         reader: &EngineReader,
         mut tombstones: Vec<Vec<u8>>,
     ) -> Result<(), E> {
         let mut record = Vec::new();
-        // Sort in descending order, so that popping merges the tombstones into the versions in key order.
+        // Sort in descending order, so that popping merges the tombstones into the versions in key
+        // order.
         tombstones.sort_unstable_by(|one, other| other.cmp(one));
         let mut last_key = None;
         let mut cursor = reader.versions(&[])?;
@@ -342,7 +342,8 @@ impl<E: From<Box<Damage>>, W: FnMut(Piece) -> Result<(), E>> TreeWriter<W> {
                 self.add(&key, TOMBSTONE, CountsAsLiveKey::No)?;
                 continue;
             };
-            // Read this key version from the history, not the index: the history's copy was verified when the changes were added.
+            // Read this key version from the history, not the index: the history's copy was
+            // verified when the changes were added.
             let version = LoadedKeyValue::read_existing(reader, live.id)?.record;
             version.encode_metadata(live.id, &mut record);
             record.extend_from_slice(version.value.stored_bytes());

@@ -1,6 +1,7 @@
-//! A run: consecutive pages that hold one long key or value, whole and contiguous.
+//! Overflow pages: consecutive pages that hold one long key or value, with one header and one
+//! trailer.
 //!
-//! A run takes as many pages as header, data and trailer need.
+//! `FORMAT.md` and error messages call them a run.
 
 use super::cell::OverflowRef;
 use super::layout::{PAGE_BYTES, TRAILER_BYTES, write_trailer};
@@ -12,7 +13,8 @@ pub(super) const OVERFLOW_HEADER_BYTES: usize = 16;
 pub(super) const OVERFLOW_LEN_AT: usize = 4;
 pub(super) const OVERFLOW_COMMIT_AT: usize = 8;
 
-/// Appends `data` to `out` as overflow pages that begin at page `id`, with the tree's `commit_number` in their header.
+/// Appends `data` to `out` as overflow pages that begin at page `id`, with the tree's
+/// `commit_number` in their header.
 pub(super) fn write_overflow_pages(
     data: &[u8],
     commit_number: u64,

@@ -15,14 +15,15 @@ use super::page::{PageKind, TreeNode};
 use super::page_id::PageId;
 use crate::meta::Stamp;
 
-/// Size limit of one chunk of a snapshot stream. The receiver verifies and writes one chunk at a time.
+/// Size limit of one chunk of a snapshot stream. The receiver verifies and writes one chunk at a
+/// time.
 pub(super) const CHUNK_BYTES: usize = 512 << 10;
 /// Size of the sequence number with which each chunk of a snapshot stream begins.
 pub(super) const CHUNK_NUMBER_BYTES: usize = 8;
 
-/// The magic bytes with which the snapshot stream of a B+tree begins.
 pub(super) const MAGIC: [u8; 8] = *b"urd-copy";
-/// The version of the snapshot stream's framing (`FORMAT.md`). Pages have a format number of their own.
+/// The version of the snapshot stream's framing (`FORMAT.md`). Pages have a format number of their
+/// own.
 pub(super) const FORMAT: u32 = 1;
 /// The magic bytes that follow the last page of a snapshot stream.
 pub(super) const END_MAGIC: [u8; 8] = *b"urd-done";
@@ -54,14 +55,13 @@ pub(super) struct Header {
     pub(super) format: TreeFormat,
     /// Counts the commits of the sender's copy-on-write tree. No page may have a higher number.
     pub(super) commit_number: u64,
-    /// The id that the B+tree's root page has at the snapshot's sender.
+    /// The root's page id at the sender.
     pub(super) root: PageId,
     /// Pages from the root to a leaf, both included.
     pub(super) depth: u64,
     pub(super) records: u64,
     /// Approximate number of pages in the snapshot, for progress reports.
     pub(super) pages: u64,
-    /// Index and term of the last raft entry that was applied to the snapshot's tree.
     pub(super) stamp: Stamp,
 }
 
@@ -82,7 +82,8 @@ impl Reference {
     }
 }
 
-/// The children and overflow pages of a B+tree node, in the order in which they follow it in a snapshot stream.
+/// The children and overflow pages of a B+tree node, in the order in which they follow it in a
+/// snapshot stream.
 pub(super) fn references(node: &TreeNode) -> impl DoubleEndedIterator<Item = Reference> + '_ {
     (0..node.cell_count()).flat_map(|index| {
         let key_overflow = node.key(index).overflow().map(Reference::overflow);
@@ -95,7 +96,6 @@ pub(super) fn references(node: &TreeNode) -> impl DoubleEndedIterator<Item = Ref
 }
 
 impl Header {
-    /// The header of a snapshot stream: magic bytes, the formats of the stream and of its pages, the tree's numbers, and a CRC.
     pub(super) fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[MAGIC_AT..FORMAT_AT].copy_from_slice(&MAGIC);
@@ -121,8 +121,8 @@ impl Header {
         bytes
     }
 
-    /// Decodes a snapshot stream's header. Checks the two format numbers before the checksum, so that a newer format is not
-    /// reported as damage.
+    /// Decodes a snapshot stream's header. Checks the two format numbers before the checksum, so
+    /// that a newer format is not reported as damage.
     pub(super) fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, PageMismatch> {
         let magic = &bytes[MAGIC_AT..FORMAT_AT];
         if magic != MAGIC {
@@ -155,8 +155,6 @@ impl Header {
     }
 }
 
-/// Fails if the format number `found` is higher than `newest`, the highest one that this release reads. In the error, `label`
-/// precedes the number, as in "pages of format 2", and `NEWER` tells the operator to start the newer release.
 fn refuse_newer(label: &str, newest: u32, found: u32) -> Result<(), PageMismatch> {
     if found <= newest {
         return Ok(());
@@ -164,7 +162,8 @@ fn refuse_newer(label: &str, newest: u32, found: u32) -> Result<(), PageMismatch
     Err(PageMismatch::new(format!("{label} {newest}"), format!("{found}, {NEWER}")))
 }
 
-/// Encodes the trailer of a snapshot stream with `pages` pages, except for the final checksum, which also covers these bytes.
+/// Encodes the trailer of a snapshot stream with `pages` pages, except for the final checksum,
+/// which also covers these bytes.
 pub(super) fn encode_trailer(pages: u64) -> [u8; END_CRC_AT] {
     let mut bytes = [0; END_CRC_AT];
     bytes[END_MAGIC_AT..END_PAGES_AT].copy_from_slice(&END_MAGIC);

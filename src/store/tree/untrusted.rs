@@ -1,8 +1,8 @@
 //! Checks that the bytes of a page can be read safely, if another process may have written them.
 //!
-//! All other code trusts a page's offsets and lengths; wrong ones would end the process. A checksum does not help against a
-//! sender that computes one. So pages of a stream pass [`validate_node`] first, and so do pages of a file that is searched for
-//! damage (`verify`).
+//! All other code trusts a page's offsets and lengths; wrong ones would end the process. A checksum
+//! does not help against a sender that computes one. So pages of a stream pass [`validate_node`]
+//! first, and so do pages of a file that is searched for damage (`verify`).
 //!
 //! This module checks each page alone. `assemble` checks how keys and pages fit together.
 
@@ -19,7 +19,8 @@ use super::page::{
 };
 use super::page_id::PageId;
 
-/// Validates the leaf or branch in `body`, without looking at other pages. `page` is its id, for error messages.
+/// Validates the leaf or branch in `body`, without looking at other pages. `page` is its id, for
+/// error messages.
 pub(super) fn validate_node(
     page: PageId,
     body: &[u8; BODY_BYTES],
@@ -39,7 +40,6 @@ pub(super) fn validate_node(
         found = prefix_len
     );
     let cell_count = u16_at(body, CELL_COUNT_AT);
-    // A page has its header, one slot for each cell, a free gap, and then the heap of cells, which may have holes.
     let heap_start = u16_at(body, HEAP_START_AT);
     let slots_end = HEADER_BYTES + cell_count * SLOT_BYTES;
     ensure!(
@@ -83,7 +83,7 @@ pub(super) fn validate_node(
     Ok(node)
 }
 
-/// Validates the flags and lengths of a leaf page's record. `bytes` runs from the record to the end of the page.
+/// `bytes` runs from the cell to the end of the page.
 fn check_leaf_cell(page: PageId, bytes: &[u8]) -> Result<(), TreeDamage> {
     ensure!(
         bytes.len() >= LEAF_CELL_HEADER_BYTES,
@@ -108,7 +108,7 @@ fn check_leaf_cell(page: PageId, bytes: &[u8]) -> Result<(), TreeDamage> {
     Ok(())
 }
 
-/// Validates the flags and length of a branch page's pointer to a child. `bytes` runs from that cell to the end of the page.
+/// `bytes` runs from the cell to the end of the page.
 fn check_branch_cell(page: PageId, bytes: &[u8]) -> Result<(), TreeDamage> {
     ensure!(
         bytes.len() >= BRANCH_CELL_HEADER_BYTES,
@@ -127,8 +127,7 @@ fn check_branch_cell(page: PageId, bytes: &[u8]) -> Result<(), TreeDamage> {
     Ok(())
 }
 
-/// Length of the key in a page's record (`cell`). Fails if a key that is stored in overflow pages has any other length there than
-/// its inline prefix plus the reference to those pages.
+/// The length of the cell's key part, which is fixed for a key that overflows.
 fn checked_key_len(page: PageId, cell: &[u8]) -> Result<usize, TreeDamage> {
     const LONG_KEY_CELL_BYTES: usize = KEY_PREFIX_BYTES + OVERFLOW_REF_BYTES;
     let key_overflows = cell[0] & FLAG_KEY_OVERFLOWS != 0;
@@ -142,8 +141,7 @@ fn checked_key_len(page: PageId, cell: &[u8]) -> Result<usize, TreeDamage> {
     Ok(len)
 }
 
-/// Checks that each key begins with the page's common prefix, and that the page's slot array has a correct copy of the four key
-/// bytes after that prefix.
+/// Checks that each key begins with the page's common prefix, and that its slot has the right head.
 fn check_key_prefix_and_slots(id: PageId, node: &TreeNode) -> Result<(), TreeDamage> {
     let prefix_len = node.common_prefix_len();
     let first_index = node.first_keyed_cell();
@@ -169,7 +167,7 @@ fn check_key_prefix_and_slots(id: PageId, node: &TreeNode) -> Result<(), TreeDam
     Ok(())
 }
 
-/// Checks that the records (cells) of a page do not overlap, and that the page header's count of used bytes matches them.
+/// Checks that the cells do not overlap, and add up to the header's count of used bytes.
 fn check_layout(id: PageId, node: &TreeNode) -> Result<(), TreeDamage> {
     let mut cells: Vec<(usize, usize)> = (0..node.cell_count())
         .map(|index| (node.cell_offset(index), node.cell_len(index)))

@@ -10,8 +10,7 @@ use super::records::TreeConverter;
 
 const MEGABYTE: u64 = 1_000_000;
 
-/// Replaces an earlier release's B+tree in `disk` by files of the engine, and opens them. Fails if that needs more disk space
-/// than `free_bytes`. Copies about `step_bytes` of records at a time, to bound the memory.
+/// Replaces the tree in `disk` with engine files, and opens them. See [`convert`].
 pub(crate) async fn convert_directory<D: Disk>(
     disk: &D,
     free_bytes: u64,
@@ -32,8 +31,8 @@ pub(crate) async fn convert_directory<D: Disk>(
     convert(disk, tree, free_bytes, step_bytes).await?.install().await
 }
 
-/// Reads the directory of an earlier release without changing it: converts its B+tree to an engine in memory. Adds to `warnings`
-/// if the tree's last checkpoint was interrupted.
+/// Reads the directory of an earlier release without changing it: converts its B+tree to an engine
+/// in memory. Adds to `warnings` if the tree's last checkpoint was interrupted.
 pub(crate) async fn read_directory<D: ReadDisk>(
     disk: &D,
     warnings: &mut Vec<String>,
@@ -54,9 +53,8 @@ pub enum CheckpointFile {
     Unknown,
 }
 
-/// Reads `name`, a copy of a checkpoint file, without the other files of its directory. An earlier release's B+tree has all data;
-/// this release's manifest only lists other files. `Unknown` if the file is unreadable or has no valid meta page. Fails only for
-/// a B+tree whose other pages are damaged.
+/// Reads a copy of a checkpoint file without the rest of its directory. Fails only for a tree with
+/// a valid meta page and other damaged pages.
 pub async fn read_checkpoint_file<D: ReadDisk>(
     disk: &D,
     name: &str,
@@ -70,12 +68,10 @@ pub async fn read_checkpoint_file<D: ReadDisk>(
     })
 }
 
-/// Converts a tree into an engine, without writing a file.
 fn convert_in_memory(tree: Tree) -> Result<Engine, EngineError> {
     let mut engine = Engine::new();
     let is_copied = verify_for_conversion(tree)?.step(&mut engine, u64::MAX)?;
     assert!(is_copied, "invariant: a step without a limit copies all");
-    // The engine's snapshots, which readers use, have only the writes that are published.
     engine.publish();
     Ok(engine)
 }
@@ -93,8 +89,9 @@ fn verify_for_conversion(tree: Tree) -> Result<TreeConverter, EngineError> {
     TreeConverter::new(tree)
 }
 
-/// Converts an earlier release's B+tree into engine files, beside the existing files. After an error the new ones are removed.
-/// Fails if that needs more disk space than `free_bytes`. Copies about `step_bytes` of records at a time, to bound the memory.
+/// Converts an earlier release's B+tree into engine files, beside the existing files. After an
+/// error the new ones are removed. Fails if that needs more disk space than `free_bytes`. Copies
+/// about `step_bytes` of records at a time, to bound the memory.
 pub(super) async fn convert<D: Disk>(
     disk: &D,
     tree: Tree,
@@ -121,7 +118,7 @@ pub(super) async fn convert<D: Disk>(
         .await
 }
 
-/// Copies a tree's records into `engine`, about `step_bytes` at a time. Checkpoints between the steps bound the memory.
+/// Checkpoints between the steps bound the memory.
 async fn copy_records<D: Disk>(
     disk: &D,
     mut source: TreeConverter,
@@ -129,7 +126,8 @@ async fn copy_records<D: Disk>(
     step_bytes: u64,
 ) -> Result<Engine, EngineError> {
     loop {
-        // The step may run on another thread, so it takes the source and the engine, and gives them back.
+        // The step may run on another thread, so it takes the source and the engine, and gives them
+        // back.
         let step =
             move || source.step(&mut engine, step_bytes).map(|is_done| (is_done, source, engine));
         let is_done;

@@ -7,7 +7,8 @@ use super::stream::references;
 use super::untrusted;
 
 impl Tree {
-    /// Verifies every page that the root leads to, and that there are as many records as the meta page says.
+    /// Verifies every page that the root leads to, and that there are as many records as the meta
+    /// page says.
     ///
     /// # Errors
     /// The first damage.
@@ -20,7 +21,6 @@ impl Tree {
             self.map.verified_pages(shape, id)?;
             let was_seen = std::mem::replace(&mut seen[id.0 as usize], true);
             ensure!(!was_seen, id, expected = "one reference to the page", found = "two");
-            // Only leaves and branches refer to further pages. The overflow pages of a long key or value do not.
             if shape == Shape::Node {
                 let node = self.map.node(id);
                 untrusted::validate_node(id, node.body())?;

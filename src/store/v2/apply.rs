@@ -1,6 +1,7 @@
 //! Applies v2's requests.
 //!
-//! The checks have the same order and error causes as in etcd, so that clients see the same error texts.
+//! The checks have the same order and error causes as in etcd, so that clients see the same error
+//! texts.
 
 use std::task::{Poll, ready};
 
@@ -19,16 +20,20 @@ use super::request::{Expiry, V2Request, WriteAction};
 use crate::failure::{RequestFailure, separate_damage};
 use crate::work::{self, spend};
 
-/// As in etcd, a set or create ignores an expiration before this time (the year 2000, in Unix nanoseconds).
+/// As in etcd, a set or create ignores an expiration before this time (the year 2000, in Unix
+/// nanoseconds).
 const EXPIRATION_MIN: i64 = 946_684_800 * 1_000_000_000;
-/// A v2 directory's contents are removed in groups of this many nodes, which bounds the memory for their names.
+/// A v2 directory's contents are removed in groups of this many nodes, which bounds the memory for
+/// their names.
 const REMOVED_PER_BATCH: usize = 256;
 
-/// Path of a node that is stored beside v2's users and roles. Its value is [`AUTH_IS_ENABLED`] while v2's authentication is on.
+/// Path of a node that is stored beside v2's users and roles. Its value is [`AUTH_IS_ENABLED`]
+/// while v2's authentication is on.
 pub const AUTH_ENABLED: &str = "/enabled";
 pub const AUTH_IS_ENABLED: &str = "true";
 
-/// How far a v2 request is applied. Removing a directory's contents, or many expired nodes, may take several passes.
+/// How far a v2 request is applied. Removing a directory's contents, or many expired nodes, may
+/// take several passes.
 #[derive(Debug, Default)]
 pub(crate) struct V2Progress {
     /// The key prefix of a removed directory whose contents are still to be removed.
@@ -40,8 +45,7 @@ pub(crate) struct V2Progress {
 }
 
 impl V2Progress {
-    /// Applies a v2 write, and counts it for the statistics. `Pending` if the budget `work` runs out while the contents of a
-    /// deleted directory are removed: the next call continues with them.
+    /// Applies a write. It pauses only while it removes the contents of a deleted directory.
     pub(crate) fn apply(
         &mut self,
         engine: &mut Engine,
@@ -49,7 +53,8 @@ impl V2Progress {
         request: &V2Request,
         work: &mut usize,
     ) -> Poll<Checked<Box<Outcome>>> {
-        // With an outcome, this call continues a paused request, which has only a directory's contents left to remove.
+        // With an outcome, this call continues a paused request, which has only a directory's
+        // contents left to remove.
         if self.outcome.is_none() {
             let mut writer = NodeWriter {
                 engine,
@@ -59,8 +64,6 @@ impl V2Progress {
             };
             let outcome = separate_damage(writer.apply_request(request))?;
             v2_meta.counts.for_action(request.action()).count(outcome.is_ok());
-            // `request.auth` selects the namespace of v2's users and roles. Its key `AUTH_ENABLED` says whether v2's
-            // authentication is enabled. That is cached, since every request needs it.
             if request.auth
                 && outcome.is_ok()
                 && V2Path::new(&request.path).as_str() == AUTH_ENABLED
@@ -74,9 +77,7 @@ impl V2Progress {
         Poll::Ready(Ok(self.outcome.take().expect("invariant: it was set above")))
     }
 
-    /// Removes expired v2 nodes, the earliest first, until `request.nodes_max` are removed. A directory's contents count too.
-    /// Pauses when `work` is spent. Returns the number of `expire` events that it has added. v2's history keeps about
-    /// `request.history` events.
+    /// Removes expired nodes, the earliest first, and returns the number of `expire` events.
     pub(crate) fn expire_nodes(
         &mut self,
         engine: &mut Engine,
@@ -107,7 +108,7 @@ impl V2Progress {
         }
     }
 
-    /// Removes the nodes below the directory that was just removed, if any. `Pending` if the budget `work` runs out first.
+    /// Removes the nodes below the directory that was just removed, if any.
     fn remove_pending_contents(
         &mut self,
         engine: &mut Engine,
@@ -117,8 +118,8 @@ impl V2Progress {
             if *work == 0 {
                 return Poll::Pending;
             }
-            // Collect a batch of nodes first, since the cursor borrows the engine. Each may also have a record in the table of
-            // expirations.
+            // Collect a batch of nodes first, since the cursor borrows the engine. Each may also
+            // have a record in the table of expirations.
             let mut batch = Vec::new();
             let mut records = engine.cursor_in(prefix, prefix_end(prefix).into())?;
             while *work > 0
@@ -145,7 +146,6 @@ impl V2Progress {
 }
 
 impl Counts {
-    /// The counters of successful and failed requests that `/v2/stats/store` reports for `action`.
     fn for_action(&mut self, action: WriteAction) -> &mut OutcomeCounts {
         match action {
             WriteAction::Set => &mut self.sets,
@@ -163,20 +163,19 @@ struct NodeWriter<'a> {
     engine: &'a mut Engine,
     v2_meta: &'a mut V2Meta,
     now: i64,
-    /// The key prefix of a removed directory whose contents are still to be removed.
     pending_contents: &'a mut Option<Vec<u8>>,
 }
 
 impl NodeWriter<'_> {
-    /// Applies a v2 write to the node that it names, and returns its event. Adds that to v2's history, which keeps about
-    /// `request.history` events.
+    /// Applies a write, adds its event to the history, and returns it.
     fn apply_request(&mut self, request: &V2Request) -> Result<V2Event, RequestFailure<V2Error>> {
         let path = request.target_path(self.next_index());
         if path.is_too_long() {
             return Err(self.error(V2ErrorCode::InvalidField, "the key is too long").into());
         }
         let event = match request.action() {
-            // As in etcd, this action fails on the root as on any directory, not with `RootReadOnly`.
+            // As in etcd, this action fails on the root as on any directory, not with
+            // `RootReadOnly`.
             WriteAction::CompareAndDelete => self.compare_and_delete(&path, request),
             _ if path.is_root() => Err(self.error(V2ErrorCode::RootReadOnly, "/").into()),
             WriteAction::Set => self.set(&path, request),
@@ -203,12 +202,12 @@ impl NodeWriter<'_> {
         self.v2_meta.index + 1
     }
 
-    /// Looks up the v2 node at `path`. If there is none, the error reports the current v2 index, as all v2 errors do.
     fn find(&self, path: &V2Path) -> Result<NodeRecord, RequestFailure<V2Error>> {
         find(self.engine, path, self.v2_meta.index)
     }
 
-    /// Creates a node with its missing directories, or replaces a file. A `refresh` needs an existing file, and keeps its value.
+    /// Creates a node with its missing directories, or replaces a file. A `refresh` needs an
+    /// existing file, and keeps its value.
     fn set(
         &mut self,
         path: &V2Path,
@@ -248,7 +247,6 @@ impl NodeWriter<'_> {
         Ok(self.write_node(EventAction::Create, path, &record, None)?)
     }
 
-    /// The record of a node that `request` creates. As in etcd, an expiration before the year 2000 is ignored.
     fn new_record(&self, request: &V2Request) -> NodeRecord {
         let index = self.next_index();
         NodeRecord {
@@ -260,7 +258,6 @@ impl NodeWriter<'_> {
         }
     }
 
-    /// Changes the value and the expiration of an existing node. A directory can only get a new expiration.
     fn update(
         &mut self,
         path: &V2Path,
@@ -273,7 +270,6 @@ impl NodeWriter<'_> {
         Ok(self.update_node(EventAction::Update, path, &existing, request)?)
     }
 
-    /// Changes a file's value and expiration, if it matches the request's `prevValue` and `prevIndex`.
     fn compare_and_swap(
         &mut self,
         path: &V2Path,
@@ -283,7 +279,6 @@ impl NodeWriter<'_> {
         Ok(self.update_node(EventAction::CompareAndSwap, path, &existing, request)?)
     }
 
-    /// Changes the value and the expiration of an existing node, and returns the event. A `refresh` keeps the value.
     fn update_node(
         &mut self,
         action: EventAction,
@@ -295,7 +290,8 @@ impl NodeWriter<'_> {
         let value = if request.refresh { &existing.value } else { &request.value };
         self.remove_expiration(path, existing)?;
         let record = NodeRecord {
-            // Updating a directory leaves its stored `modifiedIndex` unchanged, although the event reports a new one.
+            // Updating a directory leaves its stored `modifiedIndex` unchanged, although the event
+            // reports a new one.
             modified: if existing.dir { existing.modified } else { index },
             expiration: request.expiration,
             value: value.clone(),
@@ -304,7 +300,8 @@ impl NodeWriter<'_> {
         self.write_node(action, path, &record, Some(existing))
     }
 
-    /// Deletes a node. An empty directory needs `dir` or `recursive` in the request, and one with contents needs `recursive`.
+    /// Deletes a node. An empty directory needs `dir` or `recursive` in the request, and one with
+    /// contents needs `recursive`.
     fn delete(
         &mut self,
         path: &V2Path,
@@ -320,7 +317,6 @@ impl NodeWriter<'_> {
         Ok(self.remove_node(EventAction::Delete, path, &existing)?)
     }
 
-    /// Deletes a file, if it matches the request's `prevValue` and `prevIndex`.
     fn compare_and_delete(
         &mut self,
         path: &V2Path,
@@ -330,7 +326,8 @@ impl NodeWriter<'_> {
         Ok(self.remove_node(EventAction::CompareAndDelete, path, &existing)?)
     }
 
-    /// Finds the v2 key at `path`. Fails if it is a directory, or does not match the request's `prevValue` and `prevIndex`.
+    /// Finds the v2 key at `path`. Fails if it is a directory, or does not match the request's
+    /// `prevValue` and `prevIndex`.
     fn find_if_compare_holds(
         &self,
         path: &V2Path,
@@ -343,7 +340,6 @@ impl NodeWriter<'_> {
             return Err(self.error(V2ErrorCode::NotFile, cause).into());
         }
         let V2Request { prev_value, prev_index, .. } = request;
-        // An empty `prevValue` and a `prevIndex` of 0 match anything.
         let value_matches = prev_value.is_empty() || *prev_value == existing.value;
         let index_matches = *prev_index == 0 || *prev_index == existing.modified;
         let text = |value| String::from_utf8_lossy(value);
@@ -377,7 +373,8 @@ impl NodeWriter<'_> {
         Ok(())
     }
 
-    /// Stores a v2 node at `path`, and returns the event for this change. `previous` is the node that it replaces, if any.
+    /// Stores a v2 node at `path`, and returns the event for this change. `previous` is the node
+    /// that it replaces, if any.
     fn write_node(
         &mut self,
         action: EventAction,
@@ -387,13 +384,15 @@ impl NodeWriter<'_> {
     ) -> Checked<V2Event> {
         record.insert(self.engine, path.as_str())?;
         let index = self.next_index();
-        // The event always reports the new index, also for an updated directory, whose record keeps the old one.
+        // The event always reports the new index, also for an updated directory, whose record keeps
+        // the old one.
         let node = EventNode { modified_index: index, ..record.to_node(path.as_str(), self.now) };
         let prev_node = previous.map(|previous| previous.to_node(path.as_str(), self.now));
         Ok(V2Event { action, node, prev_node, index })
     }
 
-    /// Removes a node, and returns its event. Leaves a directory's contents to [`V2Progress::remove_pending_contents`].
+    /// Removes a node, and returns its event. Leaves a directory's contents to
+    /// [`V2Progress::remove_pending_contents`].
     fn remove_node(
         &mut self,
         action: EventAction,
@@ -422,7 +421,6 @@ impl NodeWriter<'_> {
         Ok(self.engine.cursor_in(&begin, prefix_end(&begin).into())?.try_next()?.is_none())
     }
 
-    /// Removes a node's record from the table that orders nodes by expiration, if the node has a TTL.
     fn remove_expiration(&mut self, path: &V2Path, existing: &NodeRecord) -> Checked<()> {
         if let Some(expiration) = existing.expiration {
             let node_key = keys::node(path.as_str());
@@ -433,8 +431,7 @@ impl NodeWriter<'_> {
         Ok(())
     }
 
-    /// Removes the node that expires first, and returns its path. `None` if no node has expired. v2's history then keeps
-    /// about `events_max` events.
+    /// Removes the node that expires first, and returns its path. `None` if no node has expired.
     fn expire_first(&mut self, events_max: u64) -> Checked<Option<V2Path>> {
         let expired = first_expiring(self.engine)?.filter(|node| node.expiration <= self.now);
         let Some(expired) = expired else { return Ok(None) };

@@ -29,10 +29,11 @@ pub(crate) fn is_valid_record(key: &[u8], value: &[u8]) -> bool {
 }
 
 impl View {
-    /// A hash of all v2 data, equal on all members at the same log index. Computing it takes time proportional to their size.
+    /// A hash of all v2 data, equal on all members at the same log index. Computing it takes time
+    /// proportional to their size.
     pub fn v2_hash(&self) -> Checked<u32> {
-        // v2's tables are adjacent: expirations, nodes and events. The range ends at the record of v2's index and counters, which
-        // is hashed first.
+        // v2's tables are adjacent: expirations, nodes and events. The range ends at the record of
+        // v2's index and counters, which is hashed first.
         let mut records =
             self.snapshot().cursor_in(keys::EXPIRING_PREFIX, V2_NUMBERS_KEY.to_vec())?;
         let mut hash = crc32c::crc32c(&self.v2().encode());
@@ -43,7 +44,8 @@ impl View {
     }
 }
 
-/// Calls `report_fault` for each inconsistency in the v2 data of `view`. All records must be known to be decodable.
+/// Calls `report_fault` for each inconsistency in the v2 data of `view`. All records must be known
+/// to be decodable.
 pub(crate) fn check(view: &View, mut report_fault: impl FnMut(String)) -> Checked<()> {
     let stored = view.snapshot().get(V2_NUMBERS_KEY)?.and_then(V2Meta::decode);
     if stored.unwrap_or_default() != *view.v2() {
@@ -54,7 +56,7 @@ pub(crate) fn check(view: &View, mut report_fault: impl FnMut(String)) -> Checke
     check_events(view, &mut report_fault)
 }
 
-/// Checks the stored v2 keys and directories for consistency. Returns how many of them have an expiration time.
+/// Returns the number of nodes with an expiration.
 fn check_nodes(view: &View, report_fault: &mut impl FnMut(String)) -> Checked<u64> {
     let snapshot = view.snapshot();
     let mut expiring_nodes = 0;
@@ -62,7 +64,8 @@ fn check_nodes(view: &View, report_fault: &mut impl FnMut(String)) -> Checked<u6
     while let Some((key, value)) = records.try_next()? {
         let Some(path) = keys::parse_node_path(key) else { break };
         let record = NodeRecord::decode_or_panic(value);
-        // The roots of clients' keys (empty parent) and of users and roles (`path::AUTH`) have no record.
+        // The roots of clients' keys (empty parent) and of users and roles (`path::AUTH`) have no
+        // record.
         if let Some((parent, _)) = path.rsplit_once('/')
             && !parent.is_empty()
             && parent != path::AUTH
@@ -88,8 +91,8 @@ fn check_nodes(view: &View, report_fault: &mut impl FnMut(String)) -> Checked<u6
     Ok(expiring_nodes)
 }
 
-/// Checks that the table of v2 expirations has exactly `expiring_nodes` records, the number of nodes with a TTL. That rules out
-/// stray records, since [`check_nodes`] has found the record of each such node.
+/// [`check_nodes`] has found the record of each expiring node, so an equal count rules out stray
+/// records.
 fn check_expirations(
     view: &View,
     expiring_nodes: u64,
@@ -106,7 +109,8 @@ fn check_expirations(
     Ok(())
 }
 
-/// Checks that v2's kept events have consecutive indexes up to the newest one, and that their size is as counted.
+/// Checks that v2's kept events have consecutive indexes up to the newest one, and that their size
+/// is as counted.
 fn check_events(view: &View, report_fault: &mut impl FnMut(String)) -> Checked<()> {
     let V2Meta {
         index: newest_index,

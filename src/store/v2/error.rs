@@ -72,7 +72,8 @@ pub struct V2Error {
     pub code: V2ErrorCode,
     /// The field `cause` in etcd's JSON of the error; usually a node's path.
     pub cause: String,
-    /// The v2 store's current index when the request failed: the field `index` in etcd's JSON of the error.
+    /// The v2 store's current index when the request failed: the field `index` in etcd's JSON of
+    /// the error.
     pub index: u64,
 }
 

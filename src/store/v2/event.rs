@@ -36,13 +36,15 @@ impl EventAction {
     }
 }
 
-/// A v2 file or directory in a response or event. In the stored history, `key` and `nodes` are empty.
+/// A v2 file or directory in a response or event. In the stored history, `key` and `nodes` are
+/// empty.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct EventNode {
     /// The v2 node's full path. The root has `/`, which JSON responses omit.
     #[prost(string, tag = "7")]
     pub key: String,
-    /// The value of a v2 key. `None` for a directory, and for the node that a deletion or an expiry has removed.
+    /// The value of a v2 key. `None` for a directory, and for the node that a deletion or an expiry
+    /// has removed.
     #[prost(bytes = "bytes", optional, tag = "1")]
     pub value: Option<Bytes>,
     #[prost(bool, tag = "2")]
@@ -56,21 +58,23 @@ pub struct EventNode {
     /// A directory's contents, sorted by name, if requested.
     #[prost(message, repeated, tag = "8")]
     pub nodes: Vec<EventNode>,
-    /// The v2 index at which the node was last modified; 0 for the root.
+    /// 0 for the root.
     #[prost(uint64, tag = "5")]
     pub modified_index: u64,
-    /// The v2 index at which the node was created; 0 for the root.
+    /// 0 for the root.
     #[prost(uint64, tag = "6")]
     pub created_index: u64,
 }
 
-/// The content of a v2 response or watch event: the action, the node that was read or changed, and its previous state.
+/// The content of a v2 response or watch event: the action, the node that was read or changed, and
+/// its previous state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct V2Event {
     pub action: EventAction,
     pub node: EventNode,
     pub prev_node: Option<EventNode>,
-    /// The v2 store's index after this event, for the header `X-Etcd-Index`. For watchers, the index at which the event happened.
+    /// The v2 store's index after this event, for the header `X-Etcd-Index`. For watchers, the
+    /// index at which the event happened.
     pub index: u64,
 }
 
@@ -85,7 +89,8 @@ impl V2Event {
     }
 }
 
-/// Seconds from `now` until `expiration`, rounded up as in etcd. Both are in nanoseconds of Unix time.
+/// Seconds from `now` until `expiration`, rounded up as in etcd. Both are in nanoseconds of Unix
+/// time.
 pub(super) fn remaining_ttl(expiration: i64, now: i64) -> i64 {
     const NANOS_PER_SECOND: i64 = 1_000_000_000;
     let left_nanos = expiration.saturating_sub(now);

@@ -1,4 +1,5 @@
-//! Reads nodes. A directory's contents are sorted by name, without hidden nodes, and read in slices.
+//! Reads nodes. A directory's contents are sorted by name, without hidden nodes, and read in
+//! slices.
 
 use urd_base::limits::RANGE_SLICE_BYTES;
 use urd_engine::{Checked, EngineReader};
@@ -14,8 +15,8 @@ use crate::failure::{RequestFailure, separate_damage};
 use crate::table_scan::TableScan;
 use crate::view::View;
 
-/// Looks up the v2 node at `path`. The error names the first missing part of the path, or an ancestor that is not a directory.
-/// `v2_index` is only for the error.
+/// Looks up the v2 node at `path`. The error names the first missing part of the path, or an
+/// ancestor that is not a directory. `v2_index` is only for the error.
 pub(super) fn find(
     reader: &EngineReader,
     path: &V2Path,
@@ -58,16 +59,17 @@ pub struct V2Listing {
     /// The table key at which the listing continues.
     next_key: Vec<u8>,
     end_key: Vec<u8>,
-    /// Stack of the nodes whose contents are still being read, the requested node first, each with its table key.
+    /// Stack of the nodes whose contents are still being read, the requested node first, each with
+    /// its table key.
     open_nodes: Vec<(Vec<u8>, EventNode)>,
-    /// Size of the keys and values that the listing has read so far.
     read_bytes: usize,
     read_nodes: usize,
 }
 
 impl V2Listing {
-    /// Starts a listing of the v2 node at `path`, with the contents of subdirectories if `recursive`. Remaining TTLs are computed
-    /// from `now`, in nanoseconds of Unix time. Fails if there is no such node.
+    /// Starts a listing of the v2 node at `path`, with the contents of subdirectories if
+    /// `recursive`. Remaining TTLs are computed from `now`, in nanoseconds of Unix time. Fails if
+    /// there is no such node.
     pub fn new(
         view: View,
         path: &V2Path,
@@ -80,7 +82,8 @@ impl V2Listing {
         };
         let key = keys::node(path.as_str());
         let end_key = keys::subtree_end(&key);
-        // The contents of a directory follow it as one range of table keys. A file has none, so its range is empty.
+        // The contents of a directory follow it as one range of table keys. A file has none, so its
+        // range is empty.
         let next_key = if record.dir { keys::contents_prefix(&key) } else { end_key.clone() };
         let open_nodes = vec![(key, record.to_node(path.as_str(), now))];
         Ok(Ok(Self {
@@ -100,13 +103,14 @@ impl V2Listing {
         self.read_bytes
     }
 
-    /// Estimated memory of the nodes read so far. Keys and values count twice: in the nodes, and in their JSON.
+    /// Estimated memory of the nodes read so far. Keys and values count twice: in the nodes, and in
+    /// their JSON.
     pub fn held_bytes(&self) -> usize {
         2 * self.read_bytes + NODE_BYTES * self.read_nodes
     }
 
-    /// Reads up to `nodes_max` further v2 nodes, or fewer if their values are long. `None` until the listing is complete. The
-    /// listing is returned once: later calls give `None` again.
+    /// Reads up to `nodes_max` further v2 nodes, or fewer if their values are long. `None` until
+    /// the listing is complete. The listing is returned once: later calls give `None` again.
     pub fn step(&mut self, nodes_max: usize) -> Checked<Option<V2Event>> {
         let Self { view, recursive, now, next_key, end_key, open_nodes, read_bytes, read_nodes } =
             self;
@@ -126,8 +130,8 @@ impl V2Listing {
             if !is_hidden {
                 *read_bytes += path.as_str().len() + value.len();
                 *read_nodes += 1;
-                // Nodes come depth first. `open_nodes` is the path to the current one; a node that leaves it is added to its
-                // parent.
+                // Nodes come depth first. `open_nodes` is the path to the current one; a node that
+                // leaves it is added to its parent.
                 close_directories(open_nodes, key);
                 open_nodes.push((
                     key.to_vec(),
@@ -140,7 +144,8 @@ impl V2Listing {
             }
         }
         next_key.clone_from(end_key);
-        // `end_key` lies in no directory, so this adds all open nodes to their parents. Only the requested node stays.
+        // `end_key` lies in no directory, so this adds all open nodes to their parents. Only the
+        // requested node stays.
         close_directories(open_nodes, end_key);
         let Some((_, node)) = open_nodes.pop() else { return Ok(None) };
         Ok(Some(V2Event {
@@ -152,8 +157,8 @@ impl V2Listing {
     }
 }
 
-/// Pops the nodes that are not ancestors of `key` from the stack `open_nodes`, and adds each to its parent's contents. The
-/// requested node stays.
+/// Pops the nodes that are not ancestors of `key` from the stack `open_nodes`, and adds each to its
+/// parent's contents. The requested node stays.
 fn close_directories(open_nodes: &mut Vec<(Vec<u8>, EventNode)>, key: &[u8]) {
     while open_nodes.len() > 1
         && let Some((_, node)) = open_nodes.pop_if(|(node_key, _)| !keys::is_within(key, node_key))
@@ -164,8 +169,7 @@ fn close_directories(open_nodes: &mut Vec<(Vec<u8>, EventNode)>, key: &[u8]) {
 }
 
 impl View {
-    /// Reads the v2 node at `path` at once, with a directory's contents, and if `recursive` theirs. Remaining TTLs are computed
-    /// from `now`, in nanoseconds of Unix time. [`V2Listing`] does the same in steps.
+    /// Runs a whole [`V2Listing`] at once.
     pub fn v2_get(
         &self,
         path: &V2Path,
@@ -189,9 +193,10 @@ impl View {
         Ok(nodes.try_next()?.is_some())
     }
 
-    /// Calls `visit` for all v2 nodes, hidden ones too: clients' keys first, then users and roles, each directory before its
-    /// contents. Each node's key is its whole path, for users and roles with the prefix of [`V2Path::auth`]. Only a node's
-    /// `expiration` is meaningful, not its `ttl`.
+    /// Calls `visit` for all v2 nodes, hidden ones too: clients' keys first, then users and roles,
+    /// each directory before its contents. Each node's key is its whole path, for users and roles
+    /// with the prefix of [`V2Path::auth`]. Only a node's `expiration` is meaningful, not its
+    /// `ttl`.
     pub fn v2_for_each_node(&self, mut visit: impl FnMut(EventNode)) -> Checked<()> {
         let mut records = TableScan::new(self.snapshot(), &keys::node("/"), keys::parse_node_path)?;
         while let Some((path, value)) = records.try_next()? {
@@ -200,7 +205,8 @@ impl View {
         Ok(())
     }
 
-    /// The cluster's counts of v2 writes, for `/v2/stats/store`. Reads are not included: each member counts its own.
+    /// The cluster's counts of v2 writes, for `/v2/stats/store`. Reads are not included: each
+    /// member counts its own.
     pub fn v2_statistics(&self) -> Counts {
         self.v2().counts
     }
@@ -210,7 +216,8 @@ impl View {
         self.v2().auth_enabled
     }
 
-    /// The earliest expiration of any v2 node, in nanoseconds of Unix time. `None` if no node has a TTL.
+    /// The earliest expiration of any v2 node, in nanoseconds of Unix time. `None` if no node has a
+    /// TTL.
     pub fn v2_first_expiration(&self) -> Checked<Option<i64>> {
         Ok(first_expiring(self.snapshot())?.map(|node| node.expiration))
     }

@@ -1,8 +1,9 @@
 //! The latest events, for watchers, each in a record with its index as key.
 //!
-//! Every change of the index is one event, so there are no gaps; the first index of a cluster has none. The oldest events are
-//! removed when their number exceeds the bound in the request, or when all take too many bytes. After the bound has shrunk,
-//! each request removes only a few more events, so that none takes long.
+//! Every change of the index is one event, so there are no gaps; the first index of a cluster has
+//! none. The oldest events are removed when their number exceeds the bound in the request, or when
+//! all take too many bytes. After the bound has shrunk, each request removes only a few more
+//! events, so that none takes long.
 
 use prost::Message;
 use urd_base::limits;
@@ -16,8 +17,8 @@ use super::path::{V2Path, is_hidden_below};
 use crate::table_scan::TableScan;
 use crate::view::View;
 
-/// Most old events that one new event evicts while the v2 history has too many, so that no request takes long. This does not
-/// limit evictions while the history has too many bytes.
+/// Most old events that one new event evicts while the v2 history has too many, so that no request
+/// takes long. This does not limit evictions while the history has too many bytes.
 const EVICTIONS_PER_EVENT_MAX: u64 = 16;
 
 /// The fields of an event that decide which watchers it matches.
@@ -43,8 +44,7 @@ struct Body {
     prev_node: Option<EventNode>,
 }
 
-/// Appends `event`, which must have the next v2 index, to the v2 history, and advances that index. Evicts old events if there are
-/// more than `events_max`. `refresh` marks a mere refresh of a TTL, of which watchers are not notified.
+/// Appends `event`, which must have the next v2 index, and evicts events beyond `events_max`.
 pub(super) fn append_event(
     engine: &mut Engine,
     v2_meta: &mut V2Meta,
@@ -59,7 +59,8 @@ pub(super) fn append_event(
         key: event.node.key.clone(),
         was_dir: event.prev_node.as_ref().is_some_and(|node| node.dir),
     };
-    // Store the nodes without their key, which the record has once in `Head`, and without a directory's contents.
+    // Store the nodes without their key, which the record has once in `Head`, and without a
+    // directory's contents.
     let without_key =
         |node: &EventNode| EventNode { key: String::new(), nodes: Vec::new(), ..node.clone() };
     let body = Body {
@@ -75,11 +76,10 @@ pub(super) fn append_event(
     evict_old_events(engine, v2_meta, events_max.clamp(1, limits::V2_HISTORY_EVENTS_MAX))
 }
 
-/// Evicts the oldest v2 events while there are more than `events_max`, or they take too many bytes. An excess in number alone
-/// evicts only `EVICTIONS_PER_EVENT_MAX` of them, so that no request takes long after `events_max` has shrunk.
 fn evict_old_events(engine: &mut Engine, v2_meta: &mut V2Meta, events_max: u64) -> Checked<()> {
     let mut evicted = 0;
-    // Evict the oldest events, but never the newest one, even if it alone exceeds the history's size limit.
+    // Evict the oldest events, but never the newest one, even if it alone exceeds the history's
+    // size limit.
     while v2_meta.first_event_index < v2_meta.index {
         let has_too_many = v2_meta.index - v2_meta.first_event_index >= events_max
             && evicted < EVICTIONS_PER_EVENT_MAX;
@@ -104,20 +104,20 @@ pub struct Interest {
     pub path: V2Path,
     /// Whether the watcher also gets the events of nodes below its path.
     pub recursive: bool,
-    /// Whether hidden nodes (names that begin with `_`) below the watched path match. In etcd they do only for past events.
+    /// Whether hidden nodes (names that begin with `_`) below the watched path match. In etcd they
+    /// do only for past events.
     pub hidden: bool,
 }
 
 impl Interest {
-    /// Whether the watcher gets an event on `key`. `removed_dir` means that the event removed a directory with its contents.
+    /// Whether the watcher gets an event on `key`. `removed_dir` means that the event removed a
+    /// directory with its contents.
     pub(crate) fn concerns(&self, key: &str, removed_dir: bool) -> bool {
         let path = self.path.as_str();
-        // The event is on the watched node itself, or has removed a directory above it.
         if key == path || (removed_dir && self.path.is_within(key)) {
             return true;
         }
         let is_below = || V2Path::is_text_within(key, path);
-        // Hidden nodes, whose names begin with `_`, match only if `self.hidden` is set.
         self.recursive && is_below() && (self.hidden || !is_hidden_below(path, key))
     }
 }
@@ -128,7 +128,7 @@ pub enum EventSearch {
     Found(Box<V2Event>),
     /// No event up to the newest one matches the watcher.
     NotYet,
-    /// The search of the v2 history has reached its limit of events per call without a match. Continue at this v2 index.
+    /// The search reached its limit without a match. Continue at this v2 index.
     More(u64),
 }
 
@@ -137,13 +137,15 @@ impl View {
         self.v2().index
     }
 
-    /// The lowest v2 index from which the event history is complete. At most one more than the newest v2 index.
+    /// The lowest v2 index from which the event history is complete. At most one more than the
+    /// newest v2 index.
     pub fn v2_first_event(&self) -> u64 {
         self.v2().first_event_index
     }
 
-    /// Searches up to `events_max` events from v2 index `since` on for the first that matches `interest`. Fails with
-    /// [`V2ErrorCode::EventIndexCleared`] if the history no longer reaches back to `since`.
+    /// Searches up to `events_max` events from v2 index `since` on for the first that matches
+    /// `interest`. Fails with [`V2ErrorCode::EventIndexCleared`] if the history no longer reaches
+    /// back to `since`.
     pub fn v2_event_since(
         &self,
         interest: &Interest,
@@ -163,8 +165,9 @@ impl View {
         }))
     }
 
-    /// Calls `visit` for up to `events_max` events from v2 index `since` on, until it returns false. Returns the index to
-    /// continue at. Fails with `EventIndexCleared` if the history no longer reaches back to `since`.
+    /// Calls `visit` for up to `events_max` events from v2 index `since` on, until it returns
+    /// false. Returns the index to continue at. Fails with `EventIndexCleared` if the history no
+    /// longer reaches back to `since`.
     pub fn v2_for_each_event(
         &self,
         since: u64,
@@ -205,7 +208,6 @@ impl FoundEvent<'_> {
         self.index
     }
 
-    /// The path of the key or directory that the event changed.
     pub fn key(&self) -> &str {
         &self.head.key
     }
@@ -215,13 +217,13 @@ impl FoundEvent<'_> {
         self.head.refresh
     }
 
-    /// Whether the event removed a directory, and so also concerns watchers of the directory's contents.
+    /// Whether the event removed a directory, and so also concerns watchers of the directory's
+    /// contents.
     pub fn has_removed_dir(&self) -> bool {
         let removes = matches!(self.head.action(), EventAction::Delete | EventAction::Expire);
         removes && self.head.was_dir
     }
 
-    /// Whether the event matches a watcher.
     pub fn concerns(&self, interest: &Interest) -> bool {
         !self.head.refresh && interest.concerns(&self.head.key, self.has_removed_dir())
     }
@@ -232,9 +234,9 @@ impl FoundEvent<'_> {
     }
 }
 
-/// Decodes a stored record of the v2 history as an event; `None` if the record is invalid.
 pub(super) fn decode_event(index: u64, record: &[u8]) -> Option<V2Event> {
-    // One record has the fields of both protobuf messages. The nodes are stored without their key, which is in `head`.
+    // One record has the fields of both protobuf messages. The nodes are stored without their key,
+    // which is in `head`.
     let head = Head::decode(record).ok()?;
     let body = Body::decode(record).ok()?;
     let action = EventAction::try_from(head.action).ok()?;

@@ -1,6 +1,8 @@
-//! Reads and writes v2's nodes and events with given indexes, to import files of etcd and to make files for it.
+//! Reads and writes v2's nodes and events with given indexes, to import files of etcd and to make
+//! files for it.
 //!
-//! These changes are in no entry. A member that imports data makes a checkpoint before it applies an entry.
+//! These changes are in no entry. A member that imports data makes a checkpoint before it applies
+//! an entry.
 
 use bytes::Bytes;
 use urd_base::limits::{RECEIVED_NUMBER_MAX, V2_HISTORY_EVENTS_DEFAULT};
@@ -23,8 +25,9 @@ pub struct V2Importer<'a> {
 }
 
 impl V2Importer<'_> {
-    /// Begins an import: removes all v2 nodes and events, so that the next event gets `index + 1`. False if `index` is too large.
-    /// `counts` are the imported request statistics of `/v2/stats/store`.
+    /// Begins an import: removes all v2 nodes and events, so that the next event gets `index + 1`.
+    /// False if `index` is too large. `counts` are the imported request statistics of
+    /// `/v2/stats/store`.
     pub fn begin(&mut self, index: u64, counts: Counts) -> Checked<bool> {
         if index > RECEIVED_NUMBER_MAX {
             return Ok(false);
@@ -35,16 +38,16 @@ impl V2Importer<'_> {
         Ok(true)
     }
 
-    /// Appends an imported event to v2's history, with the next v2 index. `event` is `None` for a change that clients cannot see.
-    /// With `refresh`, watchers are not notified.
+    /// Appends an imported event to v2's history, with the next v2 index. `event` is `None` for a
+    /// change that clients cannot see. With `refresh`, watchers are not notified.
     pub fn add_event(&mut self, event: Option<V2Event>, refresh: bool) -> Checked<()> {
         let Some(event) = event else { return self.add_invisible_event() };
         let event = V2Event { index: self.v2_meta.index + 1, ..event };
         history::append_event(self.engine, self.v2_meta, &event, refresh, V2_HISTORY_EVENTS_DEFAULT)
     }
 
-    /// Advances the v2 index for a change that clients cannot see. v2's history has no gaps, so it gets a refresh of the root,
-    /// which notifies no watcher.
+    /// Advances the v2 index for a change that clients cannot see. v2's history has no gaps, so it
+    /// gets a refresh of the root, which notifies no watcher.
     pub(crate) fn add_invisible_event(&mut self) -> Checked<()> {
         let index = self.v2_meta.index + 1;
         let node = EventNode {
@@ -80,8 +83,9 @@ impl V2Importer<'_> {
         Ok(())
     }
 
-    /// Adds an imported v2 node. Its directory may be added later. `node.key` is the whole path, for users and roles with the
-    /// prefix of [`V2Path::auth`]. Returns false if the node is invalid or exists already.
+    /// Adds an imported v2 node. Its directory may be added later. `node.key` is the whole path,
+    /// for users and roles with the prefix of [`V2Path::auth`]. Returns false if the node is
+    /// invalid or exists already.
     pub fn put_node(&mut self, node: &EventNode) -> Checked<bool> {
         let path = V2Path::from_stored(&node.key);
         let EventNode { dir, expiration, modified_index, created_index, .. } = *node;
@@ -93,7 +97,6 @@ impl V2Importer<'_> {
             return Ok(false);
         }
         let value = if node.dir { Bytes::new() } else { node.value.clone().unwrap_or_default() };
-        // This node says whether v2's authentication is enabled. The flag is cached, since every request needs it.
         if path == V2Path::auth(AUTH_ENABLED) {
             self.v2_meta.auth_enabled = value == AUTH_IS_ENABLED;
         }

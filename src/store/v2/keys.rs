@@ -10,13 +10,15 @@ const AUTH_NAMESPACE: u8 = b'2';
 
 /// The byte before each part of a path.
 const SEPARATOR: u8 = 0x00;
-/// The escape byte in table keys: within a component of a v2 path, the byte `00` is stored as `01 01`, and `01` as `01 02`.
+/// The escape byte in table keys: within a component of a v2 path, the byte `00` is stored as
+/// `01 01`, and `01` as `01 02`.
 const ESCAPE: u8 = 0x01;
 const ESCAPED_SEPARATOR: u8 = 0x01;
 const ESCAPED_ESCAPE: u8 = 0x02;
 
-/// The table key of the v2 node at `path`. For the root, the common prefix of all nodes except users and roles. Each `/` becomes
-/// the lowest byte, so that a directory's contents directly follow it.
+/// The table key of the v2 node at `path`. For the root, the common prefix of all nodes except
+/// users and roles. Each `/` becomes the lowest byte, so that a directory's contents directly
+/// follow it.
 pub(super) fn node(path: &str) -> Vec<u8> {
     let (namespace, path) = match path.strip_prefix(path::AUTH) {
         Some(path) => (AUTH_NAMESPACE, path),
@@ -38,14 +40,16 @@ pub(super) fn node(path: &str) -> Vec<u8> {
     key
 }
 
-/// The common prefix of the table keys of all nodes below a v2 directory, given the directory's table key.
+/// The common prefix of the table keys of all nodes below a v2 directory, given the directory's
+/// table key.
 pub(super) fn contents_prefix(directory: &[u8]) -> Vec<u8> {
     [directory, &[SEPARATOR]].concat()
 }
 
 /// The exclusive upper bound of the keys of a node and its contents, given the node's key.
 pub(super) fn subtree_end(node: &[u8]) -> Vec<u8> {
-    // The result is no node's key: `SEPARATOR + 1` is the escape byte, and no key ends with an incomplete escape.
+    // The result is no node's key: `SEPARATOR + 1` is the escape byte, and no key ends with an
+    // incomplete escape.
     [node, &[SEPARATOR + 1]].concat()
 }
 
@@ -54,12 +58,12 @@ pub(super) fn is_within(key: &[u8], above: &[u8]) -> bool {
     key.strip_prefix(above).is_some_and(|rest| rest.first() == Some(&SEPARATOR))
 }
 
-/// The path of a node's key; `None` if the key is of another table.
 pub(super) fn parse_node_path(key: &[u8]) -> Option<String> {
     decode_path(key.strip_prefix(&[V2_NODE])?)
 }
 
-/// Decodes a node's path from its namespace byte and escaped parts. `None` if invalid, or for the root, which has no record.
+/// Decodes a node's path from its namespace byte and escaped parts. `None` if invalid, or for the
+/// root, which has no record.
 fn decode_path(name: &[u8]) -> Option<String> {
     let (&namespace, mut rest) = name.split_first()?;
     if ![CLIENTS_NAMESPACE, AUTH_NAMESPACE].contains(&namespace) || rest.first() != Some(&SEPARATOR)
@@ -84,8 +88,8 @@ fn decode_path(name: &[u8]) -> Option<String> {
     String::from_utf8(path).ok()
 }
 
-/// The key for a node in the table of expirations, which orders nodes by expiration and then by created index. The expiration's
-/// sign bit is flipped, so that byte order is numeric order. The node's own key follows, without its table byte.
+/// A node's key in the table of expirations. The expiration's sign bit is flipped, so that byte
+/// order is numeric order.
 pub(super) fn expiring(expiration: i64, created_index: u64, node_key: &[u8]) -> Vec<u8> {
     let expiration = (expiration ^ i64::MIN).to_be_bytes();
     let created_index = created_index.to_be_bytes();
@@ -100,24 +104,19 @@ pub(super) struct ExpiringNode {
     pub(super) path: String,
 }
 
-/// Decodes an `expiring` key; `None` if the key is of another table.
 pub(super) fn parse_expiring_key(key: &[u8]) -> Option<ExpiringNode> {
     let (expiration, rest) = key.strip_prefix(EXPIRING_PREFIX)?.split_first_chunk::<8>()?;
     let (_created_index, name) = rest.split_first_chunk::<8>()?;
-    // The sign bit was flipped, so that byte order is numeric order.
     let expiration = i64::from_be_bytes(*expiration) ^ i64::MIN;
     Some(ExpiringNode { expiration, path: decode_path(name)? })
 }
 
-/// The common prefix of all `expiring` keys.
 pub(super) const EXPIRING_PREFIX: &[u8] = &[V2_EXPIRING];
 
-/// The key under which the event with the v2 index `index` is stored: the table's byte, then the index.
 pub(super) fn history(index: u64) -> [u8; 9] {
     numbered(V2_HISTORY, index)
 }
 
-/// The event's index in a `history` key; `None` if the key is of another table.
 pub(super) fn parse_history_key(key: &[u8]) -> Option<u64> {
     parse_number(V2_HISTORY, key)
 }

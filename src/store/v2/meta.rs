@@ -20,28 +20,30 @@ use crate::keys::V2_NUMBERS_KEY;
 const COUNTS: usize = 13;
 const NUMBERS_BYTES: usize = (4 + COUNTS) * 8;
 
-/// The v2 index of a new single-member cluster: etcd makes three internal v2 writes before any client writes.
+/// The v2 index of a new single-member cluster: etcd makes three internal v2 writes before any
+/// client writes.
 const FIRST_INDEX: u64 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct V2Meta {
     pub index: u64,
-    /// The lowest v2 index from which the event history is complete. At most one more than the newest v2 index.
+    /// The lowest v2 index from which the event history is complete. At most one more than the
+    /// newest v2 index.
     pub first_event_index: u64,
     /// Size of the kept events' records.
     pub(super) event_bytes: u64,
     pub(super) counts: Counts,
-    /// Whether v2's authentication is enabled. Cached from the node `AUTH_ENABLED`, since every request needs it.
+    /// Whether v2's authentication is enabled. Cached from the node `AUTH_ENABLED`, since every
+    /// request needs it.
     pub(crate) auth_enabled: bool,
 }
 
 impl Default for V2Meta {
-    /// v2's index and counters in a new single-member cluster. The index is above 0, because etcd writes each member and the
-    /// cluster version to its v2 store.
     fn default() -> Self {
         Self {
             index: FIRST_INDEX,
-            // A watch from below this index fails as outdated. No event is evicted yet, so none may fail.
+            // A watch from below this index fails as outdated. No event is evicted yet, so none may
+            // fail.
             first_event_index: 1,
             event_bytes: 0,
             counts: Counts::default(),
@@ -83,7 +85,6 @@ impl Counts {
     }
 }
 
-/// How many requests of one kind have succeeded, and how many have failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutcomeCounts {
     pub success: u64,
@@ -91,14 +92,14 @@ pub struct OutcomeCounts {
 }
 
 impl OutcomeCounts {
-    /// Counts one v2 request for `/v2/stats/store`.
     pub(super) fn count(&mut self, is_success: bool) {
         if is_success { self.success += 1 } else { self.fail += 1 }
     }
 }
 
 impl V2Meta {
-    /// The initial v2 index and counters. A new etcd cluster makes two v2 writes for each member, and one for the version.
+    /// The initial v2 index and counters. A new etcd cluster makes two v2 writes for each member,
+    /// and one for the version.
     pub(crate) fn of_cluster(members: usize) -> Self {
         Self { index: 2 * members as u64 + 1, ..Self::default() }
     }
@@ -127,7 +128,6 @@ impl V2Meta {
         ]
     }
 
-    /// The record of v2's index and counters: each as a big-endian number of 8 bytes, and last whether auth is enabled.
     pub(crate) fn encode(mut self) -> [u8; NUMBERS_BYTES] {
         let mut encoded = [0; NUMBERS_BYTES];
         let mut rest = &mut encoded[..];
@@ -138,7 +138,6 @@ impl V2Meta {
         encoded
     }
 
-    /// Reads v2's index and counters, or their defaults if there is no record. Fails if the record is damaged.
     pub(crate) fn open(reader: &EngineReader) -> Result<Self, StoreFault> {
         match reader.get(V2_NUMBERS_KEY)? {
             None => Ok(Self::default()),
@@ -148,7 +147,6 @@ impl V2Meta {
         }
     }
 
-    /// Decodes the record with v2's index and counters. `None` if the bytes are invalid.
     pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let mut v2_meta = Self::default();
         for field in v2_meta.fields() {
@@ -159,7 +157,6 @@ impl V2Meta {
             1 => true,
             _ => return None,
         };
-        // The index of the oldest kept event is one after the newest index if none is kept.
         let is_valid = v2_meta.index <= NUMBER_MAX
             && (1..=v2_meta.index + 1).contains(&v2_meta.first_event_index);
         if is_valid { Some(v2_meta) } else { None }

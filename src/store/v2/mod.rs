@@ -3,15 +3,18 @@
 //! It shares the log, the entries and the engine with v3's keys, but neither sees the other's data.
 //!
 //! - [`V2Request`], [`Expiry`]: the requests in the log. [`V2Event`], [`V2Error`]: their results.
-//! - `path`: names of nodes. `record`: a node's record in the tables. `meta`: the index, and other numbers.
+//! - `path`: names of nodes. `record`: a node's record in the tables. `meta`: the index, and other
+//!   numbers.
 //! - `apply`: applies requests. `get`: reads. `history`: events for watchers.
 //! - `check`: checks the data. `import`: nodes and events from etcd's files, and for them.
 //!
-//! It behaves like etcd 3.4 with `--enable-v2`, error codes and causes included, with three intended differences. Events are
-//! in the tables, so a restarted or lagging member loses none. A deletion of a directory notifies all watchers below it, even
-//! of nodes that did not exist. Paths have a length limit.
+//! It behaves like etcd 3.4 with `--enable-v2`, error codes and causes included, with three
+//! intended differences. Events are in the tables, so a restarted or lagging member loses none. A
+//! deletion of a directory notifies all watchers below it, even of nodes that did not exist. Paths
+//! have a length limit.
 //!
-//! There is no clock. A request has the time of the member that proposed it, and the leader proposes expiries.
+//! There is no clock. A request has the time of the member that proposed it, and the leader
+//! proposes expiries.
 
 mod apply;
 mod check;

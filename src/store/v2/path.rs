@@ -1,13 +1,16 @@
-//! Names of nodes: absolute paths without empty, `.` or `..` parts, as Go's `path.Clean` makes them.
+//! Names of nodes: absolute paths without empty, `.` or `..` parts, as Go's `path.Clean` makes
+//! them.
 
 use std::fmt;
 
 use urd_base::limits;
 
-/// The prefix of the paths that store v2's users and roles. Clients cannot name those, since a client's path begins with a slash.
+/// The prefix of the paths that store v2's users and roles. Clients cannot name those, since a
+/// client's path begins with a slash.
 pub(super) const AUTH: &str = "2";
 
-/// The normalized absolute path of a v2 key or directory. The paths that store users and roles have the prefix [`AUTH`].
+/// The normalized absolute path of a v2 key or directory. The paths that store users and roles have
+/// the prefix [`AUTH`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct V2Path(String);
 
@@ -16,7 +19,8 @@ impl V2Path {
         Self("/".to_owned())
     }
 
-    /// Normalizes a client's path as Go's `path.Clean` does, and makes it absolute. `/..` becomes `/`.
+    /// Normalizes a client's path as Go's `path.Clean` does, and makes it absolute. `/..` becomes
+    /// `/`.
     pub fn new(raw: &str) -> Self {
         let mut clean = String::with_capacity(raw.len() + 1);
         for part in raw.split('/') {
@@ -37,7 +41,8 @@ impl V2Path {
         Self(format!("{AUTH}{}", Self::new(raw)))
     }
 
-    /// Parses the output of [`V2Path::as_str`], and keeps the prefix that marks the paths of v2's users and roles.
+    /// Parses the output of [`V2Path::as_str`], and keeps the prefix that marks the paths of v2's
+    /// users and roles.
     pub(super) fn from_stored(text: &str) -> Self {
         text.strip_prefix(AUTH).map_or_else(|| Self::new(text), Self::auth)
     }
@@ -46,7 +51,7 @@ impl V2Path {
         &self.0
     }
 
-    /// Whether this is the root of clients' keys, or that of the separate namespace for v2's users and roles (prefix `AUTH`).
+    /// Whether this is the root of clients' keys, or of users and roles.
     pub fn is_root(&self) -> bool {
         self.0 == "/" || self.0.strip_prefix(AUTH) == Some("/")
     }
@@ -56,7 +61,6 @@ impl V2Path {
         self.0.rsplit('/').next().unwrap_or_default()
     }
 
-    /// Whether the path has more bytes or more components than a v2 key may have.
     pub fn is_too_long(&self) -> bool {
         self.0.len() > limits::V2_PATH_BYTES_MAX || self.parts().count() > limits::V2_PATH_PARTS_MAX
     }
@@ -84,8 +88,7 @@ impl V2Path {
         below.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 
-    /// Wraps a path that is already normalized: it has no empty, `.` or `..` components. It may have the prefix of v2's users and
-    /// roles.
+    /// Wraps a path that is already normalized, with or without the prefix [`AUTH`].
     pub(super) fn from_normalized(path: String) -> Self {
         debug_assert!({
             let without_prefix = path.strip_prefix(AUTH).unwrap_or(&path);
@@ -101,7 +104,8 @@ impl fmt::Display for V2Path {
     }
 }
 
-/// Whether `key` is a hidden v2 node as seen from its ancestor `above`: a path component after `above` begins with `_`.
+/// Whether `key` is a hidden v2 node as seen from its ancestor `above`: a path component after
+/// `above` begins with `_`.
 pub(super) fn is_hidden_below(above: &str, key: &str) -> bool {
     let rest = if above == "/" { Some(key) } else { key.strip_prefix(above) };
     rest.is_some_and(|rest| rest.contains("/_"))

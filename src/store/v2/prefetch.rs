@@ -13,12 +13,12 @@ use crate::work::spend;
 /// Cost of one look-up in a prefetch's byte budget.
 const LOOKUP_COST_BYTES: usize = 64;
 
-/// Prefetches the pages that applying `request` would read. Stops after about `budget_bytes` of records.
+/// Prefetches the pages that applying `request` would read. Stops after about `budget_bytes` of
+/// records.
 pub(crate) fn prefetch(view: &View, request: &V2Request, budget_bytes: usize) -> Checked<()> {
     Prefetch { view, budget_bytes }.prefetch_request(request)
 }
 
-/// Prefetches the pages that the removal of expired v2 nodes would read. Stops after about `budget_bytes` of records.
 pub(crate) fn prefetch_expiry(view: &View, request: &Expiry, budget_bytes: usize) -> Checked<()> {
     Prefetch { view, budget_bytes }.prefetch_expired(request)
 }
@@ -29,11 +29,11 @@ struct Prefetch<'a> {
 }
 
 impl Prefetch<'_> {
-    /// Reads the pages that applying a v2 write will need: of its event, its node, the directories above, and its expiration.
+    /// Reads the pages that applying a v2 write will need: of its event, its node, the directories
+    /// above, and its expiration.
     fn prefetch_request(&mut self, request: &V2Request) -> Checked<()> {
         self.prefetch_oldest_and_next_event()?;
         let next_index = self.view.v2_index() + 1;
-        // A POST creates an in-order key, whose name is the next index.
         let path = request.target_path(next_index);
         // Prefetch all ancestors: applying reads them, and creates those that are missing.
         for ancestor in path.ancestors() {
@@ -46,7 +46,8 @@ impl Prefetch<'_> {
             if deletes_contents { keys::subtree_end(&key) } else { keys::contents_prefix(&key) };
         let created_index = self.prefetch_nodes(&key, end)?.unwrap_or(next_index);
         if let Some(expiration) = request.expiration {
-            // The key of an expiration has the node's created index, which only these two actions keep.
+            // The key of an expiration has the node's created index, which only these two actions
+            // keep.
             let keeps_created_index =
                 matches!(request.action(), WriteAction::Update | WriteAction::CompareAndSwap);
             let created_index = if keeps_created_index { created_index } else { next_index };
@@ -55,8 +56,6 @@ impl Prefetch<'_> {
         Ok(())
     }
 
-    /// Prefetches the v2 nodes that `request` will remove as expired, with their contents, until the budget is spent. Each
-    /// removal also appends an event to v2's history, and may evict the oldest.
     fn prefetch_expired(&mut self, request: &Expiry) -> Checked<()> {
         self.prefetch_oldest_and_next_event()?;
         let mut records =
@@ -72,7 +71,8 @@ impl Prefetch<'_> {
         Ok(())
     }
 
-    /// Prefetches the v2 nodes with the table keys `key..end`. Returns the created index of the node at `key`, if it was read.
+    /// Prefetches the v2 nodes with the table keys `key..end`. Returns the created index of the
+    /// node at `key`, if it was read.
     fn prefetch_nodes(&mut self, key: &[u8], end: Vec<u8>) -> Checked<Option<u64>> {
         let mut created_index = None;
         let mut records = self.view.snapshot().cursor_in(key, end)?;
@@ -93,13 +93,13 @@ impl Prefetch<'_> {
         Ok(created_index)
     }
 
-    /// Prefetches both ends of the v2 event history: a write appends an event, and may remove the oldest one.
+    /// Prefetches both ends of the v2 event history: a write appends an event, and may remove the
+    /// oldest one.
     fn prefetch_oldest_and_next_event(&mut self) -> Checked<()> {
         self.prefetch_record(&keys::history(self.view.v2().first_event_index))?;
         self.prefetch_record(&keys::history(self.view.v2_index() + 1))
     }
 
-    /// Prefetches the pages of the table record at `key` by looking it up, whether it exists or not.
     fn prefetch_record(&mut self, key: &[u8]) -> Checked<()> {
         spend(&mut self.budget_bytes, LOOKUP_COST_BYTES);
         black_box(self.view.snapshot().get(key)?);

@@ -43,7 +43,6 @@ impl NodeRecord {
     pub(super) fn read(mut bytes: &[u8]) -> Option<Self> {
         let flags = *bytes.split_off_first()?;
         let modified = decode_varint(&mut bytes).ok()?;
-        // The created index is stored as its distance from the modified index.
         let created = modified.checked_sub(decode_varint(&mut bytes).ok()?)?;
         let expiration =
             if flags & FLAG_EXPIRES == 0 { None } else { Some(bytes.try_get_i64().ok()?) };
@@ -54,12 +53,12 @@ impl NodeRecord {
         Some(Self { dir, modified, created, expiration, value: Bytes::copy_from_slice(bytes) })
     }
 
-    /// Decodes a v2 node's record from this member's own store. Panics if it is invalid.
     pub(super) fn decode_or_panic(bytes: &[u8]) -> Self {
         Self::read(bytes).expect("invariant: a node's record was written here")
     }
 
-    /// Stores this v2 node at `path`. A node with a TTL is also added to the table that orders nodes by expiration.
+    /// Stores this v2 node at `path`. A node with a TTL is also added to the table that orders
+    /// nodes by expiration.
     pub(super) fn insert(&self, engine: &mut Engine, path: &str) -> Checked<()> {
         let key = keys::node(path);
         engine.insert(&key, &self.encode())?;
@@ -69,12 +68,12 @@ impl NodeRecord {
         Ok(())
     }
 
-    /// The key in the table of expirations for this record, which has the key `node`. `None` if the node has no TTL.
+    /// The key in the table of expirations for this record, which has the key `node`. `None` if the
+    /// node has no TTL.
     pub(super) fn expiring_key(&self, node: &[u8]) -> Option<Vec<u8>> {
         Some(keys::expiring(self.expiration?, self.created, node))
     }
 
-    /// The stored form of a v2 node: flags, its modified index, the distance to its created index, any expiration, and its value.
     pub(super) fn encode(&self) -> Vec<u8> {
         debug_assert!(self.created <= self.modified && (!self.dir || self.value.is_empty()));
         let mut buffer = Vec::new();
@@ -89,8 +88,7 @@ impl NodeRecord {
         buffer
     }
 
-    /// Converts this record to the node of a v2 response, with its remaining TTL at `now` and without a directory's contents.
-    /// `now` is in nanoseconds of Unix time.
+    /// The node as a response shows it at `now`, without a directory's contents.
     pub(super) fn to_node(&self, key: &str, now: i64) -> EventNode {
         EventNode {
             key: key.to_owned(),

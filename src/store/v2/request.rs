@@ -14,16 +14,19 @@ pub enum WriteAction {
     CreateInOrder = 2,
     /// Changes an existing node. For a directory only the expiration can change.
     Update = 3,
-    /// Changes a file if its value and modified index match the request's `prev_value` and `prev_index`.
+    /// Changes a file if its value and modified index match the request's `prev_value` and
+    /// `prev_index`.
     CompareAndSwap = 4,
     Delete = 5,
-    /// Removes a file if its value and modified index match the request's `prev_value` and `prev_index`.
+    /// Removes a file if its value and modified index match the request's `prev_value` and
+    /// `prev_index`.
     CompareAndDelete = 6,
 }
 
 impl WriteAction {
-    /// The write that an HTTP method asks for; `None` if the method does not write. `prev_exist` is the parameter `prevExist`,
-    /// and `compares` means that the request has a `prevValue` or a `prevIndex`.
+    /// The write that an HTTP method asks for; `None` if the method does not write. `prev_exist` is
+    /// the parameter `prevExist`, and `compares` means that the request has a `prevValue` or a
+    /// `prevIndex`.
     pub fn of_method(method: &str, prev_exist: Option<bool>, compares: bool) -> Option<Self> {
         Some(match (method, prev_exist) {
             ("POST", _) => Self::CreateInOrder,
@@ -69,24 +72,27 @@ pub struct V2Request {
     /// When the node expires, in nanoseconds of Unix time: `now` plus the TTL. `None`: never.
     #[prost(sint64, optional, tag = "9")]
     pub expiration: Option<i64>,
-    /// When the request was proposed, in nanoseconds of the proposer's Unix time. Remaining TTLs are computed from it.
+    /// When the request was proposed, in nanoseconds of the proposer's Unix time. Remaining TTLs
+    /// are computed from it.
     #[prost(sint64, tag = "10")]
     pub now: i64,
-    /// How many v2 events the store keeps: the proposer's `--v2-history`. It is in the entry because members' flags may differ.
+    /// How many v2 events the store keeps: the proposer's `--v2-history`. It is in the entry
+    /// because members' flags may differ.
     #[prost(uint64, tag = "11")]
     pub history: u64,
-    /// Whether `path` is in the separate namespace that stores v2's users and roles, rather than among clients' keys.
+    /// Whether `path` is in the separate namespace that stores v2's users and roles, rather than
+    /// among clients' keys.
     #[prost(bool, tag = "12")]
     pub auth: bool,
-    /// The client has not authenticated as a v3 user. The request is rejected if v3 has authentication enabled and v2 has not.
-    /// Needs [`Feature::GuestsOfV2`](urd_base::version::Feature::GuestsOfV2).
+    /// The client has not authenticated as a v3 user. The request is rejected if v3 has
+    /// authentication enabled and v2 has not. Needs
+    /// [`Feature::GuestsOfV2`](urd_base::version::Feature::GuestsOfV2).
     #[prost(bool, tag = "13")]
     pub is_guest: bool,
 }
 
 impl V2Request {
-    /// The path of the node that the request changes. `CreateInOrder` names its new node after `next_index`, the next v2 index.
-    /// With `self.auth`, the path is in the namespace of v2's users and roles.
+    /// The path of the node that the request changes.
     pub(super) fn target_path(&self, next_index: u64) -> V2Path {
         let normalize = if self.auth { V2Path::auth } else { V2Path::new };
         match self.action() {
@@ -104,10 +110,12 @@ impl V2Request {
 /// A request to remove expired v2 nodes. Only a leader proposes it.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Expiry {
-    /// When the leader proposed this expiry, in nanoseconds of Unix time. Nodes with a later expiration stay.
+    /// When the leader proposed this expiry, in nanoseconds of Unix time. Nodes with a later
+    /// expiration stay.
     #[prost(sint64, tag = "1")]
     pub cutoff: i64,
-    /// The most expired v2 nodes to remove, counting directories' contents. The last directory removed may exceed the limit.
+    /// The most expired v2 nodes to remove, counting directories' contents. The last directory
+    /// removed may exceed the limit.
     #[prost(uint64, tag = "2")]
     pub nodes_max: u64,
     /// How many v2 events the store keeps for watchers: the proposer's `--v2-history`.

@@ -157,8 +157,8 @@ fn malformed_blocks_are_refused() {
     assert_eq!(decode(&[0x48, 0x81, 0x00]), Err(HeaderError::Huffman));
 }
 
-/// The decoder keeps only the fields that fit, and its table stays correct. It refuses a block with many references to one large
-/// entry, whose list would have megabytes.
+/// The decoder keeps only the fields that fit, and its table stays correct. It refuses a block with
+/// many references to one large entry, whose list would have megabytes.
 #[test]
 fn a_list_is_bounded() {
     let mut decoder = HeaderDecoder::new(TABLE_BYTES_DEFAULT);
@@ -184,7 +184,8 @@ fn any_bytes_are_decoded_or_refused() {
     let mut fields = HeaderFields::new(64 * 1024);
     for _ in 0..20_000 {
         let block: Vec<u8> = (0..rng.usize(..40)).map(|_| rng.u8(..)).collect();
-        // The result does not matter: there must be no panic, no endless loop and no table above the limit.
+        // The result does not matter: there must be no panic, no endless loop and no table above
+        // the limit.
         decoder.decode(&block, &mut fields).ok();
         assert!(decoder.table_bytes <= TABLE_BYTES_DEFAULT);
         assert_eq!(

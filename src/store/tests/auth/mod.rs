@@ -140,7 +140,8 @@ impl Feed {
     }
 }
 
-/// A store with authentication, `root`, and `ann`, whose two roles may read `[a, m)` and write `[c, p)`.
+/// A store with authentication, `root`, and `ann`, whose two roles may read `[a, m)` and write
+/// `[c, p)`.
 fn guarded() -> Feed {
     let mut feed = Feed::new();
     feed.manage(&[

@@ -93,7 +93,8 @@ fn an_empty_transaction_needs_nothing() {
 fn a_lease_needs_the_permissions_of_its_keys() {
     let mut feed = guarded();
     feed.manage(&[lease(1), lease(2), put_in("d", 1), put_in("k", 1), put_in("a", 2)]);
-    // Lease 2 has a key that `ann` may not write. So she may neither revoke it nor attach another key.
+    // Lease 2 has a key that `ann` may not write. So she may neither revoke it nor attach another
+    // key.
     assert_eq!(feed.refusal("ann", &revocation(2)), DENIED);
     assert_eq!(feed.refusal("ann", &put_in("d", 2)), DENIED);
     assert_eq!(feed.refusal("ann", &put_in("e", 1)), None);

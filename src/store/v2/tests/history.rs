@@ -45,7 +45,8 @@ fn nothing_is_cleared_at_first() {
     feed.finish();
 }
 
-/// After the limit was lowered, each change removes a few events. Raising it has no effect until there are new events.
+/// After the limit was lowered, each change removes a few events. Raising it has no effect until
+/// there are new events.
 #[test]
 fn the_limit_of_events_can_change() {
     let mut feed = Feed::new();

@@ -1,5 +1,5 @@
-//! Compares outcomes, reads and events with the model after each random request. The data do not depend on when entries are
-//! published.
+//! Compares outcomes, reads and events with the model after each random request. The data do not
+//! depend on when entries are published.
 
 use fastrand::Rng;
 use futures_lite::future::block_on;

@@ -1,5 +1,5 @@
-//! Runs the scripts in `src/store/v2/scripts`. Each shows one behaviour: commands after `>`, and the store's responses below
-//! them, which are those of etcd 3.4. The whole file is compared.
+//! Runs the scripts in `src/store/v2/scripts`. Each shows one behaviour: commands after `>`, and
+//! the store's responses below them, which are those of etcd 3.4. The whole file is compared.
 //!
 //! `URD_UPDATE_SCRIPTS=1` writes the actual responses. Review the difference.
 //!
