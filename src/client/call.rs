@@ -1,4 +1,4 @@
-//! One call by tonic on one connection: its metadata, and what its status means.
+//! A single tonic call on one connection: its metadata, and how to interpret its status.
 
 use std::error::Error;
 use std::time::Instant;
@@ -20,7 +20,6 @@ use crate::raw::Raw;
 
 /// Part of the status text of a login while authentication is disabled.
 pub const AUTH_NOT_ENABLED: &str = "authentication is not enabled";
-/// Path of the method for logins.
 pub const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 
 #[derive(Clone, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -31,7 +30,7 @@ pub struct Metadata {
 }
 
 impl Metadata {
-    /// Wraps `message` in a gRPC request with this metadata. A token that is not a valid header value is left out.
+    /// A token that is not a valid header value is left out.
     fn wrap_in_request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         let metadata = request.metadata_mut();
@@ -47,22 +46,21 @@ impl Metadata {
     }
 }
 
-/// An HTTP/2 connection to one endpoint, with its auth token. `T` identifies the endpoint. Clones share the connection.
+/// An HTTP/2 connection to one endpoint, with its auth token. `T` identifies the endpoint. Clones
+/// share the connection.
 #[derive(Clone)]
 pub struct EndpointConnection<T> {
     pub target: T,
-    /// The gRPC metadata for calls on this connection, with the auth token if there is one.
     pub metadata: Metadata,
     /// When this connection got its auth token, or was opened if it has not logged in.
     pub(crate) token_set_at: Instant,
-    /// Serial number that [`Failover`](crate::failover::Failover) assigns when it switches to this connection; 0 until then.
+    /// Serial number that [`Failover`](crate::failover::Failover) assigns when it switches to this
+    /// connection; 0 until then.
     pub(crate) serial_number: u64,
     grpc: Grpc<Channel>,
 }
 
 impl<T> EndpointConnection<T> {
-    /// Wraps `channel`, a connection to `target`. Calls carry no auth token until one is set. `serial_number` is 0 until
-    /// `Failover` switches to this connection, and numbers it to distinguish it from earlier ones.
     pub fn new(target: T, channel: Channel, response_bytes_max: usize) -> EndpointConnection<T> {
         let grpc = Grpc::new(channel)
             .max_decoding_message_size(response_bytes_max)
@@ -76,13 +74,11 @@ impl<T> EndpointConnection<T> {
         }
     }
 
-    /// Stores a new auth token for calls on this connection, and records the current time as the time of the login.
     pub fn set_token(&mut self, token: Option<Bytes>) {
         self.metadata.token = token;
         self.token_set_at = Instant::now();
     }
 
-    /// Waits until the connection can take another gRPC call, and returns the client with which to make it.
     async fn ready_client(&self) -> Result<Grpc<Channel>, Status> {
         let mut grpc = self.grpc.clone();
         grpc.ready().await.map_err(|error| Status::from_error(Box::new(error)))?;
@@ -99,7 +95,6 @@ impl<T> EndpointConnection<T> {
         self.unary_raw(path, metadata, Raw::from_message(&request)).await?.decode_response()
     }
 
-    /// Makes a unary call with an encoded request and response, without a timeout.
     pub(crate) async fn unary_raw(
         &self,
         path: &'static str,
@@ -129,13 +124,13 @@ impl<T> EndpointConnection<T> {
             .into_inner())
     }
 
-    /// Requests the status of the member.
     pub async fn status(&self) -> Result<pb::StatusResponse, Status> {
         self.unary("/etcdserverpb.Maintenance/Status", &self.metadata, pb::StatusRequest {}).await
     }
 
-    /// Whether the member asks its clients to move to other members. It reports that as NOT_SERVING of a special name in gRPC's
-    /// health check. etcd and earlier releases of Urd respond with an error.
+    /// Whether the member asks its clients to move to other members. It reports that as NOT_SERVING
+    /// of a special name in gRPC's health check. etcd and earlier releases of Urd respond with an
+    /// error.
     pub async fn sheds_clients(&self) -> Result<bool, Status> {
         let request = HealthCheckRequest { service: urd_proto::NEW_CLIENTS_SERVICE.to_owned() };
         let response: HealthCheckResponse =
@@ -143,7 +138,7 @@ impl<T> EndpointConnection<T> {
         Ok(response.status() == ServingStatus::NotServing)
     }
 
-    /// Logs in with `Auth.Authenticate`, and returns the auth token. `None` if authentication is not enabled.
+    /// Returns the auth token, or `None` if authentication is disabled.
     pub async fn authenticate(
         &self,
         login: pb::AuthenticateRequest,
@@ -162,17 +157,19 @@ pub fn is_broken(status: &Status) -> bool {
     status.source().is_some() && codes.contains(&status.code())
 }
 
-/// Whether the server has reset the call's HTTP/2 stream. It has then accepted the connection, and any TLS handshake.
+/// Whether the server has reset the call's HTTP/2 stream. It has then accepted the connection, and
+/// any TLS handshake.
 pub fn is_reset_by_server(status: &Status) -> bool {
     let mut h2_errors = causes(status).filter_map(|error| error.downcast_ref::<h2::Error>());
     h2_errors.any(|error| error.is_reset() && error.is_remote())
 }
 
-/// Whether a request that was refused with this status text may succeed after a new login. The request was not carried out.
-/// `has_password`: the client can get a new token.
+/// Whether a request that was refused with this status text may succeed after a new login. The
+/// request was not carried out. `has_password`: the client can get a new token.
 pub fn needs_login(message: &str, has_password: bool) -> bool {
     match message {
-        // This error is worth a retry even without a password: a client that authenticates by certificate needs no new token.
+        // This error is worth a retry even without a password: a client that authenticates by
+        // certificate needs no new token.
         "etcdserver: revision of auth store is old" => true,
         "etcdserver: invalid auth token" | "etcdserver: user name is empty" => has_password,
         _ => false,

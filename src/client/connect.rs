@@ -1,7 +1,7 @@
 //! Connections for tonic and the HTTP/1.1 client: TCP or a unix socket, with or without TLS.
 //!
-//! TLS is the server's own ([`crate::tls`]), which uses the I/O traits of `futures`. Two adapters translate them to those of
-//! tokio and hyper.
+//! TLS is the server's own ([`crate::tls`]), which uses the I/O traits of `futures`. Two adapters
+//! translate them to those of tokio and hyper.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,10 +28,8 @@ use urd_base::url::Url;
 
 use crate::tls::{self, MaybeTlsStream};
 
-/// Timeout of the connection and TLS handshake with which `verified` checks one endpoint's certificate.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_BYTES: usize = 16 << 10;
-/// The error if the server closes the connection during the TLS handshake.
 const NO_HANDSHAKE: &str = "the server has closed the connection during the TLS handshake; it may not use TLS at this address";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +47,6 @@ pub struct Encryption {
 }
 
 impl Encryption {
-    /// Does the client's side of the TLS handshake on `stream`.
     pub async fn connect<S>(self, stream: S) -> io::Result<MaybeTlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -61,7 +58,6 @@ impl Encryption {
         })
     }
 
-    /// Disables session resumption, so that each connection has a full handshake.
     pub fn without_resumption(mut self) -> Encryption {
         Arc::make_mut(&mut self.config).resumption = Resumption::disabled();
         self
@@ -83,8 +79,9 @@ impl ServerAddress {
     /// The authority cannot be part of a URL.
     pub fn endpoint(&self, is_encrypted: bool) -> Result<Endpoint, String> {
         let url = |scheme: &str| format!("{scheme}://{}", self.authority());
-        // tonic refuses to connect to https:// URLs, because it does not know that the connector uses TLS. So it gets http://,
-        // and the real scheme goes into the origin, which requests carry.
+        // tonic refuses to connect to https:// URLs, because it does not know that the connector
+        // uses TLS. So it gets http://, and the real scheme goes into the origin, which requests
+        // carry.
         let endpoint = Endpoint::from_shared(url("http")).map_err(|error| error.to_string())?;
         let scheme = if is_encrypted { "https" } else { "http" };
         let origin = url(scheme).parse::<Uri>().map_err(|error| error.to_string())?;
@@ -100,7 +97,6 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Connects with TLS if `encryption` is given.
     pub fn new(server: ServerAddress, encryption: Option<Encryption>) -> Connector {
         Connector { server, encryption }
     }
@@ -114,10 +110,7 @@ impl Connector {
         }
     }
 
-    /// The endpoint for tonic, with the timeouts of `timing`.
-    ///
-    /// # Errors
-    /// The authority cannot be part of a URL.
+    /// Like [`ServerAddress::endpoint`], with the timeouts of `timing`.
     pub fn endpoint(&self, timing: Timing) -> Result<Endpoint, String> {
         let endpoint = self.server.endpoint(self.encryption.is_some())?;
         Ok(endpoint
@@ -126,17 +119,16 @@ impl Connector {
             .keep_alive_timeout(timing.keepalive_timeout))
     }
 
-    /// Opens an HTTP/2 connection. The future is boxed, so that only this crate compiles the client of `h2`.
+    /// Opens an HTTP/2 connection.
     pub fn channel(self, endpoint: Endpoint) -> Boxed<Result<Channel, transport::Error>> {
         Box::pin(async move { endpoint.connect_with_connector(self).await })
     }
 
-    /// An HTTP/2 connection that is opened by its first call. Needs a runtime of tokio.
+    /// An HTTP/2 connection that is opened by its first call. Needs a tokio runtime.
     pub fn lazy_channel(self, endpoint: &Endpoint) -> Channel {
         endpoint.connect_with_connector_lazy(self)
     }
 
-    /// The `:authority` of requests.
     pub(super) fn authority(&self) -> &str {
         self.server.authority()
     }
@@ -146,8 +138,8 @@ impl Connector {
         self.handshake(socket).await
     }
 
-    /// Opens a socket without TLS. Tries the addresses of a TCP host in turn, each for `address_timeout`. An error is that of the
-    /// last address.
+    /// Opens a socket without TLS. Tries the addresses of a TCP host in turn, each for
+    /// `address_timeout`. An error is that of the last address.
     pub(super) async fn open_socket(&self, address_timeout: Duration) -> io::Result<Socket> {
         if let ServerAddress::Unix(path) = &self.server {
             return Ok(Socket(Box::pin(UnixStream::connect(path).await?)));
@@ -165,7 +157,6 @@ impl Connector {
         Err(last_error)
     }
 
-    /// Does the TLS handshake, if the connector uses TLS.
     pub(super) async fn handshake(&self, socket: Socket) -> io::Result<MaybeTlsStream<Socket>> {
         match self.encryption.clone() {
             Some(encryption) => encryption.connect(socket).await,
@@ -243,7 +234,8 @@ impl Read for HyperConnection {
         cx: &mut Context<'_>,
         mut buffer: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
-        // hyper's buffer may be uninitialized, but the stream needs initialized bytes. So read into a local buffer, and copy.
+        // hyper's buffer may be uninitialized, but the stream needs initialized bytes. So read into
+        // a local buffer, and copy.
         let mut scratch = [0; READ_BYTES];
         let length = buffer.remaining().min(READ_BYTES);
         let read_bytes = ready!(Pin::new(&mut self.0).poll_read(cx, &mut scratch[..length]))?;
@@ -270,8 +262,8 @@ impl Write for HyperConnection {
     }
 }
 
-/// Connects to each of `endpoints`, which are `https://` URLs, and returns those with a valid certificate. `ca_file` is the file
-/// with trusted CAs; without it, the system's CAs are trusted.
+/// Connects to each of `endpoints`, which are `https://` URLs, and returns those with a valid
+/// certificate. `ca_file` is the file with trusted CAs; without it, the system's CAs are trusted.
 ///
 /// # Errors
 /// The file cannot be used, or no certificate is valid.
@@ -295,7 +287,7 @@ pub fn verified(endpoints: Vec<String>, ca_file: Option<&Path>) -> Result<Vec<St
     if valid.is_empty() { Err(reasons.join("; ")) } else { Ok(valid) }
 }
 
-/// Connects to the `https://` URL `endpoint`, to check its certificate in the TLS handshake. Sends no request.
+/// Only performs the TLS handshake, and sends no request.
 async fn verify_certificate(endpoint: &str, config: Arc<ClientConfig>) -> Result<(), String> {
     let url = Url::parse(endpoint)?;
     let name = ServerName::try_from(url.host().to_owned()).map_err(|error| error.to_string())?;

@@ -1,8 +1,9 @@
 //! The connection to one of a cluster's endpoints: selection, new logins, and failover.
 //!
-//! All calls use the current connection. If there is none, the endpoints are tried in turn. A request whose token is refused is
-//! sent again with a new token. If the connection breaks during a read, the next endpoint gets the read. A write is not sent
-//! again, because it may have been carried out.
+//! All calls use the current connection. If there is none, the endpoints are tried in turn. A
+//! request whose token is refused is sent again with a new token. If the connection breaks during a
+//! read, the next endpoint gets the read. A write is not sent again, because it may have been
+//! carried out.
 //!
 //! [`Client`](crate::Client) and `urdctl` differ in a [`Policy`] and in their [`Timeout`]:
 //!
@@ -24,19 +25,19 @@ use tonic::{Code, Status};
 use crate::call::{EndpointConnection, is_broken, needs_login};
 use crate::raw::Raw;
 
-/// Maximum number of logins for one request. Each change of users and roles makes a new login necessary.
+/// Maximum number of logins for one request. Every change to users or roles requires a new login.
 const LOGINS_MAX: usize = 10;
-/// An auth token older than this is renewed before a stream opens. etcd would open the stream with an expired token, and then
-/// reject the requests on it.
+/// An auth token older than this is renewed before a stream opens. etcd would open the stream with
+/// an expired token, and then reject the requests on it.
 const TOKEN_AGE_MAX: Duration = Duration::from_secs(5);
-/// As in etcdctl, a call with a timeout below this fails before its request is sent. It is the resolution of tokio's timers.
+/// As in etcdctl, a call with a timeout below this fails before its request is sent. It is the
+/// resolution of tokio's timers.
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
 
 /// Which endpoints a client accepts, how it logs in, and how it reports failures.
 // The futures stay on one thread, so they need not be `Send`.
 #[allow(async_fn_in_trait)]
 pub trait Policy {
-    /// Identifies one of the cluster's endpoints that the client can connect to.
     type Target: Clone;
     type Error;
     /// Pause after all endpoints have failed, and before a refused read is repeated.
@@ -51,21 +52,23 @@ pub trait Policy {
         target: &Self::Target,
     ) -> Result<EndpointConnection<Self::Target>, Unusable<Self::Error>>;
 
-    /// Runs before `link` becomes the current connection. `skipped` lists the endpoints that were tried first, with their errors.
-    /// `skipped` is empty if all endpoints had failed once before `link` connected.
+    /// Runs before `link` becomes the current connection, and may log in on it or refuse it.
+    /// `skipped` lists the endpoints that were tried first, with their errors; it is empty after
+    /// the first round of attempts.
     async fn accept(
         &self,
         link: &mut EndpointConnection<Self::Target>,
         skipped: &[(Self::Target, String)],
     ) -> Result<(), Self::Error>;
 
-    /// The error if no endpoint can be used in time. `reasons` has each endpoint's failure, or is empty until all were tried.
+    /// The error if no endpoint can be used in time. `reasons` has each endpoint's failure, or is
+    /// empty until all were tried.
     fn unreachable(&self, reasons: &[(Self::Target, String)]) -> Self::Error;
 
-    /// Whether the client has a password, with which [`Policy::log_in`] can get a new auth token.
     fn has_password(&self) -> bool;
 
-    /// Requests a token, within a timeout. `None` without a user, or if authentication is not enabled.
+    /// Requests a token, within a timeout. `None` without a user, or if authentication is not
+    /// enabled.
     async fn log_in(
         &self,
         link: &EndpointConnection<Self::Target>,
@@ -74,7 +77,8 @@ pub trait Policy {
     /// The cause of a failed call, for messages.
     fn reason(&self, link: &EndpointConnection<Self::Target>, status: &Status) -> String;
 
-    /// Whether the member has refused the request and changed nothing, so that the next endpoint should get it.
+    /// Whether the member has refused the request and changed nothing, so that the next endpoint
+    /// should get it.
     fn needs_other_endpoint(&self, _status: &Status) -> bool {
         false
     }
@@ -82,7 +86,8 @@ pub trait Policy {
     /// Runs when the client gives up its current connection.
     fn report_leaving(&self, _link: &EndpointConnection<Self::Target>, _reason: &str) {}
 
-    /// Decides whether to repeat a read whose connection has broken `breaks` times so far. An error ends the call instead.
+    /// Decides whether to repeat a read whose connection has broken `breaks` times so far. An error
+    /// ends the call instead.
     fn check_repeat(
         &self,
         _link: &EndpointConnection<Self::Target>,
@@ -103,7 +108,7 @@ pub enum Unusable<E> {
 
 /// Why a call has no response.
 pub enum CallFailure<P: Policy> {
-    /// The call has failed with an error of the client's `Policy`, for example because no endpoint can be reached.
+    /// The policy gave up, for example because no endpoint is reachable.
     Ended(P::Error),
     /// The server has responded with this error.
     Refused(Status),
@@ -116,14 +121,16 @@ pub enum CallFailure<P: Policy> {
 /// How long a call may take.
 #[derive(Clone, Copy)]
 pub enum Timeout {
-    /// One deadline for all attempts, including connecting. Until then, a read is also repeated after a temporary error.
+    /// One deadline for all attempts, including connecting. Until then, a read is also repeated
+    /// after a temporary error.
     Deadline(Instant),
-    /// Connecting ends once all endpoints have failed and `connect` has passed. `response` limits each attempt of a call.
+    /// Connecting ends once all endpoints have failed and `connect` has passed. `response` limits
+    /// each attempt of a call.
     Each { connect: Duration, response: Option<Duration> },
 }
 
 impl Timeout {
-    /// Runs one attempt of a call within this timeout. `None` if it times out, or if the timeout is below `TIMEOUT_MIN`.
+    /// Runs one attempt of a call. `None` if it times out.
     pub async fn limit<T>(self, attempt: impl Future<Output = T>) -> Option<T> {
         match self {
             Timeout::Deadline(deadline) => run_until(deadline, attempt).await,
@@ -136,12 +143,12 @@ impl Timeout {
     }
 }
 
-/// Runs `work` until `deadline`. Returns `None` if it has not finished by then.
 pub(crate) async fn run_until<T>(deadline: Instant, work: impl Future<Output = T>) -> Option<T> {
     tokio::time::timeout_at(deadline.into(), work).await.ok()
 }
 
-/// A connection to one of a cluster's endpoints, which moves to the next one on failure. The tasks of one thread share it.
+/// A connection to one of a cluster's endpoints, which moves to the next one on failure. The tasks
+/// of one thread share it.
 pub struct Failover<P: Policy> {
     pub policy: P,
     /// Index of the connected endpoint, or of the one to try first, modulo the number of endpoints.
@@ -151,12 +158,12 @@ pub struct Failover<P: Policy> {
     connection_count: Cell<u64>,
     /// Held during a connection attempt or a login, so that waiting calls share its result.
     connect_lock: Mutex<()>,
-    /// Each endpoint's connection error, from the last time that all endpoints failed. Cleared once one is connected.
+    /// Each endpoint's connection error, from the last time that all endpoints failed. Cleared once
+    /// one is connected.
     connect_errors: RefCell<Vec<(P::Target, String)>>,
 }
 
 impl<P: Policy> Failover<P> {
-    /// Creates the client without a connection: the first call connects.
     pub fn new(policy: P) -> Self {
         Failover {
             policy,
@@ -168,7 +175,8 @@ impl<P: Policy> Failover<P> {
         }
     }
 
-    /// Makes a call with one request and one response. `is_read`: the request changes nothing, so it may be sent again.
+    /// Makes a unary call. Set `is_read` if the request changes nothing, so that it is safe to
+    /// retry.
     pub async fn call<A: Message + Default>(
         &self,
         timeout: Timeout,
@@ -182,8 +190,6 @@ impl<P: Policy> Failover<P> {
         called.await?.decode_response().map_err(CallFailure::Refused)
     }
 
-    /// Sends an encoded request. Repeats it after a new login, or at the next endpoint if a member refuses to run it. After a
-    /// broken connection only a read (`is_read`) is repeated, because a write may have been carried out.
     async fn call_raw(
         &self,
         timeout: Timeout,
@@ -232,8 +238,7 @@ impl<P: Policy> Failover<P> {
         }
     }
 
-    /// The current connection, or a new one to the first endpoint that works. Fails with each endpoint's error if none works in
-    /// time.
+    /// The current connection, or a new one to the first endpoint that works.
     pub async fn connection(
         &self,
         timeout: Timeout,
@@ -249,13 +254,11 @@ impl<P: Policy> Failover<P> {
         }
     }
 
-    /// The error if no endpoint has connected in time, with the last failure of each.
     fn unreachable_error(&self) -> P::Error {
         self.policy.unreachable(&self.connect_errors.borrow())
     }
 
-    /// The current connection or a new one. Renews an old auth token first: etcd would open a stream with an expired token, and
-    /// then reject the requests on it.
+    /// Like [`Self::connection`], but renews a token that is older than `TOKEN_AGE_MAX`.
     pub async fn connection_for_stream(
         &self,
         timeout: Timeout,
@@ -268,11 +271,10 @@ impl<P: Policy> Failover<P> {
         self.connection(timeout).await
     }
 
-    /// Tries the endpoints in turn until one connects. Fails if a login is refused, or once all endpoints have failed and
-    /// `timeout` has passed.
+    /// Tries the endpoints in turn until one connects. Fails if a login is refused, or once all
+    /// endpoints have failed and `timeout` has passed.
     async fn connect(&self, timeout: Duration) -> Result<EndpointConnection<P::Target>, P::Error> {
         let started_at = Instant::now();
-        // One call connects at a time. Calls that have waited for the lock use its connection.
         let _connecting = self.connect_lock.lock().await;
         if let Some(link) = &*self.current.borrow() {
             return Ok(link.clone());
@@ -283,12 +285,11 @@ impl<P: Policy> Failover<P> {
             let first_index = self.endpoint_index.get();
             let mut errors = Vec::new();
             for index in (first_index..first_index + targets.len()).map(|nth| nth % targets.len()) {
-                // Advance before dialing: if the call ends during this attempt, the next call begins with the next endpoint.
+                // Advance before dialing: if the call ends during this attempt, the next call
+                // begins with the next endpoint.
                 self.endpoint_index.set(index + 1);
                 match self.policy.dial(&targets[index]).await {
                     Ok(link) => {
-                        // The policy is notified of the endpoints that failed before this one, unless all endpoints have already
-                        // failed once.
                         let skipped = if is_first_round { &errors[..] } else { &[] };
                         return self.make_current(index, link, skipped).await;
                     }
@@ -308,15 +309,12 @@ impl<P: Policy> Failover<P> {
         }
     }
 
-    /// Makes `link`, a new connection to the endpoint at `index`, the one that all calls use. `skipped` has the endpoints
-    /// that failed before it, with their errors.
     async fn make_current(
         &self,
         index: usize,
         mut link: EndpointConnection<P::Target>,
         skipped: &[(P::Target, String)],
     ) -> Result<EndpointConnection<P::Target>, P::Error> {
-        // The policy may log the new connection, log in on it, or refuse it.
         self.policy.accept(&mut link, skipped).await?;
         self.connection_count.set(self.connection_count.get() + 1);
         link.serial_number = self.connection_count.get();
@@ -326,8 +324,8 @@ impl<P: Policy> Failover<P> {
         Ok(link)
     }
 
-    /// Logs in again to replace the auth token of `link`, unless another call has already replaced the token or the connection.
-    /// Gives up the connection if its endpoint cannot serve the login.
+    /// Logs in again to replace the auth token of `link`, unless another call has already replaced
+    /// the token or the connection. Gives up the connection if its endpoint cannot serve the login.
     async fn renew_token(&self, link: &EndpointConnection<P::Target>) -> Result<(), P::Error> {
         let _connecting = self.connect_lock.lock().await;
         let has_same_token = |it: &EndpointConnection<P::Target>| {
@@ -348,7 +346,8 @@ impl<P: Policy> Failover<P> {
         Ok(())
     }
 
-    /// Gives up the connection, unless another call has already done so. The next call connects to the next endpoint.
+    /// Gives up the connection, unless another call has already done so. The next call connects to
+    /// the next endpoint.
     pub fn leave(&self, link: &EndpointConnection<P::Target>, reason: &str) {
         if self
             .current
@@ -361,8 +360,8 @@ impl<P: Policy> Failover<P> {
         }
     }
 
-    /// Drops the connection, so that the next call connects to the next endpoint. Does nothing without a connection, so that no
-    /// endpoint is skipped.
+    /// Drops the connection, so that the next call connects to the next endpoint. Does nothing
+    /// without a connection, so that no endpoint is skipped.
     pub fn advance(&self) {
         if self.current.take().is_some() {
             self.endpoint_index.set(self.endpoint_index.get() + 1);

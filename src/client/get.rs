@@ -1,4 +1,5 @@
-//! Fetches HTTP pages, such as `/metrics`, from the member that the client is connected to, or from all.
+//! Fetches HTTP pages, such as `/metrics`, from the member that the client is connected to, or from
+//! all.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use super::link::{Endpoints, RESPONSE_BYTES_MAX, Target};
 use super::{CALL_TIMEOUT, Client, ClientCall};
 
 impl Client {
-    /// Sends an HTTP GET for `path` to the cluster's current endpoint, and returns the response's body.
+    /// Sends an HTTP GET for `path` to the cluster's current endpoint, and returns the response's
+    /// body.
     ///
     /// # Errors
     /// `Unavailable` if no endpoint can be used, or if no successful response arrives in time.
@@ -23,8 +25,8 @@ impl Client {
         Box::pin(self.run_cancellable(async move |endpoints| endpoints.get(path).await))
     }
 
-    /// Fetches the page at `path` from each endpoint, within the dial timeout. Returns each URL with its page, or with the
-    /// reason why there is none.
+    /// Fetches the page at `path` from each endpoint, within the dial timeout. Returns each URL
+    /// with its page, or with the reason why there is none.
     pub fn get_each(
         &self,
         path: &'static str,
@@ -44,7 +46,7 @@ impl Client {
 }
 
 impl Endpoints {
-    /// Fetches the HTTP page at `path` from the current endpoint, on a separate HTTP/1.1 connection.
+    /// Uses a separate HTTP/1.1 connection.
     async fn get(&self, path: &str) -> Result<Bytes, Status> {
         let deadline = Instant::now() + CALL_TIMEOUT;
         let link = self.connection(Timeout::Deadline(deadline)).await?;
@@ -57,7 +59,7 @@ impl Endpoints {
     }
 }
 
-/// Sends an HTTP GET for `path` on a new connection, and returns the response's body. The caller must limit the time.
+/// The caller must apply a timeout.
 async fn fetch(connector: Connector, path: &str) -> Result<Bytes, HttpCause> {
     let request = HttpRequest::new("GET", path).encode(connector.authority())?;
     let answer =

@@ -1,34 +1,33 @@
-//! A client of etcd's v3 API, with the TLS and the name resolution that servers and tools share. Its calls can be awaited on any
-//! executor.
+//! A client of etcd's v3 API, with the TLS and the name resolution that servers and tools share.
+//! Its calls can be awaited on any executor.
 //!
 //! ```text
 //! shards, log shard ── Client (channels) ──> thread `urd-client` (tokio) ── tonic ──> etcd
 //! ```
 //!
-//! Shards may run on glommio, but tonic needs tokio. So a separate thread has the connections (`link`). It ends with the last
-//! [`Client`] and the last stream.
+//! Shards may run on glommio, but tonic needs tokio. So a separate thread has the connections
+//! (`link`). It ends with the last [`Client`] and the last stream.
 //!
-//! **Failover.** All calls use the current connection. If there is none, the endpoints are tried in turn until one responds or
-//! the call times out. If the connection breaks during a read, the read is sent again to the next endpoint. A write is not,
-//! because it may have been carried out: its status is `Unavailable` with a text that says so. A broken stream is
-//! not opened again.
+//! **Failover.** All calls use the current connection. If there is none, the endpoints are tried in
+//! turn until one responds or the call times out. If the connection breaks during a read, the read
+//! is sent again to the next endpoint. A write is not, because it may have been carried out: its
+//! status is `Unavailable` with a text that says so. A broken stream is not opened again.
 //!
-//! | modules | what they do |
-//! |---|---|
-//! | [`failover`] | chooses an endpoint, logs in again and fails over, also for `urdctl` |
-//! | `link`, `members` | decide which endpoints a [`Client`] uses, and learn endpoints from the list of members |
-//! | [`call`] | one call on one connection: its metadata, and what its status means |
-//! | [`connect`] | opens connections: TCP or a unix socket, with or without TLS |
-//! | [`http1`] | sends HTTP/1.1 requests, also those of the tools and of the archive |
-//! | `get`, `passing`, `raw` | fetch HTTP pages, and pass on the calls of other clients as bytes |
-//! | [`tls`] | certificates, keys and the encrypted stream, for both ends of a connection |
-//! | [`dns`] | finds the servers of a service by their SRV records |
-//! | [`lookup`] | resolves host names and addresses with the system's resolver |
+//! - [`failover`] chooses an endpoint, logs in again and fails over, also for `urdctl`.
+//! - `link` and `members` decide which endpoints a [`Client`] uses, and learn endpoints from the
+//!   list of members.
+//! - [`call`] makes one call on one connection, and interprets its status.
+//! - [`connect`] opens connections: TCP or a unix socket, with or without TLS.
+//! - [`http1`] sends HTTP/1.1 requests, also those of the tools and of the archive.
+//! - `get`, `passing` and `raw` fetch HTTP pages, and pass on the calls of other clients as bytes.
+//! - [`tls`] has the certificates, keys and the encrypted stream, for both ends of a connection.
+//! - [`dns`] finds the servers of a service by their SRV records.
+//! - [`lookup`] resolves host names and addresses with the system's resolver.
 //!
 //! # What it may know
 //!
-//! `urd_base`, and etcd's messages in `urd_proto`. It knows neither the store nor the server's executors, so a tool that uses it
-//! builds neither.
+//! `urd_base`, and etcd's messages in `urd_proto`. It knows neither the store nor the server's
+//! executors.
 //!
 //! # What always holds
 //!
@@ -86,10 +85,11 @@ const RESPONSES_MAX: usize = 64;
 /// Work that runs on the client's thread.
 type Job = Box<dyn FnOnce(Rc<Endpoints>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
-/// A call of a [`Client`]. It is boxed, so that the callers' crates do not compile tonic and the failover again.
+/// The future of a [`Client`] call.
 pub type ClientCall<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// A client of an etcd cluster, which runs on a separate thread. Clones share the thread and its connection.
+/// A client of an etcd cluster, which runs on a separate thread. Clones share the thread and its
+/// connection.
 #[derive(Clone)]
 pub struct Client {
     jobs: mpsc::UnboundedSender<Job>,
@@ -97,7 +97,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Reads the TLS certificates of `source` and starts the client's thread. Connects only at the first request.
+    /// Reads the TLS certificates of `source` and starts the client's thread. Connects only at the
+    /// first request.
     ///
     /// # Errors
     /// A file cannot be used, or the thread cannot be started.
@@ -105,7 +106,6 @@ impl Client {
         Client::start_with(source, ClientRole::MakesOwnCalls, Timing::default())
     }
 
-    /// Starts a client with the timeouts of `timing`, in place of those of [`Client::start`].
     pub fn start_with_timeouts(
         source: &SourceCluster,
         timing: Timing,
@@ -113,13 +113,12 @@ impl Client {
         Client::start_with(source, ClientRole::MakesOwnCalls, timing)
     }
 
-    /// Starts a client that forwards the calls of other clients ([`Client::pass`]). All streams share one connection, because
-    /// there may be thousands.
+    /// Starts a client that forwards the calls of other clients ([`Client::pass`]). All streams
+    /// share one connection, because there may be thousands.
     pub fn start_passing(source: &SourceCluster) -> Result<Client, StartError> {
         Client::start_with(source, ClientRole::ForwardsCalls, Timing::default())
     }
 
-    /// Starts the client's thread, which runs tokio and owns the connections.
     fn start_with(
         source: &SourceCluster,
         role: ClientRole,
@@ -160,7 +159,7 @@ impl Client {
         self.unary_within(CALL_TIMEOUT, path, request).await
     }
 
-    /// Makes a call as [`Client::unary`] does, with another timeout.
+    /// Like [`Client::unary`], with a custom timeout.
     pub async fn unary_within<Q, A>(
         &self,
         timeout: Duration,
@@ -174,7 +173,6 @@ impl Client {
         self.unary_raw(timeout, path, Raw::from_message(&request)).await?.decode_response()
     }
 
-    /// Makes a unary call with an encoded request and response.
     fn unary_raw(
         &self,
         timeout: Duration,
@@ -197,19 +195,21 @@ impl Client {
         }))
     }
 
-    /// Whether authentication is enabled, as of a linearizable read. Tries a login without a name, which works with any etcd.
+    /// Whether authentication is enabled, as of a linearizable read. Tries a login without a name,
+    /// which works with any etcd.
     pub async fn is_auth_enabled(&self) -> Result<bool, Status> {
         let login = self.unary(AUTHENTICATE, AuthenticateRequest::default());
         match login.await {
             Err(status) if status.message().contains(AUTH_NOT_ENABLED) => Ok(false),
-            // A refusal of the empty name shows that authentication is enabled. Any other error shows nothing.
+            // A refusal of the empty name shows that authentication is enabled. Any other error
+            // shows nothing.
             Err(status) if !status.message().contains("authentication failed") => Err(status),
             Ok(AuthenticateResponse { .. }) | Err(_) => Ok(true),
         }
     }
 
-    /// The granted and the remaining TTL of each lease, in the order of `ids`. The granted TTL is 0 if the lease does not exist.
-    /// Dropping the future cancels the requests that are not sent yet.
+    /// The granted and the remaining TTL of each lease, in the order of `ids`. The granted TTL is 0
+    /// if the lease does not exist. Dropping the future cancels the requests that are not sent yet.
     pub fn lease_times(
         &self,
         ids: Vec<LeaseId>,
@@ -251,7 +251,8 @@ impl Client {
     pub fn keep_alive(&self, id: i64) -> ClientCall<'_, Result<i64, Status>> {
         Box::pin(async move {
             let request = LeaseKeepAliveRequest { id };
-            // Keep the sender until the response has arrived: dropping it would end the stream's requests.
+            // Keep the sender until the response has arrived: dropping it would end the stream's
+            // requests.
             let (_requests, mut responses) =
                 self.streaming::<_, LeaseKeepAliveResponse>(KEEP_ALIVE, request).await?;
             let response =
@@ -273,8 +274,8 @@ impl Client {
         self.open_stream(path, stream::once(request)).await
     }
 
-    /// Opens a call with a stream in each direction, such as `Watch/Watch`. The call carries `hasleader`, so etcd ends the stream
-    /// when the member loses its leader.
+    /// Opens a call with a stream in each direction, such as `Watch/Watch`. The call carries
+    /// `hasleader`, so etcd ends the stream when the member loses its leader.
     pub async fn streaming<Q, A>(
         &self,
         path: &'static str,
@@ -290,7 +291,7 @@ impl Client {
         Ok((request_sender, responses))
     }
 
-    /// Opens a streaming call on the client's thread. A task there forwards the responses to the returned receiver.
+    /// A task on the client's thread forwards the responses to the returned receiver.
     async fn open_stream<Q, A>(
         &self,
         path: &'static str,
@@ -310,7 +311,6 @@ impl Client {
         Ok(ResponseReceiver(receiver))
     }
 
-    /// Starts `work` on the client's thread.
     fn spawn_on_thread<F>(&self, work: impl FnOnce(Rc<Endpoints>) -> F + Send + 'static)
     where
         F: Future<Output = ()> + 'static,
@@ -319,7 +319,7 @@ impl Client {
         self.jobs.send(Box::new(move |endpoints| Box::pin(work(endpoints)))).ok();
     }
 
-    /// Runs `work` on the client's thread. Unlike with [`Client::run_on_thread`], dropping the future cancels the work.
+    /// Like [`Client::run_on_thread`], but dropping the future cancels the work.
     async fn run_cancellable<T, F>(
         &self,
         work: impl FnOnce(Rc<Endpoints>) -> F + Send + 'static,
@@ -334,13 +334,13 @@ impl Client {
                 result = work(endpoints) => result,
                 () = sender.closed() => return,
             };
-            // Ignore a failed send: the caller has dropped its future.
             sender.send(result).ok();
         });
         receiver.await.unwrap_or_else(|_| Err(client_ended_status()))
     }
 
-    /// Runs `work` on the client's thread, and returns its result. The work goes on even if this future is dropped.
+    /// Runs `work` on the client's thread, and returns its result. The work goes on even if this
+    /// future is dropped.
     async fn run_on_thread<T, F>(
         &self,
         work: impl FnOnce(Rc<Endpoints>) -> F + Send + 'static,
@@ -351,7 +351,6 @@ impl Client {
     {
         let (sender, receiver) = oneshot::channel();
         self.spawn_on_thread(async move |endpoints| {
-            // Ignore a failed send: the caller has dropped its future.
             sender.send(work(endpoints).await).ok();
         });
         receiver.await.unwrap_or_else(|_| Err(client_ended_status()))
@@ -362,7 +361,6 @@ fn client_ended_status() -> Status {
     Status::unavailable("the client for etcd has ended")
 }
 
-/// Creates the request channel of a streaming call: a sender for the caller, and the stream that tonic reads.
 fn request_channel<Q: Send + 'static>() -> (RequestSender<Q>, impl Stream<Item = Q> + Send + 'static)
 {
     let (sender, mut receiver) = mpsc::unbounded_channel();
@@ -370,8 +368,9 @@ fn request_channel<Q: Send + 'static>() -> (RequestSender<Q>, impl Stream<Item =
     (RequestSender(sender), request_stream)
 }
 
-/// Forwards the messages of a stream until the stream ends or its reader is dropped. `link` keeps the connection open. If that
-/// is the shared connection and the member ends the stream because it knows no leader, later calls go to the next endpoint.
+/// Forwards the messages of a stream until the stream ends or its reader is dropped. `link` keeps
+/// the connection open. If that is the shared connection and the member ends the stream because it
+/// knows no leader, later calls go to the next endpoint.
 async fn forward_responses<A>(
     endpoints: Rc<Endpoints>,
     mut responses: Streaming<A>,
@@ -398,7 +397,8 @@ async fn forward_responses<A>(
 pub struct RequestSender<Q>(mpsc::UnboundedSender<Q>);
 
 impl<Q> RequestSender<Q> {
-    /// Sends another request. Has no effect after the end of the stream, which [`ResponseReceiver`] reports.
+    /// Sends another request. Has no effect after the end of the stream, which [`ResponseReceiver`]
+    /// reports.
     pub fn send(&self, request: Q) {
         self.0.send(request).ok();
     }

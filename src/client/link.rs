@@ -1,9 +1,11 @@
 //! The endpoints of a [`Client`](super::Client), and its [`Policy`] for failover.
 //!
-//! All of this runs on the client's thread. Calls share one HTTP/2 connection. An endpoint can be used if it responds to
-//! `Status`, knows a leader, is no learner, and belongs to the same cluster as the endpoints before it.
+//! All of this runs on the client's thread. Calls share one HTTP/2 connection. An endpoint can be
+//! used if it responds to `Status`, knows a leader, is no learner, and belongs to the same cluster
+//! as the endpoints before it.
 //!
-//! Each long stream has its own connection. Otherwise a slow reader could fill the connection's window and block all calls.
+//! Each long stream has its own connection. Otherwise a slow reader could fill the connection's
+//! window and block all calls.
 
 use std::cell::{Cell, RefCell};
 use std::error::Error;
@@ -36,7 +38,8 @@ const OUTCOME_UNKNOWN: &str = "; it is not known whether the request was carried
 /// The reason why the endpoint of a learner is not used.
 pub const LEARNER: &str = "it is a learner";
 
-/// Start of the status text if no endpoint can be used in time. The reason of each endpoint follows.
+/// Start of the status text if no endpoint can be used in time. The reason of each endpoint
+/// follows.
 pub const UNREACHABLE: &str = "etcd cannot be reached: ";
 
 /// Pause before the client tries again after a failure, such as when no endpoint was usable.
@@ -45,17 +48,21 @@ pub(super) const PAUSE: Duration = Duration::from_millis(50);
 pub(super) const RESPONSE_BYTES_MAX: usize = usize::MAX;
 const UNTRUSTED_CA_REASON: &str = "its certificate is from a CA that is not trusted";
 const NO_RESPONSE: &str = "no response in time";
-/// End of the status text with which a learner refuses a request. Its code and its beginning differ between versions of etcd.
+/// End of the status text with which a learner refuses a request. Its code and its beginning differ
+/// between versions of etcd.
 const REFUSED_BY_LEARNER: &str = "rpc not supported for learner";
 
 /// Status text of a member without a leader. The request has changed nothing.
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
-/// HTTP/2 flow-control window of each stream of a [client that forwards calls](super::Client::start_passing) for a proxy.
+/// HTTP/2 flow-control window of each stream of a [client that forwards
+/// calls](super::Client::start_passing) for a proxy.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// HTTP/2 flow-control window of a proxy's connection to the cluster: the maximum, so that an unread stream blocks no other.
+/// HTTP/2 flow-control window of a proxy's connection to the cluster: the maximum, so that an
+/// unread stream blocks no other.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
-/// Path of `LeaseKeepAlive`. Its messages are short, so it uses the connection of unary calls, not a separate one.
+/// Path of `LeaseKeepAlive`. Its messages are short, so it uses the connection of unary calls, not
+/// a separate one.
 pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
 /// Methods that change nothing. Their requests can be sent again.
@@ -75,7 +82,6 @@ const READS: &[&str] = &[
     "/etcdserverpb.Auth/RoleList",
 ];
 
-/// Whether the gRPC method with this `path` changes nothing, so that its request may be sent again.
 pub(super) fn is_read(path: &str) -> bool {
     READS.contains(&path)
 }
@@ -88,12 +94,11 @@ pub(super) struct Target {
     connector: Connector,
 }
 
-/// Whether a client makes calls itself, or forwards those of other clients.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClientRole {
-    /// The client makes its own calls. Each long stream has a separate connection.
+    /// Each long-lived stream has its own connection.
     MakesOwnCalls,
-    /// The client forwards the calls of other clients. All streams share one connection.
+    /// A proxy: all streams share one connection.
     ForwardsCalls,
 }
 
@@ -104,16 +109,17 @@ pub(super) struct ServerPolicy {
     configured_count: usize,
     /// The credentials, with the content of a password file in place of its path.
     credentials: ClientCredentials,
-    /// The flag for the file with trusted CAs, which the error about an untrusted certificate names.
+    /// The flag for the file with trusted CAs, which the error about an untrusted certificate
+    /// names.
     ca_flag: &'static str,
     role: ClientRole,
-    /// The cluster id that usable endpoints must have. `None` until `stay_with` or the first usable endpoint sets it.
+    /// The cluster id that usable endpoints must have. `None` until `stay_with` or the first usable
+    /// endpoint sets it.
     cluster_id: Cell<Option<u64>>,
     timing: Timing,
 }
 
 impl ServerPolicy {
-    /// Prepares the endpoints of `source`, and reads the certificates if one of them uses TLS.
     pub(super) fn new(
         source: &SourceCluster,
         role: ClientRole,
@@ -145,10 +151,10 @@ impl ServerPolicy {
         })
     }
 
-    /// Connects to an endpoint, logs in, and checks by `Status` that its member can be used. Has no timeout.
+    /// Connects to an endpoint, logs in, and checks by `Status` that its member can be used. Has no
+    /// timeout.
     async fn open_usable(&self, target: &Arc<Target>) -> Result<TargetLink, Unusable<Status>> {
         let endpoint = target.connector.endpoint(self.timing).map_err(unusable_endpoint)?;
-        // A proxy's streams share one connection, whose window must be so large that an unread stream blocks no other.
         let endpoint = match self.role {
             ClientRole::ForwardsCalls => endpoint
                 .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -165,15 +171,15 @@ impl ServerPolicy {
             Err(status) if is_broken(&status) => {
                 return Err(unusable_endpoint(failure_text(&status)));
             }
-            // Use the endpoint although `Status` has failed: the user may lack only the permission for `Status`.
+            // Use the endpoint although `Status` has failed: the user may lack only the permission
+            // for `Status`.
             Err(_) => return Ok(link),
         };
         self.check_member(&status).map_err(Unusable::Endpoint)?;
         Ok(link)
     }
 
-    /// Fails with the reason if the member that has reported `status` has no leader, is a learner that should be skipped, or
-    /// belongs to another cluster. The first usable member sets the expected cluster id.
+    /// The first usable member sets the expected cluster id.
     fn check_member(&self, status: &pb::StatusResponse) -> Result<(), String> {
         if status.leader == 0 {
             return Err("it has no leader".to_owned());
@@ -193,7 +199,7 @@ impl ServerPolicy {
         }
     }
 
-    /// Logs in, without a timeout, and returns the auth token. `None` if no user is configured, or authentication is disabled.
+    /// [`Policy::log_in`] without a timeout.
     async fn fetch_token(&self, link: &TargetLink) -> Result<Option<Bytes>, Unusable<Status>> {
         let login = match &self.credentials {
             ClientCredentials::Password { user, password } => pb::AuthenticateRequest {
@@ -213,7 +219,8 @@ impl ServerPolicy {
         })
     }
 
-    /// Whether to skip learners, which serve few kinds of requests. Only a proxy with a single endpoint uses a learner.
+    /// Whether to skip learners, which serve few kinds of requests. Only a proxy with a single
+    /// endpoint uses a learner.
     fn skips_learners(&self) -> bool {
         self.role == ClientRole::MakesOwnCalls || self.targets.borrow().len() > 1
     }
@@ -223,7 +230,6 @@ impl ServerPolicy {
         self.skips_learners() && status.message().ends_with(REFUSED_BY_LEARNER)
     }
 
-    /// If `reason` is an untrusted server certificate, appends a hint that names the command-line flag for the CA file.
     fn add_ca_hint(&self, reason: String) -> String {
         match &*reason {
             UNTRUSTED_CA_REASON => {
@@ -233,8 +239,9 @@ impl ServerPolicy {
         }
     }
 
-    /// Replaces the endpoints that came from the cluster's member list by `urls`. Returns all endpoints' URLs if they changed.
-    /// Skips plain URLs if all configured endpoints use TLS, to keep auth tokens encrypted, and TLS URLs if none does.
+    /// Replaces the endpoints that came from the cluster's member list by `urls`. Returns all
+    /// endpoints' URLs if they changed. Skips plain URLs if all configured endpoints use TLS, to
+    /// keep auth tokens encrypted, and TLS URLs if none does.
     pub(super) fn set_learned_endpoints(
         &self,
         urls: impl Iterator<Item = Url>,
@@ -245,7 +252,8 @@ impl ServerPolicy {
             if new_targets.iter().any(|it| it.url == url) {
                 continue;
             }
-            // A learned endpoint takes its TLS configuration from a known one with the same use of TLS.
+            // A learned endpoint takes its TLS configuration from a known one with the same use of
+            // TLS.
             let same_security =
                 new_targets.iter().find(|it| it.url.is_encrypted() == url.is_encrypted());
             let Some(same_security) = same_security else { continue };
@@ -272,7 +280,6 @@ impl Policy for ServerPolicy {
             .await
     }
 
-    /// Logs the endpoint that becomes the current one. Never refuses it.
     async fn accept(
         &self,
         link: &mut TargetLink,
@@ -282,7 +289,6 @@ impl Policy for ServerPolicy {
         Ok(())
     }
 
-    /// The error if no endpoint was usable in time. `reasons` is empty if the time ran out before all endpoints were tried.
     fn unreachable(&self, reasons: &[(Arc<Target>, String)]) -> Status {
         let texts = reasons.iter().map(|(target, reason)| format!("{}: {reason}", target.url));
         let mut text = texts.collect::<Vec<_>>().join("; ");
@@ -301,7 +307,6 @@ impl Policy for ServerPolicy {
             .await
     }
 
-    /// Why a call has failed with `status`, as text for logs and errors.
     fn reason(&self, _: &TargetLink, status: &Status) -> String {
         failure_text(status)
     }
@@ -316,8 +321,6 @@ impl Policy for ServerPolicy {
 }
 
 impl Endpoints {
-    /// Makes a call with one request and one response, and fails over to other endpoints until the timeout. After a broken
-    /// connection only a read is sent again.
     pub(super) async fn unary<Q: Message + Clone + 'static, A: Message + Default + 'static>(
         &self,
         timeout: Duration,
@@ -326,20 +329,18 @@ impl Endpoints {
     ) -> Result<A, Status> {
         let called = self.call(Deadline(Instant::now() + timeout), path, is_read(path), &request);
         called.await.map_err(|failure| match failure {
-            // The endpoints could not be reached, the login was refused, or the member has responded with an error.
             CallFailure::Ended(status) | CallFailure::Refused(status) => status,
             CallFailure::Broken(target, reason) => target.unanswered_status(path, &reason),
             CallFailure::TimedOut(link) => {
-                // Give up the connection, so that the next call tries the next endpoint.
                 self.leave(&link, NO_RESPONSE);
                 link.target.unanswered_status(path, NO_RESPONSE)
             }
         })
     }
 
-    /// Opens a streaming call that fails while the member knows no leader. The caller must keep the returned connection until the
-    /// stream ends. If connecting fails or times out, or the member has no leader, this call fails, and later ones go to the
-    /// next endpoint.
+    /// Opens a streaming call that fails while the member knows no leader. The caller must keep the
+    /// returned connection until the stream ends. If connecting fails or times out, or the member
+    /// has no leader, this call fails, and later ones go to the next endpoint.
     pub(super) async fn streaming<Q: Message + 'static, A: Message + Default + 'static>(
         &self,
         timeout: Duration,
@@ -347,8 +348,6 @@ impl Endpoints {
         requests: impl Stream<Item = Q> + Send + 'static,
     ) -> Result<(Streaming<A>, TargetLink), Status> {
         let deadline = Instant::now() + timeout;
-        // A stream gets its own connection, so that a slow reader cannot fill the window of all calls. `LeaseKeepAlive` has only
-        // short messages, and uses the shared one.
         let (shared_link, stream_link) = if path == KEEP_ALIVE {
             let shared_link = self.connection_for_stream(Deadline(deadline)).await?;
             (shared_link.clone(), shared_link)
@@ -381,21 +380,20 @@ impl Endpoints {
         }
     }
 
-    /// Stops using `link` after a stream could not be opened on it. Returns the `Unavailable` status for the caller.
+    /// Stops using `link` after a stream could not be opened on it. Returns the `Unavailable`
+    /// status for the caller.
     pub(super) fn leave_with_error(&self, link: &TargetLink, reason: &str) -> Status {
         self.leave(link, reason);
         Status::unavailable(format!("etcd at {}: {reason}", link.target.url))
     }
 
-    /// Restricts the client to endpoints of the cluster with this id.
     pub(super) fn stay_with(&self, cluster_id: u64) {
         if self.policy.cluster_id.replace(Some(cluster_id)) != Some(cluster_id) {
-            // The required cluster id has changed, and the current connection was not checked against the new id.
+            // The current connection was not checked against the new id.
             self.disconnect();
         }
     }
 
-    /// Each endpoint's URL, with its member's status or the reason why the endpoint cannot be used.
     pub(super) async fn statuses(
         self: Rc<Self>,
     ) -> Vec<(String, Result<pb::StatusResponse, String>)> {
@@ -409,7 +407,7 @@ impl Endpoints {
         .await
     }
 
-    /// Runs `work` with each endpoint, all at the same time and within the dial timeout. Returns the URL and the
+    /// Runs `work` on all endpoints concurrently, within the dial timeout. Returns the URL and
     /// outcome of each.
     pub(super) async fn run_on_each<T: 'static>(
         self: Rc<Self>,
@@ -430,7 +428,8 @@ impl Endpoints {
 }
 
 impl Target {
-    /// The status of a call that was sent to this endpoint and got no response. For a write, it says that the outcome is unknown.
+    /// The status of a call that was sent to this endpoint and got no response. For a write, it
+    /// says that the outcome is unknown.
     pub(super) fn unanswered_status(&self, path: &str, reason: &str) -> Status {
         let outcome_hint = if is_read(path) { "" } else { OUTCOME_UNKNOWN };
         Status::unavailable(format!("etcd at {}: {reason}{outcome_hint}", self.url))
@@ -445,8 +444,7 @@ impl Target {
         connector
     }
 
-    /// The endpoint at `url`. It uses TLS with `config` if its scheme asks for that. Over a unix socket, the server's certificate
-    /// must be for `localhost`.
+    /// Over a unix socket, the server's certificate must be for `localhost`.
     fn new(url: &Url, config: Option<&Arc<ClientConfig>>) -> Result<Target, StartError> {
         let host = url.host();
         let is_unix = matches!(url.scheme(), Scheme::Unix | Scheme::Unixs);
@@ -475,7 +473,6 @@ fn unusable_endpoint(reason: impl Into<String>) -> Unusable<Status> {
     Unusable::Endpoint(reason.into())
 }
 
-/// Runs `work` until `deadline`. A timeout reports the endpoint as unusable.
 async fn run_until_or_unusable<T>(
     deadline: Instant,
     work: impl Future<Output = Result<T, Unusable<Status>>>,
@@ -483,7 +480,6 @@ async fn run_until_or_unusable<T>(
     run_until(deadline, work).await.unwrap_or_else(|| Err(unusable_endpoint(NO_RESPONSE)))
 }
 
-/// The text of a failed call for messages: the root cause of a transport error, or else the message of the status.
 pub(super) fn failure_text(status: &Status) -> String {
     status.source().map_or_else(|| status.message().to_owned(), root_cause_text)
 }
@@ -512,10 +508,8 @@ fn read_password_file(login: &ClientCredentials) -> Result<ClientCredentials, St
 pub enum StartError {
     #[error(transparent)]
     Tls(#[from] crate::tls::Error),
-    /// An endpoint's host is not a valid TLS server name, so no certificate can match it.
     #[error("cannot connect to {0} with TLS: its host is not a valid name in a certificate")]
     Name(String),
-    /// The file with the password cannot be read.
     #[error("read the password for etcd in {path}: {error}")]
     Password { path: PathBuf, error: io::Error },
     #[error("start the thread of the client for etcd: {0}")]

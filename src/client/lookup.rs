@@ -1,6 +1,7 @@
 //! Looks up host names and addresses without blocking an executor.
 //!
-//! The system's resolver blocks, for many seconds if a name server does not answer. So each lookup runs on a new thread.
+//! The system's resolver blocks, for many seconds if a name server does not answer. So each lookup
+//! runs on a new thread.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -9,13 +10,14 @@ use tokio::sync::{Semaphore, oneshot};
 
 use crate::tls::{CertificateNames, DnsLookups, check_remote};
 
-/// Limit of concurrent DNS lookups in this process. Further ones fail at once: they would wait for the same name servers.
+/// Limit of concurrent DNS lookups in this process. Further ones fail at once: they would wait for
+/// the same name servers.
 const LOOKUPS_MAX: usize = 64;
 
 /// Each lookup holds a permit until the resolver returns.
 static LOOKUP_PERMITS: Semaphore = Semaphore::const_new(LOOKUPS_MAX);
 
-/// Resolves `host`, which is a name or an address. A name is looked up on a new thread, because the system's resolver blocks.
+/// Resolves `host`, which is a name or an address.
 pub async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(ip, port)]);
@@ -24,15 +26,15 @@ pub async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     on_thread(move || name.to_socket_addrs().map(Iterator::collect)).await
 }
 
-/// Checks that a certificate with `names` is for the address `remote`. Any DNS lookups use the system's resolver, on a new
-/// thread.
+/// Checks that a certificate with `names` is valid for the address `remote`.
 pub async fn check_host(names: &CertificateNames, remote: IpAddr) -> Result<(), String> {
     let forward = |name: &str| -> io::Result<Vec<IpAddr>> {
         Ok((name, 0).to_socket_addrs()?.map(|address| address.ip()).collect())
     };
     let reverse = |address: IpAddr| Ok(vec![dns_lookup::lookup_addr(&address)?]);
     let resolver = DnsLookups { forward, reverse };
-    // The check makes no DNS lookup if the certificate has no host names, or has the address itself. Then it needs no thread.
+    // The check makes no DNS lookup if the certificate has no host names, or has the address
+    // itself. Then it needs no thread.
     if names.dns.is_empty() || names.include(&remote.to_string()) {
         return check_remote(names, remote, &resolver);
     }
@@ -41,8 +43,8 @@ pub async fn check_host(names: &CertificateNames, remote: IpAddr) -> Result<(), 
     checked.unwrap_or_else(|error| Err(format!("cannot check the certificate's hosts: {error}")))
 }
 
-/// Runs `lookup` on a new thread. It may be any blocking network call, such as a DNS query or a TCP connect. Fails at once if too
-/// many of them are running in this process.
+/// Runs `lookup` on a new thread. It may be any blocking network call, such as a DNS query or a TCP
+/// connect. Fails at once if too many of them are running in this process.
 pub async fn on_thread<T: Send + 'static>(
     lookup: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -53,7 +55,6 @@ pub async fn on_thread<T: Send + 'static>(
     urd_base::thread::spawn("urd-lookup", move || {
         let found = lookup();
         drop(permit);
-        // Ignore a failed send: the caller has stopped waiting.
         sender.send(found).ok();
     })?;
     receiver.await.map_err(io::Error::other)?

@@ -1,4 +1,5 @@
-//! Learns endpoints from the list of members, so that a client outlives the members that it was configured with.
+//! Learns endpoints from the list of members, so that a client outlives the members that it was
+//! configured with.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -12,8 +13,8 @@ use super::{CALL_TIMEOUT, Client};
 const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 
 impl Client {
-    /// Requests the member list now and after each `interval`, until the process ends. The client URLs of voters become
-    /// endpoints, after the configured ones. The current connection is kept.
+    /// Requests the member list now and after each `interval`, until the process ends. The client
+    /// URLs of voters become endpoints, after the configured ones. The current connection is kept.
     pub fn sync_endpoints(&self, interval: Duration) {
         self.spawn_on_thread(async move |endpoints: Rc<Endpoints>| {
             let mut is_failing = false;
@@ -36,7 +37,6 @@ impl Client {
     }
 }
 
-/// Makes the client URLs of the voters in `list` the client's learned endpoints, and logs a change.
 fn learn_endpoints(endpoints: &Endpoints, list: &MemberListResponse) {
     let voters = list.members.iter().filter(|member| !member.is_learner);
     let urls = voters.flat_map(|member| &member.client_urls);

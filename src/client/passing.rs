@@ -1,7 +1,8 @@
-//! Passes on calls of other clients as bytes, with the caller's token.
+//! Forwards the calls of other clients as bytes, with the caller's token.
 //!
-//! A call has no timeout: its caller cancels it. A read, or a request that was not sent, is sent again to the next endpoint. So
-//! the caller gets an error only if the connection breaks after a write was sent, as with etcd's client.
+//! A call has no timeout, because its caller cancels it. Reads, and requests that were not sent or
+//! not executed, are retried at the next endpoint. So a broken connection is an error only after a
+//! write was sent, as with etcd's client.
 
 use std::rc::Rc;
 use std::time::Instant;
@@ -19,14 +20,16 @@ use super::{
 use crate::call::{Metadata, causes, is_broken};
 use crate::failover::{Policy, Timeout};
 
-/// Prefix of etcd's status texts for a timeout. The member may be cut off from its leader, so the client changes endpoints.
+/// Prefix of etcd's status texts for a timeout. The member may be cut off from its leader, so the
+/// client changes endpoints.
 const TIMED_OUT: &str = "etcdserver: request timed out";
 
 impl Client {
     /// Forwards a client's unary gRPC call to the cluster. Dropping the future cancels the call.
     ///
     /// # Errors
-    /// The member's status, or `Unavailable` if no endpoint can be used or the connection breaks after a write was sent.
+    /// The member's status, or `Unavailable` if no endpoint can be used or the connection breaks
+    /// after a write was sent.
     pub async fn pass(
         &self,
         path: &'static str,
@@ -39,7 +42,8 @@ impl Client {
         self.run_cancellable(passing).await.map(|Raw(response)| response)
     }
 
-    /// Forwards a client's streaming gRPC call to the cluster. An error in opening it arrives as the first item of the responses.
+    /// Forwards a client's streaming gRPC call to the cluster. An error in opening it arrives as
+    /// the first item of the responses.
     pub fn pass_stream(
         &self,
         path: &'static str,
@@ -57,7 +61,6 @@ impl Client {
                 Ok((responses, link)) => {
                     forward_responses(endpoints, responses, link, sender).await
                 }
-                // Ignore a failed send: the caller has dropped the response stream.
                 Err(status) => drop(sender.send(Err(status)).await),
             }
         });
@@ -66,8 +69,7 @@ impl Client {
 }
 
 impl Endpoints {
-    /// Forwards a unary call for a proxy. Repeats it only if that is safe: it is a read, it was not sent, or the member has
-    /// refused it without running it. `CALL_TIMEOUT` limits connecting and retries, but not the wait for a response.
+    /// `CALL_TIMEOUT` limits connecting and retries, but not the wait for a response.
     async fn pass(
         &self,
         path: &'static str,
@@ -95,10 +97,8 @@ impl Endpoints {
                 // Fail over without a pause. Connecting anew fails once the deadline has passed.
                 continue;
             }
-            // Check whether the member has refused the request without running it, so that another endpoint can be tried.
             let needs_other_endpoint = self.policy.needs_other_endpoint(&status);
             if needs_other_endpoint || status.message().starts_with(TIMED_OUT) {
-                // Switch to the next endpoint: the member that failed this call may be partitioned from its cluster.
                 self.leave(&link, status.message());
             }
             let is_unavailable_read = is_read(path) && status.code() == Code::Unavailable;
@@ -110,8 +110,8 @@ impl Endpoints {
         }
     }
 
-    /// Opens a stream for a proxy on the shared connection, without retries. If the connection breaks or the member cannot serve
-    /// the stream, later calls go to the next endpoint.
+    /// Opens a stream for a proxy on the shared connection, without retries. If the connection
+    /// breaks or the member cannot serve the stream, later calls go to the next endpoint.
     async fn pass_stream(
         &self,
         path: &'static str,
@@ -135,13 +135,15 @@ impl Endpoints {
     }
 }
 
-/// Whether the connection broke before the request was sent, or the member has closed it without handling the request.
+/// Whether the connection broke before the request was sent, or the member has closed it without
+/// handling the request.
 fn was_not_sent(status: &Status) -> bool {
     causes(status).any(|error| {
         // hyper cancels a request that is still queued when its connection closes.
         let is_canceled =
             error.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_canceled);
-        // After the server's GOAWAY, h2 gives this error to the streams that the server has not processed.
+        // After the server's GOAWAY, h2 gives this error to the streams that the server has not
+        // processed.
         let is_refused = error
             .downcast_ref::<h2::Error>()
             .is_some_and(|error| error.is_go_away() && error.is_remote());

@@ -1,6 +1,5 @@
-//! A message that is passed on without decoding.
-//!
-//! All unary calls carry such messages, so that tonic's client and the failover are compiled once, and not for each method.
+//! A message that is forwarded without decoding. All unary calls use it, so failover is independent
+//! of message types.
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::encoding::{DecodeContext, WireType, skip_field};
@@ -16,7 +15,6 @@ impl Raw {
         Raw(message.encode_to_vec().into())
     }
 
-    /// Decodes the bytes as a response. Fails with `Internal` if they are malformed.
     pub(crate) fn decode_response<A: Message + Default>(self) -> Result<A, Status> {
         A::decode(self.0).map_err(|error| Status::internal(error.to_string()))
     }

@@ -12,13 +12,12 @@ use super::connections::Connections;
 use super::descriptors;
 use super::listener::{Bound, Listener, ListenerOptions};
 
-/// Pause after `accept` has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Pause between two warnings about connections that were closed for lack of descriptors.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Passes each accepted connection to `on_accepted`, unless too few file descriptors are left for a listener of `scope`. Dropping
-/// the future stops that, and closes the listener.
+/// Passes each accepted connection to `on_accepted`, unless too few file descriptors are left for a
+/// listener of `scope`. Dropping the future stops that, and closes the listener.
 pub async fn accept(listener: Listener, scope: Scope, on_accepted: impl Fn(AcceptedTcpStream)) {
     let mut warning_throttle = Throttle::new(WARNING_INTERVAL);
     loop {
@@ -50,7 +49,6 @@ pub fn accept_all<S: Service>(
     let accepting = listeners.into_iter().map(|(bound, options)| {
         let service = Rc::clone(service);
         let connections = Rc::clone(connections);
-        // The scope of the address, such as clients or peers, decides how many file descriptors must stay free.
         runtime::spawn_local(accept(bound.listen(), options.scope, move |accepted| {
             let service = Rc::clone(&service);
             let connections = Rc::clone(&connections);

@@ -1,4 +1,5 @@
-//! How long a connection has held back the acknowledgement of a ping. `held_acks` has the reason, and advances this state.
+//! How long a connection has held back the acknowledgement of a ping. `held_acks` has the reason,
+//! and advances this state.
 
 use std::cell::Cell;
 

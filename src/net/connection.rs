@@ -36,7 +36,7 @@ pub async fn serve<S: Service>(
     if connections.is_draining() {
         return;
     }
-    // Disable Nagle's algorithm: the server batches frames itself. Ignore an error: the next read reports a closed socket.
+    // The server batches frames itself. If this fails, the next read reports the closed socket.
     stream.set_nodelay(true).ok();
     let address = stream.peer_addr().ok();
     let registration = connections.register();
@@ -73,13 +73,11 @@ pub async fn serve_encrypted<S: Service>(
     if connections.is_draining() {
         return;
     }
-    // Disable Nagle's algorithm: the server batches frames itself. Ignore an error: the next read reports a closed socket.
     stream.inner().set_nodelay(true).ok();
     let address = stream.inner().peer_addr().ok();
     serve_http(stream, address, &listener, service, connections.register()).await;
 }
 
-/// Serves HTTP/2 or HTTP/1.1 on a connection that is unencrypted or has finished its TLS handshake.
 async fn serve_http<S: Service>(
     stream: ClientStream,
     address: Option<SocketAddr>,
@@ -108,18 +106,19 @@ async fn serve_http<S: Service>(
         Protocol::Http2 => http2::serve(&transport, Rc::new(served)).await,
         Protocol::Http1 => http1::serve(&transport, &served).await,
     }
-    // Send the last bytes, and let the client close first: a TCP reset could make it lose them.
     linger(&transport, connections, control).await;
 }
 
-/// The common name in the client's certificate, which names the user. As in etcd, `None` without `--client-cert-auth`.
+/// The common name in the client's certificate, which names the user. As in etcd, `None` without
+/// `--client-cert-auth`.
 fn common_name(stream: &ClientStream, listener: &ListenerOptions) -> Option<Arc<str>> {
     let identity = listener.identity.as_ref()?;
     let name = stream.common_name().filter(|name| !name.is_empty())?;
     if identity.settings().client_cert_auth { Some(name.into()) } else { None }
 }
 
-/// Checks that the peer's certificate, if there is one, is valid for the address that the peer connects from.
+/// Checks that the peer's certificate, if there is one, is valid for the address that the peer
+/// connects from.
 ///
 /// # Errors
 /// The certificate is for other hosts. `skip_flag`, which disables this check, is part of the text.
@@ -141,8 +140,9 @@ pub async fn check_host(
     })
 }
 
-/// Looks up `names` side by side after a delay, and completes only if one has the address `remote`. The ordinary check takes them
-/// in order, so a name whose server is dead would hide a later one that is in `/etc/hosts`.
+/// Looks up `names` side by side after a delay, and completes only if one has the address `remote`.
+/// The ordinary check takes them in order, so a name whose server is dead would hide a later one
+/// that is in `/etc/hosts`.
 async fn until_any_name_leads_to(names: &[String], remote: IpAddr) {
     const DELAY: Duration = Duration::from_millis(500);
     const NAMES_MAX: usize = 8;
@@ -155,7 +155,8 @@ async fn until_any_name_leads_to(names: &[String], remote: IpAddr) {
     }
 }
 
-/// Waits for the client's TLS handshake. Where TLS is optional, the client may also begin without one.
+/// Waits for the client's TLS handshake. Where TLS is optional, the client may also begin without
+/// one.
 async fn accept_tls(
     stream: TcpStream,
     identity: &TlsIdentity,
@@ -168,7 +169,8 @@ async fn accept_tls(
             return Ok(ClientStream::Plain(stream));
         }
         let stream = ClientStream::accept(stream, gate::tls_config(identity, connections)).await?;
-        // Only at a metrics address must a client's certificate match the address that the client connects from.
+        // Only at a metrics address must a client's certificate match the address that the client
+        // connects from.
         if listener.scope == Scope::Metrics {
             let checked =
                 check_host(&stream, identity, "client-skip-client-san-verification").await;
@@ -179,18 +181,17 @@ async fn accept_tls(
     poll_fn(|context| {
         control.register_waker(context);
         if control.must_close.get() || control.must_drain.get() {
-            // A timeout sets `must_close`, and a shutdown `must_drain`. `Interrupted` is logged only at debug level.
+            // A timeout sets `must_close`, and a shutdown `must_drain`. `Interrupted` is logged
+            // only at debug level.
             let timed_out = control.must_close.get() && !connections.is_draining();
             let kind = if timed_out { io::ErrorKind::TimedOut } else { io::ErrorKind::Interrupted };
             return Poll::Ready(Err(kind.into()));
         }
-        // The shard paces its handshakes, so that many new clients do not delay its other connections.
         connections.handshakes().poll(context, |context| accepting.as_mut().poll(context))
     })
     .await
 }
 
-/// Whether a client's first byte begins a TLS handshake.
 async fn begins_tls(stream: &TcpStream) -> io::Result<bool> {
     let mut first_byte = [0];
     match stream.peek(&mut first_byte).await? {
@@ -199,18 +200,19 @@ async fn begins_tls(stream: &TcpStream) -> io::Result<bool> {
     }
 }
 
-/// Waits for the client's first bytes, which show whether it speaks HTTP/2 or HTTP/1.1. `None` if the connection ends first.
+/// `None` if the connection ends first.
 async fn detect_protocol(transport: &ClientTransport, control: &Control) -> Option<Protocol> {
     let sniffing = transport.drive(|context| match control.must_drain.get() {
-        // During a graceful shutdown, a connection that has sent no request is closed without waiting.
+        // During a graceful shutdown, a connection that has sent no request is closed without
+        // waiting.
         true => Poll::Ready(None),
         false => transport.poll_protocol(context),
     });
     sniffing.await?
 }
 
-/// Sends the remaining bytes and waits until the client closes its side. To close a socket with unread input resets the
-/// connection, and the client may then lose the last response.
+/// Sends the remaining bytes and waits until the client closes its side. Closing a socket with
+/// unread input resets the connection, and the client may then lose the last response.
 async fn linger(transport: &ClientTransport, connections: &Connections, control: &Control) {
     if control.must_close.get() {
         return;

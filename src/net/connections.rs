@@ -1,7 +1,8 @@
 //! The connections of one shard: registry, timeouts, and shutdown.
 //!
-//! Each shard's clock task checks the timeouts of all connections once a tick, and wakes only those that have something to
-//! do. An idle connection needs no timer and no poll. The same task expires the deadlines of calls.
+//! Each shard's clock task checks the timeouts of all connections once a tick, and wakes only those
+//! that have something to do. An idle connection needs no timer and no poll. The same task expires
+//! the deadlines of calls.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
@@ -20,18 +21,18 @@ use super::held_acks::HeldAcks;
 use super::options::{Options, POOLED_SEND_BUFFERS_MAX, SEND_BUFFER_BYTES};
 use super::statistics::{Statistics, increase};
 
-/// Sleep of a connection that has reached its per-poll limit of bytes or requests. Even the shortest sleep lets other tasks run
-/// and the executor check for I/O.
+/// How long a connection sleeps in [`Connections::continue_later`]. Even the shortest sleep lets
+/// other tasks run and the executor check for I/O.
 const YIELD_PAUSE: Duration = Duration::from_micros(1);
 
-/// The connections of one shard. Created on the shard's executor, and given to each [`serve`](super::serve).
+/// The connections of one shard. Created on the shard's executor, and given to each
+/// [`serve`](super::serve).
 pub struct Connections {
     options: Options,
     statistics: Statistics,
     open_connections: RefCell<Slab<Rc<Control>>>,
     deadlines: Deadlines<Expiry>,
     spare_send_buffers: RefCell<Vec<Vec<u8>>>,
-    /// Connections that have used up the bytes or requests of one poll, and are woken after the executor has checked for I/O.
     paused_at_poll_limit: RefCell<Vec<Rc<Control>>>,
     delayed_ping_acks: Rc<HeldAcks>,
     slow_calls: RefCell<Option<Rc<SlowCalls>>>,
@@ -39,7 +40,6 @@ pub struct Connections {
     clock: CoarseClock,
     intake: Cell<Intake>,
     gate: Cell<ClientGate>,
-    /// Set when a connection ends.
     connection_closed: Signal,
     /// Interrupts the sleep of the clock task.
     clock_wakeup: Rc<Signal>,
@@ -71,7 +71,7 @@ enum Intake {
     Draining,
 }
 
-/// Lets the shard's task that checks timeouts end a connection's calls when their deadlines pass.
+/// Lets the clock task end a connection's calls when their deadlines pass.
 pub(super) trait Expire {
     /// Ends the call in `slot`, whose deadline has passed.
     fn expire(&self, slot: usize);
@@ -83,7 +83,7 @@ struct Expiry {
 }
 
 impl Connections {
-    /// Creates a shard's empty set of connections, and spawns the task that checks their timeouts on the current executor.
+    /// Spawns the clock task on the current executor.
     pub fn new(mut options: Options) -> Rc<Self> {
         options.streams_max = options.streams_max.clamp(1, limits::STREAMS_PER_CONNECTION_MAX);
         let clock_wakeup = Rc::new(Signal::default());
@@ -93,13 +93,11 @@ impl Connections {
             open_connections: RefCell::new(Slab::new()),
             deadlines: Deadlines::new(),
             spare_send_buffers: RefCell::new(Vec::new()),
-            // Connections that have read their share of one poll, and yield to other tasks.
             paused_at_poll_limit: RefCell::default(),
             delayed_ping_acks: Rc::default(),
             slow_calls: RefCell::default(),
             handshakes: Rc::default(),
             clock: CoarseClock { created_at: Instant::now(), tick: Cell::new(0) },
-            // The shard takes requests: it neither drains nor sends clients to other members.
             intake: Cell::new(Intake::Open),
             gate: Cell::new(ClientGate::Open),
             connection_closed: Signal::default(),
@@ -115,7 +113,6 @@ impl Connections {
         self.slow_calls.replace(Some(calls));
     }
 
-    /// Records a call that has ended, if it took longer than [`Options::slow_after`].
     #[inline]
     pub(super) fn record_if_slow(&self, call: SlowCall) {
         if call.took > self.options.slow_after
@@ -130,8 +127,8 @@ impl Connections {
         &self.statistics
     }
 
-    /// Begins a graceful shutdown: no new requests; each connection closes after its calls have ended. Later connections
-    /// are closed at once.
+    /// Begins a graceful shutdown: no new requests; each connection closes after its calls have
+    /// ended. Later connections are closed at once.
     pub fn drain(&self) {
         self.intake.set(Intake::Draining);
         for (_, control) in self.open_connections.borrow().iter() {
@@ -140,11 +137,13 @@ impl Connections {
         }
     }
 
-    /// Begins or ceases to send gRPC clients to other servers. Their connections get a GOAWAY, and their open calls go on.
+    /// Starts or stops shedding gRPC clients. Their connections get a GOAWAY, and their open calls
+    /// continue.
     ///
-    /// A new connection gets no frame before its first request, for up to [`Options::shed_delay`]. gRPC's clients wait for the
-    /// server's SETTINGS, and use their other endpoints meanwhile. A refusal would make them back off for longer than the fault
-    /// lasts. Probes do not wait, and are served.
+    /// A new connection gets no frame before its first request, for up to [`Options::shed_delay`].
+    /// gRPC clients wait for the server's SETTINGS, and use their other endpoints meanwhile. A
+    /// refusal would make them back off for longer than the fault lasts. Probes do not wait, and
+    /// are served.
     pub fn set_shedding(&self, sheds: bool) {
         if self.is_draining() {
             return;
@@ -154,7 +153,8 @@ impl Connections {
         self.open_connections.borrow().iter().for_each(|(_, control)| control.wake());
     }
 
-    /// Changes how clients are treated. Closing the gate disconnects the admitted ones, which also ends their watches.
+    /// Changes how clients are treated. Closing the gate disconnects the admitted ones, which also
+    /// ends their watches.
     pub fn set_gate(&self, gate: ClientGate) {
         self.gate.set(gate);
         for (_, control) in self.open_connections.borrow().iter() {
@@ -169,7 +169,6 @@ impl Connections {
         self.gate.get()
     }
 
-    /// The number of open connections.
     pub fn count(&self) -> usize {
         self.open_connections.borrow().len()
     }
@@ -185,8 +184,6 @@ impl Connections {
         &self.options
     }
 
-    /// The shard's connections that delay their ACK of an HTTP/2 PING, so that gRPC clients do not ping after each small
-    /// response.
     pub(super) fn delayed_ping_acks(&self) -> &Rc<HeldAcks> {
         &self.delayed_ping_acks
     }
@@ -199,15 +196,14 @@ impl Connections {
         self.intake.get() == Intake::Draining
     }
 
-    /// Whether this member asks its gRPC clients, both connected and new ones, to use other members.
     pub(super) fn is_shedding(&self) -> bool {
         self.intake.get() == Intake::Shedding
     }
 
-    /// Adds a connection to the shard's registry for timeouts and shutdown, until the returned guard is dropped.
+    /// Registers a connection until the returned guard is dropped.
     pub(super) fn register(self: &Rc<Self>) -> OpenConnection {
         if self.count() == 0 {
-            // The task that checks timeouts sleeps while there are no connections, so update its stale clock and wake it.
+            // The clock task sleeps while there are no connections, so the tick is stale.
             self.clock.tick.set(self.tick_at(Instant::now()));
             self.clock_wakeup.set();
         }
@@ -222,12 +218,11 @@ impl Connections {
         }
     }
 
-    /// A coarse clock: the time since this registry was created, in units of [`Options::tick`], as of the last timeout check.
     pub(super) fn current_tick(&self) -> u64 {
         self.clock.tick.get()
     }
 
-    /// A coarse clock: the seconds since this registry was created, as of the last timeout check.
+    /// The coarse clock, in seconds.
     pub(super) fn current_second(&self) -> u64 {
         let nanos = u128::from(self.clock.tick.get()) * self.options.tick.as_nanos();
         u64::try_from(nanos / 1_000_000_000).unwrap_or(u64::MAX)
@@ -238,7 +233,7 @@ impl Connections {
         u64::try_from(elapsed / self.options.tick.as_nanos().max(1)).unwrap_or(u64::MAX)
     }
 
-    /// Schedules `calls.expire(slot)` for the time `at`. Wakes the task that checks timeouts if it would sleep past that time.
+    /// Schedules `calls.expire(slot)` for the time `at`.
     pub(super) fn insert_deadline(
         &self,
         at: Instant,
@@ -256,12 +251,12 @@ impl Connections {
         self.deadlines.remove(key);
     }
 
-    /// Takes an empty send buffer from the shard's pool. A connection holds one only while it has unsent frames.
+    /// Takes an empty send buffer from the shard's pool. A connection holds one only while it has
+    /// unsent frames.
     pub(super) fn take_send_buffer(&self) -> Vec<u8> {
         self.spare_send_buffers.borrow_mut().pop().unwrap_or_default()
     }
 
-    /// Keeps a sent buffer in the shard's pool for reuse. Frees it instead if the pool is full or the buffer is oversized.
     pub(super) fn return_send_buffer(&self, mut buffer: Vec<u8>) {
         let mut pool = self.spare_send_buffers.borrow_mut();
         if pool.len() < POOLED_SEND_BUFFERS_MAX && buffer.capacity() <= 2 * SEND_BUFFER_BYTES {
@@ -270,8 +265,9 @@ impl Connections {
         }
     }
 
-    /// Wakes a connection that has yielded at its per-poll limit of bytes or requests, once the executor has polled the other
-    /// sockets. If the connection's task woke itself, the executor would not poll them for milliseconds.
+    /// Wakes a connection that has yielded at its per-poll limit of bytes or requests, once the
+    /// executor has polled the other sockets. If the connection's task woke itself, the executor
+    /// would not poll them for milliseconds.
     pub(super) fn continue_later(self: &Rc<Self>, control: &Rc<Control>) {
         if control.has_yielded.replace(true) {
             return;
@@ -292,10 +288,10 @@ impl Connections {
         }
     }
 
-    /// Expires connection timeouts and call deadlines. Returns the time until the next check, or `None` if nothing can time out.
+    /// Expires connection timeouts and call deadlines. Returns the time until the next check, or
+    /// `None` if nothing can time out.
     fn check_timeouts(&self, now: Instant) -> Option<Duration> {
         let tick = self.tick_at(now);
-        // Connection timeouts are counted in ticks, so check them only when a new tick has begun.
         if tick != self.clock.tick.replace(tick) {
             for (_, control) in self.open_connections.borrow().iter() {
                 control.ping_if_silent(&self.options, tick);
@@ -324,16 +320,13 @@ impl Connections {
 }
 
 impl Drop for Connections {
-    /// Wakes the task that checks timeouts, so that it ends. Without connections it would sleep forever.
+    /// Wakes the clock task so that it exits. Without connections it would sleep forever.
     fn drop(&mut self) {
         self.clock_wakeup.set();
     }
 }
 
-/// The shard's clock task: checks timeouts and deadlines until `connections` is dropped. `clock_wakeup` ends its sleep early, for
-/// a first connection or an earlier deadline.
 async fn run_clock(connections: Weak<Connections>, clock_wakeup: Rc<Signal>) {
-    // The task holds no strong reference while it sleeps.
     while let Some(wait) = connections.upgrade().map(|it| it.check_timeouts(Instant::now())) {
         match wait {
             Some(wait) => runtime::within(wait, clock_wakeup.wait()).await.unwrap_or_default(),

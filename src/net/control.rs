@@ -1,4 +1,6 @@
-//! The state and the timeouts of one connection, which its task and the shard's clock share.
+//! The state and timeouts of one connection, shared by its task and the shard's clock task.
+//!
+//! Times are ticks of the shard's coarse clock; see [`Options::tick`].
 
 use std::cell::{Cell, RefCell};
 use std::task::{Context, Waker};
@@ -12,7 +14,8 @@ use super::options::{Options, UNREAD_BYTES_MIN, UNREAD_TIMEOUT};
 /// The stage of a connection's life, which selects its timeout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum ConnectionPhase {
-    /// The connection is in its TLS handshake, or waits for the first bytes, which show the HTTP version.
+    /// The connection is in its TLS handshake, or waits for the first bytes, which show the HTTP
+    /// version.
     #[default]
     Handshake,
     /// The connection waits until the member admits clients. The client decides when to give up.
@@ -27,39 +30,40 @@ pub(super) enum ConnectionPhase {
     Linger,
 }
 
-/// How long the server reads on after it has ended a connection, so that the client receives the reason before a reset.
+/// How long the server reads on after it has ended a connection, so that the client receives the
+/// reason before a reset.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// State that a connection's task shares with the task that checks the shard's timeouts.
 #[derive(Default)]
 pub(super) struct Control {
     waker: RefCell<Option<Waker>>,
     phase: Cell<ConnectionPhase>,
     phase_since: Cell<u64>,
     last_received_tick: Cell<u64>,
-    /// The clock tick in which the socket's send buffer became full. `None` while the socket accepts bytes.
+    /// The clock tick in which the socket's send buffer became full. `None` while the socket
+    /// accepts bytes.
     blocked_since: Cell<Option<u64>>,
-    /// The last tick in which the client read response bytes. `None` while few or no bytes wait for the client.
+    /// The last tick in which the client read response bytes. `None` while few or no bytes wait for
+    /// the client.
     unread_since: Cell<Option<u64>>,
-    /// The clock tick at which the client was sent a keepalive ping. `None` if any bytes have arrived since.
+    /// The clock tick at which the client was sent a keepalive ping. `None` if any bytes have
+    /// arrived since.
     ping_sent_tick: Cell<Option<u64>>,
 
-    /// The connection's task has done the most work allowed in one poll, has yielded, and is queued to be woken again.
+    /// The task has reached its per-poll limit, and is queued to be woken again.
     pub(super) has_yielded: Cell<bool>,
     pub(super) acks: Acks,
     /// The connection has access to the member's data.
     pub(super) is_admitted_client: Cell<bool>,
 
-    /// Asks the connection's task to close at once. `must_drain` asks for a graceful shutdown, and `must_ping` for a keepalive
-    /// ping.
+    /// Asks the connection's task to close at once. `must_drain` asks for a graceful shutdown, and
+    /// `must_ping` for a keepalive ping.
     pub(super) must_close: Cell<bool>,
     pub(super) must_drain: Cell<bool>,
     pub(super) must_ping: Cell<bool>,
 }
 
 impl Control {
-    /// The timeout state of a connection that was just accepted, and is in its handshake phase. `tick` is the shard's current
-    /// time, in intervals between two checks of timeouts.
     pub(super) fn new(tick: u64) -> Self {
         Self {
             phase_since: Cell::new(tick),
@@ -77,7 +81,6 @@ impl Control {
         }
     }
 
-    /// Wakes the connection's task.
     pub(super) fn wake(&self) {
         if let Some(waker) = &*self.waker.borrow() {
             waker.wake_by_ref();
@@ -89,13 +92,14 @@ impl Control {
         self.phase_since.set(tick);
     }
 
-    /// Restarts the keepalive timeout, since bytes of any kind have arrived. `tick` is the shard's coarse clock for timeouts.
+    /// Any received bytes restart the keepalive timeout.
     pub(super) fn record_received(&self, tick: u64) {
         self.last_received_tick.set(tick);
         self.ping_sent_tick.set(None);
     }
 
-    /// Records that the socket is full, unless it was already. If it stays full for `send_timeout`, the connection is closed.
+    /// Records that the socket is full, unless it was already. If it stays full for `send_timeout`,
+    /// the connection is closed.
     pub(super) fn start_send_timeout(&self, tick: u64) {
         if self.blocked_since.get().is_none() {
             self.blocked_since.set(Some(tick));
@@ -106,8 +110,7 @@ impl Control {
         self.blocked_since.set(None);
     }
 
-    /// Starts or stops the timeout for unread responses, depending on how many `bytes` of them wait for the client. Under memory
-    /// pressure, that timeout closes the connection.
+    /// Starts or stops the timeout for unread responses.
     pub(super) fn record_unread(&self, bytes: usize, tick: u64) {
         if bytes < UNREAD_BYTES_MIN {
             self.unread_since.set(None);
@@ -116,7 +119,8 @@ impl Control {
         }
     }
 
-    /// Restarts the timeouts for unread responses and for idle HTTP/1.1, because the socket has taken bytes.
+    /// Restarts the timeouts for unread responses and for idle HTTP/1.1, because the socket has
+    /// taken bytes.
     pub(super) fn record_send_progress(&self, tick: u64) {
         if self.unread_since.get().is_some() {
             self.unread_since.set(Some(tick));
@@ -126,8 +130,7 @@ impl Control {
         }
     }
 
-    /// Asks the task of an HTTP/2 connection for a keepalive ping if the client has been silent for `keepalive_interval`, unless
-    /// an earlier ping is unanswered. `tick` is the current time, in units of `options.tick`.
+    /// Asks the connection's task to send a keepalive ping if one is due.
     pub(super) fn ping_if_silent(&self, options: &Options, tick: u64) {
         let is_enabled =
             !options.keepalive_interval.is_zero() && !options.keepalive_timeout.is_zero();
@@ -143,7 +146,6 @@ impl Control {
         }
     }
 
-    /// Whether one of the connection's timeouts has passed. `tick` is the current time, in units of `options.tick`.
     fn has_timed_out(&self, options: &Options, tick: u64) -> bool {
         let has_passed = |since: Option<u64>, limit| {
             since.is_some_and(|since| options.has_passed(limit, since, tick))
@@ -158,7 +160,8 @@ impl Control {
                 has_passed(self.ping_sent_tick.get(), options.keepalive_timeout)
             }
         };
-        // Unread responses hold memory, so under memory pressure a client that reads none of them is disconnected.
+        // Unread responses hold memory, so under memory pressure a client that reads none of them
+        // is disconnected.
         let holds_scarce_memory = has_passed(self.unread_since.get(), UNREAD_TIMEOUT)
             && options.memory.pressure() > MemoryPressure::Low;
         is_phase_overdue
@@ -166,7 +169,8 @@ impl Control {
             || has_passed(self.blocked_since.get(), options.send_timeout)
     }
 
-    /// Asks the connection's task to close if one of its timeouts has passed at `tick`. Returns true the first time.
+    /// Asks the connection's task to close if one of its timeouts has passed at `tick`. Returns
+    /// true the first time.
     pub(super) fn close_if_timed_out(&self, options: &Options, tick: u64) -> bool {
         if !self.has_timed_out(options, tick) || self.must_close.get() {
             return false;

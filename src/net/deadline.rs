@@ -1,8 +1,9 @@
 //! The deadlines of a shard's calls.
 //!
-//! Nearly every call ends long before its deadline, so inserting and removing must be cheap: a slab entry, and a lower
-//! bound of the earliest deadline. Only when the bound passes are all entries checked, which gives the next bound. If
-//! all clients allow five seconds, this happens once in five seconds. At worst, it happens once in each [`GRANULARITY`].
+//! Nearly every call ends long before its deadline, so inserting and removing must be cheap: a slab
+//! entry, and a lower bound of the earliest deadline. Only when the bound passes are all entries
+//! checked, which gives the next bound. If all clients allow five seconds, this happens once in
+//! five seconds. At worst, it happens once in each [`GRANULARITY`].
 
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
@@ -12,15 +13,14 @@ use slab::Slab;
 /// The largest delay with which a deadline expires, and the shortest time between two checks.
 pub(super) const GRANULARITY: Duration = Duration::from_millis(10);
 
-/// The pending deadlines of a shard's calls, each with a value that `expire` returns once the deadline has passed.
 #[derive(Debug)]
 pub(super) struct Deadlines<T> {
     entries: RefCell<Slab<(Instant, T)>>,
-    /// No pending deadline is earlier than this. `None` if the last `expire` left no deadline, and none was inserted since.
+    /// No pending deadline is earlier than this. `None` if the last `expire` left no deadline, and
+    /// none was inserted since.
     earliest: Cell<Option<Instant>>,
 }
 
-/// Identifies a pending deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct DeadlineKey(usize);
 
@@ -29,7 +29,8 @@ impl<T> Deadlines<T> {
         Self { entries: RefCell::new(Slab::new()), earliest: Cell::new(None) }
     }
 
-    /// Adds a deadline. Returns true if it is now the earliest: the task that calls `expire` must then wake earlier.
+    /// Adds a deadline. Returns true if it is now the earliest: the task that calls `expire` must
+    /// then wake earlier.
     pub(super) fn insert(&self, at: Instant, value: T) -> (DeadlineKey, bool) {
         let key = DeadlineKey(self.entries.borrow_mut().insert((at, value)));
         let is_earliest = self.earliest.get().is_none_or(|earliest| at < earliest);
@@ -39,7 +40,8 @@ impl<T> Deadlines<T> {
         (key, is_earliest)
     }
 
-    /// Removes a pending deadline. False if `key` is unused. After a deadline has expired, another one may reuse its key.
+    /// Removes a pending deadline. False if `key` is unused. After a deadline has expired, another
+    /// one may reuse its key.
     pub(super) fn remove(&self, key: DeadlineKey) -> bool {
         self.entries.borrow_mut().try_remove(key.0).is_some()
     }
@@ -49,7 +51,7 @@ impl<T> Deadlines<T> {
         self.earliest.get()
     }
 
-    /// Removes the expired deadlines and returns their values. It also updates `earliest`, the lower bound of the others.
+    /// Removes the expired deadlines and returns their values.
     pub(super) fn expire(&self, now: Instant) -> Vec<T> {
         if self.earliest.get().is_none_or(|earliest| now < earliest) {
             return Vec::new();

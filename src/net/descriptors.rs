@@ -1,28 +1,30 @@
-//! Keeps connections from taking the file descriptors that the process needs for its files and its peers.
+//! Keeps connections from taking the file descriptors that the process needs for its files and its
+//! peers.
 //!
-//! The kernel gives out the lowest free number. So a listener that closes its new connection when no low number is free leaves
-//! the high numbers to others, without any count.
+//! The kernel gives out the lowest free number. So a listener that closes its new connection when
+//! no low number is free leaves the high numbers to others, without any count.
 
 use std::os::fd::AsRawFd;
 
 use rustix::process::{Resource, getrlimit};
 use urd_rpc::Scope;
 
-/// Descriptors that clients must leave free, as in etcd. With a low limit they leave a quarter of it.
+/// Descriptors that clients must leave free, as in etcd. With a low limit they leave a quarter of
+/// it.
 const RESERVED_DESCRIPTORS: u64 = 150;
 
-/// Whether a listener of `scope` may keep the connection that it has just accepted: enough file descriptors must stay free for
-/// the member's files and peers.
+/// Whether a listener of `scope` may keep the connection that it has just accepted.
 pub(super) fn has_spare_descriptors(scope: Scope) -> bool {
     let Some(limit) = getrlimit(Resource::Nofile).current else { return true };
     let reserved = RESERVED_DESCRIPTORS.min(limit / 4);
-    // Listeners for metrics and peers leave fewer descriptors free, so they still accept when clients are refused.
+    // Listeners for metrics and peers leave fewer descriptors free, so they still accept when
+    // clients are refused.
     let reserved = match scope {
         Scope::Clients | Scope::Grpc | Scope::Http | Scope::NotReady => reserved,
         Scope::Metrics => reserved * 5 / 6,
         Scope::Peers => reserved / 2,
     };
-    // The kernel gives out the lowest free number, so a duplicate of any descriptor shows how many are in use at least.
+    // Duplicating any descriptor gives a lower bound on how many are in use.
     let lowest_free = rustix::io::fcntl_dupfd_cloexec(std::io::stdin(), 0);
     lowest_free.is_ok_and(|free| u64::from(free.as_raw_fd().unsigned_abs()) + reserved <= limit)
 }

@@ -1,6 +1,7 @@
 //! Keeps clients from a member that may not serve, while its liveness probes pass.
 //!
-//! A held connection gets no byte of HTTP. So gRPC clients use their other endpoints, or wait as they do for a starting etcd.
+//! A held connection gets no byte of HTTP. So gRPC clients use their other endpoints, or wait as
+//! they do for a starting etcd.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -13,11 +14,13 @@ use super::connections::{ClientGate, Connections};
 use super::control::{ConnectionPhase, Control};
 use super::transport::ClientTransport;
 
-/// A held connection is read up to this many bytes, to find its request line and to notice that the client has given up.
+/// A held connection is read up to this many bytes, to find its request line and to notice that the
+/// client has given up.
 const HELD_BYTES_MAX: usize = 4096;
 
-/// The TLS configuration for a new connection. While clients are held it prefers HTTP/1.1, so that the gate can read the requests
-/// of browsers and probes, which offer both versions. gRPC clients offer only HTTP/2.
+/// The TLS configuration for a new connection. While clients are held it prefers HTTP/1.1, so that
+/// the gate can read the requests of browsers and probes, which offer both versions. gRPC clients
+/// offer only HTTP/2.
 pub(super) fn tls_config(identity: &TlsIdentity, connections: &Connections) -> Arc<ServerConfig> {
     let mut config = identity.server();
     if connections.gate() == ClientGate::Holding {
@@ -26,8 +29,8 @@ pub(super) fn tls_config(identity: &TlsIdentity, connections: &Connections) -> A
     config
 }
 
-/// Waits until the gate lets a connection to an address of `scope` through, and returns the services that it gets. `None` if the
-/// connection ends first.
+/// Waits until the gate lets a connection to an address of `scope` through, and returns the
+/// services that it gets. `None` if the connection ends first.
 pub(super) async fn pass(
     scope: Scope,
     transport: &ClientTransport,
@@ -57,7 +60,8 @@ pub(super) async fn pass(
     scope
 }
 
-/// Whether `bytes` begin with an HTTP/1 request for `/livez`, `/health?serializable=true` or the console.
+/// Whether `bytes` begin with an HTTP/1 request for `/livez`, `/health?serializable=true` or the
+/// console.
 fn is_probe_or_console(bytes: &[u8]) -> bool {
     let target = bytes.split(|byte| *byte == b' ').nth(1).unwrap_or_default();
     match target.strip_prefix(b"/health?") {

@@ -1,7 +1,7 @@
 //! Requests to the JSON gateway, over HTTP/1.1 and HTTP/2.
 //!
-//! [`rpc::gateway`](urd_rpc::gateway) translates them to calls. This module counts them like gRPC calls, and applies the
-//! deadline that the client sets with `grpc-timeout`.
+//! [`rpc::gateway`](urd_rpc::gateway) translates them to calls. This module counts them like gRPC
+//! calls, and applies the deadline that the client sets with `grpc-timeout`.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -50,7 +50,7 @@ pub(super) async fn serve<S: Service>(
     response
 }
 
-/// Serves a request to the JSON gateway within the client's `grpc-timeout`, which also covers a streamed response body.
+/// The timeout also covers a streamed response body.
 async fn serve_within_timeout<S: Service>(
     service: &Rc<S>,
     settings: &GatewaySettings<'_>,
@@ -63,7 +63,6 @@ async fn serve_within_timeout<S: Service>(
         Err(status) => return gateway::refuse(&status),
     };
     let response = gateway::serve(settings, connection, request, |call| {
-        // The meter counts the call in the metrics and in the memory budget, which `connections` keeps for the whole shard.
         service.call(attach_meter(call, connections));
     });
     let Some(timeout) = timeout else { return response.await };
@@ -88,7 +87,6 @@ pub(super) fn too_many_requests() -> Response<Bytes> {
     gateway::refusal(&Unavailable::TooManyRequests.into())
 }
 
-/// The response to a request over HTTP whose body exceeds the size limit.
 pub(super) fn body_too_large() -> Response<Bytes> {
     plain(StatusCode::PAYLOAD_TOO_LARGE, "the request body is too large\n")
 }
@@ -103,23 +101,20 @@ fn parse_timeout_header(headers: &HeaderMap) -> Result<Option<Duration>, Status>
     if timeout.is_zero() { Ok(None) } else { Ok(Some(timeout)) }
 }
 
-/// A streamed response with a deadline.
 struct PiecesWithDeadline {
-    /// The source of the streamed response's remaining chunks. `None` once the response has ended.
+    /// `None` once the response has ended.
     pieces: Option<Box<dyn BodyPieces>>,
     timer: Timer,
-    /// Whether the bytes sent so far end in the middle of a JSON line. If so, an error cannot be appended as another line.
+    /// Whether the bytes sent so far end in the middle of a JSON line. An error cannot be appended
+    /// then, so the connection aborts the response instead.
     is_cut_off: bool,
 }
 
 impl BodyPieces for PiecesWithDeadline {
-    /// The next piece of a streamed JSON response, until `timer` fires at the client's deadline. `is_cut_off` records that the
-    /// body so far ends within a line: the connection aborts a response that ends so.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let Some(pieces) = &mut self.pieces else { return Poll::Ready(None) };
         if Pin::new(&mut self.timer).poll(context).is_ready() {
             self.pieces = None;
-            // The deadline has passed. The error is sent as a last JSON line, unless the client has got only half a line.
             if self.is_cut_off {
                 return Poll::Ready(None);
             }
@@ -138,8 +133,7 @@ impl BodyPieces for PiecesWithDeadline {
     }
 }
 
-/// Counts the start of a call in the statistics and its request in the memory budget, as for a gRPC call. Wraps its reply in a
-/// `CallMeter`, which counts the response and the call's end.
+/// Accounts for a call in the statistics and the memory budget, as for a gRPC call.
 fn attach_meter(mut call: Call, connections: &Rc<Connections>) -> Call {
     let method = call.method;
     let request_bytes = call.message.len();
@@ -162,16 +156,15 @@ fn attach_meter(mut call: Call, connections: &Rc<Connections>) -> Call {
     call
 }
 
-/// Counts a gateway call's messages in the statistics, and the call's end when this value is dropped.
+/// Counts a gateway call's messages in the statistics, and the call's end when this value is
+/// dropped.
 struct CallMeter {
-    /// Counts the request, and its copy in a batch of writes, in the memory budget until the call ends.
     _memory_charge: HeldMemory,
     connections: Rc<Connections>,
     client: Option<SocketAddr>,
     method: Method,
     start: Instant,
     request_bytes: usize,
-    /// Bytes of the last response message.
     last_response_bytes: usize,
     code: Option<Code>,
 }
@@ -184,9 +177,7 @@ impl CallMeter {
 }
 
 impl Drop for CallMeter {
-    /// Counts the end of a gateway call in the metrics, and reports the call if it was slow.
     fn drop(&mut self) {
-        // A call that ends without a response or a status counts as cancelled.
         let code = self.code.unwrap_or(Code::Cancelled);
         let took = self.connections.statistics().methods.handled(self.method, code, self.start);
         self.connections.record_if_slow(SlowCall {
@@ -202,10 +193,8 @@ impl Drop for CallMeter {
 impl Layer for CallMeter {
     const FOLLOWS_STREAM: bool = true;
 
-    /// Counts a gateway call's messages in the statistics, and keeps its status code, which `drop` counts.
     fn observe(&mut self, step: CallStep<'_>) {
         match step {
-            // A report for the audit log and traces, such as the call's user. Nothing is sent to the client.
             CallStep::Event(_) => {}
             CallStep::Requested(message) => {
                 self.connections.statistics().count_request_message(self.method, message.len());

@@ -1,7 +1,8 @@
 //! gRPC's framing over HTTP/2: message frames, timeouts, percent-encoded texts and content types.
 //!
-//! All input comes from clients: lengths are compared with a limit before they are used, and an error becomes a
-//! [`Status`], not a closed connection. The texts are those of Go's gRPC, which etcd's users know from their logs.
+//! All input comes from clients: lengths are compared with a limit before they are used, and an
+//! error becomes a [`Status`], not a closed connection. The texts are those of Go's gRPC, which
+//! etcd's users know from their logs.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -14,7 +15,8 @@ use urd_rpc::{Code, Encoded, Status};
 
 use super::gzip;
 
-/// Size of the head before each gRPC message: a compression flag and the message's length, big-endian.
+/// Size of the head before each gRPC message: a compression flag and the message's length,
+/// big-endian.
 const HEAD_BYTES: usize = Encoded::HEAD_BYTES;
 
 /// Accepted encodings, for `grpc-accept-encoding`.
@@ -30,23 +32,22 @@ pub(super) enum Encoding {
 
 /// Collects the body of a request that has exactly one message.
 ///
-/// The buffer grows with the bytes that arrive, not with the length that the client claims. It becomes the message without
-/// another copy.
+/// The buffer grows with the bytes that arrive, not with the length that the client claims. It
+/// becomes the message without another copy.
 #[derive(Debug)]
 pub(super) struct Assembler {
     bytes_max: usize,
-    /// `Some`: the body is one gRPC frame. `None`: it is the message itself, as in a plain HTTP request.
+    /// `Some`: the body is one gRPC frame. `None`: it is the message itself, as in a plain HTTP
+    /// request.
     frame_encoding: Option<Encoding>,
     body: Vec<u8>,
 }
 
 impl Assembler {
-    /// An assembler for a body that is one gRPC frame.
     pub(super) fn framed(bytes_max: usize, encoding: Encoding) -> Self {
         Self { bytes_max, frame_encoding: Some(encoding), body: Vec::new() }
     }
 
-    /// Creates an assembler for the body of a plain HTTP request, which has no gRPC frame.
     pub(super) fn plain(bytes_max: usize) -> Self {
         Self { bytes_max, frame_encoding: None, body: Vec::new() }
     }
@@ -54,14 +55,14 @@ impl Assembler {
     /// Adds the next chunk of the body. After an error, the rest of the body is not needed.
     pub(super) fn push(&mut self, chunk: &[u8]) -> Result<(), Status> {
         if self.body.is_empty() {
-            // Most bodies have one chunk, and a vector without spare capacity becomes `Bytes` without an allocation.
+            // Most bodies have one chunk, and a vector without spare capacity becomes `Bytes`
+            // without an allocation.
             self.body.reserve_exact(chunk.len());
         }
         self.body.extend_from_slice(chunk);
         self.check_body().inspect_err(|_| self.clear())
     }
 
-    /// Checks the size limit and the gRPC frame head of the body so far. `frame_encoding` is `None` for a plain HTTP body.
     fn check_body(&self) -> Result<(), Status> {
         let body_bytes = self.body.len();
         let Some(encoding) = self.frame_encoding else {
@@ -88,8 +89,7 @@ impl Assembler {
         self.body = Vec::new();
     }
 
-    /// Takes the request message, once the whole body has arrived. A plain HTTP body, which has no `frame_encoding`, is
-    /// returned as it is. A gRPC body must be exactly one frame.
+    /// Takes the request message, once the whole body has arrived.
     pub(super) fn finish(&mut self) -> Result<Bytes, Status> {
         let mut body = Bytes::from(std::mem::take(&mut self.body));
         let Some(encoding) = self.frame_encoding else { return Ok(body) };
@@ -115,7 +115,8 @@ pub(super) fn incomplete_message() -> Status {
 #[derive(Debug, Default)]
 pub(super) struct GrpcDeframer {
     bytes: BytesMut,
-    /// The encoding of the stream's gRPC frames. `None`: it has no frames, and all bytes received so far are one message.
+    /// The encoding of the stream's gRPC frames. `None`: it has no frames, and all bytes received
+    /// so far are one message.
     frame_encoding: Option<Encoding>,
 }
 
@@ -124,12 +125,10 @@ impl GrpcDeframer {
         Self { bytes: BytesMut::new(), frame_encoding: Some(encoding) }
     }
 
-    /// Creates a deframer for the body of a plain HTTP request, which has no gRPC frames.
     pub(super) fn plain() -> Self {
         Self { bytes: BytesMut::new(), frame_encoding: None }
     }
 
-    /// Whether the stream is the body of an ordinary HTTP request, which has no gRPC frames.
     pub(super) fn is_plain_http(&self) -> bool {
         self.frame_encoding.is_none()
     }
@@ -142,8 +141,7 @@ impl GrpcDeframer {
         self.bytes.len()
     }
 
-    /// Takes the next message from the buffered request stream. `None` until one has arrived in full. A plain HTTP body has no
-    /// `frame_encoding` and no frames: all its buffered bytes are returned.
+    /// Takes the next message, if one has arrived in full.
     pub(super) fn next(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Status> {
         let Some(encoding) = self.frame_encoding else {
             if self.bytes.is_empty() {
@@ -176,7 +174,8 @@ struct GrpcFrameHead {
     frame_bytes: usize,
 }
 
-/// Reads the head of a gRPC frame, whose message must not exceed `bytes_max`. `None` while the head is incomplete.
+/// Reads the head of a gRPC frame, whose message must not exceed `bytes_max`. `None` while the head
+/// is incomplete.
 fn parse_frame_head(
     bytes: &[u8],
     bytes_max: usize,
@@ -214,7 +213,6 @@ pub(super) fn is_grpc(content_type: &[u8]) -> bool {
     })
 }
 
-/// Parses the header `grpc-encoding`, which names the compression of a call's messages.
 pub(super) fn parse_encoding(encoding: &[u8]) -> Result<Encoding, Status> {
     match encoding {
         b"" | b"identity" => Ok(Encoding::Identity),
@@ -227,7 +225,8 @@ pub(super) fn parse_encoding(encoding: &[u8]) -> Result<Encoding, Status> {
     }
 }
 
-/// Reads `grpc-timeout`: at most eight digits and a unit. Zero means that the deadline has already passed.
+/// Reads `grpc-timeout`: at most eight digits and a unit. Zero means that the deadline has already
+/// passed.
 pub(super) fn parse_timeout(value: &[u8]) -> Result<Duration, Status> {
     let parse = || -> Option<Duration> {
         let (&unit, digits) = value.split_last()?;
@@ -251,13 +250,15 @@ pub(super) fn parse_timeout(value: &[u8]) -> Result<Duration, Status> {
     })
 }
 
-/// Percent-encodes a status text for `grpc-message`. Printable ASCII stays, except for the percent sign.
+/// Percent-encodes a status text for `grpc-message`. Printable ASCII stays, except for the percent
+/// sign.
 pub(super) fn encode_message(text: &str) -> Bytes {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
     utf8_percent_encode(text, ESCAPED).to_string().into()
 }
 
-/// The error for an unknown path. Like Go's gRPC, it distinguishes unknown services from unknown methods.
+/// The error for an unknown path. Like Go's gRPC, it distinguishes unknown services from unknown
+/// methods.
 pub(super) fn unknown_method(path: &str, is_known_service: impl Fn(&str) -> bool) -> Status {
     let text = match path.strip_prefix('/').and_then(|rest| rest.rsplit_once('/')) {
         Some((service, method)) if is_known_service(service) => {

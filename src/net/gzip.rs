@@ -1,4 +1,5 @@
-//! Compression of gRPC messages with gzip. A caller that sends `grpc-encoding: gzip` gets compressed responses.
+//! Compression of gRPC messages with gzip. A caller that sends `grpc-encoding: gzip` gets
+//! compressed responses.
 
 use std::io::{Read, Write};
 
@@ -8,11 +9,10 @@ use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
 use urd_rpc::{Code, Encoded, Status};
 
-/// Larger responses are sent uncompressed, which gRPC allows for each message: to compress them would delay the shard's
-/// other connections.
+/// Larger responses are sent uncompressed, which gRPC allows for each message: to compress them
+/// would delay the shard's other connections.
 const COMPRESS_BYTES_MAX: usize = 1 << 20;
 
-/// Compresses a gRPC message, unless it is empty or larger than `COMPRESS_BYTES_MAX`.
 pub(super) fn compress(message: Encoded) -> Encoded {
     let bytes = message.payload();
     if bytes.is_empty() || bytes.len() > COMPRESS_BYTES_MAX {

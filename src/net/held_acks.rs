@@ -1,11 +1,13 @@
 //! Holds back the acknowledgement of a ping that follows a little data.
 //!
-//! Go's gRPC client pings whenever it receives data and has no ping in flight, so it pings after each small response. The ping
-//! and its acknowledgement then cost both sides as many system calls as the call itself. The client only wants to find out
-//! whether its window is too small. So while little data is sent, the acknowledgement waits for up to two ticks, and leaves with
-//! a response if possible. The client sends no further ping meanwhile.
+//! Go's gRPC client pings whenever it receives data and has no ping in flight, so it pings after
+//! each small response. The ping and its acknowledgement then cost both sides as many system calls
+//! as the call itself. The client only wants to find out whether its window is too small. So while
+//! little data is sent, the acknowledgement waits for up to two ticks, and leaves with a response
+//! if possible. The client sends no further ping meanwhile.
 //!
-//! The first keepalive ping after a response looks the same, and waits too. Its timeout is much longer.
+//! The first keepalive ping after a response looks the same, and waits too. Its timeout is much
+//! longer.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -26,8 +28,8 @@ pub(super) struct HeldAcks {
 }
 
 impl HeldAcks {
-    /// Records that a connection delays its ACK of an HTTP/2 PING, which makes a gRPC client ping less often. Returns the ACK's
-    /// age, counted from the first such call. The age decides whether the ACK waits, leaves with the next frame, or leaves alone.
+    /// Records that a connection holds an acknowledgement, and returns its age since the first such
+    /// call.
     pub(super) fn start_or_read_age(self: &Rc<Self>, control: &Rc<Control>) -> AckAge {
         let age = control.acks.age.get().unwrap_or(AckAge::New);
         control.acks.age.set(Some(age));
@@ -41,15 +43,15 @@ impl HeldAcks {
         age
     }
 
-    /// Ages the acknowledgements of HTTP/2 pings that connections hold back to make their clients ping less often. Wakes each
-    /// connection whose acknowledgement is overdue, so that it sends it. Ends when none is held.
+    /// Runs until no acknowledgement is held.
     async fn age_at_each_tick(self: Rc<Self>) {
         while !self.connections.borrow().is_empty() {
             runtime::tick(TICK).await;
             self.connections.borrow_mut().retain(|connection| {
                 let acks = &connection.acks;
                 match acks.age.get() {
-                    // A due acknowledgement leaves with the connection's next frame, so it needs no wake-up.
+                    // A due acknowledgement leaves with the connection's next frame, so it needs no
+                    // wake-up.
                     Some(AckAge::New) => acks.age.set(Some(AckAge::Due)),
                     Some(AckAge::Due | AckAge::Overdue) => {
                         acks.age.set(Some(AckAge::Overdue));

@@ -6,27 +6,32 @@
 //!                                   one task a connection, one send a poll <─────────────────────┘
 //! ```
 //!
-//! One port serves both protocols; a connection's first bytes show which one it uses. Each connection is one task of its
-//! shard's executor. A unary call needs no task, timer or channel: the poll that received it passes it to the
-//! service, and the response is a function call ([`urd_rpc::Reply`]). System calls dominate the cost of small calls,
-//! so all responses since the last poll are sent together.
+//! One port serves both protocols; a connection's first bytes show which one it uses. Each
+//! connection is one task of its shard's executor. A unary call needs no task, timer or channel:
+//! the poll that received it passes it to the service, and the response is a function call
+//! ([`urd_rpc::Reply`]). System calls dominate the cost of small calls, so all responses since the
+//! last poll are sent together.
 //!
 //! # What it may know
 //!
-//! `urd_rpc` for calls and replies, `urd_runtime` for sockets and timers, the TLS of `urd_client`, the frames of `urd_proto`, and
-//! `urd_base`. It reaches a service only as a [`urd_rpc::Service`], and knows nothing of the member.
+//! `urd_rpc` for calls and replies, `urd_runtime` for sockets and timers, the TLS of `urd_client`,
+//! the frames of `urd_proto`, and `urd_base`. It reaches a service only as a [`urd_rpc::Service`],
+//! and knows nothing of the member.
 //!
 //! # What always holds
 //!
-//! - Each connection's memory is bounded: requests in progress and their bytes, incomplete requests, queued responses and
-//!   unsent frames (`options.rs` has the limits). At a limit the connection reads no new requests, or refuses the newest.
-//! - Each poll is bounded, so that a client that never stops sending does not delay other connections.
+//! - Each connection's memory is bounded: requests in progress and their bytes, incomplete
+//!   requests, queued responses and unsent frames (`options.rs` has the limits). At a limit the
+//!   connection reads no new requests, or refuses the newest.
+//! - Each poll is bounded, so that a client that never stops sending does not delay other
+//!   connections.
 //! - A malformed request gets an error status. Only malformed HTTP closes the connection.
 //! - A call keeps its slot until the service drops it, even if the client has reset its stream.
-//! - The shard's clock (`connections.rs`) closes connections whose client does not read or is silent for too long. A guard
-//!   (`http2/guard.rs`) closes those whose client floods the server.
+//! - The shard's clock (`connections.rs`) closes connections whose client does not read or is
+//!   silent for too long. A guard (`http2/guard.rs`) closes those whose client floods the server.
 //!
-//! gzip is the only compression. The service bounds the size of a response, and `server` assigns connections to shards.
+//! gzip is the only compression. The service bounds the size of a response, and `server` assigns
+//! connections to shards.
 
 mod accept;
 mod acks;

@@ -1,9 +1,10 @@
 //! Listening sockets.
 //!
-//! With `SO_REUSEPORT` two servers could listen on one port by mistake, and each would get some of the connections. So a
-//! second server gets an error, unless `--socket-reuse-port` is set.
+//! With `SO_REUSEPORT` two servers could listen on one port by mistake, and each would get some of
+//! the connections. So a second server gets an error, unless `--socket-reuse-port` is set.
 //!
-//! Any executor can serve a connection from [`Listener::accept`]. Its [`ListenerOptions`] are copied to that executor.
+//! Any executor can serve a connection from [`Listener::accept`]. Its [`ListenerOptions`] are
+//! copied to that executor.
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,17 +24,18 @@ use urd_runtime::{self as runtime, AcceptedTcpStream, TcpListener};
 /// How the connections of one listener are served.
 #[derive(Clone, Debug)]
 pub struct ListenerOptions {
-    /// Which services this listener offers, such as gRPC, HTTP or both.
     pub scope: Scope,
     /// The certificates of an `https://` address. `None`: connections are not encrypted.
     pub identity: Option<Arc<TlsIdentity>>,
-    /// Whether clients may also connect without TLS, because the address is configured with `http://` as well.
+    /// Whether clients may also connect without TLS, because the address is configured with
+    /// `http://` as well.
     pub is_tls_optional: bool,
 }
 
 /// Pause before `accept` is retried after the process has run out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Errors after which the listener still works. Linux reports a new connection's pending network error as one of `accept(2)`.
+/// Errors after which the listener still works. Linux reports a new connection's pending network
+/// error as one of `accept(2)`.
 const RETRIED_ACCEPT_ERRORS: &[Errno] = &[
     Errno::CONNABORTED,
     Errno::INTR,
@@ -91,7 +93,7 @@ impl BindError {
         }
     }
 
-    /// The error for a failure to bind the unix socket at `path`. `AlreadyExists` means that a file of another type is there.
+    /// `AlreadyExists` means that a file of another type is at `path`.
     fn of_unix_socket(path: &Path, source: io::Error) -> Self {
         let path = path.to_owned();
         match source.kind() {
@@ -101,16 +103,19 @@ impl BindError {
         }
     }
 
-    /// Whether binding failed because another process listens on the address. That process may be about to end.
+    /// Whether binding failed because another process listens on the address. That process may be
+    /// about to end.
     pub fn is_in_use(&self) -> bool {
         matches!(self, Self::InUse { .. } | Self::SocketInUse { .. })
     }
 }
 
-/// A listening socket without an executor: the server binds its addresses before it starts executors.
+/// A listening socket without an executor: the server binds its addresses before it starts
+/// executors.
 #[derive(Debug)]
 pub struct Bound {
-    /// Removes a unix socket's file when dropped. Declared first, so that this happens before the socket is closed.
+    /// Removes a unix socket's file when dropped. Declared first, so that this happens before the
+    /// socket is closed.
     file: Option<SocketFile>,
     listener: OwnedFd,
     /// The bound TCP address. `None` for a unix socket.
@@ -128,7 +133,8 @@ impl Bound {
         Ok(Self { file: None, listener: self.listener.try_clone()?, address: self.address })
     }
 
-    /// Binds `address`. `sharing` says whether other listeners may use the same address, or its port in the other IP family.
+    /// Binds `address`. `sharing` says whether other listeners may use the same address, or its
+    /// port in the other IP family.
     pub fn bind_shared(address: SocketAddr, sharing: Sharing) -> Result<Self, BindError> {
         let to_bind_error = |source| BindError::new(address, source);
         let listener = tcp::listen(address, sharing).map_err(to_bind_error)?;
@@ -138,12 +144,13 @@ impl Bound {
         Ok(Self { listener: listener.into(), address: Some(address), file: None })
     }
 
-    /// Binds a unix socket at `path`. As in etcd, the umask decides the file's permissions. The file is removed when the listener
-    /// is dropped.
+    /// Binds a unix socket at `path`. As in etcd, the umask decides the file's permissions. The
+    /// file is removed when the listener is dropped.
     pub fn bind_unix(path: &Path) -> Result<Self, BindError> {
         let to_bind_error = |source| BindError::of_unix_socket(path, source);
         let (listener, file) = socket::bind_unix(path).map_err(to_bind_error)?;
-        // The socket listens already. Calling `listen` again raises its backlog to that of TCP listeners.
+        // The socket listens already. Calling `listen` again raises its backlog to that of TCP
+        // listeners.
         rustix::net::listen(&listener, tcp::BACKLOG)
             .map_err(|errno| to_bind_error(errno.into()))?;
         Ok(Self { listener, address: None, file: Some(file) })
@@ -154,7 +161,6 @@ impl Bound {
         self.address
     }
 
-    /// Accepts connections on this thread's executor. The listener keeps the guard that removes a unix socket's file on drop.
     pub fn listen(self) -> Listener {
         Listener { listener: self.listener.into(), _file: self.file }
     }
@@ -163,7 +169,8 @@ impl Bound {
 /// A listening socket on an executor.
 #[derive(Debug)]
 pub struct Listener {
-    /// Removes a unix socket's file when dropped. Declared first, so that this happens before the socket is closed.
+    /// Removes a unix socket's file when dropped. Declared first, so that this happens before the
+    /// socket is closed.
     _file: Option<SocketFile>,
     listener: TcpListener,
 }
@@ -171,8 +178,8 @@ pub struct Listener {
 impl Listener {
     /// Waits for the next connection.
     ///
-    /// Errors of a single connection are skipped. If the process has no free descriptors, this waits for one. Any other
-    /// error means that the listening socket cannot be used any more.
+    /// Errors of a single connection are skipped. If the process has no free descriptors, this
+    /// waits for one. Any other error means that the listening socket cannot be used any more.
     pub async fn accept(&self) -> io::Result<AcceptedTcpStream> {
         let mut has_warned = false;
         loop {
@@ -207,7 +214,6 @@ enum AcceptRetry {
 }
 
 impl AcceptRetry {
-    /// An error of one connection is retried at once, and a lack of descriptors or memory after a pause.
     fn after(error: &io::Error) -> Self {
         match Errno::from_io_error(error) {
             Some(errno) if RETRIED_ACCEPT_ERRORS.contains(&errno) => Self::AtOnce,

@@ -6,10 +6,12 @@ use std::time::Duration;
 use urd_base::limits;
 use urd_rpc::fair::{MemoryBudget, MemoryPressure};
 
-/// Limits and timeouts from the configuration. [`Options::default`] has etcd's defaults for those that are flags.
+/// Limits and timeouts from the configuration. [`Options::default`] has etcd's defaults for those
+/// that are flags.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The largest request message, without gRPC's frame head: `--max-request-bytes` plus [`limits::REQUEST_OVERHEAD_BYTES`].
+    /// The largest request message, without gRPC's frame head: `--max-request-bytes` plus
+    /// [`limits::REQUEST_OVERHEAD_BYTES`].
     pub message_bytes_max: usize,
     /// `--max-concurrent-streams`, at most [`limits::STREAMS_PER_CONNECTION_MAX`].
     pub streams_max: u32,
@@ -17,10 +19,11 @@ pub struct Options {
     pub handshake_timeout: Duration,
     /// How long an HTTP/1.1 client may take to send its next complete request.
     pub http1_idle_timeout: Duration,
-    /// `--grpc-keepalive-interval`: the server pings a connection that was silent for this long. Zero: never.
+    /// `--grpc-keepalive-interval`: the server pings a connection that was silent for this long.
+    /// Zero: never.
     pub keepalive_interval: Duration,
-    /// `--grpc-keepalive-timeout`: the server closes a connection that stays silent for this long after a ping.
-    /// Zero turns the pings off.
+    /// `--grpc-keepalive-timeout`: the server closes a connection that stays silent for this long
+    /// after a ping. Zero turns the pings off.
     pub keepalive_timeout: Duration,
     /// `--grpc-keepalive-min-time`: the shortest interval between pings of a client.
     pub keepalive_min_time: Duration,
@@ -30,7 +33,8 @@ pub struct Options {
     pub body_timeout: Duration,
     /// How long a new gRPC connection is held back while the server sheds clients.
     pub shed_delay: Duration,
-    /// Calls that take longer are [reported](super::Connections::set_slow_calls) to the log of slow requests.
+    /// Calls that take longer are [reported](super::Connections::set_slow_calls) to the log of slow
+    /// requests.
     pub slow_after: Duration,
     /// Interval at which a shard checks the timeouts of its connections.
     pub tick: Duration,
@@ -39,7 +43,6 @@ pub struct Options {
 }
 
 impl Default for Options {
-    /// The request size and the keepalive values are the defaults of etcd's flags. No call counts as slow.
     fn default() -> Self {
         Self {
             message_bytes_max: limits::REQUEST_BYTES_DEFAULT + limits::REQUEST_OVERHEAD_BYTES,
@@ -60,27 +63,28 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Whether `limit` has surely passed between two ticks. The wait may have begun at the very end of `since_tick`, so that tick
-    /// does not count.
+    /// Whether `limit` has surely passed between two ticks. The wait may have begun at the very end
+    /// of `since_tick`, so that tick does not count.
     pub(super) fn has_passed(&self, limit: Duration, since_tick: u64, now_tick: u64) -> bool {
         now_tick.saturating_sub(since_tick) > self.ticks(limit)
     }
 
-    /// Converts `duration` to a number of intervals between timeout checks (`self.tick`), rounded up.
+    /// Converts `duration` to ticks, rounding up.
     pub(super) fn ticks(&self, duration: Duration) -> u64 {
         let tick = self.tick.as_nanos().max(1);
         u64::try_from(duration.as_nanos().div_ceil(tick)).unwrap_or(u64::MAX)
     }
 }
 
-/// Most bytes that a connection's task receives in one poll, so that one client cannot delay the others.
+/// Maximum number of bytes that a connection's task receives in one poll, so that one client cannot
+/// delay the others.
 pub(super) const RECEIVE_BYTES_PER_POLL: usize = 64 * 1024;
-/// Most requests that an HTTP/2 connection's task passes to the service in one poll.
+/// Maximum number of requests that an HTTP/2 connection's task passes to the service in one poll.
 pub(super) const REQUESTS_PER_POLL: usize = 256;
-/// Each multiple of this size in a request's body counts as one more request against the per-poll limit `REQUESTS_PER_POLL`.
+/// Each multiple of this size in a body counts as one more request against `REQUESTS_PER_POLL`.
 pub(super) const BYTES_PER_EXTRA_REQUEST: usize = 64 * 1024;
-/// Bytes of frames that are gathered for one send. With smaller sends, clients do not grow their flow-control windows, and large
-/// responses spend most of their time waiting for window updates.
+/// Bytes of frames that are gathered for one send. With smaller sends, clients do not grow their
+/// flow-control windows, and large responses spend most of their time waiting for window updates.
 pub(super) const SEND_BUFFER_BYTES: usize = 512 * 1024;
 /// Bytes that are gathered for one send under memory pressure, and for HTTP/1.1.
 pub(super) const SMALL_SEND_BUFFER_BYTES: usize = 128 * 1024;
@@ -89,31 +93,26 @@ pub(super) const POOLED_SEND_BUFFERS_MAX: usize = 4;
 
 /// A connection takes no new requests while more bytes of responses than this are queued.
 pub(super) const QUEUED_BYTES_MAX: usize = 4 * limits::MIB;
-/// A connection takes no new requests while the service works on more bytes of its requests than this.
+/// A connection takes no new requests while the service works on more bytes of its requests than
+/// this.
 pub(super) const IN_SERVICE_BYTES_MAX: usize = 64 * limits::MIB;
-/// Most bytes of incomplete requests on a connection. The request that exceeds the limit is refused.
+/// Maximum number of bytes of incomplete requests on a connection. The request that exceeds the
+/// limit is refused.
 pub(super) const BODIES_BYTES_MAX: usize = 64 * limits::MIB;
 
-/// The memory limits of one connection, which shrink under memory pressure.
+/// The memory limits of one connection: the constants above, or less under memory pressure.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Allowance {
-    /// Most bytes of responses that may wait to be sent on one connection.
     pub(super) queued_bytes_max: usize,
-    /// Most bytes of one connection's requests that the service may be working on.
     pub(super) in_service_bytes_max: usize,
-    /// Most bytes of partly received request bodies on one connection.
     pub(super) bodies_bytes_max: usize,
-    /// Most bytes of frames that are gathered for one send.
     pub(super) send_buffer_bytes: usize,
-    /// Whether the connection's limits are lower than usual because of memory pressure.
+    /// Whether memory pressure has lowered the limits.
     pub(super) is_reduced: bool,
 }
 
 impl Allowance {
-    /// A connection's limits at this memory pressure. They shrink as it rises, so that all connections together hold less.
     pub(super) const fn at_pressure(level: MemoryPressure) -> Self {
-        /// Limits under memory pressure, with `bytes` of queued responses. The requests that the service works on get four times
-        /// as much, and so do partly received request bodies.
         const fn reduced(bytes: usize) -> Allowance {
             Allowance {
                 queued_bytes_max: bytes,
@@ -142,18 +141,21 @@ impl Allowance {
     }
 }
 
-/// Under memory pressure, a connection is closed if its client reads nothing of the waiting responses for this long.
+/// Under memory pressure, a connection is closed if its client reads nothing of the waiting
+/// responses for this long.
 pub(super) const UNREAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Under memory pressure, a client that does not read is disconnected only if at least this many bytes of responses wait for it.
+/// `UNREAD_TIMEOUT` applies only if at least this many bytes are waiting.
 pub(super) const UNREAD_BYTES_MIN: usize = 16 * 1024;
 /// Receive window of a stream. The largest request that etcd accepts by default fits in it.
 pub(super) const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// The server's HTTP/2 flow-control window for receiving on a whole connection.
 pub(super) const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
-/// Largest header list of a request, in bytes as HTTP/2 counts them. This is the limit of Go's gRPC, and so etcd's.
+/// Largest header list of a request, in bytes as HTTP/2 counts them. This is the limit of Go's
+/// gRPC, and so etcd's.
 pub(super) const HEADER_LIST_BYTES: u32 = 16 << 20;
 
-/// Most HTTP/2 frames without request data, such as SETTINGS, PRIORITY or empty DATA, that a client may send in one second.
+/// Maximum number of HTTP/2 frames without request data, such as SETTINGS, PRIORITY or empty DATA,
+/// that a client may send in one second.
 pub(super) const IDLE_FRAMES_PER_SECOND: u32 = 1000;
 /// The sustained rate of RST_STREAM frames that a client may send. Bursts may be larger.
 pub(super) const RESETS_PER_SECOND: u32 = 8192;

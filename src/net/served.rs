@@ -1,4 +1,5 @@
-//! A connection as both versions of HTTP see it, and the dispatch of its requests that are not gRPC.
+//! A connection as both versions of HTTP see it, and the dispatch of its requests that are not
+//! gRPC.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -26,8 +27,8 @@ pub(super) struct ServedConnection<S> {
 }
 
 impl<S: Service> ServedConnection<S> {
-    /// The error response if `--host-whitelist` forbids a request's host. Over TLS all hosts are allowed. `self.scope` is the
-    /// set of services at the connection's address: the list guards only addresses with the clients' HTTP API.
+    /// The error response if `--host-whitelist` forbids a request's host. Over TLS all hosts are
+    /// allowed.
     pub(super) fn host_refusal(&self, uri: &Uri, headers: &HeaderMap) -> Option<Response<Bytes>> {
         if self.is_encrypted {
             None
@@ -36,7 +37,8 @@ impl<S: Service> ServedConnection<S> {
         }
     }
 
-    /// The JSON gateway's settings, if it is enabled on this listener and serves this HTTP method and path.
+    /// The JSON gateway's settings, if it is enabled on this listener and serves this HTTP method
+    /// and path.
     pub(super) fn gateway_settings(
         &self,
         method: &Method,
@@ -49,8 +51,7 @@ impl<S: Service> ServedConnection<S> {
         }
     }
 
-    /// Passes a request to the JSON gateway, or else to the service. `backlog` reports the connection's pending requests and
-    /// responses to the gateway's calls.
+    /// Passes a request to the JSON gateway, or else to the service.
     pub(super) async fn respond(
         &self,
         request: Request<Body>,
@@ -61,20 +62,17 @@ impl<S: Service> ServedConnection<S> {
         if let Some(settings) = self.gateway_settings(request.method(), request.uri().path()) {
             return gateway::serve(service, settings, client, backlog, connections, request).await;
         }
-        // Discard a streamed body. Only requests for the JSON gateway have one, and they get here only if the gateway is off.
+        // Discard a streamed body. Only requests for the JSON gateway have one, and they get here
+        // only if the gateway is off.
         let request = request.map(|body| match body {
             Body::Whole(bytes) => bytes,
             Body::Pieces(_) => Bytes::new(),
         });
-        // `scope` is the kind of listening address, such as for clients or for metrics. It decides which pages are served.
         let mut response = pin!(service.http(*scope, client, request));
-        // With a plain `.await`, rustc would compile the service's handlers twice: for HTTP/1.1 and for HTTP/2.
         poll_fn(|context| poll_out_of_line(response.as_mut(), context)).await
     }
 }
 
-/// Polls `future` from one codegen unit. rustc compiles an `async fn`, with all that it awaits, in each unit that polls it. So
-/// HTTP/1.1 and HTTP/2 would each get a copy of a service's HTTP handlers.
 #[inline(never)]
 fn poll_out_of_line<F: Future>(future: Pin<&mut F>, context: &mut Context<'_>) -> Poll<F::Output> {
     future.poll(context)

@@ -1,6 +1,7 @@
 //! Distinguishes HTTP/2 from HTTP/1.1 by the first bytes of a connection.
 //!
-//! HTTP/2 begins with a fixed preface, which is no valid HTTP/1.1 request. Everything else goes to the HTTP/1.1 parser.
+//! HTTP/2 begins with a fixed preface, which is no valid HTTP/1.1 request. Everything else goes to
+//! the HTTP/1.1 parser.
 
 use urd_proto::http2::frame::PREFACE;
 

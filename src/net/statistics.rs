@@ -19,7 +19,8 @@ pub struct Statistics {
     pub message_sent_bytes: Cell<u64>,
     /// Requests without gRPC, over HTTP/1.1 and HTTP/2.
     pub http_requests: Cell<u64>,
-    /// Connections closed because the client sent too many pings, resets, or frames without useful content.
+    /// Connections closed because the client sent too many pings, resets, or frames without useful
+    /// content.
     pub floods: Cell<u64>,
     /// Connections closed by a timeout.
     pub timeouts: Cell<u64>,
@@ -28,7 +29,8 @@ pub struct Statistics {
 }
 
 impl Statistics {
-    /// Counts a new call, and its request message unless the method streams its requests. Returns the call's start time.
+    /// Counts a new call, and its request message unless the method streams its requests. Returns
+    /// the call's start time.
     pub(super) fn count_call_start(
         &self,
         method: Method,

@@ -1,10 +1,12 @@
-//! A socket, encrypted or not ([`ClientStream`]), that bounds what one poll receives and sends many frames together.
+//! A socket, encrypted or not ([`ClientStream`]), that bounds what one poll receives and sends many
+//! frames together.
 //!
-//! All connections of a thread receive into one buffer, and parse the bytes there. One poll of a connection receives at most
-//! [`RECEIVE_BYTES_PER_POLL`], so that a client that never stops sending does not delay other connections.
+//! All connections of a thread receive into one buffer, and parse the bytes there. One poll of a
+//! connection receives at most [`RECEIVE_BYTES_PER_POLL`], so that a client that never stops
+//! sending does not delay other connections.
 //!
-//! `hyper` uses the socket through [`Http1Io`]. Its writes go to a buffer, which is sent when it is full or flushed. While a
-//! full buffer cannot be sent, `hyper` has to wait.
+//! `hyper` uses the socket through [`Http1Io`]. Its writes go to a buffer, which is sent when it is
+//! full or flushed. While a full buffer cannot be sent, `hyper` has to wait.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -36,12 +38,14 @@ pub(super) struct ClientTransport {
     connections: Rc<Connections>,
     control: Rc<Control>,
     stream: RefCell<ClientStream>,
-    /// Bytes received but not consumed yet: those peeked to detect the protocol, and those that did not fit into `hyper`'s
-    /// buffer.
+    /// Bytes received but not consumed yet: those peeked to detect the protocol, and those that did
+    /// not fit into `hyper`'s buffer.
     unread: RefCell<BytesMut>,
-    /// Bytes that the connection's task may still read from the socket before it yields to other connections.
+    /// Bytes that the connection's task may still read from the socket before it yields to other
+    /// connections.
     receive_bytes_left: Cell<usize>,
-    /// The socket had no more bytes in the current poll of the connection's task. The executor wakes the task when some arrive.
+    /// The socket had no more bytes in the current poll of the connection's task. The executor
+    /// wakes the task when some arrive.
     is_socket_empty: Cell<bool>,
 
     send_buffer: RefCell<Vec<u8>>,
@@ -70,22 +74,23 @@ impl ClientTransport {
         }
     }
 
-    /// Resets how many bytes the connection's task may read before it yields. Call it at the start of each poll of that task.
+    /// Call this at the start of each poll of the connection's task.
     pub(super) fn reset_receive_budget(&self) {
         self.receive_bytes_left.set(RECEIVE_BYTES_PER_POLL);
         self.is_socket_empty.set(false);
     }
 
-    /// Whether the connection's task must wake itself, since no socket event will: it stopped reading at its byte limit per poll,
-    /// or the send buffer has space again for a blocked HTTP/1.1 write.
+    /// Whether the connection's task must wake itself, since no socket event will: it stopped
+    /// reading at its byte limit per poll, or the send buffer has space again for a blocked
+    /// HTTP/1.1 write.
     pub(super) fn must_wake_itself(&self) -> bool {
         self.receive_bytes_left.get() == 0
             || (self.is_writer_blocked.get()
                 && self.send_buffer.borrow().len() < SMALL_SEND_BUFFER_BYTES)
     }
 
-    /// Runs a part of the connection's task: polls `step` until it is ready. `None` if the connection must close first. Each
-    /// poll may read up to `RECEIVE_BYTES_PER_POLL` bytes, and then yields.
+    /// Polls `step` until it is ready, with a fresh receive budget each time. `None` if the
+    /// connection must close first.
     pub(super) async fn drive<T>(
         &self,
         mut step: impl FnMut(&mut Context<'_>) -> Poll<T>,
@@ -97,7 +102,6 @@ impl ClientTransport {
                 return Poll::Ready(None);
             }
             let progress = step(context);
-            // No socket event follows if reading has stopped at the limit, or if a blocked write has space again.
             if progress.is_pending() && self.must_wake_itself() {
                 context.waker().wake_by_ref();
             }
@@ -106,7 +110,8 @@ impl ClientTransport {
         .await
     }
 
-    /// Receives bytes until they show the protocol. They stay unread. `None` if the socket is closed or broken.
+    /// Receives bytes until they show the protocol. They stay unread. `None` if the socket is
+    /// closed or broken.
     pub(super) fn poll_protocol(&self, context: &mut Context<'_>) -> Poll<Option<Protocol>> {
         let unread = &mut *self.unread.borrow_mut();
         while let Ok(1..) =
@@ -119,8 +124,8 @@ impl ClientTransport {
         Poll::Ready(None)
     }
 
-    /// Receives the available bytes, until about `bytes_max` are unread, and lets `inspect` see them. They stay unread. `None` if
-    /// the socket is closed or broken.
+    /// Receives the available bytes, until about `bytes_max` are unread, and lets `inspect` see
+    /// them. They stay unread. `None` if the socket is closed or broken.
     pub(super) fn peek<T>(
         &self,
         context: &mut Context<'_>,
@@ -143,8 +148,9 @@ impl ClientTransport {
         self.unread.take().into()
     }
 
-    /// Reads from the socket once, and passes the bytes to `on_bytes`. Returns their number, which is 0 at EOF. Also `Pending` at
-    /// the byte limit per poll of the task: the caller must then check [`ClientTransport::must_wake_itself`].
+    /// Reads from the socket once, and passes the bytes to `on_bytes`. Returns their number, which
+    /// is 0 at EOF. Also `Pending` at the byte limit per poll of the task: the caller must then
+    /// check [`ClientTransport::must_wake_itself`].
     pub(super) fn poll_receive(
         &self,
         context: &mut Context<'_>,
@@ -160,7 +166,6 @@ impl ClientTransport {
             self.is_socket_empty.set(read.is_pending());
             let received = ready!(read)?;
             self.receive_bytes_left.set(bytes_left - received);
-            // Any received bytes restart the keepalive timeout.
             self.control.record_received(self.connections.current_tick());
             increase(&self.connections.statistics().received_bytes, received as u64);
             on_bytes(buffer.get(..received).unwrap_or_default());
@@ -168,7 +173,6 @@ impl ClientTransport {
         })
     }
 
-    /// Reads at most `bytes_max` bytes, from those left unread earlier or else from the socket, and passes them to `on_bytes`.
     fn poll_read(
         &self,
         context: &mut Context<'_>,
@@ -194,7 +198,8 @@ impl ClientTransport {
         Poll::Ready(Ok(()))
     }
 
-    /// Appends as much of `bytes` as fits to the send buffer, and returns that length. A full buffer is sent first.
+    /// Appends as much of `bytes` as fits to the send buffer, and returns that length. A full
+    /// buffer is sent first.
     pub(super) fn poll_write(
         &self,
         context: &mut Context<'_>,
@@ -207,7 +212,6 @@ impl ClientTransport {
         }
         self.is_writer_blocked.set(false);
         let send_buffer = &mut *self.send_buffer.borrow_mut();
-        // A connection has a send buffer only while it has unsent bytes. Take one from the shard's pool.
         if send_buffer.capacity() == 0 {
             *send_buffer = self.connections.take_send_buffer();
         }
@@ -225,7 +229,8 @@ impl ClientTransport {
         )
     }
 
-    /// Writes `buffer` from `offset` on to the socket. Once all of it is written, gives the buffer back to the shard for reuse.
+    /// Writes `buffer` from `offset` on to the socket. Once all of it is written, gives the buffer
+    /// back to the shard for reuse.
     pub(super) fn poll_send_all(
         &self,
         context: &mut Context<'_>,
@@ -257,7 +262,6 @@ impl ClientTransport {
             }
             self.control.stop_send_timeout();
         }
-        // A buffer without capacity has no allocation to reuse.
         if buffer.capacity() > 0 {
             *offset = 0;
             self.connections.return_send_buffer(std::mem::take(buffer));
@@ -265,7 +269,8 @@ impl ClientTransport {
         Poll::Ready(Ok(()))
     }
 
-    /// Stores `bytes`, which [`ClientTransport::poll_shutdown`] sends from offset `sent` on before it shuts the socket down.
+    /// Stores `bytes`, which [`ClientTransport::poll_shutdown`] sends from offset `sent` on before
+    /// it shuts the socket down.
     pub(super) fn leave_unsent(&self, bytes: Vec<u8>, sent: usize) {
         self.send_buffer.replace(bytes);
         self.send_offset.replace(sent);

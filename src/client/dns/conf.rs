@@ -6,7 +6,6 @@ use std::{env, fs};
 
 use simple_dns::Name;
 
-/// Most name servers that are taken from resolv.conf. Further ones are ignored.
 const SERVERS_MAX: usize = 3;
 
 /// The settings of the DNS resolver, as resolv.conf(5) describes them.
@@ -21,7 +20,8 @@ pub(super) struct Conf {
     /// How often a failing query is sent to each name server.
     pub(super) attempts: usize,
     pub(super) is_tcp_only: bool,
-    /// Whether queries begin at any of the name servers, to spread the load. Otherwise they begin at the first.
+    /// Whether queries begin at any of the name servers, to spread the load. Otherwise they begin
+    /// at the first.
     pub(super) rotates_servers: bool,
 }
 
@@ -40,7 +40,8 @@ impl Default for Conf {
     }
 }
 
-/// Reads the resolver's settings from `/etc/resolv.conf`. glibc's variables `LOCALDOMAIN` and `RES_OPTIONS` override that file.
+/// Reads the resolver's settings from `/etc/resolv.conf`. glibc's variables `LOCALDOMAIN` and
+/// `RES_OPTIONS` override that file.
 pub(super) fn of_system() -> Conf {
     let file = fs::read("/etc/resolv.conf").unwrap_or_default();
     let mut text = String::from_utf8_lossy(&file).into_owned();
@@ -53,7 +54,7 @@ pub(super) fn of_system() -> Conf {
     parse(&text, &rustix::system::uname().nodename().to_string_lossy())
 }
 
-/// Parses the text of a resolv.conf. Without a search list in `text`, the domain of `host_name` is searched.
+/// If `text` has no search list, the domain of `host_name` is searched.
 fn parse(text: &str, host_name: &str) -> Conf {
     let own_domain = host_name.split_once('.').map(|(_, domain)| domain);
     let mut conf = Conf { search_domains: search_list(own_domain.into_iter()), ..Conf::default() };
@@ -75,7 +76,8 @@ fn parse(text: &str, host_name: &str) -> Conf {
     conf
 }
 
-/// Parses a name server's IP address, which may name an interface: `fe80::1%eth0`. `None` for other text, such as a host name.
+/// Parses a name server's IP address, which may name an interface: `fe80::1%eth0`. `None` for other
+/// text, such as a host name.
 fn parse_server(word: &str) -> Option<SocketAddr> {
     word.split('%').next()?.parse::<IpAddr>().ok()?;
     (word, 53).to_socket_addrs().ok()?.next()
@@ -85,7 +87,8 @@ fn search_list<'a>(domains: impl Iterator<Item = &'a str>) -> Vec<Name<'static>>
     domains.filter_map(parse_name).collect()
 }
 
-/// Parses a DNS name, which may end with a dot. `None` if it is too long or not ASCII, or a label is empty or too long.
+/// Parses a DNS name, which may end with a dot. `None` if it is too long or not ASCII, or a label
+/// is empty or too long.
 pub(super) fn parse_name(text: &str) -> Option<Name<'static>> {
     let has_empty_label = text.split_terminator('.').any(str::is_empty) || text.is_empty();
     if !text.is_ascii() || has_empty_label {
@@ -94,7 +97,8 @@ pub(super) fn parse_name(text: &str) -> Option<Name<'static>> {
     Name::new(text).ok().map(Name::into_owned)
 }
 
-/// Applies one word of an `options` line of resolv.conf, such as `ndots:2`. Numbers are clamped as in resolv.conf(5).
+/// Applies one word of an `options` line of resolv.conf, such as `ndots:2`. Numbers are clamped as
+/// in resolv.conf(5).
 fn apply_option(conf: &mut Conf, option: &str) {
     let (name, number) = option.split_once(':').unwrap_or((option, ""));
     match (name, number.parse::<usize>()) {

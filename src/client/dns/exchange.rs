@@ -1,7 +1,7 @@
 //! Sends a DNS query to the name servers: by UDP, and again by TCP if the response is truncated.
 //!
-//! The servers are asked one after the other, as resolv.conf(5) describes. They may know different domains, so a later one
-//! counts only if the earlier ones have failed.
+//! The servers are asked one after the other, as resolv.conf(5) describes. They may know different
+//! domains, so a later one counts only if the earlier ones have failed.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -15,7 +15,8 @@ use tokio::time::timeout;
 
 use super::conf::Conf;
 
-/// The largest UDP response that queries allow (EDNS). It passes any IPv6 path without fragmentation.
+/// The largest UDP response that queries allow (EDNS). It passes any IPv6 path without
+/// fragmentation.
 const UDP_BYTES_MAX: u16 = 1232;
 
 /// Why a name server gave no usable response.
@@ -39,7 +40,8 @@ impl From<Elapsed> for DnsFailure {
     }
 }
 
-/// Queries the SRV records of `name`. Returns the first DNS response that has them or says that there are none.
+/// Queries the SRV records of `name`. Returns the first DNS response that has them or says that
+/// there are none.
 pub(super) async fn query(conf: &Conf, name: &Name<'static>) -> Result<Vec<u8>, DnsFailure> {
     let mut last_failure = DnsFailure::TimedOut;
     let mut servers = conf.servers.clone();
@@ -60,7 +62,6 @@ pub(super) async fn query(conf: &Conf, name: &Name<'static>) -> Result<Vec<u8>, 
     Err(last_failure)
 }
 
-/// Asks one name server for the SRV records of `name`: by UDP, and by TCP if that response is truncated or `conf` forbids UDP.
 async fn query_server(
     conf: &Conf,
     server: SocketAddr,
@@ -85,7 +86,8 @@ async fn query_server(
     Ok(response)
 }
 
-/// Fails unless `response` has the records, or comes from a server that can know that there are none.
+/// Fails unless `response` has the records, or comes from a server that can know that there are
+/// none.
 fn check_response(response: &Packet<'_>) -> Result<(), DnsFailure> {
     let can_know_absence = response.has_flags(PacketFlag::AUTHORITATIVE_ANSWER)
         || response.has_flags(PacketFlag::RECURSION_AVAILABLE);
@@ -99,7 +101,7 @@ fn check_response(response: &Packet<'_>) -> Result<(), DnsFailure> {
     }
 }
 
-/// Sends a DNS query by UDP, and waits for the datagram that responds to it. `None` if that response is truncated.
+/// Returns `None` if the response is truncated.
 async fn query_by_udp(
     server: SocketAddr,
     query: &Packet<'_>,
@@ -126,7 +128,7 @@ async fn query_by_udp(
     }
 }
 
-/// Sends a DNS query by TCP, and reads its response. Over TCP, each message follows its length of 2 bytes.
+/// Over TCP, each message has a 2-byte length prefix.
 async fn query_by_tcp(server: SocketAddr, query: &Packet<'_>) -> Result<Vec<u8>, DnsFailure> {
     let mut stream = TcpStream::connect(server).await?;
     let bytes = query.build_bytes_vec()?;
@@ -139,7 +141,8 @@ async fn query_by_tcp(server: SocketAddr, query: &Packet<'_>) -> Result<Vec<u8>,
     Ok(response)
 }
 
-/// Whether `response` repeats the id and the question of `query`. Name servers may omit the question when they refuse a query.
+/// Whether `response` repeats the id and the question of `query`. Name servers may omit the
+/// question when they refuse a query.
 fn responds_to(response: &Packet<'_>, query: &Packet<'_>) -> bool {
     let matches_question = match (&response.questions[..], &query.questions[..]) {
         ([repeated], [asked]) => repeated.qname == asked.qname && repeated.qtype == asked.qtype,
@@ -167,7 +170,8 @@ mod tests {
 
     use super::*;
 
-    /// Starts a name server that sends the datagrams that `respond` makes of a correct response. By TCP it responds correctly.
+    /// Starts a name server that sends the datagrams that `respond` makes of a correct response. By
+    /// TCP it responds correctly.
     async fn server(respond: fn(Vec<u8>) -> Vec<Vec<u8>>) -> SocketAddr {
         let (udp, tcp) = loop {
             let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -1,7 +1,8 @@
 //! Looks up the servers of a service by their SRV records in DNS.
 //!
-//! As in etcd, a service has two names: `_KIND-ssl._tcp.DOMAIN` for servers with TLS, and `_KIND._tcp.DOMAIN` for the
-//! others. `/etc/resolv.conf` sets the name servers, the search list and the timeout.
+//! As in etcd, a service has two names: `_KIND-ssl._tcp.DOMAIN` for servers with TLS, and
+//! `_KIND._tcp.DOMAIN` for the others. `/etc/resolv.conf` sets the name servers, the search list
+//! and the timeout.
 
 mod conf;
 mod exchange;
@@ -19,10 +20,8 @@ use self::exchange::DnsFailure;
 /// The most CNAME records that are followed in one DNS response.
 const ALIASES_MAX: usize = 20;
 
-/// A server of an SRV record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SrvTarget {
-    /// Whether the server uses TLS: its SRV record has a name with `-ssl`, such as `_etcd-server-ssl._tcp.DOMAIN`.
     pub is_encrypted: bool,
     /// Host name without a final dot.
     pub host: String,
@@ -30,24 +29,20 @@ pub struct SrvTarget {
 }
 
 impl fmt::Display for SrvTarget {
-    /// Formats the server as a URL.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = if self.is_encrypted { "https" } else { "http" };
         write!(f, "{scheme}://{}:{}", self.host, self.port)
     }
 }
 
-/// A DNS name whose SRV lookup found no server, with the reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{name}: {reason}")]
 pub struct MissingSrv {
     /// The DNS name that was looked up, such as `_etcd-server._tcp.example.com`.
     pub name: String,
-    /// Why the SRV lookup found no server: the DNS error, or a text that says that the name has no records.
     pub reason: String,
 }
 
-/// Result of an SRV lookup: the servers of the service with `-ssl` and of the service without.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SrvLookup {
     /// Servers with TLS come first. Each group is in the order in which clients should try them.
@@ -57,24 +52,25 @@ pub struct SrvLookup {
 }
 
 impl SrvLookup {
-    /// The reasons of all failed lookups, joined into one text.
     pub fn reasons(&self) -> String {
         self.missing.iter().map(MissingSrv::to_string).collect::<Vec<_>>().join("; ")
     }
 }
 
-/// A server from an SRV record, with the priority and the weighted random number that order it among the other servers.
 struct RankedServer {
     priority: u16,
-    /// A random sort key among records of one priority. A record with a higher weight more often gets a high one.
+    /// A random sort key among records of one priority. A record with a higher weight more often
+    /// gets a high one.
     random_key: f64,
     server: SrvTarget,
 }
 
-/// Looks up the SRV records `_KIND-ssl._tcp.DOMAIN` and `_KIND._tcp.DOMAIN`, for a `kind` such as `etcd-server`. If a domain has
-/// several clusters, each has a `suffix`, which is appended as `-SUFFIX` before `._tcp`.
+/// Looks up the SRV records `_KIND-ssl._tcp.DOMAIN` and `_KIND._tcp.DOMAIN`, for a `kind` such as
+/// `etcd-server`. If a domain has several clusters, each has a `suffix`, which is appended as
+/// `-SUFFIX` before `._tcp`.
 ///
-/// Blocks until the name servers answer or the timeout passes. Must not be called on a thread that runs tokio tasks.
+/// Blocks until the name servers answer or the timeout passes. Must not be called on a thread that
+/// runs tokio tasks.
 pub fn find(kind: &str, suffix: &str, domain: &str) -> SrvLookup {
     let srv_name = |ssl_suffix: &str| {
         let dash = if suffix.is_empty() { "" } else { "-" };
@@ -102,8 +98,8 @@ pub fn find(kind: &str, suffix: &str, domain: &str) -> SrvLookup {
     found
 }
 
-/// Tries `name` with the resolver's search list, and returns the first SRV records found, in the order in which clients should
-/// try them. `is_encrypted`: `name` is that of the servers with TLS.
+/// Tries `name` with the search list, and returns the first records found, in the order in which
+/// clients should try them.
 async fn look_up(
     conf: &Conf,
     name: String,
@@ -113,7 +109,6 @@ async fn look_up(
     for full_name in names_to_search(&name, conf) {
         match query_servers(conf, &full_name, is_encrypted).await {
             Ok(mut ranked) if !ranked.is_empty() => {
-                // Lower priorities come first. Records of one priority are in a random order that favours high weights.
                 ranked.sort_by(|one, other| {
                     one.priority
                         .cmp(&other.priority)
@@ -129,8 +124,7 @@ async fn look_up(
     Err(MissingSrv { name, reason })
 }
 
-/// The names to look up in order: `name` with each domain of the search list, and `name` itself, which is first if it has at
-/// least `ndots` dots, and else last. A `name` that ends with a dot is the only one.
+/// Expands `name` with the search list, in the order of resolv.conf(5).
 fn names_to_search(name: &str, conf: &Conf) -> Vec<String> {
     if name.ends_with('.') {
         return vec![name.to_owned()];
@@ -142,8 +136,7 @@ fn names_to_search(name: &str, conf: &Conf) -> Vec<String> {
     names
 }
 
-/// Asks the name servers for the SRV records of exactly `name`, and returns their servers unsorted. `is_encrypted` marks those
-/// servers as using TLS.
+/// Looks up exactly `name`. The result is unsorted.
 async fn query_servers(
     conf: &Conf,
     name: &str,
@@ -156,7 +149,8 @@ async fn query_servers(
     Ok(servers_in_response(&response, &name, is_encrypted))
 }
 
-/// The servers in the SRV records that `response` has for `name`, or for its target if `name` is an alias.
+/// The servers in the SRV records that `response` has for `name`, or for its target if `name` is an
+/// alias.
 fn servers_in_response<'a>(
     response: &Packet<'a>,
     name: &Name<'a>,
@@ -177,7 +171,8 @@ fn servers_in_response<'a>(
         // An SRV record with the root domain as its target means that the service does not exist.
         RData::SRV(srv) if !srv.target.get_labels().is_empty() => Some(RankedServer {
             priority: srv.priority,
-            // Sorting by `random ^ (1 / weight)` gives a weighted random order. The 0.001 keeps a weight of 0 from dividing by 0.
+            // Sorting by `random ^ (1 / weight)` gives a weighted random order. The 0.001 keeps a
+            // weight of 0 from dividing by 0.
             random_key: fastrand::f64().powf(1.0 / f64::from(srv.weight).max(0.001)),
             server: SrvTarget {
                 is_encrypted,

@@ -29,7 +29,8 @@ pub struct Timeouts {
     pub response: Duration,
 }
 
-/// Limits on an HTTP request's total time and response size, in case the server never ends its response.
+/// Limits on an HTTP request's total time and response size, in case the server never ends its
+/// response.
 #[derive(Debug, Clone, Copy)]
 pub struct HttpLimits {
     /// Time from the lookup of the host to the end of the response.
@@ -54,8 +55,8 @@ pub enum HttpClientError {
 
 type Job = (HttpRequest, oneshot::Sender<Result<HttpAnswer, HttpClientError>>);
 
-/// Sends requests to one server, one at a time. The connection has its own thread, because the caller's may already run tokio.
-/// Clones share that thread, which ends with the last of them.
+/// Sends requests to one server, one at a time. The connection has its own thread, because the
+/// caller's may already run tokio. Clones share that thread, which ends with the last of them.
 #[derive(Clone)]
 pub struct HttpAgent {
     jobs: mpsc::UnboundedSender<Job>,
@@ -74,10 +75,10 @@ impl HttpAgent {
     /// Sends a request once, and blocks until the whole response has arrived.
     pub fn send(&self, request: HttpRequest) -> Result<HttpAnswer, HttpClientError> {
         let (result_sender, result_receiver) = oneshot::channel();
-        // The agent's thread sends the request. If that thread has ended, the receiver below fails.
+        // If the agent's thread has exited, the receiver below fails.
         self.jobs.send((request, result_sender)).ok();
-        // The caller may be a task of tokio. Its budget for cooperative scheduling would run out, and never be refilled while
-        // this call blocks the task.
+        // The caller may be a tokio task. Its cooperative scheduling budget would run out, and
+        // never be refilled while this call blocks the task.
         let result = block_on(tokio::task::coop::unconstrained(result_receiver));
         result.unwrap_or_else(|thread_ended| {
             Err(HttpClientError::Broken(io::Error::other(thread_ended)))
@@ -89,13 +90,12 @@ struct Worker {
     route: Route,
     timeouts: Timeouts,
     limits: HttpLimits,
-    /// The keep-alive connection. Kept only after a success: a server may leave the body of a refused request unread.
+    /// The keep-alive connection. Kept only after a success: a server may leave the body of a
+    /// refused request unread.
     idle_session: Option<HttpSession<MaybeTlsStream<Socket>>>,
 }
 
 impl Worker {
-    /// Sends the requests in `jobs` one at a time. Between them, drops the kept connection once the server closes it or it has
-    /// been idle for `IDLE_TIMEOUT`.
     async fn run(mut self, mut jobs: mpsc::UnboundedReceiver<Job>) {
         loop {
             // Without a kept connection this is `None` at once, which disables its branch below.
@@ -114,7 +114,6 @@ impl Worker {
         }
     }
 
-    /// Sends a request on the kept connection or on a new one, and reads the response.
     async fn send(&mut self, request: HttpRequest) -> Result<HttpAnswer, HttpClientError> {
         let request =
             request.encode(self.route.server.authority()).map_err(HttpClientError::NotSent)?;
@@ -124,14 +123,12 @@ impl Worker {
         };
         let sending = session.send(&request, self.limits.response_bytes);
         let answer = with_stall_timeout(self.timeouts.response, sending).await;
-        // Keep the connection only after a success: a server may leave the body of a refused request unread.
         if answer.as_ref().is_ok_and(|it| it.status < 300 && it.keeps_alive()) {
             self.idle_session = Some(session);
         }
         answer.map_err(HttpClientError::Broken)
     }
 
-    /// Opens a connection to the server, directly or through the proxy, and does the TLS handshake if it uses TLS.
     async fn connect(&self) -> io::Result<HttpSession<MaybeTlsStream<Socket>>> {
         let socket = self.route.open(self.timeouts.connect).await?;
         with_stall_timeout(self.timeouts.response, self.route.server.handshake(socket))
@@ -140,8 +137,8 @@ impl Worker {
     }
 }
 
-/// Runs `work`, and fails once its socket has been inactive for `stall_timeout`. A slow transfer that makes progress does not
-/// time out.
+/// Runs `work`, and fails once its socket has been inactive for `stall_timeout`. A slow transfer
+/// that makes progress does not time out.
 async fn with_stall_timeout<T>(
     stall_timeout: Duration,
     work: impl Future<Output = io::Result<T>>,

@@ -1,7 +1,8 @@
 //! The HTTP/1.1 client of the server and the tools.
 //!
-//! An [`HttpSession`] is one connection, and runs on any executor. An [`HttpAgent`] serves callers that block: it opens sessions,
-//! keeps them between requests, and has the timeouts. Its [`Route`] may lead through a proxy.
+//! An [`HttpSession`] is one connection, and runs on any executor. An [`HttpAgent`] serves callers
+//! that block: it opens sessions, keeps them between requests, and has the timeouts. Its [`Route`]
+//! may lead through a proxy.
 
 mod agent;
 mod response;

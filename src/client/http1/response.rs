@@ -1,4 +1,5 @@
-//! Reads one response. `httparse` parses the head and the sizes of chunks; the end of the body follows RFC 9112, section 6.3.
+//! Reads one response. `httparse` parses the head and the sizes of chunks; the end of the body
+//! follows RFC 9112, section 6.3.
 
 use std::io;
 
@@ -19,8 +20,8 @@ pub struct HttpAnswer {
 }
 
 impl HttpAnswer {
-    /// Reads one response from `stream`, and consumes no byte after it. Skips 1xx responses. Fails if the body exceeds
-    /// `body_bytes_max`.
+    /// Reads one response from `stream`, and consumes no byte after it. Skips 1xx responses. Fails
+    /// if the body exceeds `body_bytes_max`.
     pub async fn read(
         stream: &mut (impl AsyncBufRead + Unpin),
         body_bytes_max: usize,
@@ -49,7 +50,7 @@ impl HttpAnswer {
         headers.map(|(name, value)| (name, value.trim()))
     }
 
-    /// The value of the first header with this name, in upper or lower case.
+    /// The value of the first header with this name, ignoring case.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value)
     }
@@ -75,7 +76,8 @@ enum Framing {
     UntilClosed,
 }
 
-/// The result of parsing a part of a response, such as its head: its length and value once complete. `None` if it is invalid.
+/// The result of parsing a part of a response, such as its head: its length and value once
+/// complete. `None` if it is invalid.
 type Parsed<T> = Option<Status<(usize, T)>>;
 
 /// Reads only the head of a response, and returns its status.
@@ -84,7 +86,6 @@ pub(super) async fn read_status(stream: &mut (impl AsyncBufRead + Unpin)) -> io:
     reader.read_item(parse_head, no_response_error).await.map(|(_bytes, head)| head.status)
 }
 
-/// Parses a response's status line and headers. `Partial` if more bytes are needed, and `None` if they are invalid.
 fn parse_head(bytes: &[u8]) -> Parsed<Head> {
     let mut headers = [EMPTY_HEADER; HEADERS_MAX];
     let mut head = httparse::Response::new(&mut headers);
@@ -99,7 +100,8 @@ fn parse_head(bytes: &[u8]) -> Parsed<Head> {
     Some(Status::Complete((length, Head { status: head.code?, framing })))
 }
 
-/// Parses up to `N` headers and the empty line after them, and returns only their length. `None` if they are invalid.
+/// Parses up to `N` headers and the empty line after them, and returns only their length. `None` if
+/// they are invalid.
 fn skip_headers<const N: usize>(bytes: &[u8]) -> Parsed<()> {
     Some(match httparse::parse_headers(bytes, &mut [EMPTY_HEADER; N]).ok()? {
         Status::Complete((length, _)) => Status::Complete((length, ())),
@@ -114,8 +116,8 @@ struct Reader<'a, S> {
 }
 
 impl<S: AsyncBufRead + Unpin> Reader<'_, S> {
-    /// Reads until `parser` has a complete item, and returns its bytes and value. `closed_error` is the error if the stream ends
-    /// first. Consumes no byte after that item.
+    /// Reads until `parser` has a complete item, and returns its bytes and value. `closed_error` is
+    /// the error if the stream ends first. Consumes no byte after that item.
     async fn read_item<T>(
         &mut self,
         parser: fn(&[u8]) -> Parsed<T>,
@@ -138,7 +140,8 @@ impl<S: AsyncBufRead + Unpin> Reader<'_, S> {
         Err(invalid_response_error())
     }
 
-    /// Appends `length` bytes of the stream to the body. `None`: all bytes until the server closes the connection.
+    /// Appends `length` bytes of the stream to the body. `None`: all bytes until the server closes
+    /// the connection.
     async fn append_body(&mut self, length: Option<u64>) -> io::Result<()> {
         let mut missing_bytes = length.unwrap_or(u64::MAX);
         while missing_bytes > 0 {
@@ -158,7 +161,7 @@ impl<S: AsyncBufRead + Unpin> Reader<'_, S> {
         Ok(())
     }
 
-    /// Appends a body in chunked transfer encoding: chunks up to one of size 0, and then trailers, which are skipped.
+    /// Trailers are skipped.
     async fn append_chunks(&mut self) -> io::Result<()> {
         let parse_size = |bytes: &[u8]| httparse::parse_chunk_size(bytes).ok();
         while let (_, length @ 1..) = self.read_item(parse_size, truncated_error).await? {

@@ -28,8 +28,9 @@ impl Route {
         Route { server, proxy: None }
     }
 
-    /// The route to an `http://` or `https://` URL. `proxy` and `no_proxy` have the forms of `HTTPS_PROXY` and `NO_PROXY`,
-    /// and may be empty. `tls_config` is called only if the server or the proxy uses TLS.
+    /// The route to an `http://` or `https://` URL. `proxy` and `no_proxy` have the forms of
+    /// `HTTPS_PROXY` and `NO_PROXY`, and may be empty. `tls_config` is called only if the server or
+    /// the proxy uses TLS.
     pub fn to(
         url: &str,
         proxy: &str,
@@ -58,7 +59,8 @@ impl Route {
         Ok(route)
     }
 
-    /// Opens a socket or a tunnel to the server. Each address of a host, and the proxy's response, may take `step_timeout`.
+    /// Opens a socket or a tunnel to the server. Each address of a host, and the proxy's response,
+    /// may take `step_timeout`.
     pub(super) async fn open(&self, step_timeout: Duration) -> io::Result<Socket> {
         let Some((proxy, connect_request)) = &self.proxy else {
             return self.server.open_socket(step_timeout).await;
@@ -74,7 +76,8 @@ impl Route {
     }
 }
 
-/// An unencrypted HTTP proxy, and the request that asks it for a tunnel. It is for callers that open their own sockets.
+/// An unencrypted HTTP proxy, and the request that asks it for a tunnel. It is for callers that
+/// open their own sockets.
 #[derive(Clone)]
 pub struct Tunnel {
     pub proxy_host: String,
@@ -83,7 +86,8 @@ pub struct Tunnel {
 }
 
 impl Tunnel {
-    /// The tunnel to `server`, a `host:port`. `None` if `no_proxy` exempts the server, or `proxy` is not an `http://` URL.
+    /// The tunnel to `server`, a `host:port`. `None` if `no_proxy` exempts the server, or `proxy`
+    /// is not an `http://` URL.
     pub fn to(server: &str, proxy: &str, no_proxy: &str) -> Option<Self> {
         if proxy.split_once("://").is_some_and(|(scheme, _)| scheme != "http") {
             warn_of_unusable_proxy();
@@ -98,7 +102,7 @@ impl Tunnel {
     }
 }
 
-/// Encodes the `CONNECT` request for a tunnel to `server`. That `host:port` is both its target and its `Host`.
+/// `server`, a `host:port`, is both the request's target and its `Host`.
 fn connect_request(proxy: &Intercept, server: &str) -> Result<Vec<u8>, HttpCause> {
     let mut request = HttpRequest::new("CONNECT", server);
     if let Some(login) = proxy.basic_auth() {
@@ -107,10 +111,10 @@ fn connect_request(proxy: &Intercept, server: &str) -> Result<Vec<u8>, HttpCause
     Ok(request.encode(server)?)
 }
 
-/// The proxy through which `url` is reached, if any. `proxy` and `no_proxy` have the forms of `HTTPS_PROXY` and `NO_PROXY`.
 fn proxy_for(url: &Uri, proxy: &str, no_proxy: &str) -> Option<Intercept> {
     let host = url.host()?.to_lowercase();
-    // `Matcher` knows the domains and networks in `NO_PROXY`, but not patterns such as `*.example.com`, `10.*` and `10.`.
+    // `Matcher` knows the domains and networks in `NO_PROXY`, but not patterns such as
+    // `*.example.com`, `10.*` and `10.`.
     let is_excepted = no_proxy.to_lowercase().split(',').map(str::trim).any(|pattern| {
         pattern.strip_prefix('*').is_some_and(|suffix| host.ends_with(suffix))
             || pattern.ends_with(['*', '.']) && host.starts_with(pattern.trim_end_matches('*'))
@@ -136,8 +140,8 @@ fn warn_of_unusable_proxy() {
     });
 }
 
-/// Percent-encodes the user and password in a proxy's URL. Otherwise a part of a password could be parsed as the host, and so be
-/// logged. Existing escapes stay.
+/// Percent-encodes the user and password in a proxy's URL. Otherwise a part of a password could be
+/// parsed as the host, and so be logged. Existing escapes stay.
 fn escape_login(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
     let Some((login, address)) = rest.rsplit_once('@') else { return url.to_owned() };

@@ -20,12 +20,12 @@ pub struct HttpRequest {
 }
 
 impl HttpRequest {
-    /// A request without headers and without a body.
     pub fn new(method: &'static str, path: &str) -> HttpRequest {
         HttpRequest { method, path: path.to_owned(), headers: Vec::new(), body: Bytes::new() }
     }
 
-    /// Encodes the request as HTTP/1.1. Fails if the path is not percent-encoded, or if a header's value has a line break.
+    /// Encodes the request as HTTP/1.1. Fails if the path is not percent-encoded, or if a header's
+    /// value has a line break.
     pub fn encode(&self, host: &str) -> io::Result<Vec<u8>> {
         let length = self.body.len().to_string();
         let mut headers = vec![("Host", host)];
@@ -61,15 +61,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> HttpSession<S> {
         HttpSession { stream: BufReader::with_capacity(RECEIVE_BYTES, stream) }
     }
 
-    /// Sends an encoded request and reads the response. Fails if its body exceeds `bytes_max`. After an error, drop the session.
+    /// Sends an encoded request and reads the response. Fails if its body exceeds `bytes_max`.
+    /// After an error, drop the session.
     pub async fn send(&mut self, request: &[u8], bytes_max: usize) -> io::Result<HttpAnswer> {
         let write_result = self.write(request).await;
-        // Read even after a failed write: a server that refuses an upload may respond and close before the upload ends.
+        // Read even after a failed write: a server that refuses an upload may respond and close
+        // before the upload ends.
         let answer = HttpAnswer::read(&mut self.stream, bytes_max).await;
         answer.map_err(|error| write_result.err().unwrap_or(error))
     }
 
-    /// Sends an encoded `CONNECT` request to a proxy, and returns the stream, which then leads to the requested server.
+    /// Sends an encoded `CONNECT` request to a proxy, and returns the stream, which then leads to
+    /// the requested server.
     pub(super) async fn into_tunnel(mut self, request: &[u8]) -> io::Result<S> {
         self.write(request).await?;
         match read_status(&mut self.stream).await? {
@@ -83,7 +86,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> HttpSession<S> {
         self.stream.flush().await
     }
 
-    /// Waits between two requests until the session is unusable: the server has closed it, or has sent bytes unasked.
+    /// Waits between two requests until the session is unusable: the server has closed it, or has
+    /// sent bytes unasked.
     pub(super) async fn wait_until_closed(&mut self) {
         self.stream.fill_buf().await.ok();
     }

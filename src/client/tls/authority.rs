@@ -31,22 +31,20 @@ pub struct Authority {
     serial: Vec<u8>,
 }
 
-/// The contents of a new certificate. By default it is valid for a year, for servers and clients, and has a P-256 key.
+/// The contents of a new certificate. By default it is valid for a year, for servers and clients,
+/// and has a P-256 key.
 #[derive(Clone, Debug)]
 pub struct CertificateRequest {
-    /// The common name (CN) in the certificate's subject. If empty, the subject gets no CN.
+    /// If empty, the subject has no common name.
     pub common_name: String,
     pub hosts: Vec<String>,
-    /// The first moment at which the certificate is valid.
     pub not_before: SystemTime,
-    /// The last moment at which the certificate is valid.
     pub not_after: SystemTime,
-    /// The algorithm of the key pair that is generated for the certificate. RSA is not supported.
+    /// The algorithm of the generated key. RSA is not supported.
     pub algorithm: &'static SignatureAlgorithm,
 }
 
 impl CertificateRequest {
-    /// A request for a certificate with these names, and the default validity and key.
     pub fn new(common_name: &str, hosts: &[&str]) -> Self {
         let now = SystemTime::now();
         Self {
@@ -58,7 +56,6 @@ impl CertificateRequest {
         }
     }
 
-    /// The parameters with which `rcgen` makes the requested certificate. It may authenticate both servers and clients.
     fn params(&self, serial: &[u8]) -> Result<CertificateParams, AuthorityError> {
         let mut params = CertificateParams::new(self.hosts.clone())?;
         params.serial_number = Some(SerialNumber::from_slice(serial));
@@ -84,7 +81,6 @@ pub struct Issued {
     pub certificate: String,
     /// The private key, PKCS#8.
     pub key: String,
-    /// The certificate's serial number, which a revocation names.
     pub serial: Vec<u8>,
 }
 
@@ -97,7 +93,8 @@ impl Authority {
         Ok(Self { issuer, serial })
     }
 
-    /// An intermediate authority. Chains of certificates that it issues must include its certificate.
+    /// An intermediate authority. Chains of certificates that it issues must include its
+    /// certificate.
     pub fn intermediate(&self, common_name: &str) -> Result<Self, AuthorityError> {
         let serial = random_serial()?;
         let params = Self::ca_params(common_name, &serial)?;
@@ -105,7 +102,7 @@ impl Authority {
         Ok(Self { issuer, serial })
     }
 
-    /// The parameters of a CA's own certificate. It is valid for ten years: nine more than a request's default.
+    /// A CA's certificate is valid for ten years.
     fn ca_params(common_name: &str, serial: &[u8]) -> Result<CertificateParams, AuthorityError> {
         let request = CertificateRequest::new(common_name, &[]);
         let mut params = request.params(serial)?;
@@ -177,7 +174,6 @@ pub fn self_signed(hosts: &[&str], years: u32) -> Result<Issued, AuthorityError>
     Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem(), serial })
 }
 
-/// A random serial number for a certificate: a positive integer of 16 bytes.
 fn random_serial() -> Result<Vec<u8>, AuthorityError> {
     let mut serial = [0; 16];
     rustix::rand::getrandom(&mut serial, rustix::rand::GetRandomFlags::empty())
@@ -187,7 +183,8 @@ fn random_serial() -> Result<Vec<u8>, AuthorityError> {
     Ok(serial.to_vec())
 }
 
-/// Checks that a certificate can state `time`. A time before 1970 becomes 1970, and one after the year 9999 fails.
+/// Checks that a certificate can state `time`. A time before 1970 becomes 1970, and one after the
+/// year 9999 fails.
 fn checked_time(time: SystemTime) -> Result<SystemTime, AuthorityError> {
     if time >= UNIX_EPOCH + UNIX_TIME_OF_YEAR_10000 {
         return Err(AuthorityError("its validity must end before the year 10000".to_owned()));

@@ -7,10 +7,11 @@ use super::extensions::Extensions;
 use super::period::ValidityPeriod;
 use super::signature::{PublicKey, SUPPORTED_KEYS, SigningScheme};
 
-/// Most characters that an error quotes of a certificate's name, and of the reason for refusing the certificate. Both can contain
-/// text from untrusted clients, and errors are logged.
+/// Limits the certificate name and the reason in an error. Both can contain text from untrusted
+/// clients, and errors are logged.
 const QUOTED_CHARS_MAX: usize = 300;
-/// The versions of X.509 as a certificate encodes them. Version 2 has added unique identifiers, and version 3 extensions.
+/// The versions of X.509 as a certificate encodes them. Version 2 has added unique identifiers, and
+/// version 3 extensions.
 const VERSION_1: i64 = 0;
 const VERSION_3: i64 = 2;
 const COMMON_NAME_OID: &str = "2.5.4.3";
@@ -28,7 +29,6 @@ pub(super) struct Certificate {
     pub(super) common_name: String,
     pub(super) period: ValidityPeriod,
     pub(super) key: PublicKey,
-    /// Whether the certificate is X.509 version 3. Earlier versions have no extensions.
     pub(super) is_version_3: bool,
     pub(super) extensions: Extensions,
     /// The certificate's name in errors.
@@ -44,7 +44,6 @@ pub(super) struct Certificate {
 pub(super) struct CertificateViolation(String);
 
 impl CertificateViolation {
-    /// Builds the error text "the certificate NAME REASON", with both parts truncated.
     fn new(display_name: &str, reason: &str) -> Self {
         let cut = |text: &str| text.chars().take(QUOTED_CHARS_MAX).collect::<String>();
         Self(format!("the certificate {:?} {}", cut(display_name), cut(reason)))
@@ -69,7 +68,8 @@ struct Fields<'a> {
     /// The X.509 version as it is encoded: 0 means version 1.
     version: i64,
     serial: DerValue<'a>,
-    /// The signature algorithm within the signed part. X.509 states it again after that part, as `outer_algorithm`.
+    /// The signature algorithm within the signed part. X.509 states it again after that part, as
+    /// `outer_algorithm`.
     algorithm: DerValue<'a>,
     outer_algorithm: DerValue<'a>,
     issuer: DerValue<'a>,
@@ -82,14 +82,16 @@ struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// Splits a DER certificate into the fields of RFC 5280, 4.1. `None` if one is missing or has a wrong tag or length.
+    /// Splits a DER certificate into the fields of RFC 5280, 4.1. `None` if one is missing or has a
+    /// wrong tag or length.
     fn split(bytes: &'a [u8]) -> Option<Self> {
         let mut whole = DerReader::new(bytes);
         let mut outer = whole.enter(SEQUENCE)?;
         if !whole.is_empty() {
             return None;
         }
-        // A certificate has three parts: the signed one (`TBSCertificate`), the signature's algorithm, and the signature.
+        // A certificate has three parts: the signed one (`TBSCertificate`), the signature's
+        // algorithm, and the signature.
         let signed_part = outer.read_value(SEQUENCE)?;
         let mut signed_fields = DerReader::new(signed_part.content);
         let version = Self::read_version(&mut signed_fields)?;
@@ -108,7 +110,6 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// Reads the optional field `[0]`, the X.509 version. `None` if it is invalid.
     fn read_version(signed_fields: &mut DerReader<'a>) -> Option<i64> {
         if !signed_fields.next_is(der::constructed_field_tag(0)) {
             return Some(VERSION_1);
@@ -116,7 +117,8 @@ impl<'a> Fields<'a> {
         signed_fields.enter_explicit(0)?.read_i64(INTEGER)
     }
 
-    /// Reads the fields after the key, and returns the content of the list of extensions, which may be empty.
+    /// Reads the fields after the key, and returns the content of the list of extensions, which may
+    /// be empty.
     fn read_extensions(signed_fields: &mut DerReader<'a>, version: i64) -> Option<&'a [u8]> {
         if version > VERSION_1 {
             // The unique identifiers of the issuer and the subject.
@@ -137,7 +139,7 @@ struct Attribute {
 }
 
 impl Certificate {
-    /// Parses a DER certificate by the rules of Go's `x509.ParseCertificate`, which refuses a negative serial number.
+    /// Like Go, refuses a negative serial number.
     pub(super) fn parse(der: &[u8]) -> Result<Self, CertificateViolation> {
         let certificate = Self::parse_with_any_serial(der)?;
         if certificate.has_negative_serial {
@@ -156,7 +158,6 @@ impl Certificate {
             subject.ok_or_else(|| CertificateViolation::new("", "has an invalid subject"))?;
         // Of several common names, the last one counts, as in Go.
         let common_name = subject.iter().rfind(|it| it.id == COMMON_NAME_OID).map(|it| &it.text);
-        // Errors name the certificate by its common name, or else by its whole subject.
         let display_name = common_name.cloned().unwrap_or_else(|| {
             subject.iter().map(|it| it.text.as_str()).collect::<Vec<_>>().join(", ")
         });
@@ -164,8 +165,7 @@ impl Certificate {
             .map_err(|reason| CertificateViolation::new(&display_name, &reason))
     }
 
-    /// Validates and decodes the `fields` of the certificate `der`. `display_name` is its name in errors. An error text continues
-    /// the sentence "the certificate NAME".
+    /// An error text continues the sentence "the certificate NAME".
     fn from_fields(
         fields: &Fields<'_>,
         der: &[u8],
@@ -206,7 +206,6 @@ impl Certificate {
         CertificateViolation::new(&self.display_name, reason.as_ref())
     }
 
-    /// Fails if the certificate's public key is of an unsupported kind or size.
     pub(super) fn check_key(&self) -> Result<(), CertificateViolation> {
         if self.key.is_supported() {
             return Ok(());
@@ -214,7 +213,8 @@ impl Certificate {
         Err(self.violation(format!("has an unsupported key ({}); {SUPPORTED_KEYS}", self.key.kind)))
     }
 
-    /// Whether the key of `issuer` has signed this certificate. Fails if the key or the scheme is not supported.
+    /// Whether the key of `issuer` has signed this certificate. Fails if the key or the scheme is
+    /// not supported.
     pub(super) fn is_signed_by(&self, issuer: &Self) -> Result<bool, CertificateViolation> {
         let scheme = self.scheme.as_ref();
         let scheme = scheme
@@ -224,12 +224,12 @@ impl Certificate {
     }
 }
 
-/// The encoded `SubjectPublicKeyInfo` of a DER certificate, whose other fields are not validated. `None` if `der` is not X.509.
+/// The encoded `SubjectPublicKeyInfo` of a DER certificate, whose other fields are not validated.
+/// `None` if `der` is not X.509.
 pub fn certificate_public_key(der: &[u8]) -> Option<&[u8]> {
     Some(Fields::split(der)?.key.encoded)
 }
 
-/// A serial number without leading zeros.
 pub(super) fn normalize_serial(bytes: &[u8]) -> Vec<u8> {
     bytes.iter().copied().skip_while(|byte| *byte == 0).collect()
 }

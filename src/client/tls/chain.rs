@@ -1,7 +1,9 @@
-//! Finds a valid chain from the other side's certificate to a trusted one, by the rules of Go's `Certificate.Verify`.
+//! Finds a valid chain from the other side's certificate to a trusted one, by the rules of Go's
+//! `Certificate.Verify`.
 //!
-//! The search is depth-first. Certificates may be sent in any order, and those that no chain needs are ignored. An invalid
-//! chain does not end the search, since a cross-signed CA may offer another one.
+//! The search is depth-first. Certificates may be sent in any order, and those that no chain needs
+//! are ignored. An invalid chain does not end the search, since a cross-signed CA may offer another
+//! one.
 
 use std::time::Duration;
 
@@ -13,13 +15,14 @@ use super::extensions::Purpose;
 use super::period::{CertificateTime, OutOfDate};
 use super::policies;
 
-/// Most issuers that the search for a chain tries, as in Go. Each costs a signature check.
+/// Maximum number of issuers that one search tries, as in Go. Each costs a signature check.
 const ISSUERS_MAX: usize = 100;
-/// Most comparisons of names with name constraints in the search for a chain.
+/// Maximum number of name constraint comparisons in one search.
 const COMPARISONS_MAX: usize = 250_000;
 
-/// Checks that `leaf` is one of `trusted`, or has a valid chain to one of them through the certificates that were `sent` with it.
-/// Host names are not compared. The kind of the error decides which alert `rustls` sends.
+/// Checks that `leaf` is one of `trusted`, or has a valid chain to one of them through the
+/// certificates that were `sent` with it. Host names are not compared. The kind of the error
+/// decides which alert `rustls` sends.
 pub(super) fn verify(
     leaf: &Certificate,
     sent: &[Certificate],
@@ -59,16 +62,16 @@ struct Search<'a> {
     trusted: &'a [Certificate],
     purpose: Purpose,
     now: CertificateTime,
-    /// Issuers tried and names compared so far, up to [`ISSUERS_MAX`] and [`COMPARISONS_MAX`].
     issuers_tried: usize,
     name_comparisons: usize,
-    /// Why the first certificate chain with valid signatures was refused. Reported if the search finds no valid chain.
+    /// Why the first certificate chain with valid signatures was refused. Reported if the search
+    /// finds no valid chain.
     first_violation: Option<CertificateViolation>,
 }
 
 impl<'a> Search<'a> {
-    /// Whether issuers can be added to `chain`, which begins with the leaf, up to a trusted certificate. Searches depth-first,
-    /// and leaves `chain` as it was. Records the first broken rule, for the error if no chain is valid.
+    /// Whether `chain`, which begins with the leaf, can be extended to a trusted certificate.
+    /// Leaves `chain` as it was.
     fn can_complete(&mut self, chain: &mut Vec<&'a Certificate>) -> bool {
         let Some(&child) = chain.last() else { return false };
         let trusted = self.trusted.iter().map(|issuer| (issuer, true));
@@ -86,7 +89,6 @@ impl<'a> Search<'a> {
                 self.first_violation.get_or_insert_with(|| child.violation(reason));
                 return false;
             }
-            // Skip an issuer that is already in the chain, which would make a loop.
             if chain.iter().any(|in_chain| is_same_ca(in_chain, issuer)) {
                 continue;
             }
@@ -104,8 +106,9 @@ impl<'a> Search<'a> {
         false
     }
 
-    /// Tries to extend `chain`, which ends with `child` and then `issuer`, up to a trusted certificate. `Ok(false)` if `issuer`
-    /// has not signed `child`, or leads to no trusted certificate. An error names a certificate that breaks a rule.
+    /// Tries to extend `chain`, which ends with `child` and then `issuer`, up to a trusted
+    /// certificate. `Ok(false)` if `issuer` has not signed `child`, or leads to no trusted
+    /// certificate. An error names a certificate that breaks a rule.
     fn complete_through(
         &mut self,
         child: &Certificate,
@@ -116,7 +119,8 @@ impl<'a> Search<'a> {
         if !child.is_signed_by(issuer)? {
             return Ok(false);
         }
-        // The intermediate CAs below `issuer` are all of the chain except the leaf and `issuer` itself.
+        // The intermediate CAs below `issuer` are all of the chain except the leaf and `issuer`
+        // itself.
         check_issuer(issuer, is_trusted, chain.len() - 2).map_err(|it| issuer.violation(it))?;
         self.check_usable(issuer)?;
         if !is_trusted {
@@ -128,7 +132,6 @@ impl<'a> Search<'a> {
         Ok(true)
     }
 
-    /// Checks the validity period, the critical extensions and the extended key usage of one certificate of a chain.
     fn check_usable(&self, certificate: &Certificate) -> Result<(), CertificateViolation> {
         let Certificate { period, extensions, .. } = certificate;
         period.check(self.now).map_err(|cause| certificate.violation(cause.to_string()))?;
@@ -149,8 +152,8 @@ impl<'a> Search<'a> {
             for name in
                 chain.iter().take(position).flat_map(|below| &below.extensions.alternative_names)
             {
-                // The work grows with names times constraints, and the other side may choose both. So it is limited for the whole
-                // search.
+                // The work grows with names times constraints, and the other side may choose both.
+                // So it is limited for the whole search.
                 self.name_comparisons += constraints.count().max(1);
                 if self.name_comparisons > COMPARISONS_MAX {
                     return Err(issuer.violation("has too many name constraints for so many names"));
@@ -176,7 +179,8 @@ fn check_issuer(
     intermediates: usize,
 ) -> Result<(), String> {
     let extensions = &issuer.extensions;
-    // Certificates before X.509 version 3 have no CA flag, so they count as CAs only if they are trusted.
+    // Certificates before X.509 version 3 have no CA flag, so they count as CAs only if they are
+    // trusted.
     if !extensions.is_ca.unwrap_or(is_trusted && !issuer.is_version_3) {
         return Err("may not issue certificates: it lacks the basic constraint CA:TRUE".to_owned());
     }
@@ -191,7 +195,8 @@ fn check_issuer(
     }
 }
 
-/// Checks the certificate policies (RFC 5280, 6.1) of `chain`, which runs from the leaf to a trusted certificate.
+/// Checks the certificate policies (RFC 5280, 6.1) of `chain`, which runs from the leaf to a
+/// trusted certificate.
 fn check_policies(chain: &[&Certificate]) -> Result<(), CertificateViolation> {
     let [leaf, intermediates @ .., _trusted] = chain else { return Ok(()) };
     let from_root = intermediates.iter().rev();

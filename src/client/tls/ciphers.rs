@@ -6,10 +6,9 @@ use urd_base::tls::{CipherSuite, TlsVersion};
 
 use super::server_name::CIPHER_SUITES;
 
-/// A provider with the `allowed` cipher suites, or with all if the list is empty. As in Go, TLS 1.3 keeps all its suites.
+/// A provider with the `allowed` cipher suites, or with all if the list is empty. As in Go, TLS 1.3
+/// keeps all its suites.
 pub(super) fn crypto_provider(allowed: &[CipherSuite]) -> CryptoProvider {
-    // `rustls` refuses a `ClientHello` with an invalid server name (SNI), so Urd edits such a message first. These are the
-    // default suites, changed to hash the unedited message, as the client does.
     let cipher_suites = CIPHER_SUITES.clone();
     let mut provider = CryptoProvider { cipher_suites, ..aws_lc_rs::default_provider() };
     if !allowed.is_empty() {

@@ -1,6 +1,8 @@
-//! Name constraints: the alternative names that a CA may issue certificates for. The rules are those of Go's `crypto/x509`.
+//! Name constraints: the alternative names that a CA may issue certificates for. The rules are
+//! those of Go's `crypto/x509`.
 //!
-//! Unlike RFC 5280, Go matches the domains of URIs and e-mail addresses like host names, and does not constrain the subject.
+//! Unlike RFC 5280, Go matches the domains of URIs and e-mail addresses like host names, and does
+//! not constrain the subject.
 
 use std::fmt;
 use std::mem::discriminant;
@@ -9,7 +11,8 @@ use std::net::IpAddr;
 use super::der::{self, DerReader, DerValue, SEQUENCE};
 use super::uri;
 
-/// A certificate's subject alternative name, or a name that a CA's name constraint permits or excludes.
+/// A certificate's subject alternative name, or a name that a CA's name constraint permits or
+/// excludes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Name {
     Dns(String),
@@ -20,8 +23,8 @@ pub(super) enum Name {
 }
 
 impl Name {
-    /// Parses the list of a certificate's subject alternative names. Keeps the DNS, e-mail, URI and IP names, and skips other
-    /// kinds as Go does. `None` if a name is invalid.
+    /// Parses the list of a certificate's subject alternative names. Keeps the DNS, e-mail, URI and
+    /// IP names, and skips other kinds as Go does. `None` if a name is invalid.
     pub(super) fn parse_alternatives(list: DerReader<'_>) -> Option<Vec<Self>> {
         let is_valid = |name: &Self| match name {
             Self::Dns(text) | Self::Email(text) => text.is_ascii(),
@@ -38,9 +41,11 @@ impl Name {
 
     /// Converts an X.509 `GeneralName`. `None` for the kinds that Go does not know.
     fn from_general_name(name: DerValue<'_>) -> Option<Self> {
-        // A name that is not UTF-8 gets replacement characters, so that the later checks for ASCII refuse it.
+        // A name that is not UTF-8 gets replacement characters, so that the later checks for ASCII
+        // refuse it.
         let text = || String::from_utf8_lossy(name.content).into_owned();
-        // The kind is the number of the field's tag (RFC 5280, 4.2.1.6). The XOR removes the bits of the tag's class.
+        // The kind is the number of the field's tag (RFC 5280, 4.2.1.6). The XOR removes the bits
+        // of the tag's class.
         Some(match name.tag ^ der::primitive_field_tag(0) {
             1 => Self::Email(text()),
             2 => Self::Dns(text()),
@@ -62,7 +67,8 @@ impl Name {
         }
     }
 
-    /// The name's domain, to compare with name constraints: empty for an IP address, `None` if it is missing or invalid.
+    /// The name's domain, to compare with name constraints: empty for an IP address, `None` if it
+    /// is missing or invalid.
     fn domain(&self) -> Option<&str> {
         let domain = match self {
             Self::Dns(name) => name.as_str(),
@@ -106,7 +112,8 @@ impl fmt::Display for Name {
 pub(super) struct NameConstraints {
     permitted: Vec<Name>,
     excluded: Vec<Name>,
-    /// Whether the CA constrains names other than DNS, e-mail, URI and IP. Like Go's `crypto/x509`, Urd cannot check those.
+    /// Whether the CA constrains names other than DNS, e-mail, URI and IP. Like Go's `crypto/x509`,
+    /// Urd cannot check those.
     pub(super) has_unknown_kinds: bool,
 }
 
@@ -116,7 +123,6 @@ impl NameConstraints {
         let mut lists = value.enter(SEQUENCE)?;
         let permitted_subtrees = lists.read_content_or_empty(der::constructed_field_tag(0))?;
         let excluded_subtrees = lists.read_content_or_empty(der::constructed_field_tag(1))?;
-        // Nothing may follow the two lists, and at least one of them must have a constraint.
         if !value.is_empty()
             || !lists.is_empty()
             || (permitted_subtrees.is_empty() && excluded_subtrees.is_empty())
@@ -129,8 +135,8 @@ impl NameConstraints {
         Some(constraints)
     }
 
-    /// Parses the permitted or the excluded `subtrees` of a name constraint into the names that they cover. `None` if one is
-    /// invalid. A name of an unknown kind is skipped, and sets `has_unknown_kinds`.
+    /// `None` if a name is invalid. A name of an unknown kind is skipped, and sets
+    /// `has_unknown_kinds`.
     fn parse_subtrees(&mut self, subtrees: &[u8]) -> Option<Vec<Name>> {
         let mut bases = Vec::new();
         for base in DerReader::new(subtrees).read_each(|list| list.enter(SEQUENCE)?.read_any())? {
@@ -148,7 +154,8 @@ impl NameConstraints {
         self.permitted.len() + self.excluded.len()
     }
 
-    /// Checks that this CA's name constraints allow `name`. The error is the end of a sentence about the CA's certificate.
+    /// Checks that this CA's name constraints allow `name`. The error is the end of a sentence
+    /// about the CA's certificate.
     pub(super) fn check(&self, name: &Name) -> Result<(), String> {
         let Some(domain) = name.domain() else {
             return Err(format!("has name constraints, and {name} cannot be compared with them"));
@@ -188,7 +195,8 @@ pub(super) fn parse_ip_address(bytes: &[u8]) -> Option<IpAddr> {
     four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
-/// Whether `bytes` are an IPv4 or IPv6 address, followed by a mask of the same length whose ones all come first.
+/// Whether `bytes` are an IPv4 or IPv6 address, followed by a mask of the same length whose ones
+/// all come first.
 fn is_network(bytes: &[u8]) -> bool {
     let (address, mask) = bytes.split_at(bytes.len() / 2);
     match (parse_ip_address(address), parse_ip_address(mask)) {
@@ -213,7 +221,8 @@ fn is_in_network(address: &[u8], network: &[u8]) -> bool {
             .all(|((byte, base_byte), mask_byte)| (byte ^ base_byte) & mask_byte == 0)
 }
 
-/// Whether `domain` is `base` or a subdomain of it. A base with a leading dot matches only subdomains, an empty one everything.
+/// Whether `domain` is `base` or a subdomain of it. A base with a leading dot matches only
+/// subdomains, an empty one everything.
 fn is_within_domain(domain: &str, base: &str) -> bool {
     let split = domain.len().checked_sub(base.len()).and_then(|at| domain.split_at_checked(at));
     split.is_some_and(|(prefix, suffix)| {
@@ -226,7 +235,8 @@ fn is_within_domain(domain: &str, base: &str) -> bool {
     })
 }
 
-/// Whether `pattern` is a wildcard that may match the host in `constraint`. A mailbox or an IP range is no host.
+/// Whether `pattern` is a wildcard that may match the host in `constraint`. A mailbox or an IP
+/// range is no host.
 fn wildcard_may_match(pattern: &str, constraint: &Name) -> bool {
     let host = match constraint {
         Name::Address(_) => return false,
@@ -246,13 +256,15 @@ fn is_domain(text: &str) -> bool {
     text.is_empty() || text.split('.').all(is_label)
 }
 
-/// Splits an e-mail address into its local part, without quoting, and its domain. `None` if the address is invalid.
+/// Splits an e-mail address into its local part, without quoting, and its domain. `None` if the
+/// address is invalid.
 fn split_mailbox(text: &str) -> Option<(String, &str)> {
     let is_quoted = text.starts_with('"');
     let is_quotable = |it: char| it.is_ascii() && !"\0\n\r".contains(it);
     let mut rest = text.strip_prefix('"').unwrap_or(text).chars();
     let mut local = String::new();
-    // Read the local part up to its `@`. A backslash escapes the next character, and quotes allow more characters.
+    // Read the local part up to its `@`. A backslash escapes the next character, and quotes allow
+    // more characters.
     let domain = loop {
         match rest.next()? {
             '"' if is_quoted => break rest.as_str().strip_prefix('@')?,

@@ -1,7 +1,8 @@
 //! Reads the DER of certificates.
 //!
-//! It is as strict as Go's reader, and no stricter: tags have one byte, and lengths and numbers have their shortest form.
-//! `x509-parser` has other rules. For example, it ends a list at the first invalid element, and reports no error.
+//! It is as strict as Go's reader, and no stricter: tags have one byte, and lengths and numbers
+//! have their shortest form. `x509-parser` has other rules. For example, it ends a list at the
+//! first invalid element, and reports no error.
 
 pub(super) const BOOLEAN: u8 = 0x01;
 pub(super) const INTEGER: u8 = 0x02;
@@ -52,13 +53,13 @@ pub(super) struct Algorithm<'a> {
 pub(super) struct Bits<'a> {
     /// The first bit is the highest one of the first byte.
     pub(super) bytes: &'a [u8],
-    /// So many bits at the end are not part of the string. They are zeros.
+    /// The number of padding bits at the end, which are zeros.
     unused_bits: u8,
 }
 
 impl Bits<'_> {
-    /// The bits, shifted right so that the unused ones are at the beginning instead of the end. Keys and signatures are read this
-    /// way.
+    /// The bits, shifted right so that the unused ones are at the beginning instead of the end.
+    /// Keys and signatures are read this way.
     pub(super) fn right_aligned(&self) -> Vec<u8> {
         // Pair each byte with the one before it, whose low bits are shifted in.
         let previous_bytes = [0].iter().chain(self.bytes);
@@ -68,8 +69,9 @@ impl Bits<'_> {
     }
 }
 
-/// Reads the values that follow each other in some bytes. Each method returns `None` if the next value is missing, is invalid, or
-/// has another type. Nothing checks what is left after the last value that is read.
+/// Reads the values that follow each other in some bytes. Each method returns `None` if the next
+/// value is missing, is invalid, or has another type. Nothing checks what is left after the last
+/// value that is read.
 pub(super) struct DerReader<'a> {
     unread: &'a [u8],
 }
@@ -87,15 +89,14 @@ impl<'a> DerReader<'a> {
         self.unread.first() == Some(&tag)
     }
 
-    /// Reads the next value, whatever its tag is. `None` if it is cut short, or is not valid DER.
     pub(super) fn read_any(&mut self) -> Option<DerValue<'a>> {
         let &[tag, length_byte, ref rest @ ..] = self.unread else { return None };
         // These bits announce a tag of several bytes.
         if tag & 0x1f == 0x1f {
             return None;
         }
-        // Below 0x80, the byte after the tag is the length. Otherwise it counts the bytes of the length, which must be in its
-        // shortest form.
+        // Below 0x80, the byte after the tag is the length. Otherwise it counts the bytes of the
+        // length, which must be in its shortest form.
         let long_form_length = match length_byte {
             0..=0x7f => &[],
             0x81..=0x84 => rest.get(..usize::from(length_byte & 0x7f))?,
@@ -119,7 +120,7 @@ impl<'a> DerReader<'a> {
         Some(self.read_value(tag)?.content)
     }
 
-    /// The content of an optional value with `tag`. Empty if the value is absent, and `None` if it is present but invalid DER.
+    /// The content of an optional value, which is empty if the value is absent.
     pub(super) fn read_content_or_empty(&mut self, tag: u8) -> Option<&'a [u8]> {
         if self.next_is(tag) { self.read_content(tag) } else { Some(&[]) }
     }
@@ -129,15 +130,15 @@ impl<'a> DerReader<'a> {
         self.read_content(tag).map(Self::new)
     }
 
-    /// Reads the explicitly tagged field `[number]`, and returns a reader of the one value in it. `None` if it has anything else.
+    /// Reads the explicitly tagged field `[number]`, and returns a reader of the one value in it.
+    /// `None` if it has anything else.
     pub(super) fn enter_explicit(&mut self, number: u8) -> Option<Self> {
         let mut field = self.enter(constructed_field_tag(number))?;
         let value = field.read_any()?;
         if field.is_empty() { Some(Self::new(value.encoded)) } else { None }
     }
 
-    /// Calls `read` until nothing is left, and returns the results. `read` must consume at least one value. `None` if a call
-    /// fails.
+    /// Calls `read`, which must consume at least one value, until nothing is left.
     pub(super) fn read_each<T>(
         mut self,
         mut read: impl FnMut(&mut Self) -> Option<T>,
@@ -149,7 +150,7 @@ impl<'a> DerReader<'a> {
         Some(items)
     }
 
-    /// Reads a `BOOLEAN DEFAULT FALSE`: false if the next value is not a boolean. `None` if it is not encoded as DER requires.
+    /// Reads a `BOOLEAN DEFAULT FALSE`.
     pub(super) fn read_boolean_or_false(&mut self) -> Option<bool> {
         if !self.next_is(BOOLEAN) {
             return Some(false);
@@ -161,7 +162,8 @@ impl<'a> DerReader<'a> {
         }
     }
 
-    /// Reads an integer of any size, and returns its bytes in two's complement. There is at least one.
+    /// Reads an integer of any size, and returns its bytes in two's complement. There is at least
+    /// one.
     pub(super) fn read_integer_bytes(&mut self, tag: u8) -> Option<&'a [u8]> {
         match self.read_content(tag)? {
             // DER forbids a first byte that only repeats the sign.
@@ -170,12 +172,10 @@ impl<'a> DerReader<'a> {
         }
     }
 
-    /// Reads an integer above zero, and returns its bytes.
     pub(super) fn read_positive_integer(&mut self) -> Option<&'a [u8]> {
         self.read_integer_bytes(INTEGER).filter(|bytes| !matches!(bytes, [0] | [0x80..=0xff, ..]))
     }
 
-    /// Reads a signed integer. `None` if it is invalid, or does not fit into 64 bits.
     pub(super) fn read_i64(&mut self, tag: u8) -> Option<i64> {
         let bytes = self.read_integer_bytes(tag).filter(|bytes| bytes.len() <= 8)?;
         // Start with all bits set for a negative number, which extends its sign.
@@ -195,8 +195,8 @@ impl<'a> DerReader<'a> {
         Some(Bits { bytes, unused_bits })
     }
 
-    /// Reads an object identifier (OID) and returns its content, whose numbers may have any size. Each number is in base 128, and
-    /// the high bit is set in all its digits but the last.
+    /// Reads an object identifier (OID) and returns its content, whose numbers may have any size.
+    /// Each number is in base 128, and the high bit is set in all its digits but the last.
     pub(super) fn read_oid_bytes(&mut self) -> Option<&'a [u8]> {
         let bytes = self.read_content(OBJECT_IDENTIFIER)?;
         let is_shortest = split_oid_numbers(bytes).all(|digits| !digits.starts_with(&[0x80]));
@@ -204,7 +204,8 @@ impl<'a> DerReader<'a> {
         if is_shortest && is_complete { Some(bytes) } else { None }
     }
 
-    /// Reads an object identifier (OID) as text, such as `2.5.29.17`. As in Go, each number must fit into 31 bits.
+    /// Reads an object identifier (OID) as text, such as `2.5.29.17`. As in Go, each number must
+    /// fit into 31 bits.
     pub(super) fn read_oid(&mut self) -> Option<String> {
         let mut text = String::new();
         for digits in split_oid_numbers(self.read_oid_bytes()?) {
@@ -212,7 +213,8 @@ impl<'a> DerReader<'a> {
                 |sum: i32, digit: &u8| Some(sum.checked_mul(128)? | i32::from(digit & 0x7f));
             let number = digits.iter().try_fold(0, append_digit)?;
             if text.is_empty() {
-                // The first encoded number holds the first two of the text, as `40 * first + second`. `first` is at most 2.
+                // The first encoded number holds the first two of the text, as
+                // `40 * first + second`. `first` is at most 2.
                 let first = (number / 40).min(2);
                 text = format!("{first}.{}", number - 40 * first);
             } else {
@@ -222,7 +224,6 @@ impl<'a> DerReader<'a> {
         Some(text)
     }
 
-    /// Reads an `AlgorithmIdentifier`: an object identifier, and optional parameters.
     pub(super) fn read_algorithm(&mut self) -> Option<Algorithm<'a>> {
         let mut fields = self.enter(SEQUENCE)?;
         let id = fields.read_oid()?;
@@ -231,12 +232,12 @@ impl<'a> DerReader<'a> {
     }
 }
 
-/// Splits the content of an object identifier into the base-128 digits of each number.
 fn split_oid_numbers(identifier: &[u8]) -> impl Iterator<Item = &[u8]> {
     identifier.split_inclusive(|digit| *digit < 0x80)
 }
 
-/// The text of an attribute in a subject or issuer. `None` for the types and characters that Go does not read.
+/// The text of an attribute in a subject or issuer. `None` for the types and characters that Go
+/// does not read.
 pub(super) fn attribute_text(value: DerValue<'_>) -> Option<String> {
     let bytes = value.content;
     let is_printable = |byte: &u8| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte);

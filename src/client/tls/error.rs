@@ -23,7 +23,6 @@ pub enum TlsFileRole {
 }
 
 impl TlsFileRole {
-    /// The name of this kind of file in error messages.
     fn text(self) -> &'static str {
         match self {
             TlsFileRole::Certificate => "certificate file",
@@ -43,7 +42,6 @@ pub enum Error {
     Setup(String),
 }
 
-/// Why a file with certificates, a private key or revocation lists cannot be used.
 #[derive(Debug, Error)]
 pub enum TlsFileCause {
     #[error("{error}{}", ownership::explain(path, error))]
@@ -52,7 +50,6 @@ pub enum TlsFileCause {
         path: PathBuf,
         error: io::Error,
     },
-    /// The file has no PEM block with the expected label.
     #[error("it has no PEM block \"{expected}\"{found}")]
     NoBlock {
         expected: &'static str,
@@ -68,19 +65,20 @@ pub enum TlsFileCause {
         "the key is encrypted with a passphrase; `openssl pkey -in FILE -out NEW` writes it without"
     )]
     Encrypted,
-    /// The algorithm or size of the certificate's public key is not supported.
     #[error("unsupported key ({0}); {SUPPORTED_KEYS}")]
     UnsupportedKey(String),
     #[error("the key is damaged or of an unsupported kind; {SUPPORTED_KEYS}")]
     UnreadableKey,
     #[error("the key does not match the certificate in {}", certificate.display())]
     OtherKey { certificate: PathBuf },
-    /// A TLS file is not reloaded, because its new content has a [`Flaw`] that the loaded version does not have.
+    /// A TLS file is not reloaded, because its new content has a [`Flaw`] that the loaded version
+    /// does not have.
     #[error(transparent)]
     Flawed(Flaw),
 }
 
-/// A defect of a certificate file that fails only the handshakes which depend on it. As in etcd, it does not prevent a start.
+/// A defect in a certificate file that fails only the handshakes which depend on it. As in etcd, it
+/// does not prevent startup.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Flaw {
     /// A chain's first certificate, or every certificate of a CA file, is expired or not yet valid.
@@ -89,7 +87,8 @@ pub enum Flaw {
     /// A CA file has no certificate, so nobody is trusted.
     #[error("{0}")]
     Empty(String),
-    /// The file has a damaged PEM block, which is skipped, or an unreadable certificate, which the peer will refuse.
+    /// The file has a damaged PEM block, which is skipped, or an unreadable certificate, which the
+    /// peer will refuse.
     #[error("it is damaged: {0}")]
     Damaged(String),
 }

@@ -1,4 +1,6 @@
-//! The extensions of a certificate that Go's verifier knows.
+//! The certificate extensions that Go's verifier knows.
+//!
+//! Error texts continue the sentence "the certificate NAME".
 
 use std::collections::BTreeSet;
 
@@ -31,7 +33,6 @@ const KEY_CERT_SIGN: u16 = 0x0400;
 /// The tag of a URI among general names.
 const URI_TAG: u8 = der::primitive_field_tag(6);
 
-/// Whether a certificate is used to authenticate a client or a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     Client,
@@ -42,20 +43,20 @@ pub(super) enum Purpose {
 pub(super) struct Extensions {
     /// `CA` of the basic constraints. `None` without that extension.
     pub(super) is_ca: Option<bool>,
-    /// Most intermediate CAs that a chain may have below this certificate. `None`: no limit.
+    /// The maximum number of intermediate CAs below this certificate.
     pub(super) path_length: Option<u64>,
     /// Whether there is a key usage that lacks `keyCertSign`.
     pub(super) forbids_issuing: bool,
     /// The identifiers in the extended key usage. An empty list allows any usage.
     extended_key_usages: Vec<String>,
-    /// The subject alternative names: DNS names, e-mail addresses, URIs and IP addresses.
     pub(super) alternative_names: Vec<Name>,
     pub(super) constraints: Option<NameConstraints>,
     pub(super) policies: Policies,
     /// The subject key identifier. It decides only which issuer is tried first.
     pub(super) key_id: Vec<u8>,
     pub(super) issuer_key_id: Vec<u8>,
-    /// The identifier of a critical extension that is not understood. The certificate is invalid in any chain.
+    /// The identifier of a critical extension that is not understood. The certificate is invalid in
+    /// any chain.
     pub(super) unknown_critical: Option<String>,
 }
 
@@ -67,7 +68,6 @@ struct Extension<'a> {
 }
 
 impl<'a> Extension<'a> {
-    /// Reads the next extension of a certificate's `list`. Its value stays encoded.
     fn read(list: &mut DerReader<'a>) -> Option<Self> {
         let mut fields = list.enter(SEQUENCE)?;
         Some(Self {
@@ -79,8 +79,6 @@ impl<'a> Extension<'a> {
 }
 
 impl Extensions {
-    /// Parses the content of a certificate's list of extensions. An error text, such as "has the extension X twice", follows the
-    /// certificate's name.
     pub(super) fn parse(list: &[u8]) -> Result<Self, String> {
         let encoded_extensions =
             DerReader::new(list).read_each(Extension::read).ok_or("has an invalid extension")?;
@@ -90,7 +88,8 @@ impl Extensions {
             if !seen.insert(oid.clone()) {
                 return Err(format!("has the extension {oid} twice"));
             }
-            // The key identifiers and the authority information access must not be critical (RFC 5280, 4.2).
+            // The key identifiers and the authority information access must not be critical (RFC
+            // 5280, 4.2).
             if is_critical
                 && matches!(&*oid, SUBJECT_KEY_ID | AUTHORITY_KEY_ID | AUTHORITY_INFO_ACCESS)
             {
@@ -108,7 +107,8 @@ impl Extensions {
         Ok(extensions)
     }
 
-    /// Parses and stores the extension with the OID `id`. Returns whether it is understood, or `None` if it is invalid.
+    /// Parses and stores the extension with the OID `id`. Returns whether it is understood, or
+    /// `None` if it is invalid.
     fn add(&mut self, id: &str, mut value: DerReader<'_>) -> Option<bool> {
         match id {
             SUBJECT_KEY_ID => self.key_id = value.read_content(OCTET_STRING)?.to_vec(),
@@ -161,7 +161,7 @@ impl Extensions {
         Some(true)
     }
 
-    /// Fails if the extended key usage excludes the purpose. The error continues the sentence "the certificate NAME".
+    /// Fails if the extended key usage excludes the purpose.
     pub(super) fn check_purpose(&self, purpose: Purpose) -> Result<(), String> {
         let (needed_oid, name) = match purpose {
             Purpose::Client => (CLIENT_AUTH, "clientAuth"),
@@ -175,7 +175,7 @@ impl Extensions {
     }
 }
 
-/// Checks the form of a CRL distribution point as far as Go does, and discards it. `None` if it is malformed.
+/// Validates a CRL distribution point as far as Go does.
 fn skip_distribution_point(list: &mut DerReader<'_>) -> Option<()> {
     let mut point = list.enter(SEQUENCE)?;
     if point.next_is(der::constructed_field_tag(0)) {
@@ -189,8 +189,7 @@ fn skip_distribution_point(list: &mut DerReader<'_>) -> Option<()> {
     Some(())
 }
 
-/// Checks the form of an element of the authority information access as far as Go does, and discards it: the OID of a method, and
-/// an optional URI. `None` if it is malformed.
+/// Validates an element of the authority information access as far as Go does.
 fn skip_access_description(list: &mut DerReader<'_>) -> Option<()> {
     let mut description = list.enter(SEQUENCE)?;
     description.read_oid()?;
@@ -198,7 +197,6 @@ fn skip_access_description(list: &mut DerReader<'_>) -> Option<()> {
     Some(())
 }
 
-/// The error text for an invalid extension with the OID `id`. It continues the sentence "the certificate NAME".
 fn invalid_extension_text(id: &str) -> String {
     match id {
         KEY_USAGE => "has an invalid key usage".to_owned(),

@@ -1,4 +1,5 @@
-//! The errors of TLS connections, in words. `rustls` prints most of its errors as the names of their types.
+//! The errors of TLS connections, in words. `rustls` prints most of its errors as the names of
+//! their types.
 
 use std::{error, fmt, io};
 
@@ -11,7 +12,8 @@ use super::period::OutOfDate;
 /// The start of the text for an alert from the other side. The alert's meaning follows.
 pub const ALERT_RECEIVED: &str = "the other side has ended the TLS connection: ";
 
-/// Why a TLS connection has failed. The errors of a [`MaybeTlsStream`](super::MaybeTlsStream) contain it.
+/// Why a TLS connection has failed. The errors of a [`MaybeTlsStream`](super::MaybeTlsStream)
+/// contain it.
 #[derive(Debug)]
 pub struct TlsFailure(pub Error);
 
@@ -106,10 +108,10 @@ fn alert_text(description: AlertDescription) -> String {
     text.to_owned()
 }
 
-/// The text for a handshake that failed because the two sides have no parameters in common.
 fn incompatibility_text(cause: &PeerIncompatible) -> String {
     match cause {
-        // Clients before TLS 1.2 send no signature algorithms, so this error is reported as a version mismatch.
+        // Clients before TLS 1.2 send no signature algorithms, so this error is reported as a
+        // version mismatch.
         PeerIncompatible::SignatureAlgorithmsExtensionRequired
         | PeerIncompatible::ServerDoesNotSupportTls12Or13
         | PeerIncompatible::ServerTlsVersionIsDisabledByOurConfig
@@ -125,7 +127,8 @@ fn incompatibility_text(cause: &PeerIncompatible) -> String {
     }
 }
 
-/// Turns the name of a `rustls` enum variant into words: `NoCipherSuitesInCommon` becomes "no cipher suites in common".
+/// Turns the name of a `rustls` enum variant into words: `NoCipherSuitesInCommon` becomes "no
+/// cipher suites in common".
 fn variant_as_words(variant: &dyn fmt::Debug) -> String {
     let mut words = String::new();
     // Begin as if after a capital letter, so that no space precedes the first word.

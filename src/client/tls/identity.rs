@@ -22,8 +22,8 @@ use super::period::{CertificateTime, ValidityPeriod};
 use super::rules::Rules;
 use super::verifier::{AcceptedServers, ClientVerifier, ExpectedName, ServerVerifier, Trusted};
 
-/// The local TLS certificate, and the rules for peers' certificates, shared by all shards. When the files change,
-/// [`watch`](super::watch()) loads them again for new connections.
+/// The local TLS certificate, and the rules for peers' certificates, shared by all shards. When the
+/// files change, [`watch`](super::watch()) loads them again for new connections.
 pub struct TlsIdentity {
     settings: Settings,
     loaded: ArcSwap<Loaded>,
@@ -51,7 +51,8 @@ impl fmt::Debug for TlsIdentity {
 }
 
 impl TlsIdentity {
-    /// Reads the TLS files that `settings` names, with blocking I/O. Files that cause [warnings](Self::warnings) are used anyway.
+    /// Reads the TLS files that `settings` names, with blocking I/O. Files that cause
+    /// [warnings](Self::warnings) are used anyway.
     pub fn load(settings: &Settings) -> Result<Arc<Self>, Error> {
         let loaded = ArcSwap::from_pointee(Loaded::read(settings)?);
         Ok(Arc::new(Self { settings: settings.clone(), loaded }))
@@ -62,7 +63,8 @@ impl TlsIdentity {
         Arc::clone(&self.loaded.load().server)
     }
 
-    /// The configuration for outgoing connections, without ALPN. Callers that need ALPN set it in a copy.
+    /// The configuration for outgoing connections, without ALPN. Callers that need ALPN set it in a
+    /// copy.
     pub fn client(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.loaded.load().client)
     }
@@ -71,19 +73,20 @@ impl TlsIdentity {
         &self.settings
     }
 
-    /// The current defects of the loaded files that fail some handshakes, such as an expired certificate.
     pub fn warnings(&self) -> Vec<Warning> {
         self.loaded.load().warnings()
     }
 
-    /// Each file with certificates, and when it expires. A CA file expires once all of its certificates have expired.
+    /// Each file with certificates, and when it expires. A CA file expires once all of its
+    /// certificates have expired.
     pub(super) fn expiries(&self) -> Vec<(PathBuf, CertificateTime)> {
         let loaded = self.loaded.load();
         let expiry = |file: &File| file.periods.iter().map(|period| period.not_after).max();
         loaded.files.iter().filter_map(|file| Some((file.path.clone(), expiry(file)?))).collect()
     }
 
-    /// Reads all TLS files again. Fails, and keeps the old ones, if a file is unusable or would cause a new warning.
+    /// Reads all TLS files again. Fails, and keeps the old ones, if a file is unusable or would
+    /// cause a new warning.
     pub fn reload(&self) -> Result<(), Error> {
         let old_warnings = self.warnings();
         let reloaded = Loaded::read(&self.settings)?;
@@ -102,10 +105,8 @@ impl TlsIdentity {
 }
 
 impl Loaded {
-    /// Reads all TLS files of `settings`, and builds the configurations for incoming and outgoing connections.
     fn read(settings: &Settings) -> Result<Self, Error> {
         let provider = Arc::new(crypto_provider(&settings.cipher_suites));
-        // Collects the files with certificates, for reports of their expiry and defects. A CRL has no certificates.
         let mut files = Vec::new();
         let server_certificate =
             load_key_pair(settings.cert_file.as_deref(), settings.key_file.as_deref(), &mut files)?;
@@ -133,7 +134,7 @@ impl Loaded {
         })
     }
 
-    /// The defects of the loaded files. A file with several CAs is out of date only if none of them is valid now.
+    /// A file with several CAs is out of date only if none of them is valid now.
     fn warnings(&self) -> Vec<Warning> {
         let now = CertificateTime::now();
         let mut warnings = Vec::new();
@@ -154,8 +155,7 @@ impl Loaded {
     }
 }
 
-/// The configuration for incoming connections. `own_certificate` is the certificate to present. Clients' certificates, if
-/// required, must come from the CAs in `trusted` (`None`: the system's), and must not have a serial number in `revoked`.
+/// Without `trusted`, the system's CAs are used. `revoked` holds serial numbers.
 fn server_config(
     settings: &Settings,
     own_certificate: Option<Arc<CertifiedKey>>,
@@ -175,13 +175,12 @@ fn server_config(
     };
     let mut config = builder.with_cert_resolver(Arc::new(OwnCertificate(own_certificate)));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    // Each reload of the TLS files gets a new session ticket key, so that clients cannot resume sessions that are now forbidden.
+    // Each reload of the TLS files gets a new session ticket key, so that clients cannot resume
+    // sessions that are now forbidden.
     config.ticketer = aws_lc_rs::Ticketer::new().map_err(setup_error)?;
     Ok(config)
 }
 
-/// The configuration for outgoing connections. `own_certificate` is the certificate to present. Servers' certificates must come
-/// from the CAs in `trusted` (`None`: the system's), unless the settings skip that check.
 fn client_config(
     settings: &Settings,
     own_certificate: Option<Arc<CertifiedKey>>,
@@ -208,7 +207,6 @@ fn client_config(
     Ok(config)
 }
 
-/// The name that servers' certificates must have. With DNS discovery, they may or must name its domain instead of the host.
 fn expected_name(settings: &Settings) -> Result<ExpectedName, Error> {
     let Some(domain) = &settings.server_domain else { return Ok(ExpectedName::Host) };
     match ServerName::try_from(domain.name.trim_end_matches('.').to_owned()) {
@@ -220,7 +218,6 @@ fn expected_name(settings: &Settings) -> Result<ExpectedName, Error> {
     }
 }
 
-/// The rules for the names in the other side's certificate, without any revoked certificates.
 fn name_rules(settings: &Settings) -> Rules {
     Rules {
         revoked_serials: HashSet::new(),
@@ -235,14 +232,13 @@ fn setup_error(error: impl fmt::Display) -> Error {
 
 /// Reads a CA file, and adds it to `files`.
 fn load_authorities(path: &Path, files: &mut Vec<File>) -> Result<Trusted, Error> {
-    // A flaw, such as a file without certificates, causes only a warning.
     let (certificates, flaw) = pem::read_authorities(path)?;
     let periods = certificates.iter().map(|certificate| certificate.period).collect();
     files.push(File { role: TlsFileRole::Authorities, path: path.to_owned(), periods, flaw });
     Ok(certificates.into())
 }
 
-/// Reads a certificate chain and its key, and adds the chain's file to `files`. `None` if no path is given. Fails if only one is.
+/// Reads a certificate chain and its key, and adds the chain's file to `files`.
 fn load_key_pair(
     certificate_path: Option<&Path>,
     key_path: Option<&Path>,
@@ -259,7 +255,6 @@ fn load_key_pair(
             )));
         }
     };
-    // A flaw is damage after the first certificate. It causes only a warning: the other side may not need that part.
     let pem::Chain { leaf, all_der, flaw } = pem::read_chain(certificate_path)?;
     let path = certificate_path.to_owned();
     if !leaf.key.is_supported() {

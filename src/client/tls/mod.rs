@@ -5,10 +5,12 @@
 //!                          └─ reads the files again when they change
 //! ```
 //!
-//! `rustls` runs the protocol. `verifier` checks the other side with Go's rules (`chain`) and with etcd's (`rules`).
-//! `pem` reads the files, and `certificate` a certificate. `web` has the rules for servers that are not members.
+//! `rustls` runs the protocol. `verifier` checks the other side with Go's rules (`chain`) and with
+//! etcd's (`rules`). `pem` reads the files, and `certificate` a certificate. `web` has the rules
+//! for servers that are not members.
 //!
-//! A stream works on any [`AsyncRead`](futures_lite::io::AsyncRead) and [`AsyncWrite`](futures_lite::io::AsyncWrite).
+//! A stream works on any [`AsyncRead`](futures_lite::io::AsyncRead) and
+//! [`AsyncWrite`](futures_lite::io::AsyncWrite).
 
 pub mod authority;
 mod certificate;

@@ -30,7 +30,6 @@ impl CertificateNames {
         Ok(Self::of(&pem::read_chain(path)?.leaf))
     }
 
-    /// Collects the common name of `certificate`, and the host names and IP addresses among its alternative names.
     pub(super) fn of(certificate: &Certificate) -> Self {
         let mut names = Self { common_name: certificate.common_name.clone(), ..Self::default() };
         for name in &certificate.extensions.alternative_names {
@@ -49,7 +48,6 @@ impl CertificateNames {
         names.chain(self.addresses.iter().map(ToString::to_string)).collect()
     }
 
-    /// Fails unless the certificate is for the server `name`.
     pub(super) fn check_server(&self, name: &ServerName<'_>) -> Result<(), CertificateError> {
         if self.include(&name.to_str()) {
             return Ok(());
@@ -72,8 +70,8 @@ impl CertificateNames {
     }
 }
 
-/// Whether `host` matches `pattern`, a name in a certificate. A `*` matches exactly the first label, and the host may end with a
-/// dot. Invalid host names match only literally.
+/// Whether `host` matches `pattern`, a name in a certificate. A `*` matches exactly the first
+/// label, and the host may end with a dot. Invalid host names match only literally.
 fn matches_pattern(pattern: &str, host: &str) -> bool {
     let without_final_dot = host.strip_suffix('.').unwrap_or(host);
     let wildcard_parent = pattern.strip_prefix("*.");

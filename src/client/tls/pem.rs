@@ -1,7 +1,8 @@
 //! Reads certificates, keys and revocation lists from PEM files, as Go and etcd do.
 //!
-//! Text around the blocks, damaged blocks and blocks of other kinds are skipped, so a key and its chain may be in one file.
-//! The contents of a key decide its format, not its label. A revocation list may also be DER, the only form that etcd reads.
+//! Text around the blocks, damaged blocks and blocks of other kinds are skipped, so a key and its
+//! chain may be in one file. The contents of a key decide its format, not its label. A revocation
+//! list may also be DER, the only form that etcd reads.
 
 use std::collections::HashSet;
 use std::fs;
@@ -30,7 +31,6 @@ pub(super) struct Chain {
     pub(super) flaw: Option<Flaw>,
 }
 
-/// Reads the PEM file at `path`, and calls `decode` with it. An error names the file and its `role`.
 fn read_and_decode<T>(
     role: TlsFileRole,
     path: &Path,
@@ -43,8 +43,8 @@ fn read_and_decode<T>(
     decoded.map_err(|cause| Error::file(role, path, cause))
 }
 
-/// Reads a certificate chain. Only the first certificate must parse. An invalid later one is reported as a flaw and still sent,
-/// because the other side decides whether it matters.
+/// Reads a certificate chain. Only the first certificate must parse. An invalid later one is
+/// reported as a flaw and still sent, because the other side decides whether it matters.
 pub(super) fn read_chain(path: &Path) -> Result<Chain, Error> {
     read_and_decode(TlsFileRole::Certificate, path, |file| {
         let all_der = file.contents(CERTIFICATE);
@@ -57,8 +57,9 @@ pub(super) fn read_chain(path: &Path) -> Result<Chain, Error> {
     })
 }
 
-/// Reads the certificates of a CA file, whatever their PEM labels are. A file without PEM blocks gives an empty list. The `Flaw`
-/// describes such a file, or one with a damaged block, which can be used anyway.
+/// Reads the certificates of a CA file, whatever their PEM labels are. A file without PEM blocks
+/// gives an empty list. The `Flaw` describes such a file, or one with a damaged block, which can be
+/// used anyway.
 pub(super) fn read_authorities(path: &Path) -> Result<(Vec<Certificate>, Option<Flaw>), Error> {
     read_and_decode(TlsFileRole::Authorities, path, |file| {
         let mut certificates = Vec::new();
@@ -85,7 +86,7 @@ pub(super) fn read_authorities(path: &Path) -> Result<(Vec<Certificate>, Option<
     })
 }
 
-/// The private key of a file, the first if it has several. Its content decides its format, not its PEM label.
+/// Reads the first private key of a file.
 pub(super) fn read_key(path: &Path) -> Result<Arc<dyn SigningKey>, Error> {
     read_and_decode(TlsFileRole::Key, path, |file| {
         let is_key =
@@ -110,16 +111,18 @@ pub(super) fn read_key(path: &Path) -> Result<Arc<dyn SigningKey>, Error> {
     })
 }
 
-/// Reads a file with certificate revocation lists, PEM or DER. Returns the revoked serial numbers, without leading zeros.
+/// Returns the revoked serial numbers, without leading zeros.
 pub(super) fn read_revocations(path: &Path) -> Result<HashSet<Vec<u8>>, Error> {
     read_and_decode(TlsFileRole::Revocations, path, |file| {
-        // Refuse a damaged file: skipping a damaged revocation list would accept the certificates on it.
+        // Refuse a damaged file: skipping a damaged revocation list would accept the certificates
+        // on it.
         if let Some(damage) = file.damage {
             return Err(TlsFileCause::Damaged(damage));
         }
         let mut lists = file.contents(CRL);
         if lists.is_empty() {
-            // A file without any PEM block may be one list in DER, which begins with the tag of a sequence.
+            // A file without any PEM block may be one list in DER, which begins with the tag of a
+            // sequence.
             if !file.blocks.is_empty() || file.bytes.first() != Some(&DER_SEQUENCE) {
                 return Err(missing_block_error(file, CRL));
             }
@@ -152,7 +155,8 @@ fn missing_block_error(file: &PemFile<'_>, expected: &'static str) -> TlsFileCau
     TlsFileCause::NoBlock { expected, found: content_hint }
 }
 
-/// The system's trusted CAs, without those that cannot be parsed. There may be none. Does blocking I/O.
+/// The system's trusted CAs, without those that cannot be parsed. There may be none. Does blocking
+/// I/O.
 pub(super) fn system_authorities() -> Vec<Certificate> {
     let found = urd_base::pem::system_authorities();
     found.iter().filter_map(|der| Certificate::parse(der).ok()).collect()

@@ -1,4 +1,4 @@
-//! The time in which a certificate is valid.
+//! The validity period of a certificate.
 
 use std::fmt;
 
@@ -16,7 +16,8 @@ impl CertificateTime {
         UnixTime::now().into()
     }
 
-    /// Parses a time in a certificate. Beyond RFC 5280, Go accepts a zone such as `+0100`, and a `UTCTime` without seconds.
+    /// Parses a time in a certificate. Beyond RFC 5280, Go accepts a zone such as `+0100`, and a
+    /// `UTCTime` without seconds.
     fn parse(value: DerValue<'_>) -> Option<Self> {
         let text = str::from_utf8(value.content).ok()?;
         let (digits, zone) = text.split_at(text.find(|it: char| !it.is_ascii_digit())?);
@@ -37,8 +38,8 @@ impl CertificateTime {
     }
 }
 
-/// The seconds by which a zone, written `+HHMM` or `-HHMM`, is ahead of UTC. UTC itself must be written as `Z`. `None` if it is
-/// invalid.
+/// The seconds by which a zone, written `+HHMM` or `-HHMM`, is ahead of UTC. UTC itself must be
+/// written as `Z`. `None` if it is invalid.
 fn zone_offset_seconds(zone: &str) -> Option<i64> {
     let sign = match zone.as_bytes() {
         b"Z" => return Some(0),
@@ -62,7 +63,6 @@ impl From<UnixTime> for CertificateTime {
 }
 
 impl fmt::Display for CertificateTime {
-    /// Prints the time, which is in Unix seconds, as in RFC 3339.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match DateTime::from_timestamp(self.0, 0) {
             Some(time) => write!(f, "{}", time.format("%FT%TZ")),
@@ -78,7 +78,8 @@ pub(super) struct ValidityPeriod {
     pub(super) not_after: CertificateTime,
 }
 
-/// Why a certificate is not valid now. Error messages print it after the certificate's name, as in "NAME expired at TIME".
+/// Why a certificate is not valid now. Error messages print it after the certificate's name, as in
+/// "NAME expired at TIME".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OutOfDate {
     #[error("expired at {0}")]
@@ -88,7 +89,6 @@ pub enum OutOfDate {
 }
 
 impl ValidityPeriod {
-    /// Parses the content of a certificate's field `validity`: two times. `None` if one is invalid.
     pub(super) fn parse(validity: &[u8]) -> Option<Self> {
         let mut times = DerReader::new(validity);
         Some(Self {
@@ -97,7 +97,6 @@ impl ValidityPeriod {
         })
     }
 
-    /// Fails unless `now` is within the validity period.
     pub(super) fn check(self, now: CertificateTime) -> Result<(), OutOfDate> {
         if now > self.not_after {
             return Err(OutOfDate::Expired(self.not_after));

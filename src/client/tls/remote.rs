@@ -1,7 +1,8 @@
 //! Checks whether a certificate belongs to the address that its owner connects from.
 //!
-//! A certificate with host names or addresses is accepted only from these addresses, or from addresses to which the host
-//! names resolve. As in etcd, this is checked for peers and for metrics, but not for clients.
+//! A certificate with host names or addresses is accepted only from these addresses, or from
+//! addresses to which the host names resolve. As in etcd, this is checked for peers and for
+//! metrics, but not for clients.
 
 use std::io;
 use std::net::IpAddr;
@@ -14,8 +15,9 @@ pub struct DnsLookups<Forward, Reverse> {
     pub reverse: Reverse,
 }
 
-/// Checks that a verified certificate with `names` is for the address `remote`, and fails if it is for other hosts. DNS is used
-/// only if no IP address in the certificate matches. A certificate without any host name or address is accepted from everywhere.
+/// Checks that a verified certificate with `names` is for the address `remote`, and fails if it is
+/// for other hosts. DNS is used only if no IP address in the certificate matches. A certificate
+/// without any host name or address is accepted from everywhere.
 pub fn check_remote<Forward, Reverse>(
     names: &CertificateNames,
     remote: IpAddr,
@@ -32,7 +34,8 @@ where
     }
     let mut lookup_errors = String::new();
     if !names.dns.is_empty() {
-        // A wildcard name cannot be resolved, so compare the certificate with a reverse lookup of the remote address.
+        // A wildcard name cannot be resolved, so compare the certificate with a reverse lookup of
+        // the remote address.
         match (resolver.reverse)(remote) {
             Ok(found) if found.iter().any(|name| matches_dns_name(names, name)) => return Ok(()),
             Ok(_) => {}
@@ -54,7 +57,8 @@ where
     ))
 }
 
-/// Whether a DNS name of the certificate matches `host`. As in etcd, a wildcard matches any number of labels.
+/// Whether a DNS name of the certificate matches `host`. As in etcd, a wildcard matches any number
+/// of labels.
 fn matches_dns_name(names: &CertificateNames, host: &str) -> bool {
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     names.dns.iter().any(|name| {

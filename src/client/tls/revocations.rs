@@ -1,11 +1,11 @@
-//! Reads a certificate revocation list (RFC 5280, 5.1). As in etcd, only its serial numbers count: its issuer, dates and
-//! signature are not verified.
+//! Reads a certificate revocation list (RFC 5280, 5.1). As in etcd, only its serial numbers count:
+//! its issuer, dates and signature are not verified.
 
 use super::certificate::normalize_serial;
 use super::der::{self, DerReader, GENERALIZED_TIME, INTEGER, SEQUENCE, UTC_TIME};
 
-/// The serial numbers that the DER `list` revokes, without leading zeros. `None` if a field is missing or misplaced, also in
-/// one of its entries.
+/// The serial numbers that the DER `list` revokes, without leading zeros. `None` if a field is
+/// missing or misplaced, also in one of its entries.
 pub(super) fn revoked_serials(list: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut parts = DerReader::new(list).enter(SEQUENCE)?;
     let mut fields = parts.enter(SEQUENCE)?;
@@ -31,7 +31,8 @@ fn read_entry(entries: &mut DerReader<'_>) -> Option<Vec<u8>> {
     let mut fields = entries.enter(SEQUENCE)?;
     let serial = fields.read_content(INTEGER)?;
     let _revoked_at = read_time(&mut fields)?;
-    // An entry with a damaged length may contain the next one, which must not pass for its extensions.
+    // An entry with a damaged length may contain the next one, which must not pass for its
+    // extensions.
     let extensions = fields.read_content_or_empty(SEQUENCE)?;
     DerReader::new(extensions).read_each(|list| list.enter(SEQUENCE)?.read_oid_bytes())?;
     if !fields.is_empty() {

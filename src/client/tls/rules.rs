@@ -9,17 +9,16 @@ use super::names::CertificateNames;
 
 #[derive(Debug, Default)]
 pub(super) struct Rules {
-    /// Serial numbers of revoked certificates, without leading zeros. As in etcd, they apply to all issuers.
+    /// Serial numbers of revoked certificates, without leading zeros. As in etcd, they apply to all
+    /// issuers.
     pub(super) revoked_serials: HashSet<Vec<u8>>,
-    /// Allowed common names. If `allowed_hostnames` is also empty, any certificate is allowed.
     pub(super) allowed_common_names: Vec<String>,
-    /// Allowed host names and addresses. A certificate needs one of them or one of `allowed_common_names`, unless both are empty.
+    /// Allowed host names and addresses. A certificate needs one of them or one of
+    /// `allowed_common_names`, unless both are empty.
     pub(super) allowed_hostnames: Vec<String>,
 }
 
 impl Rules {
-    /// Checks that no certificate sent by the other side of a TLS connection is revoked, and that `leaf` has an allowed name.
-    /// Without a list of allowed names, any name is allowed.
     pub(super) fn check(
         &self,
         leaf: &Certificate,

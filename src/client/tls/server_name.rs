@@ -1,11 +1,13 @@
-//! Lets a client's handshake succeed although its server name (SNI) is not a host name, such as `example.com:2379`.
+//! Lets a client's handshake succeed although its server name (SNI) is not a host name, such as
+//! `example.com:2379`.
 //!
-//! A server has one certificate and ignores the name, as etcd does. `rustls` 0.23 refuses such a `ClientHello` and has no
-//! option against that. So [`hide_invalid_name`] gives the extension a type that `rustls` ignores. Both sides must hash the same
-//! bytes, so [`with_name_restored`] changes the type back wherever the message is hashed or its signature is checked.
+//! A server has one certificate and ignores the name, as etcd does. `rustls` 0.23 refuses such a
+//! `ClientHello` and has no option against that. So [`hide_invalid_name`] gives the extension a
+//! type that `rustls` ignores. Both sides must hash the same bytes, so [`with_name_restored`]
+//! changes the type back wherever the message is hashed or its signature is checked.
 //!
-//! Messages with a valid name, or without one, are not changed. All bytes stay authenticated except the choice between the
-//! two types, which has no effect here.
+//! Messages with a valid name, or without one, are not changed. All bytes stay authenticated except
+//! the choice between the two types, which has no effect here.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -22,30 +24,31 @@ const CHANGE_CIPHER_SPEC_RECORD: u8 = 20;
 const RECORD_HEAD_BYTES: usize = 5;
 const CLIENT_HELLO: u8 = 1;
 
-/// Extension types: `server_name`, and a private-use type (RFC 8446, 11) that hides an invalid name from `rustls`.
+/// Extension types: `server_name`, and a private-use type (RFC 8446, 11) that hides an invalid name
+/// from `rustls`.
 const SERVER_NAME_TYPE: [u8; 2] = [0, 0];
 const HIDDEN_NAME_TYPE: [u8; 2] = [0xff, 0x75];
 
-/// Most bytes that are buffered while a `ClientHello` is incomplete. Usual ones have less than 2 KiB.
+/// Limits buffering while a `ClientHello` is incomplete. A typical one is smaller than 2 KiB.
 const BUFFERED_HELLO_BYTES_MAX: usize = 8 * 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ClientHelloScan {
-    /// The `ClientHello` has not arrived completely.
     Incomplete,
-    /// The server name is valid or missing, or the `ClientHello` is malformed and left for `rustls` to refuse.
+    /// The server name is valid or missing, or the `ClientHello` is malformed and left for `rustls`
+    /// to refuse.
     Unchanged,
     Hidden,
 }
 
-/// Changes the extension type of an invalid server name (SNI) in a `ClientHello`, so that `rustls` ignores the name instead of
-/// refusing the handshake. `records` are the TLS records received so far: the message may span several.
+/// `records` are the TLS records received so far; the `ClientHello` may span several.
 pub(super) fn hide_invalid_name(records: &mut [u8]) -> ClientHelloScan {
     let JoinedHello { message, fragment_ranges } = match join_hello(records) {
         Ok(hello) => hello,
         Err(scan) => return scan,
     };
-    // In the SNI extension, the name begins after 5 bytes: the list's length, the name's type and the name's length.
+    // In the SNI extension, the name begins after 5 bytes: the list's length, the name's type and
+    // the name's length.
     let is_invalid =
         |value: &[u8]| value.get(5..).is_some_and(|it| ServerName::try_from(it).is_err());
     let Some((offset_in_message, _)) =
@@ -71,8 +74,8 @@ struct JoinedHello {
     fragment_ranges: Vec<Range<usize>>,
 }
 
-/// Joins the handshake records at the start of `records` into one message. Fails with `Incomplete` if more bytes are needed, and
-/// with `Unchanged` if the records are malformed or too long.
+/// Joins the handshake records at the start of `records` into one message. Fails with `Incomplete`
+/// if more bytes are needed, and with `Unchanged` if the records are malformed or too long.
 fn join_hello(records: &[u8]) -> Result<JoinedHello, ClientHelloScan> {
     // Stop waiting for more bytes once too many are buffered, and leave the message to `rustls`.
     let if_incomplete = if records.len() < BUFFERED_HELLO_BYTES_MAX {
@@ -106,7 +109,8 @@ fn join_hello(records: &[u8]) -> Result<JoinedHello, ClientHelloScan> {
     Ok(JoinedHello { message, fragment_ranges })
 }
 
-/// Whether `message` needs no more bytes: it has a whole `ClientHello`, or is a handshake message of another type.
+/// Whether `message` needs no more bytes: it has a whole `ClientHello`, or is a handshake message
+/// of another type.
 fn is_complete(message: &[u8]) -> bool {
     match *message {
         // The message's type is followed by the length of its body, in 3 bytes.
@@ -118,8 +122,8 @@ fn is_complete(message: &[u8]) -> bool {
     }
 }
 
-/// The position and value of extension `wanted_type`, if `messages` begin with a `ClientHello`. Accepts a truncated
-/// `ClientHello`, because TLS hashes a truncated one when it resumes a session.
+/// The position and value of extension `wanted_type`, if `messages` begin with a `ClientHello`.
+/// Accepts a truncated `ClientHello`, because TLS hashes a truncated one when it resumes a session.
 fn find_extension(messages: &[u8], wanted_type: [u8; 2]) -> Option<(usize, &[u8])> {
     // Reads a big-endian number of `width` bytes.
     let read_length = |offset: usize, width: usize| {
@@ -131,8 +135,9 @@ fn find_extension(messages: &[u8], wanted_type: [u8; 2]) -> Option<(usize, &[u8]
     }
     // The message's header has 4 bytes: its type, and the length of its body in 3 bytes.
     let hello_end = 4 + read_length(1, 3)?;
-    // Skip the header, the version (2 bytes) and the random (32). Then skip session id, cipher suites and compression methods.
-    // Their length prefixes have 1, 2 and 1 bytes. Then skip the length prefix of the extensions.
+    // Skip the header, the version (2 bytes) and the random (32). Then skip session id, cipher
+    // suites and compression methods. Their length prefixes have 1, 2 and 1 bytes. Then skip the
+    // length prefix of the extensions.
     let mut offset = 4 + 2 + 32;
     for width in [1, 2, 1] {
         offset += width + read_length(offset, width)?;
@@ -149,8 +154,7 @@ fn find_extension(messages: &[u8], wanted_type: [u8; 2]) -> Option<(usize, &[u8]
     None
 }
 
-/// Undoes [`hide_invalid_name`]: gives the server name (SNI) its extension type back. So `messages` are as the client has sent
-/// them, and both sides hash and sign the same bytes.
+/// Undoes [`hide_invalid_name`].
 pub(super) fn with_name_restored(messages: &[u8]) -> Cow<'_, [u8]> {
     let mut restored = Cow::Borrowed(messages);
     if let Some((at, _)) = find_extension(messages, HIDDEN_NAME_TYPE) {
@@ -159,8 +163,7 @@ pub(super) fn with_name_restored(messages: &[u8]) -> Cow<'_, [u8]> {
     restored
 }
 
-/// The cipher suites of `rustls`, changed to hash the `ClientHello` as the client sent it, before `hide_invalid_name` edited its
-/// SNI.
+/// The default cipher suites, with their hashes wrapped in [`OriginalHelloHash`].
 pub(super) static CIPHER_SUITES: LazyLock<Vec<SupportedCipherSuite>> = LazyLock::new(|| {
     let common = |common: &CipherSuiteCommon| CipherSuiteCommon {
         hash_provider: Box::leak(Box::new(OriginalHelloHash(common.hash_provider))),
@@ -179,12 +182,11 @@ pub(super) static CIPHER_SUITES: LazyLock<Vec<SupportedCipherSuite>> = LazyLock:
     suites.collect()
 });
 
-/// Wraps the TLS handshake's hash. Restores the SNI extension type that `hide_invalid_name` changed in the `ClientHello`, so that
-/// client and server hash the same bytes. Relies on `rustls` passing each `ClientHello` in one call.
+/// A transcript hash that sees the `ClientHello` as the client sent it. Relies on `rustls` passing
+/// each `ClientHello` in one call.
 struct OriginalHelloHash<T>(T);
 
 impl Hash for OriginalHelloHash<&'static dyn Hash> {
-    /// Begins a handshake hash that covers the `ClientHello` as the client has sent it, even if its SNI was edited for `rustls`.
     fn start(&self) -> Box<dyn Context> {
         Box::new(OriginalHelloHash(self.0.start()))
     }
@@ -207,7 +209,6 @@ impl Context for OriginalHelloHash<Box<dyn Context>> {
         self.0.fork_finish()
     }
 
-    /// Copies the handshake hash. The copy also hashes a `ClientHello` as the client has sent it, even if its SNI was edited.
     fn fork(&self) -> Box<dyn Context> {
         Box::new(OriginalHelloHash(self.0.fork()))
     }
@@ -216,8 +217,6 @@ impl Context for OriginalHelloHash<Box<dyn Context>> {
         self.0.finish()
     }
 
-    /// Hashes handshake messages as the client has sent them. An invalid server name (SNI) was given another extension type, so
-    /// that `rustls` accepts the `ClientHello`. That edit is undone here, because both sides must hash the same bytes.
     fn update(&mut self, data: &[u8]) {
         self.0.update(&with_name_restored(data));
     }

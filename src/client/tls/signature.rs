@@ -7,11 +7,9 @@ use rustls::SignatureScheme;
 
 use super::der::{Algorithm, DerReader, DerValue, INTEGER, NULL, SEQUENCE};
 
-/// Advice for error messages, which lists the supported types of public keys.
 pub(super) const SUPPORTED_KEYS: &str =
     "use ECDSA with P-256, P-384 or P-521, Ed25519, or RSA with 2048 to 8192 bits";
 
-/// Object identifiers of algorithms.
 const RSA_OID: &str = "1.2.840.113549.1.1.1";
 const MGF1_OID: &str = "1.2.840.113549.1.1.8";
 const RSA_PSS_OID: &str = "1.2.840.113549.1.1.10";
@@ -40,7 +38,6 @@ pub(super) enum SignatureHash {
     Sha512,
 }
 
-/// A signature algorithm with its hash function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SigningScheme {
     Pkcs1(SignatureHash),
@@ -51,8 +48,8 @@ pub(super) enum SigningScheme {
 }
 
 impl SigningScheme {
-    /// Parses a certificate's signature algorithm by its OID. If it is unsupported, the error text completes the phrase "signed
-    /// with ...".
+    /// Parses a certificate's signature algorithm by its OID. If it is unsupported, the error text
+    /// completes the phrase "signed with ...".
     pub(super) fn of(algorithm: &Algorithm<'_>) -> Result<Self, String> {
         let id = &algorithm.id;
         Ok(match id.as_str() {
@@ -75,8 +72,9 @@ impl SigningScheme {
     }
 }
 
-/// The hash in the parameters of RSA-PSS (RFC 4055). `None` unless the mask generation function is MGF1 with the same hash, the
-/// salt is as long as the hash, and the trailer field has its default of 1.
+/// The hash in the parameters of RSA-PSS (RFC 4055). `None` unless the mask generation function is
+/// MGF1 with the same hash, the salt is as long as the hash, and the trailer field has its default
+/// of 1.
 fn pss_hash(parameters: &[u8]) -> Option<SignatureHash> {
     let mut fields = DerReader::new(parameters).enter(SEQUENCE)?;
     let digest = fields.enter_explicit(0)?.read_algorithm()?;
@@ -136,7 +134,8 @@ pub(super) struct PublicKey {
 }
 
 impl PublicKey {
-    /// Parses a certificate's public key. Fails if Go's parser would. A key of an unknown kind parses, but verifies no signature.
+    /// Parses a certificate's public key. Fails if Go's parser would. A key of an unknown kind
+    /// parses, but verifies no signature.
     pub(super) fn parse(info: DerValue<'_>) -> Result<Self, String> {
         let mut fields = DerReader::new(info.content);
         let Algorithm { id, parameters } = fields.read_algorithm().ok_or("has an invalid key")?;
@@ -156,7 +155,6 @@ impl PublicKey {
         Ok(Self { kind, public_key_info: info.encoded.to_vec(), bytes })
     }
 
-    /// Whether the key's algorithm and size in bits are among those with which signatures can be checked.
     pub(super) fn is_supported(&self) -> bool {
         matches!(
             self.kind,
@@ -166,7 +164,8 @@ impl PublicKey {
         )
     }
 
-    /// Whether TLS 1.3 allows the scheme for this key: PKCS #1 never, and ECDSA with only one hash for each curve.
+    /// Whether TLS 1.3 allows the scheme for this key: PKCS #1 never, and ECDSA with only one hash
+    /// for each curve.
     pub(super) fn suits_tls13(&self, scheme: SigningScheme) -> bool {
         match scheme {
             SigningScheme::Pkcs1(_) => false,
@@ -177,7 +176,8 @@ impl PublicKey {
         }
     }
 
-    /// Whether `signature` is this key's signature of `message`. False also if `scheme` is for another kind of key.
+    /// Whether `signature` is this key's signature of `message`. False also if `scheme` is for
+    /// another kind of key.
     pub(super) fn has_signed(
         &self,
         scheme: SigningScheme,
@@ -217,8 +217,8 @@ fn bit_length(number: &[u8]) -> usize {
     first_byte_bits + 8 * bytes.count()
 }
 
-/// The size in bits of an RSA key, which is a modulus and an exponent. `None` if the key is invalid, or its algorithm's
-/// `parameters` are not the DER `NULL`.
+/// The size in bits of an RSA key, which is a modulus and an exponent. `None` if the key is
+/// invalid, or its algorithm's `parameters` are not the DER `NULL`.
 fn modulus_bits(parameters: &[u8], key: &[u8]) -> Option<usize> {
     let mut numbers = DerReader::new(key).enter(SEQUENCE)?;
     let modulus = numbers.read_positive_integer()?;
@@ -233,7 +233,8 @@ fn is_dsa_key(parameters: &[u8], key: &[u8]) -> bool {
         && (0..3).all(|_| numbers.read_positive_integer().is_some())
 }
 
-/// The size in bits of the named curve in an ECDSA key's `parameters`. Fails if `point` is not on that curve.
+/// The size in bits of the named curve in an ECDSA key's `parameters`. Fails if `point` is not on
+/// that curve.
 fn curve_bits(parameters: &[u8], point: &[u8]) -> Result<usize, String> {
     let curve_oid = DerReader::new(parameters).read_oid();
     let curve_oid =

@@ -1,7 +1,7 @@
 //! A connection with or without TLS.
 //!
-//! One system call receives as many records as there are, and one sends all records of a write. `rustls` keeps records that
-//! the socket cannot take yet: `poll_flush` waits for them.
+//! One system call receives as many records as there are, and one sends all records of a write.
+//! `rustls` keeps records that the socket cannot take yet: `poll_flush` waits for them.
 //!
 //! All connections of a thread share its buffers, so that an idle connection has none.
 
@@ -40,7 +40,8 @@ thread_local! {
     static GATHER_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// Lends one of this thread's buffers to `work`. A nested call, as for TLS through a proxy's TLS, gets an empty buffer.
+/// Lends one of this thread's buffers to `work`. A nested call, as for TLS through a proxy's TLS,
+/// gets an empty buffer.
 fn with_buffer<T>(
     key: &'static LocalKey<Cell<Vec<u8>>>,
     work: impl FnOnce(&mut Vec<u8>) -> T,
@@ -61,9 +62,11 @@ pub enum MaybeTlsStream<S> {
 pub struct Encrypted<S> {
     stream: S,
     pub(super) tls: Connection,
-    /// Encrypted bytes that were read from the socket, but do not fit into the buffers of `rustls` yet.
+    /// Encrypted bytes that were read from the socket, but do not fit into the buffers of `rustls`
+    /// yet.
     undecrypted: Vec<u8>,
-    /// The bytes of a `ClientHello` that have arrived so far. `None` if no `ClientHello` is expected.
+    /// The bytes of a `ClientHello` that have arrived so far. `None` if no `ClientHello` is
+    /// expected.
     partial_hello: Option<Vec<u8>>,
     peer_names: Option<CertificateNames>,
 }
@@ -91,10 +94,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
         Self::handshake(stream, tls.into()).await
     }
 
-    /// Runs the TLS handshake for either side, and keeps the names in the other side's certificate.
     async fn handshake(stream: S, mut tls: Connection) -> io::Result<Self> {
         tls.set_buffer_limit(Some(UNSENT_BYTES_MAX));
-        // A server inspects the client's first bytes: whether they are TLS at all, and the server name in the `ClientHello`.
         let is_server = matches!(tls, Connection::Server(_));
         let partial_hello = if is_server { Some(Vec::new()) } else { None };
         let mut encrypted = Box::new(Encrypted {
@@ -111,7 +112,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
                 Certificate::parse_with_any_serial(certificate).map_err(tls_io_error)?;
             let is_resumed = encrypted.tls.handshake_kind() == Some(HandshakeKind::Resumed);
             if is_resumed && is_server {
-                // Check the validity period again: for a resumed session, `rustls` does not verify the certificate.
+                // Check the validity period again: for a resumed session, `rustls` does not verify
+                // the certificate.
                 let checked = certificate.period.check(CertificateTime::now());
                 checked.map_err(|cause| tls_io_error(certificate.violation(cause.to_string())))?;
             }
@@ -126,7 +128,8 @@ impl<S> MaybeTlsStream<S> {
         matches!(self, Self::Tls(_))
     }
 
-    /// The common name in the other side's certificate, which may be empty. `None` without a certificate.
+    /// The common name in the other side's certificate, which may be empty. `None` without a
+    /// certificate.
     pub fn common_name(&self) -> Option<&str> {
         self.names().map(|names| names.common_name.as_str())
     }
@@ -165,7 +168,8 @@ fn tls_io_error(error: impl Into<rustls::Error>) -> io::Error {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
-    /// Waits for the first record with data, and copies its first bytes without consuming them. Returns their number.
+    /// Waits for the first record with data, and copies its first bytes without consuming them.
+    /// Returns their number.
     pub async fn peek(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             match self.tls.reader().fill_buf() {
@@ -176,11 +180,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         }
     }
 
-    /// Sends and receives handshake messages until the handshake is complete. Fails if the other side closes the connection
-    /// first.
     fn poll_handshake(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
-            // Send pending handshake messages first. Data that arrives with the handshake stays in `rustls` until a read.
+            // Send pending handshake messages first. Data that arrives with the handshake stays in
+            // `rustls` until a read.
             ready!(self.poll_send_records(context))?;
             if !self.tls.is_handshaking() {
                 return Poll::Ready(Ok(()));
@@ -191,13 +194,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         }
     }
 
-    /// Reads from the socket once and decrypts the bytes. Returns the number of bytes read, 0 at the end of the stream.
+    /// Reads from the socket once and decrypts the bytes. Returns the number of bytes read, 0 at
+    /// the end of the stream.
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let result = with_buffer(&RECEIVE_BUFFER, |buffer| {
             buffer.resize(RECEIVE_BYTES, 0);
             let received_bytes = ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
             let records = buffer.get(..received_bytes).unwrap_or_default();
-            // A server buffers the `ClientHello` until it is complete, to hide an invalid server name from `rustls`.
             match self.partial_hello.take() {
                 Some(partial_hello) if received_bytes > 0 => {
                     self.receive_hello(partial_hello, records)?
@@ -206,7 +209,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
             }
             Poll::Ready(Ok(received_bytes))
         });
-        // If `rustls` has queued an alert or another TLS message, send it now instead of with the next write.
+        // If `rustls` has queued an alert or another TLS message, send it now instead of with the
+        // next write.
         if self.tls.wants_write()
             && let Poll::Ready(Err(error)) = self.poll_send_records(context)
         {
@@ -215,8 +219,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         result
     }
 
-    /// Appends `received` to the records of a `ClientHello`, and passes them to `rustls` once the message is complete. Fails if
-    /// the client's first byte is not that of a TLS handshake.
+    /// Appends `received` to the records of a `ClientHello`, and passes them to `rustls` once the
+    /// message is complete. Fails if the client's first byte is not that of a TLS handshake.
     fn receive_hello(&mut self, mut hello_records: Vec<u8>, received: &[u8]) -> io::Result<()> {
         hello_records.extend_from_slice(received);
         let is_first_hello = self.tls.handshake_kind().is_none();
@@ -230,8 +234,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
             return Ok(());
         }
         self.decrypt(&hello_records)?;
-        // `rustls` refuses an invalid server name (SNI), so such a name is hidden from it. After a HelloRetryRequest the client
-        // repeats the name in a second `ClientHello`, so intercept that one too.
+        // After a HelloRetryRequest the client repeats the name in a second `ClientHello`, so
+        // intercept that one too.
         let is_retry_requested =
             self.tls.handshake_kind() == Some(HandshakeKind::FullWithHelloRetryRequest);
         let awaits_second_hello =
@@ -240,7 +244,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         Ok(())
     }
 
-    /// Decrypts `bytes` while `rustls` has space, and keeps the rest in `undecrypted`. Empty `bytes` mean the end of the stream.
+    /// Decrypts `bytes` while `rustls` has space, and keeps the rest in `undecrypted`. Empty
+    /// `bytes` mean the end of the stream.
     fn decrypt(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         loop {
             self.tls.read_tls(&mut bytes)?;
@@ -256,7 +261,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         }
     }
 
-    /// Writes all TLS records that `rustls` has queued to the socket.
     fn poll_send_records(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.tls.wants_write() {
             let mut socket = SyncWriter { stream: &mut self.stream, context };
@@ -270,8 +274,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Reads decrypted bytes. While `rustls` has none, passes it more encrypted ones: first those kept back, then from the
-    /// socket.
     fn poll_read(
         &mut self,
         context: &mut Context<'_>,
@@ -280,8 +282,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         loop {
             match self.tls.reader().read(buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                // Treat a close without `close_notify` as a normal end, since many clients send none. HTTP and peer frames have
-                // lengths, so truncation is still detected.
+                // Treat a close without `close_notify` as a normal end, since many clients send
+                // none. HTTP and peer frames have lengths, so truncation is still detected.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                     return Poll::Ready(Ok(0));
                 }
@@ -296,14 +298,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         }
     }
 
-    /// Encrypts as many of `bytes` as `rustls` accepts, and starts to send them. First waits until earlier records are sent,
-    /// which slows the caller down to the socket's speed.
+    /// Waits until earlier records are sent, which applies backpressure to the caller.
     fn poll_write(&mut self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_send_records(context))?;
         let written = self.tls.writer().write(bytes)?;
         match self.poll_send_records(context) {
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
-            // `rustls` keeps the records that the socket did not take. The next write or `poll_flush` sends them.
+            // `rustls` keeps the records that the socket did not take. The next write or
+            // `poll_flush` sends them.
             Poll::Ready(Ok(())) | Poll::Pending => Poll::Ready(Ok(written)),
         }
     }
@@ -316,7 +318,6 @@ struct SyncWriter<'a, 'b, S> {
 }
 
 impl<S: AsyncWrite + Unpin> Write for SyncWriter<'_, '_, S> {
-    /// Polls the stream once. `Pending` becomes `WouldBlock`, and the task is woken when the stream is writable.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match Pin::new(&mut *self.stream).poll_write(self.context, bytes) {
             Poll::Ready(result) => result,

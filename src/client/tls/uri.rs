@@ -1,10 +1,12 @@
-//! The URIs among a certificate's alternative names. Go refuses a certificate with one that `url.Parse` refuses.
+//! The URIs among a certificate's alternative names. Go refuses a certificate with one that
+//! `url.Parse` refuses.
 
 use std::net::Ipv6Addr;
 
 use urd_base::url::escaped;
 
-/// The host of a URI with its port, still percent-encoded. Empty if it has none. `None` if the URI is invalid.
+/// The host of a URI with its port, still percent-encoded. Empty if it has none. `None` if the URI
+/// is invalid.
 pub(super) fn host(uri: &str) -> Option<&str> {
     let (uri, fragment) = uri.split_once('#').unwrap_or((uri, ""));
     if uri.contains(|it: char| it.is_ascii_control()) || !has_valid_escapes(fragment) {
@@ -42,21 +44,22 @@ fn has_valid_escapes(text: &str) -> bool {
     text.split('%').skip(1).all(|after| escaped(after.as_bytes()).is_some())
 }
 
-/// Whether a user or a host may have this byte without an escape. `also_allowed` has the bytes that depend on which of the two it
-/// is.
+/// Whether a user or a host may have this byte without an escape. `also_allowed` has the bytes that
+/// depend on which of the two it is.
 fn is_allowed_unescaped(byte: u8, also_allowed: &[u8]) -> bool {
     byte.is_ascii_alphanumeric()
         || b"-._~!$&'()*+,;=:".contains(&byte)
         || also_allowed.contains(&byte)
 }
 
-/// Whether `text` has only letters, digits, the punctuation that a URI's user and host both allow, and bytes of `also_allowed`.
+/// Whether `text` has only letters, digits, the punctuation that a URI's user and host both allow,
+/// and bytes of `also_allowed`.
 fn has_only_authority_bytes_or(text: &str, also_allowed: &[u8]) -> bool {
     text.bytes().all(|byte| is_allowed_unescaped(byte, also_allowed))
 }
 
-/// Whether `text` is a URI's host with an optional port, by the rules of Go's `url.Parse`. Unless the URI's scheme is `http` or
-/// `https`, the host may have colons, too.
+/// Whether `text` is a URI's host with an optional port, by the rules of Go's `url.Parse`. Unless
+/// the URI's scheme is `http` or `https`, the host may have colons, too.
 fn is_host(text: &str, is_http: bool) -> bool {
     let is_port = |port: &str| port.bytes().all(|digit| digit.is_ascii_digit());
     if !has_only_authority_bytes_or(text.strip_prefix('[').unwrap_or(text), b"]<>\"%") {
@@ -68,7 +71,8 @@ fn is_host(text: &str, is_http: bool) -> bool {
             && (after.is_empty() || after.strip_prefix(':').is_some_and(is_port));
     }
     let parts = if is_http { text.split_once(':') } else { text.rsplit_once(':') };
-    // Only `%25`, an escaped `%`, is allowed. Other escapes are invalid in a host, or give bytes that are invalid in a domain.
+    // Only `%25`, an escaped `%`, is allowed. Other escapes are invalid in a host, or give bytes
+    // that are invalid in a domain.
     text.split('%').skip(1).all(|after| escaped(after.as_bytes()) == Some(b'%'))
         && parts.is_none_or(|(_, port)| is_port(port))
 }

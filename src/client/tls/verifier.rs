@@ -1,4 +1,5 @@
-//! Checks the other side's certificate and signature during the handshake. [`chain`] checks the chain, and [`Rules`] the rest.
+//! Checks the other side's certificate and signature during the handshake. [`chain`] checks the
+//! chain, and [`Rules`] the rest.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -24,8 +25,9 @@ use super::{chain, pem, server_name};
 /// The trusted CA certificates against which the other side's chain is verified.
 pub(super) type Trusted = Arc<[Certificate]>;
 
-/// Defines rustls' methods that verify a TLS handshake's signature, for the verifiers of both client and server certificates.
-/// `$signed_bytes` turns the message that `rustls` passes in TLS 1.2 into the bytes that the other side has signed.
+/// Defines rustls' methods that verify a TLS handshake's signature, for the verifiers of both
+/// client and server certificates. `$signed_bytes` turns the message that `rustls` passes in TLS
+/// 1.2 into the bytes that the other side has signed.
 macro_rules! check_signatures {
     ($signed_bytes:path) => {
         fn verify_tls12_signature(
@@ -58,8 +60,8 @@ macro_rules! check_signatures {
     };
 }
 
-/// Checks that the key of `certificate` has signed the handshake's `message`, with a scheme that was offered and that this TLS
-/// version allows for the key.
+/// Checks that the key of `certificate` has signed the handshake's `message`, with a scheme that
+/// was offered and that this TLS version allows for the key.
 pub(super) fn check_signature(
     version: TlsVersion,
     message: &[u8],
@@ -78,13 +80,15 @@ pub(super) fn check_signature(
     Ok(HandshakeSignatureValid::assertion())
 }
 
-/// Parses the certificates sent after the leaf, without duplicates. As in Go, a malformed one is an error even if it is unneeded.
+/// Parses the certificates sent after the leaf, without duplicates. As in Go, a malformed one is an
+/// error even if it is unneeded.
 fn parse_distinct(sent: &[CertificateDer<'_>]) -> Result<Vec<Certificate>, CertificateViolation> {
     let mut seen: BTreeSet<&[u8]> = BTreeSet::new();
     sent.iter().filter(|der| seen.insert(der)).map(|der| Certificate::parse(der)).collect()
 }
 
-/// Checks a client's certificates as a handshake does, and returns its names. `sent` are the certificates after the leaf.
+/// Checks a client's certificates as a handshake does, and returns its names. `sent` are the
+/// certificates after the leaf.
 ///
 /// # Errors
 /// A certificate is unreadable, or there is no valid chain.
@@ -103,14 +107,16 @@ pub fn check_client(
 
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
-    /// Subjects of the trusted CAs, sent to a client so that it can choose a certificate. If empty, it may choose any.
+    /// Subjects of the trusted CAs, sent to a client so that it can choose a certificate. If empty,
+    /// it may choose any.
     subjects: Vec<DistinguishedName>,
     trusted: Trusted,
     rules: Rules,
 }
 
 impl ClientVerifier {
-    /// A verifier of client certificates. Without `trusted` it uses the system's CAs and, like Go, does not send their names.
+    /// A verifier of client certificates. Without `trusted` it uses the system's CAs and, like Go,
+    /// does not send their names.
     pub(super) fn new(trusted: Option<Trusted>, rules: Rules) -> Self {
         let listed = trusted.iter().flat_map(|trusted| trusted.iter());
         let subjects = listed.map(|certificate| certificate.subject.clone().into()).collect();
@@ -127,7 +133,6 @@ impl ClientCertVerifier for ClientVerifier {
         &self.subjects
     }
 
-    /// Checks that a client's certificate has a valid chain to a trusted CA, is not revoked, and has an allowed name.
     fn verify_client_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -141,7 +146,8 @@ impl ClientCertVerifier for ClientVerifier {
         Ok(ClientCertVerified::assertion())
     }
 
-    // A client's signature covers its `ClientHello` as it was sent, before an invalid server name was hidden from `rustls`.
+    // A client's signature covers its `ClientHello` as it was sent, before an invalid server name
+    // was hidden from `rustls`.
     check_signatures!(server_name::with_name_restored);
 }
 
@@ -152,7 +158,8 @@ pub(super) struct ServerVerifier {
     pub(super) rules: Rules,
 }
 
-/// The name that a server's certificate must have: the host that was dialed, or the domain of DNS discovery.
+/// The name that a server's certificate must have: the host that was dialed, or the domain of DNS
+/// discovery.
 #[derive(Debug)]
 pub(super) enum ExpectedName {
     Host,
@@ -166,13 +173,12 @@ pub(super) enum AcceptedServers {
     Any,
     /// A trusted CA must have issued the certificate to the server's name.
     IssuedBy(Trusted),
-    /// One of the system's CAs must have issued the server's certificate. They are loaded lazily: most members never need them.
+    /// One of the system's CAs must have issued the server's certificate. They are loaded lazily:
+    /// most members never need them.
     IssuedBySystem(OnceLock<Trusted>),
 }
 
 impl ServerCertVerifier for ServerVerifier {
-    /// Checks that a server's certificate has a valid chain to a trusted CA, names the server, and has an allowed name.
-    /// Accepts any certificate if verification is switched off.
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -192,7 +198,6 @@ impl ServerCertVerifier for ServerVerifier {
         let sent = parse_distinct(intermediates)?;
         chain::verify(&leaf, &sent, trusted, Purpose::Server, now)?;
         let names = CertificateNames::of(&leaf);
-        // If the servers were discovered by DNS SRV records, the discovery's domain may or must replace `server_name`.
         match &self.expected_name {
             ExpectedName::Host => names.check_server(server_name)?,
             ExpectedName::HostOrDomain(_) if names.include(&server_name.to_str()) => {}
@@ -204,6 +209,7 @@ impl ServerCertVerifier for ServerVerifier {
         Ok(ServerCertVerified::assertion())
     }
 
-    // A server's signature does not cover the server name in the `ClientHello`, so the message stays unchanged.
+    // A server's signature does not cover the server name in the `ClientHello`, so the message
+    // stays unchanged.
     check_signatures!(Cow::Borrowed);
 }

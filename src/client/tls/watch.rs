@@ -1,7 +1,8 @@
 //! Reloads certificates when their files change, and reports when they expire.
 //!
-//! A thread compares the files' metadata once a second. This also detects a symbolic link that is switched to another
-//! directory, as Kubernetes does for secrets, and it works on file systems without change events.
+//! A thread compares the files' metadata once a second. This also detects a symbolic link that is
+//! switched to another directory, as Kubernetes does for secrets, and it works on file systems
+//! without change events.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -16,7 +17,6 @@ use super::error::{Error, Flaw, TlsFileCause, Warning};
 use super::identity::TlsIdentity;
 use super::period::{CertificateTime, OutOfDate};
 
-/// Interval between checks for changed TLS files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The metadata that show whether a file has changed. Times are seconds and nanoseconds.
@@ -32,7 +32,6 @@ struct FileStamp {
 /// The TLS identities whose files this process watches, each with its purpose, such as "client".
 static WATCHED: Mutex<Vec<(&str, Weak<TlsIdentity>)>> = Mutex::new(Vec::new());
 
-/// When the certificate in a file expires.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CertificateExpiry {
     pub purpose: &'static str,
@@ -40,7 +39,8 @@ pub struct CertificateExpiry {
     pub time: CertificateTime,
 }
 
-/// When each watched certificate file expires. A file is listed once for each purpose that it serves, such as "client".
+/// When each watched certificate file expires. A file is listed once for each purpose that it
+/// serves, such as "client".
 pub fn expiries() -> Vec<CertificateExpiry> {
     let mut all = Vec::new();
     for (purpose, identity) in &*WATCHED.lock() {
@@ -53,13 +53,12 @@ pub fn expiries() -> Vec<CertificateExpiry> {
     all
 }
 
-/// Reloads the TLS files of `identity` when they change, until it is dropped. `purpose`, such as "client", labels log messages.
-/// Does nothing if the identity has no files.
+/// Reloads the TLS files of `identity` when they change, until it is dropped. `purpose`, such as
+/// "client", labels log messages. Does nothing if the identity has no files.
 pub fn watch(identity: &Arc<TlsIdentity>, purpose: &'static str) {
     if identity.settings().files().next().is_none() {
         return;
     }
-    // Register the identity, so that `expiries` reports its certificates.
     WATCHED.lock().push((purpose, Arc::downgrade(identity)));
     let mut watched = WatchedIdentity::new(identity, purpose);
     watched.log_new_warnings(identity);
@@ -90,7 +89,6 @@ pub(super) struct WatchedIdentity {
 }
 
 impl WatchedIdentity {
-    /// Starts to watch `identity`, whose files count as loaded. `purpose`, such as "client", labels log messages.
     pub(super) fn new(identity: &TlsIdentity, purpose: &'static str) -> Self {
         Self {
             purpose,
@@ -101,7 +99,6 @@ impl WatchedIdentity {
         }
     }
 
-    /// Logs each new warning about the TLS files, for example that a certificate has expired while in use.
     fn log_new_warnings(&mut self, identity: &TlsIdentity) {
         let purpose = self.purpose;
         let warnings = identity.warnings();
@@ -111,10 +108,12 @@ impl WatchedIdentity {
         self.logged_warnings = warnings;
     }
 
-    /// Reloads the TLS files of `identity` if they have changed, or if a refused certificate has become valid.
+    /// Reloads the TLS files of `identity` if they have changed, or if a refused certificate has
+    /// become valid.
     pub(super) fn reload_if_changed(&mut self, identity: &TlsIdentity) {
         self.log_new_warnings(identity);
-        // Read the TLS files' metadata before their content, so that the next check detects a change in between.
+        // Read the TLS files' metadata before their content, so that the next check detects a
+        // change in between.
         let current_stamps = file_stamps(identity);
         let is_retry_due = self.retry_at.take_if(|time| CertificateTime::now() >= *time).is_some();
         let failed_stamps = self.failed_stamps.take();
@@ -127,13 +126,13 @@ impl WatchedIdentity {
                 tracing::info!(purpose, "using the changed certificates for new connections");
                 self.handled_stamps = current_stamps;
             }
-            // Retry once before logging a failed reload: certificate and key are often written one after the other.
+            // Retry once before logging a failed reload: certificate and key are often written one
+            // after the other.
             Err(_) if !is_retry_due && failed_stamps.as_ref() != Some(&current_stamps) => {
                 self.failed_stamps = Some(current_stamps)
             }
             Err(error) => {
                 tracing::warn!(purpose, %error, "cannot use the changed certificates; the old ones stay in use");
-                // A certificate that is not valid yet is loaded again when its validity begins, even if the files do not change.
                 if let Error::File { cause: TlsFileCause::Flawed(flaw), .. } = error
                     && let Flaw::OutOfDate(OutOfDate::NotYetValid(time)) = flaw
                 {
@@ -145,7 +144,7 @@ impl WatchedIdentity {
     }
 }
 
-/// The metadata of each TLS file that show whether it has changed. `None` for a file whose `stat` fails.
+/// `None` for a file whose `stat` fails.
 fn file_stamps(identity: &TlsIdentity) -> Vec<Option<FileStamp>> {
     let stamp = |file: fs::Metadata| FileStamp {
         device: file.dev(),

@@ -1,13 +1,14 @@
 //! TLS to a web server, such as an S3 server, with the certificates that curl accepts.
 //!
-//! Neither Go's rules nor those of `rustls` accept all of them, so a certificate passes if it passes one of the two:
+//! Neither Go's rules nor those of `rustls` accept all of them, so a certificate passes if it
+//! passes one of the two:
 //!
-//! | rules | accept, unlike the others |
-//! |---|---|
-//! | Go's ([`chain`]) | a trusted certificate as the server's own; `CA:TRUE` or X.509 version 1 for a server |
-//! | those of `rustls` | a trusted CA without basic constraints |
+//! - Only Go's rules ([`chain`]) accept a trusted certificate as the server's own, and `CA:TRUE` or
+//!   X.509 version 1 for a server.
+//! - Only those of `rustls` accept a trusted CA without basic constraints.
 //!
-//! As in curl, the common name counts if a certificate has no alternative name for a host, and a serial number may be negative.
+//! As in curl, the common name counts if a certificate has no alternative name for a host, and a
+//! serial number may be negative.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -27,8 +28,7 @@ use super::names::CertificateNames;
 use super::signature::HANDSHAKE_SCHEMES;
 use super::verifier::check_signature;
 
-/// The TLS configuration for connections to web servers, such as S3, which trusts the CAs in `authorities` (DER). Those that
-/// cannot be parsed are skipped. A certificate is accepted if it passes the rules of `rustls` or those of Go.
+/// Trusts the CAs in `authorities` (DER), skipping those that cannot be parsed.
 ///
 /// # Errors
 /// If `rustls` supports no version of TLS with its own cipher suites.
@@ -63,8 +63,6 @@ struct WebVerifier {
 }
 
 impl WebVerifier {
-    /// Checks a web server's chain by the rules of Go's `crypto/x509`. As in curl, a serial number may be negative, and the
-    /// common name counts if the certificate has no alternative name for a host.
     fn verify_as_go(
         &self,
         leaf: &CertificateDer<'_>,
@@ -75,7 +73,8 @@ impl WebVerifier {
         let mut leaf = Certificate::parse_with_any_serial(leaf)?;
         let names = CertificateNames::of(&leaf);
         if names.dns.is_empty() && names.addresses.is_empty() {
-            // The common name becomes an alternative name before the chain is checked, so that name constraints hold for it.
+            // The common name becomes an alternative name before the chain is checked, so that name
+            // constraints hold for it.
             let address = leaf.common_name.parse::<IpAddr>();
             let name = address.map_or_else(|_| Name::Dns(leaf.common_name.clone()), Name::from);
             leaf.extensions.alternative_names.push(name);
@@ -89,7 +88,6 @@ impl WebVerifier {
 }
 
 impl ServerCertVerifier for WebVerifier {
-    /// Accepts a certificate that passes the rules of `rustls` or those of Go: neither alone accepts all that curl does.
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -106,7 +104,8 @@ impl ServerCertVerifier for WebVerifier {
         self.verify_as_go(leaf, sent, host, now)
     }
 
-    /// Falls back to Urd's own check, because `rustls` cannot parse every accepted certificate, such as one of X.509 version 1.
+    /// Falls back to Urd's own check, because `rustls` cannot parse every accepted certificate,
+    /// such as one of X.509 version 1.
     fn verify_tls12_signature(
         &self,
         message: &[u8],
@@ -124,7 +123,6 @@ impl ServerCertVerifier for WebVerifier {
         })
     }
 
-    /// Falls back to Urd's own check, because `rustls` cannot parse every accepted certificate, such as one of X.509 version 1.
     fn verify_tls13_signature(
         &self,
         message: &[u8],

@@ -1,10 +1,13 @@
-//! HTTP/1.1, with `hyper`: plain endpoints such as `/version`, `/health` and `/metrics`, the v2 API, and the JSON gateway.
+//! HTTP/1.1, with `hyper`: plain endpoints such as `/version`, `/health` and `/metrics`, the v2
+//! API, and the JSON gateway.
 //!
-//! The service gets a request when its body is complete. Only request streams of the gateway are passed on as they arrive.
+//! The service gets a request when its body is complete. Only request streams of the gateway are
+//! passed on as they arrive.
 //!
-//! [`http1_idle_timeout`](super::Options::http1_idle_timeout) bounds the silence between requests, and the time in which a
-//! request must arrive. A response has no time limit and may come in pieces ([`Body::Pieces`]), so that clients can wait for
-//! an event. `hyper` drops the body when the client disconnects.
+//! [`http1_idle_timeout`](super::Options::http1_idle_timeout) bounds the silence between requests,
+//! and the time in which a request must arrive. A response has no time limit and may come in pieces
+//! ([`Body::Pieces`]), so that clients can wait for an event. `hyper` drops the body when the
+//! client disconnects.
 //!
 //! The gateway also works over a [`websocket`]. gRPC needs HTTP/2.
 
@@ -41,11 +44,11 @@ use super::transport::{ClientTransport, Http1Io};
 /// Largest head of a request, as in Go's servers.
 const REQUEST_HEAD_BYTES_MAX: usize = 1 << 20;
 
-/// Serves an HTTP/1.1 connection until it ends. After a websocket handshake, serves the websocket on the same socket.
+/// Serves an HTTP/1.1 connection until it ends. After a websocket handshake, serves the websocket
+/// on the same socket.
 pub(super) async fn serve<S: Service>(transport: &ClientTransport, served: &ServedConnection<S>) {
     let ServedConnection { connections, control, .. } = served;
     control.enter_phase(ConnectionPhase::Http1Idle, connections.current_tick());
-    // From `backlog`, the gateway's calls learn how many requests wait on their connection: only one in HTTP/1.1.
     let handler = &Handler {
         served,
         backlog: Rc::new(SingleRequestBacklog),
@@ -60,7 +63,8 @@ pub(super) async fn serve<S: Service>(transport: &ClientTransport, served: &Serv
             is_shutting_down = true;
             connection.as_mut().graceful_shutdown();
         }
-        // Ignore the connection's error: it concerns only the client, and `hyper` has sent a response where possible.
+        // Ignore the connection's error: it concerns only the client, and `hyper` has sent a
+        // response where possible.
         connection.as_mut().poll(context).map(drop)
     });
     serving.await;
@@ -72,11 +76,11 @@ pub(super) async fn serve<S: Service>(transport: &ClientTransport, served: &Serv
     }
 }
 
-/// The settings of `hyper` for serving an HTTP/1.1 connection.
 fn hyper_builder() -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder.max_buf_size(REQUEST_HEAD_BYTES_MAX);
-    // Capitalize header names as Go does: scripts search the output of `curl -i` for names such as `X-Etcd-Index`.
+    // Capitalize header names as Go does: scripts search the output of `curl -i` for names such as
+    // `X-Etcd-Index`.
     builder.title_case_headers(true);
     builder
 }
@@ -85,12 +89,12 @@ fn hyper_builder() -> http1::Builder {
 struct Handler<'a, S> {
     served: &'a ServedConnection<S>,
     backlog: Rc<dyn ConnectionBacklog>,
-    /// The request of a websocket handshake, which is served once `hyper` has answered the handshake and released the socket.
+    /// The request of a websocket handshake, which is served once `hyper` has answered the
+    /// handshake and released the socket.
     websocket_request: Cell<Option<Request<()>>>,
 }
 
 impl<S: Service> Handler<'_, S> {
-    /// Responds to a request if `--host-whitelist` allows its host. The idle timeout restarts when `busy_guard` is dropped.
     async fn serve(&self, request: Request<Incoming>) -> Response<ResponseBody> {
         let response = match self.served.host_refusal(request.uri(), request.headers()) {
             Some(refused) => refused.map(Body::Whole),
@@ -101,7 +105,8 @@ impl<S: Service> Handler<'_, S> {
             BusyGuard { connections: Rc::clone(connections), control: Rc::clone(control) };
         let memory = &connections.options().memory;
         response.map(|body| match body {
-            // A complete response body lets the idle timeout start at once. Only a streamed one keeps the connection marked busy.
+            // A complete response body lets the idle timeout start at once. Only a streamed one
+            // keeps the connection marked busy.
             Body::Whole(bytes) => ResponseBody {
                 body: Body::Whole(charge_until_dropped(memory, bytes)),
                 _busy_guard: None,
@@ -110,13 +115,13 @@ impl<S: Service> Handler<'_, S> {
         })
     }
 
-    /// Accepts a websocket, or reads the request's body unless that is a stream, and passes the request on.
+    /// Accepts a websocket, or reads the request's body unless that is a stream, and passes the
+    /// request on.
     async fn respond(&self, request: Request<Incoming>) -> Response<Body> {
         let ServedConnection { connections, control, .. } = self.served;
         let is_for_gateway =
             self.served.gateway_settings(request.method(), request.uri().path()).is_some();
         if is_for_gateway && let Some(accepted) = websocket::accept_handshake(&request) {
-            // The connection's task serves the websocket once `hyper` has sent this response and released the socket.
             self.websocket_request.set(Some(websocket::to_gateway_request(request)));
             return accepted;
         }
@@ -147,11 +152,12 @@ struct IncomingPieces {
 }
 
 impl BodyPieces for IncomingPieces {
-    /// The next chunk of a streamed request body. Trailers are skipped.
+    /// Trailers are skipped.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         loop {
             let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-            // End the body after an error: the client has disconnected, and `hyper` closes the connection.
+            // End the body after an error: the client has disconnected, and `hyper` closes the
+            // connection.
             let Some(Ok(frame)) = frame else { return Poll::Ready(None) };
             if let Ok(data) = frame.into_data() {
                 return Poll::Ready(Some(data));
@@ -160,15 +166,17 @@ impl BodyPieces for IncomingPieces {
     }
 }
 
-/// Reads a request's whole body, up to `bytes_max`, and charges it to `memory` until dropped. `Err` is the HTTP response to send.
+/// Reads a request's whole body, up to `bytes_max`, and charges it to `memory` until dropped. `Err`
+/// is the HTTP response to send.
 async fn read_whole_body(
     request: Request<Incoming>,
     bytes_max: usize,
     memory: &Arc<MemoryBudget>,
 ) -> Result<Request<Bytes>, Response<Bytes>> {
     let (parts, mut body) = request.into_parts();
-    // The request body so far; `None` once the request is refused under memory pressure. The rest is then read and discarded,
-    // because a client that is still sending would otherwise miss the error response.
+    // The request body so far; `None` once the request is refused under memory pressure. The rest
+    // is then read and discarded, because a client that is still sending would otherwise miss the
+    // error response.
     let mut kept_body = Some(BytesMut::new());
     let mut memory_charge = HeldMemory::new(Arc::clone(memory));
     let mut body_bytes = 0;
@@ -206,7 +214,6 @@ impl Drop for BusyGuard {
     }
 }
 
-/// A response body for `hyper`.
 struct ResponseBody {
     body: Body,
     _busy_guard: Option<BusyGuard>,
@@ -214,7 +221,8 @@ struct ResponseBody {
 
 impl hyper::body::Body for ResponseBody {
     type Data = Bytes;
-    /// After an error, `hyper` closes the connection without the final chunk, so the client sees an incomplete body.
+    /// After an error, `hyper` closes the connection without the final chunk, so the client sees an
+    /// incomplete body.
     type Error = io::Error;
 
     fn poll_frame(
@@ -223,7 +231,6 @@ impl hyper::body::Body for ResponseBody {
     ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
         Poll::Ready(match ready!(self.body.poll_piece(context)) {
             Some(piece) => Some(Ok(Frame::data(piece))),
-            // The body has ended within a message. After an error `hyper` omits the final chunk, so the client notices.
             None if self.body.is_cut_off() => Some(Err(io::ErrorKind::UnexpectedEof.into())),
             None => None,
         })

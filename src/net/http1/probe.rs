@@ -16,7 +16,8 @@ use urd_rpc::{Body, Scope, Service};
 
 use super::{ResponseBody, hyper_builder, read_whole_body};
 
-/// The client's end of an in-memory HTTP/1.1 connection, for fuzzing. [`serve`] has the server's end.
+/// The client's end of an in-memory HTTP/1.1 connection, for fuzzing. [`serve`] has the server's
+/// end.
 #[derive(Clone, Default)]
 pub struct ProbeClient {
     wire: Rc<RefCell<Wire>>,
@@ -26,27 +27,25 @@ pub struct ProbeClient {
 struct Wire {
     to_server: Vec<u8>,
     is_closed: bool,
-    /// Wakes the server's task when it waits for bytes from the simulated client.
     server_waker: WakerSlot,
     to_client: Vec<u8>,
 }
 
 impl ProbeClient {
-    /// Sends `bytes` from the fuzzer's client over the in-memory connection.
     pub fn send(&self, bytes: &[u8]) {
         let mut wire = self.wire.borrow_mut();
         wire.to_server.extend_from_slice(bytes);
         wire.server_waker.wake();
     }
 
-    /// Closes the client's side of the in-memory connection. The server reads EOF after the remaining bytes.
+    /// The server reads EOF after the remaining bytes.
     pub fn close(&self) {
         let mut wire = self.wire.borrow_mut();
         wire.is_closed = true;
         wire.server_waker.wake();
     }
 
-    /// Removes and returns the bytes that the server has sent to this simulated client.
+    /// Takes the bytes that the server has sent.
     #[must_use]
     pub fn take(&self) -> Vec<u8> {
         std::mem::take(&mut self.wire.borrow_mut().to_client)
@@ -62,7 +61,6 @@ pub fn serve<S: Service>(
     let server = Server { wire: Rc::clone(&client.wire) };
     async move {
         let handler = service_fn(|request| async {
-            // The two defaults are a new memory budget, and a client without an address or a certificate.
             let response = match read_whole_body(request, message_bytes_max, &Arc::default()).await
             {
                 Ok(request) => service.http(Scope::Clients, &Rc::default(), request).await,

@@ -1,9 +1,12 @@
-//! The JSON gateway over a websocket: each message of the client is a request, each line of the response is a message.
+//! The JSON gateway over a websocket: each message of the client is a request, each line of the
+//! response is a message.
 //!
-//! Handshake and messages are those of etcd's websocket proxy. Browsers cannot set the `Authorization` header of a
-//! websocket, so the token may also be a subprotocol (`Bearer, TOKEN`) or in the cookie `token`.
+//! Handshake and messages are those of etcd's websocket proxy. Browsers cannot set the
+//! `Authorization` header of a websocket, so the token may also be a subprotocol (`Bearer, TOKEN`)
+//! or in the cookie `token`.
 //!
-//! `hyper` handles the handshake. After it, `tungstenite` implements the protocol, in the same task.
+//! `hyper` handles the handshake. After it, `tungstenite` implements the protocol, in the same
+//! task.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -37,9 +40,8 @@ use crate::transport::{ClientTransport, Http1Io};
 
 /// Hashed with the client's key for the response to its handshake (RFC 6455, section 1.3).
 const RFC_6455_GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
-/// Number of received but unprocessed requests at which the server stops reading from a websocket.
+/// The server stops reading from a websocket once this many requests, or bytes of them, are queued.
 const WAITING_REQUESTS_MAX: usize = 16;
-/// Bytes of received but unprocessed requests at which the server stops reading from a websocket.
 const WAITING_BYTES_MAX: usize = 64 * 1024;
 /// Size of the frame header of a client's ping or pong, including the masking key.
 const CONTROL_HEAD_BYTES: usize = 6;
@@ -70,7 +72,8 @@ pub(super) fn accept_handshake<B>(request: &Request<B>) -> Option<Response<Body>
     fields.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     fields.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
     fields.insert(header::SEC_WEBSOCKET_ACCEPT, HeaderValue::try_from(STANDARD.encode(hash)).ok()?);
-    // A browser may send its auth token as the subprotocols `Bearer, TOKEN`. The response must then select one of them.
+    // A browser may send its auth token as the subprotocols `Bearer, TOKEN`. The response must then
+    // select one of them.
     if headers
         .get(header::SEC_WEBSOCKET_PROTOCOL)
         .is_some_and(|it| it.as_bytes().starts_with(b"Bearer"))
@@ -80,7 +83,8 @@ pub(super) fn accept_handshake<B>(request: &Request<B>) -> Option<Response<Body>
     Some(response)
 }
 
-/// Turns a websocket handshake into the head of a POST to the JSON gateway. The websocket's messages will be the body.
+/// Turns a websocket handshake into the head of a POST to the JSON gateway. The websocket's
+/// messages will be the body.
 pub(super) fn to_gateway_request<B>(handshake: Request<B>) -> Request<()> {
     let mut request = handshake.map(drop);
     *request.method_mut() = Method::POST;
@@ -90,7 +94,8 @@ pub(super) fn to_gateway_request<B>(handshake: Request<B>) -> Request<()> {
     request
 }
 
-/// The auth token as an `Authorization` value: from the cookie `token`, or else from the websocket's subprotocol.
+/// The auth token as an `Authorization` value: from the cookie `token`, or else from the
+/// websocket's subprotocol.
 fn bearer_token(headers: &HeaderMap) -> Option<HeaderValue> {
     let text = |name| headers.get(name).and_then(|field| field.to_str().ok());
     let mut cookies = text(header::COOKIE).unwrap_or_default().split(';');
@@ -102,8 +107,7 @@ fn bearer_token(headers: &HeaderMap) -> Option<HeaderValue> {
     token.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok())
 }
 
-/// Serves the JSON gateway over a websocket whose handshake is complete. The client's messages are the body of `request`,
-/// and each line of the response is sent as a message.
+/// Serves a websocket whose handshake is complete.
 pub(super) async fn serve<S: Service>(
     transport: &ClientTransport,
     served: &ServedConnection<S>,
@@ -129,7 +133,8 @@ pub(super) async fn serve<S: Service>(
         is_socket_full: false,
     };
     let serving = transport.drive(|context| {
-        // A graceful shutdown closes the websocket at once if no response has begun. Otherwise the service ends the response.
+        // A graceful shutdown closes the websocket at once if no response has begun. Otherwise the
+        // service ends the response.
         let awaits_response = matches!(socket.response, ResponseProgress::Awaited(_));
         let is_drained = served.control.must_drain.get() && awaits_response;
         if is_drained || socket.poll(context).is_err() { Poll::Ready(()) } else { Poll::Pending }
@@ -149,7 +154,6 @@ async fn respond<S: Service>(
         // A method without a request stream takes only the first message.
         Body::Whole(poll_fn(|context| requests.poll_piece(context)).await.unwrap_or_default())
     };
-    // The gateway asks how busy the connection is. A websocket carries only this one call.
     served.respond(request.map(|()| body), Rc::new(SingleRequestBacklog)).await
 }
 
@@ -167,14 +171,12 @@ struct RequestQueue {
 }
 
 impl Requests {
-    /// Whether the queue of requests that the service has not read is below its limits. If not, the socket is not read.
     fn has_space(&self) -> bool {
         let messages = &self.queue.borrow().messages;
         messages.len() < WAITING_REQUESTS_MAX
             && messages.iter().map(Bytes::len).sum::<usize>() < WAITING_BYTES_MAX
     }
 
-    /// Queues a message of the client as the next request, and wakes the service that reads the requests.
     fn push(&self, message: Bytes) {
         let mut queue = self.queue.borrow_mut();
         queue.messages.push_back(message);
@@ -183,12 +185,13 @@ impl Requests {
 }
 
 impl BodyPieces for Requests {
-    /// The client's next websocket message, as a piece of the request body. The body never ends.
+    /// The body never ends.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let was_full = !self.has_space();
         let mut queue = self.queue.borrow_mut();
         if let Some(message) = queue.messages.pop_front() {
-            // The connection's task has stopped reading the socket at the full queue. Wake it, since there is space again.
+            // The connection's task has stopped reading the socket at the full queue. Wake it,
+            // since there is space again.
             if was_full {
                 self.control.wake();
             }
@@ -230,15 +233,13 @@ struct Socket<'a> {
     partial_message_bytes: usize,
     memory_charge: HeldMemory,
     memory: &'a MemoryBudget,
-    /// The socket's send buffer is full.
     is_socket_full: bool,
 }
 
 struct ConnectionEnded;
 
 impl Socket<'_> {
-    /// Receives the client's messages, and sends the response as far as the socket allows. `ConnectionEnded`: the connection must
-    /// close.
+    /// Receives and sends as much as the socket allows.
     fn poll(&mut self, context: &mut Context<'_>) -> Result<(), ConnectionEnded> {
         self.receive(context)?;
         loop {
@@ -250,20 +251,20 @@ impl Socket<'_> {
                 false => self.protocol.flush(stream),
             };
             self.is_socket_full = !has_completed(flushed)?;
-            // While the socket is full, `protocol` may still hold the last message and the close frame.
+            // While the socket is full, `protocol` may still hold the last message and the close
+            // frame.
             if has_response_ended && !self.is_socket_full {
                 return Err(ConnectionEnded);
             }
-            // Loop again if the socket has just become writable. While it was full, the response body was not polled, so that
-            // body has no waker for this task.
+            // Loop again if the socket has just become writable. While it was full, the response
+            // body was not polled, so that body has no waker for this task.
             if !was_socket_full || self.is_socket_full {
                 return Ok(());
             }
         }
     }
 
-    /// Reads the client's messages into the queue of requests, until it is full or the socket is empty. `ConnectionEnded`: the
-    /// websocket is closed or broken, or a large message is refused under memory pressure.
+    /// Reads messages until the queue is full or the socket is empty.
     fn receive(&mut self, context: &mut Context<'_>) -> Result<(), ConnectionEnded> {
         let stream = &mut Stream::new(self.transport, context);
         while self.requests.has_space() {
@@ -272,7 +273,8 @@ impl Socket<'_> {
             // A partly received message counts against the memory budget until it is whole.
             self.partial_message_bytes = match &message {
                 Ok(Message::Text(_) | Message::Binary(_)) => 0,
-                // A control frame, such as a ping, may come between a message's frames. Its bytes are no part of the message.
+                // A control frame, such as a ping, may come between a message's frames. Its bytes
+                // are no part of the message.
                 Ok(control_frame) => (self.partial_message_bytes + received_bytes)
                     .saturating_sub(control_frame.len() + CONTROL_HEAD_BYTES),
                 Err(_) => self.partial_message_bytes + received_bytes,
@@ -295,13 +297,15 @@ impl Socket<'_> {
         Ok(())
     }
 
-    /// Sends the response's available pieces, a frame each, until the socket blocks. Returns true at the response's end.
+    /// Sends the response's available pieces, a frame each, until the socket blocks. Returns true
+    /// at the response's end.
     fn send(&mut self, context: &mut Context<'_>) -> Result<bool, ConnectionEnded> {
         while !self.is_socket_full {
             let Poll::Ready(body) = self.response.poll_body(context) else { break };
             let mut piece = match body.poll_piece(context) {
                 Poll::Ready(Some(piece)) => piece,
-                // The response has broken off within a line. End the connection, so that the client notices.
+                // The response has broken off within a line. End the connection, so that the client
+                // notices.
                 Poll::Ready(None) if body.is_cut_off() => return Err(ConnectionEnded),
                 // The last line has no line end. Add one, which completes its websocket message.
                 Poll::Ready(None) if self.is_sending_message => Bytes::from_static(b"\n"),
@@ -322,7 +326,8 @@ impl Socket<'_> {
     }
 }
 
-/// Whether a websocket operation has completed. False if it has to wait for the socket. Any other error ends the connection.
+/// Whether a websocket operation has completed. False if it has to wait for the socket. Any other
+/// error ends the connection.
 fn has_completed(result: Result<(), Error>) -> Result<bool, ConnectionEnded> {
     match result {
         Ok(()) => Ok(true),
@@ -345,7 +350,6 @@ impl<'a, 'b> Stream<'a, 'b> {
     }
 }
 
-/// Converts the result of a poll to that of a non-blocking socket, which `tungstenite` expects.
 fn pending_to_would_block<T>(poll: Poll<io::Result<T>>) -> io::Result<T> {
     match poll {
         Poll::Ready(result) => result,
@@ -354,7 +358,6 @@ fn pending_to_would_block<T>(poll: Poll<io::Result<T>>) -> io::Result<T> {
 }
 
 impl io::Read for Stream<'_, '_> {
-    /// Reads from the socket for `tungstenite` without blocking, and counts the bytes for the memory budget.
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let mut buffer = ReadBuf::new(bytes);
         pending_to_would_block(

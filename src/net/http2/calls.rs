@@ -1,11 +1,12 @@
 //! The calls of one HTTP/2 connection, and their [`Reply`] objects.
 //!
-//! A call has a slot from the opening of its stream until the service has dropped its [`Reply`], even if the stream was reset
-//! before. So a client cannot get around the limit of concurrent calls by resetting streams. A response for a stream that has
+//! A call occupies a *slot*, its index in [`Session::streams`], from the opening of its stream
+//! until the service drops its [`Reply`], even if the stream was reset before. So a client cannot
+//! evade the limit on concurrent calls by resetting streams. A response for a stream that has
 //! already ended is dropped.
 //!
-//! To respond is synchronous: the session writes frames, and the connection's task is woken once for all responses until it
-//! runs.
+//! Responding is synchronous: the session writes the frames, and the connection's task is woken
+//! once to send all of them.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::future::poll_fn;
@@ -38,24 +39,25 @@ pub(crate) struct Calls {
     control: Rc<Control>,
     client: Rc<ClientInfo>,
     session: RefCell<Session>,
-    /// The share of the memory budget that is charged for unread responses and for buffered request bodies.
+    /// Unread responses and buffered request bodies.
     buffers_charge: RefCell<HeldMemory>,
-    /// The share of the memory budget that is charged for this connection's requests while they are being handled.
+    /// Requests whose handlers are running. They are charged separately, because sending responses
+    /// cannot free them.
     in_service_charge: RefCell<HeldMemory>,
     /// The number of requests that the service is working on. `bytes_in_service` has their bytes.
     requests_in_service: Cell<usize>,
     bytes_in_service: Cell<usize>,
     /// The connection's task has been woken and has not run since.
     is_connection_woken: Cell<bool>,
-    /// Whether a stream waits to send, and must be woken once the connection's queue of unsent bytes has space.
+    /// Whether a stream waits to send, and must be woken once the connection's queue of unsent
+    /// bytes has space.
     has_blocked_streams: Cell<bool>,
-    /// Whether received requests wait because the connection is at its limits. If so, a call that ends wakes the connection.
+    /// Whether received requests wait because the connection is at its limits. If so, a call that
+    /// ends wakes the connection.
     pub(super) has_waiting_requests: Cell<bool>,
 }
 
 impl Calls {
-    /// Creates the state that an HTTP/2 connection's task shares with its calls. Requests are in service while their handlers
-    /// run. The memory budget counts them apart from buffers, as bytes that sending responses cannot free.
     pub(super) fn new(
         connections: Rc<Connections>,
         control: Rc<Control>,
@@ -88,20 +90,18 @@ impl Calls {
         session
     }
 
-    /// Lets calls wake the connection's task again. Must be called at the start of each poll of that task.
+    /// Lets calls wake the connection's task again. Must be called at the start of each poll of
+    /// that task.
     pub(super) fn rearm_wakeup(&self) {
         self.is_connection_woken.set(false);
     }
 
-    /// Wakes the connection's task, which sends the written frames. Does nothing if it was woken since its last poll began.
     fn wake_connection(&self) {
         if !self.is_connection_woken.replace(true) {
             self.control.wake();
         }
     }
 
-    /// Whether the connection may pass another request to the service. The number and the bytes of the requests in the service
-    /// are limited, and so are the bytes of queued responses.
     #[inline]
     pub(super) fn has_capacity(&self) -> bool {
         let session = self.session.borrow();
@@ -110,18 +110,16 @@ impl Calls {
             && session.has_capacity()
     }
 
-    /// Charges the connection's unread responses and its requests to the memory budget. A request that is being handled counts
-    /// twice, since most are also copied into a batch for raft.
+    /// A request in service counts twice, since most are also copied into a batch for raft.
     pub(super) fn update_memory_charge(&self) {
         let session = self.session.borrow();
         let unread_bytes = session.unread_bytes();
         self.buffers_charge.borrow_mut().set(unread_bytes + session.bodies_bytes);
         self.in_service_charge.borrow_mut().set(2 * self.bytes_in_service.get());
-        // Under memory pressure, a connection is closed if its responses stay unread for too long.
         self.control.record_unread(unread_bytes, self.connections.current_tick());
     }
 
-    /// Wakes the streams that wait to send, if the connection's send queue has space. The connection calls this after each send.
+    /// The connection calls this after each send.
     pub(super) fn wake_blocked_streams(&self) {
         if self.has_blocked_streams.get() && self.session.borrow().has_capacity() {
             self.has_blocked_streams.set(false);
@@ -139,7 +137,7 @@ impl Calls {
         }
     }
 
-    /// Builds the `Call` that passes the gRPC request in `slot` to the service, and counts it in the connection's limits.
+    /// Builds the `Call` for the service, and marks it as in service.
     pub(super) fn start(
         self: &Rc<Self>,
         slot: usize,
@@ -147,7 +145,6 @@ impl Calls {
         metadata: CallMetadata,
         message: Bytes,
     ) -> Call {
-        // `parent` is the client's tracing span, and `version` the version of etcd's API that the client uses.
         let CallMetadata { needs_leader, token, is_from_gateway, parent, version } = metadata;
         let start = self.connections.statistics().count_call_start(method, version, message.len());
         self.mark_in_service(slot, message.len());
@@ -175,8 +172,8 @@ impl Calls {
         self.release(slot);
     }
 
-    /// Records that the service gets the request in `slot`. The request and its `bytes` count against the connection's
-    /// limits until [`Calls::release`]. The server's timeout for its body ends, while a deadline of the client stays.
+    /// The request counts against the connection's limits until [`Calls::release`]. Its body
+    /// timeout ends, while a client's deadline stays.
     pub(super) fn mark_in_service(&self, slot: usize, bytes: usize) {
         if let Some(stream) = self.session.borrow_mut().streams.get_mut(slot) {
             stream.call.is_in_service = true;
@@ -191,14 +188,14 @@ impl Calls {
         self.requests_in_service.set(self.requests_in_service.get() + 1);
     }
 
-    /// Sends the whole response to a non-gRPC request, and frees the request's `slot` in the table of streams.
     pub(super) fn respond_http(&self, slot: usize, response: Response<Bytes>) {
         self.session().respond_http(slot, response);
         self.release(slot);
         self.wake_connection();
     }
 
-    /// Responds to a non-gRPC request with a body in pieces, until its end or until the client resets the stream.
+    /// Responds to a non-gRPC request with a body in pieces, until its end or until the client
+    /// resets the stream.
     pub(super) async fn respond_in_pieces(
         &self,
         slot: usize,
@@ -213,7 +210,8 @@ impl Calls {
             self.session().send_part(slot, piece);
             self.wake_connection();
         }
-        // If the body has ended within a message, reset the stream so that the client notices. `end` then does nothing.
+        // If the body has ended within a message, reset the stream so that the client notices.
+        // `end` then does nothing.
         if pieces.is_cut_off() {
             self.session().abort(slot, ErrorCode::INTERNAL_ERROR);
         }
@@ -222,8 +220,6 @@ impl Calls {
         self.wake_connection();
     }
 
-    /// Ready when the stream in `slot` can take the next message. Otherwise records that a stream waits, so that the
-    /// connection wakes it once its send queue has space.
     fn poll_ready(&self, slot: usize, context: &Context<'_>) -> Poll<Result<(), Cancelled>> {
         let ready = self.session().poll_ready(slot, context);
         if ready.is_pending() {
@@ -232,7 +228,8 @@ impl Calls {
         ready
     }
 
-    /// The next piece of a response body, once the stream can send. `None` at the end, or if the client has reset the stream.
+    /// The next piece of a response body, once the stream can send. `None` at the end, or if the
+    /// client has reset the stream.
     fn poll_piece(
         &self,
         slot: usize,
@@ -250,7 +247,8 @@ impl Calls {
         piece
     }
 
-    /// Frees a stream's `slot`, once the service has dropped the call or will never get it. Returns the call's last state.
+    /// Frees a stream's `slot`, once the service has dropped the call or will never get it. Returns
+    /// the call's last state.
     pub(super) fn release(&self, slot: usize) -> CallState {
         let mut session = self.session();
         let Some(stream) = session.streams.get_mut(slot) else { return CallState::default() };
@@ -264,14 +262,12 @@ impl Calls {
         if let Some(deadline) = call.deadline {
             self.connections.remove_deadline(deadline);
         }
-        // Requests that wait at the connection's limits may start now.
         if self.has_waiting_requests.get() {
             self.wake_connection();
         }
         call
     }
 
-    /// A handle for the stream that is in `slot` now. `None` if the slot is empty.
     pub(super) fn stream_handle(&self, slot: usize) -> Option<StreamHandle> {
         self.session.borrow().streams.get(slot).map(|stream| StreamHandle { slot, id: stream.id })
     }
@@ -298,11 +294,11 @@ impl ConnectionBacklog for Calls {
 }
 
 impl Expire for Calls {
-    /// Ends the call in `slot` with `DEADLINE_EXCEEDED`, and wakes the tasks that wait on its stream.
     fn expire(&self, slot: usize) {
         let mut session = self.session();
         let Some(stream) = session.streams.get_mut(slot) else { return };
-        // Forget the deadline's key: the shard removes an expired deadline itself, and another deadline may reuse the key.
+        // Forget the deadline's key: the shard removes an expired deadline itself, and another
+        // deadline may reuse the key.
         stream.call.deadline = None;
         stream.call.expired = true;
         stream.wake();
@@ -317,21 +313,21 @@ impl Expire for Calls {
     }
 }
 
-/// The service's handle for responding to a call. Dropping it frees the call's slot. An unanswered call gets `INTERNAL`.
+/// The service's handle for responding to a call. Dropping it frees the call's slot. An unanswered
+/// call gets `INTERNAL`.
 struct CallResponder {
     calls: Rc<Calls>,
     slot: usize,
     method: Method,
     /// When the service got the call.
     start: Instant,
-    /// Bytes of the last response message.
     last_response_bytes: usize,
-    /// The gRPC status code under which the metrics count this call. `None` until the service responds.
+    /// The gRPC status code under which the metrics count this call. `None` until the service
+    /// responds.
     code: Option<Code>,
 }
 
 impl CallResponder {
-    /// The gRPC code to count in the metrics: `code`, or [`Code::Cancelled`] if the client no longer waits for a response.
     fn code_unless_cancelled(&self, code: Code) -> Code {
         if self.calls.session().awaits_response(self.slot) { code } else { Code::Cancelled }
     }
@@ -343,9 +339,7 @@ impl CallResponder {
 }
 
 impl Drop for CallResponder {
-    /// Ends a call that the service has dropped: frees its slot, counts it in the metrics, and reports it if it was slow.
     fn drop(&mut self) {
-        // If the service has dropped the call without a response, a client that still waits gets `INTERNAL`.
         let code = self.code.unwrap_or_else(|| self.code_unless_cancelled(Code::Internal));
         let call = self.calls.release(self.slot);
         let code = if call.expired { Code::DeadlineExceeded } else { code };
@@ -363,18 +357,16 @@ impl Drop for CallResponder {
 }
 
 impl Respond for CallResponder {
-    /// Queues the call's only response on its HTTP/2 connection, and ends the call.
     fn unary(mut self: Box<Self>, message: Encoded) {
         let sent_bytes = self.calls.session().respond_unary(self.slot, message);
         if self.calls.session.borrow().queued_bytes > 0 {
-            // Response bytes wait in the connection's queue. Update the memory budget now: many more responses may be queued
-            // before the connection's task does so.
+            // Update the memory budget now, because many more responses may be queued before the
+            // connection's task runs.
             self.calls.update_memory_charge();
         }
         if let Ok(bytes) = sent_bytes {
             self.count_sent(bytes);
         }
-        // `drop` counts the call in the metrics under this code.
         self.code = Some(sent_bytes.err().unwrap_or(Code::Ok));
     }
 
@@ -387,7 +379,8 @@ impl Respond for CallResponder {
         self.calls.unanswered_on_connection()
     }
 
-    /// Always `None`: the connection checks no credentials. The layer that does so wraps this responder.
+    /// Always `None`: the connection checks no credentials. The layer that does so wraps this
+    /// responder.
     fn authenticated_user(&self) -> Option<&Proven> {
         None
     }
@@ -396,7 +389,6 @@ impl Respond for CallResponder {
 }
 
 impl Reply for CallResponder {
-    /// Writes the headers of a streamed response. The same responder then sends its messages.
     fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
         self.calls.session().begin_stream(self.slot);
         self.calls.wake_connection();
@@ -415,7 +407,6 @@ impl Reply for CallResponder {
         self.calls.congested()
     }
 
-    /// The id of the call's connection, unique within its shard.
     fn connection(&self) -> u64 {
         self.calls.client.connection
     }
@@ -447,7 +438,8 @@ impl ReplyStream for CallResponder {
     }
 
     fn send_all(&mut self, messages: Frames) {
-        // With gzip, each message is compressed by itself. Otherwise the buffer already has the form in which it is sent.
+        // With gzip, each message is compressed by itself. Otherwise the buffer already has the
+        // form in which it is sent.
         if self.calls.session().is_compressed(self.slot) {
             return messages.into_messages().for_each(|message| self.send(message));
         }
@@ -461,7 +453,7 @@ impl ReplyStream for CallResponder {
         self.calls.wake_connection();
     }
 
-    /// Begins a response message of `bytes` bytes, which follows in parts. The metrics count the whole message now.
+    /// The metrics count the whole message now.
     fn begin_message(&mut self, bytes: u32) {
         self.calls.session().begin_message(self.slot, bytes);
         self.count_sent(bytes as usize);

@@ -1,21 +1,23 @@
 //! Limits frames that HTTP/2 allows, but that cost the server work without use.
 //!
-//! - Pings: gRPC's keepalive rule, as in etcd. A ping sooner than `--grpc-keepalive-min-time` after the last one (without
-//!   calls in progress: sooner than two hours) is a strike. The third strike ends the connection with `too_many_pings`.
-//!   Clients also send pings to measure the bandwidth, one for each round trip in which data arrives. Such a ping follows
-//!   HEADERS, DATA or WINDOW_UPDATE frames that the server has written since the last ping
-//!   ([`Sender::take_expects_bandwidth_probe`](super::sender::Sender::take_expects_bandwidth_probe)). It is free, and clears
-//!   earlier strikes.
-//! - Idle frames (settings, acknowledgements, priorities, empty data, unknown types): a budget for each second. A client that
-//!   receives 100 MB sends about ten settings frames as its windows grow. Window updates cost little and are not counted.
-//! - Resets: a budget that allows a burst of four times the open calls, and then refills slowly. A client resets all its calls
-//!   when it disconnects or when they time out. Some clients send a second reset for a stream if its response arrives after the
-//!   first. The burst is large enough for two such rounds. The work of a reset call is bounded elsewhere: its slot is taken
-//!   until the service drops it.
+//! - Pings: gRPC's keepalive rule, as in etcd. A ping sooner than `--grpc-keepalive-min-time` after
+//!   the last one (without calls in progress: sooner than two hours) is a strike. The third strike
+//!   ends the connection with `too_many_pings`. Clients also send pings to measure the bandwidth,
+//!   one for each round trip in which data arrives. Such a ping follows HEADERS, DATA or
+//!   WINDOW_UPDATE frames that the server has written since the last ping
+//!   ([`Sender::take_expects_bandwidth_probe`](super::sender::Sender::take_expects_bandwidth_probe)).
+//!   It is free, and clears earlier strikes.
+//! - Idle frames (settings, acknowledgements, priorities, empty data, unknown types): a budget for
+//!   each second. A client that receives 100 MB sends about ten settings frames as its windows
+//!   grow. Window updates cost little and are not counted.
+//! - Resets: a budget that allows a burst of four times the open calls, and then refills slowly. A
+//!   client resets all its calls when it disconnects or when they time out. Some clients send a
+//!   second reset for a stream if its response arrives after the first. The burst is large enough
+//!   for two such rounds. The work of a reset call is bounded elsewhere: its slot is taken until
+//!   the service drops it.
 
 use std::time::{Duration, Instant};
 
-/// Pings that a client may send too soon after the previous one. One more ends the connection.
 const PING_STRIKES_MAX: u32 = 2;
 /// Shortest allowed interval between a client's pings while no call is in progress.
 const PING_IDLE_INTERVAL: Duration = Duration::from_secs(2 * 3600);
@@ -23,9 +25,7 @@ const PING_IDLE_INTERVAL: Duration = Duration::from_secs(2 * 3600);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FloodLimits {
     pub(super) idle_frames_per_second: u32,
-    /// The most RST_STREAM frames that a client may send in a burst.
     pub(super) reset_burst_max: u32,
-    /// The sustained rate of RST_STREAM frames that a client may send.
     pub(super) resets_per_second: u32,
     /// Shortest allowed interval between a client's pings while calls are in progress.
     pub(super) ping_interval_min: Duration,
@@ -62,7 +62,6 @@ pub(super) struct FloodGuard {
 }
 
 impl FloodGuard {
-    /// Starts with full budgets of pings, of resets, and of idle frames, which carry no request (such as SETTINGS or PRIORITY).
     pub(super) fn new(limits: FloodLimits) -> Self {
         Self {
             limits,
@@ -75,7 +74,6 @@ impl FloodGuard {
         }
     }
 
-    /// Advances the time to `second`, which refills the client's budgets of resets and of frames without useful content.
     pub(super) fn refill_budgets(&mut self, second: u64) {
         if second != self.last_refill_second {
             let seconds_passed =
@@ -88,7 +86,6 @@ impl FloodGuard {
         }
     }
 
-    /// Counts a frame that carries no request, such as SETTINGS or PRIORITY. Fails if the client sends too many in a second.
     pub(super) fn count_idle_frame(&mut self) -> Result<(), Flood> {
         self.idle_frames_in_second += 1;
         if self.idle_frames_in_second > self.limits.idle_frames_per_second {
@@ -97,7 +94,6 @@ impl FloodGuard {
         Ok(())
     }
 
-    /// Counts an RST_STREAM frame of the client. Fails if the client has used up its budget of resets.
     pub(super) fn count_reset(&mut self) -> Result<(), Flood> {
         self.recent_resets += 1;
         if self.recent_resets > self.limits.reset_burst_max {
@@ -106,8 +102,6 @@ impl FloodGuard {
         Ok(())
     }
 
-    /// Enforces gRPC's minimum interval between a client's pings: one that comes too soon is a strike, and too many strikes end
-    /// the connection. A ping that may be a probe to measure the bandwidth is exempt, and clears the strikes.
     pub(super) fn check_ping(
         &mut self,
         now: Instant,

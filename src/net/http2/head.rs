@@ -1,6 +1,7 @@
 //! Reads a request's header fields and finds its target.
 //!
-//! `:authority` is not checked: old Go clients (etcdctl 3.4 with `--endpoints=http://host:port`) send a whole URL.
+//! `:authority` is not checked: old Go clients (etcdctl 3.4 with `--endpoints=http://host:port`)
+//! send a whole URL.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -37,7 +38,8 @@ pub(super) struct CallMetadata {
     pub(super) needs_leader: bool,
     /// The user's auth token, from the header `token`, or else from `authorization`.
     pub(super) token: Option<Redacted<Bytes>>,
-    /// Whether the header `grpcgateway-accept` is set. The caller is then a gateway, and its certificate does not name the user.
+    /// Whether the header `grpcgateway-accept` is set. The caller is then a gateway, and its
+    /// certificate does not name the user.
     pub(super) is_from_gateway: bool,
     /// The client's tracing span, from the header `traceparent`.
     pub(super) parent: Option<TraceParent>,
@@ -74,8 +76,8 @@ struct KnownHeaders<'a> {
     trace_parent: Option<&'a [u8]>,
 }
 
-/// Validates a request's header fields, and finds its target: a gRPC call, or a plain HTTP request. An invalid gRPC call is
-/// not an error here: its target has the response that refuses it.
+/// Validates a request's header fields, and finds its target: a gRPC call, or a plain HTTP request.
+/// An invalid gRPC call is not an error here: its target has the response that refuses it.
 pub(super) fn read(fields: &HeaderFields) -> Result<Http2RequestHead, MalformedHeaders> {
     let known = KnownHeaders::collect(fields)?;
     let http_method = known.method.ok_or(MalformedHeaders)?;
@@ -91,7 +93,6 @@ pub(super) fn read(fields: &HeaderFields) -> Result<Http2RequestHead, MalformedH
             Err((http_status, status)) => RequestTarget::Refused(http_status, status),
         }
     } else if Method::parse(path).is_some() {
-        // The path is a gRPC method's, but the content type is not gRPC's.
         RequestTarget::Unsupported
     } else {
         let parts = to_http_parts(fields, http_method, path, known.authority);
@@ -106,8 +107,8 @@ pub(super) fn check_trailers(fields: &HeaderFields) -> Result<(), MalformedHeade
 }
 
 impl<'a> KnownHeaders<'a> {
-    /// Picks the headers that the server interprets; of a repeated one, the first. Fails for those that HTTP/2 forbids, and for
-    /// a pseudo-header that is repeated or follows a regular header.
+    /// Picks the headers that the server interprets; of a repeated one, the first. Fails for those
+    /// that HTTP/2 forbids, and for a pseudo-header that is repeated or follows a regular header.
     fn collect(fields: &'a HeaderFields) -> Result<Self, MalformedHeaders> {
         let mut known = Self::default();
         let mut has_seen_regular_header = false;
@@ -146,7 +147,6 @@ impl<'a> KnownHeaders<'a> {
         Ok(known)
     }
 
-    /// The gRPC metadata that etcd uses, from a call's headers. The header `grpcgateway-accept` marks a call from a gateway.
     #[inline(always)]
     fn metadata(&self) -> CallMetadata {
         let token = self.token.or(self.authorization);
@@ -161,7 +161,8 @@ impl<'a> KnownHeaders<'a> {
     }
 }
 
-/// Whether `name` is valid for a header that is no pseudo-header: an HTTP token without capital letters.
+/// Whether `name` is valid for a header that is no pseudo-header: an HTTP token without capital
+/// letters.
 #[inline(always)]
 fn is_field_name(name: &[u8]) -> bool {
     // gRPC's clients send these with each call.
@@ -175,7 +176,8 @@ fn is_field_name(name: &[u8]) -> bool {
         })
 }
 
-/// Parses the header `content-length`: only digits, without the sign that `str::parse` would accept.
+/// Parses the header `content-length`: only digits, without the sign that `str::parse` would
+/// accept.
 fn parse_content_length(text: &[u8]) -> Result<u64, MalformedHeaders> {
     if !text.iter().all(u8::is_ascii_digit) {
         return Err(MalformedHeaders);
@@ -215,8 +217,9 @@ fn parse_call(
     })
 }
 
-/// Converts the header fields of a non-gRPC request to the `http` crate's form. `:authority` replaces a missing `Host`.
-/// Fails for an invalid field, and for more fields than a `HeaderMap` can hold.
+/// Converts the header fields of a non-gRPC request to the `http` crate's form. `:authority`
+/// replaces a missing `Host`. Fails for an invalid field, and for more fields than a `HeaderMap`
+/// can hold.
 fn to_http_parts(
     fields: &HeaderFields,
     method: &[u8],
@@ -352,7 +355,8 @@ mod tests {
 
     #[test]
     fn an_empty_header_block_is_valid_only_as_trailers() {
-        // The connections of a thread reuse one list, which still has the fields of the last request.
+        // The connections of a thread reuse one list, which still has the fields of the last
+        // request.
         let mut reused = fields(&GRPC);
         HeaderDecoder::new(0).decode(&[], &mut reused).unwrap();
         assert!(read(&reused).is_err());

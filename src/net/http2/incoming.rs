@@ -10,16 +10,19 @@ use urd_proto::http2::hpack::{HeaderDecoder, HeaderFields, TABLE_BYTES_DEFAULT};
 use super::failure::{Http2Failure, frame_size_error, protocol_error};
 use crate::options::HEADER_LIST_BYTES;
 
-/// A header block may have this many CONTINUATION frames, and one more for each `CONTINUATION_BYTES_MIN` bytes.
+/// A header block may have this many CONTINUATION frames, and one more for each
+/// `CONTINUATION_BYTES_MIN` bytes.
 const CONTINUATIONS_MAX: usize = 16;
 const CONTINUATION_BYTES_MIN: usize = 4096;
 /// The buffer for a partly received frame is reused up to this capacity. A larger one is freed.
 pub(super) const REUSED_FRAME_BYTES_MAX: usize = 1024;
-/// The buffer of a decoded header list is freed above this size. A short HPACK block can decode to megabytes.
+/// The buffer of a decoded header list is freed above this size. A short HPACK block can decode to
+/// megabytes.
 const REUSED_LIST_BYTES_MAX: usize = 16 * 1024;
 
 thread_local! {
-    /// The memory of the last header list. The connections of a thread share it, so that it stays in the CPU's cache.
+    /// The memory of the last header list. The connections of a thread share it, so that it stays
+    /// in the CPU's cache.
     pub(super) static SPARE_FIELDS: Cell<Option<HeaderFields>> = const { Cell::new(None) };
 }
 
@@ -59,8 +62,8 @@ impl Incoming {
         self.partial_frame.extend_from_slice(bytes);
     }
 
-    /// Fills a partly received frame from `input`. Returns the frame once complete; give its buffer back to
-    /// [`Incoming::reuse_frame_buffer`].
+    /// Fills a partly received frame from `input`. Returns the frame once complete; give its buffer
+    /// back to [`Incoming::reuse_frame_buffer`].
     pub(super) fn complete_frame(
         &mut self,
         input: &mut &[u8],
@@ -80,7 +83,6 @@ impl Incoming {
         self.partial_frame.extend_from_slice(input.split_off(..missing).unwrap_or_default());
     }
 
-    /// Keeps the buffer of a handled frame for the next frame that arrives in parts, unless the buffer is large.
     pub(super) fn reuse_frame_buffer(&mut self, mut frame: Vec<u8>) {
         frame.clear();
         if frame.capacity() <= REUSED_FRAME_BYTES_MAX {
@@ -98,8 +100,8 @@ impl Incoming {
             Some(Box::new(HeaderBlock { stream, ends_stream, bytes, continuations: 0 }));
     }
 
-    /// Adds a CONTINUATION frame to the header block. Returns the block when it is complete. The caller has already refused a
-    /// CONTINUATION without an open block.
+    /// Adds a CONTINUATION frame to the header block. Returns the block when it is complete. The
+    /// caller has already refused a CONTINUATION without an open block.
     pub(super) fn continue_block(
         &mut self,
         head: FrameHeader,
@@ -111,7 +113,8 @@ impl Incoming {
         }
         block.continuations += 1;
         block.bytes.extend_from_slice(payload);
-        // Allow more frames as the block grows, so that a large block passes, but a flood of tiny frames does not.
+        // Allow more frames as the block grows, so that a large block passes, but a flood of tiny
+        // frames does not.
         let continuations_max = CONTINUATIONS_MAX + block.bytes.len() / CONTINUATION_BYTES_MIN;
         if block.continuations > continuations_max || block.bytes.len() > HEADER_LIST_BYTES as usize
         {
@@ -127,8 +130,7 @@ impl Incoming {
         Ok(None)
     }
 
-    /// Decodes a complete HPACK header block, into the thread's spare header list if there is one. Give the result to
-    /// [`reuse_fields`], which makes it the spare one.
+    /// Decodes a complete header block. Give the result to [`reuse_fields`] afterwards.
     pub(super) fn decode(&mut self, block: &[u8]) -> Result<HeaderFields, Http2Failure> {
         let spare = SPARE_FIELDS.take();
         let mut fields = spare.unwrap_or_else(|| HeaderFields::new(HEADER_LIST_BYTES as usize));

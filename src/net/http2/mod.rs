@@ -5,14 +5,16 @@
 //!           (session.rs)                                             (response.rs)         (sender.rs)
 //! ```
 //!
-//! Each poll of the task passes the received frames to the [`Session`], and complete requests to the service. A response
-//! writes its frames to the send buffer, which is sent at the end of the poll. Responses that are ready later wake the task
-//! once for all of them.
+//! Each poll of the task passes the received frames to the [`Session`], and complete requests to
+//! the service. A response writes its frames to the send buffer, which is sent at the end of the
+//! poll. Responses that are ready later wake the task once for all of them.
 //!
-//! A connection with too much work in progress ([`Calls::has_capacity`]) passes no new requests to the service, but still
-//! exchanges frames. A poll is bounded in bytes and requests, so that the shard's other connections are served, too.
+//! A connection with too much work in progress ([`Calls::has_capacity`]) passes no new requests to
+//! the service, but still exchanges frames. A poll is bounded in bytes and requests, so that the
+//! shard's other connections are served, too.
 //!
-//! The codec is our own: it dominates the cost of a small request. `docs/decisions.md` compares it with the `h2` crate.
+//! The codec is our own: it dominates the cost of a small request. `docs/decisions.md` compares it
+//! with the `h2` crate.
 
 mod calls;
 mod failure;
@@ -61,8 +63,8 @@ use super::served::ServedConnection;
 use super::statistics::increase;
 use super::transport::ClientTransport;
 
-/// Serves a connection that has sent HTTP/2's preface, until it ends. Leaves its last frames, such as a GOAWAY with the
-/// client's error, in `transport` for the caller to send.
+/// Serves a connection that has sent HTTP/2's preface, until it ends. Leaves its last frames, such
+/// as a GOAWAY with the client's error, in `transport` for the caller to send.
 pub(super) async fn serve<S: Service>(
     transport: &ClientTransport,
     served: Rc<ServedConnection<S>>,
@@ -72,7 +74,6 @@ pub(super) async fn serve<S: Service>(
     control.enter_phase(ConnectionPhase::Http2, connections.current_tick());
     let guard = FloodGuard::new(FloodLimits {
         idle_frames_per_second: IDLE_FRAMES_PER_SECOND,
-        // A client may reset all its calls at once, and some reset a stream twice. Allow a burst of two such rounds.
         reset_burst_max: RESETS_PER_SECOND.max(options.streams_max.saturating_mul(4)),
         resets_per_second: RESETS_PER_SECOND,
         ping_interval_min: options.keepalive_min_time,
@@ -92,7 +93,6 @@ pub(super) async fn serve<S: Service>(
         waiting_requests: VecDeque::new(),
         requests_in_poll: 0,
         cached_now: None,
-        // Send no frame until the first poll has checked whether this member sends new clients to other members.
         server_preface: ServerPreface::Withheld,
     };
     let end = connection.run().await;
@@ -118,12 +118,14 @@ enum ConnectionEnd {
     Failed(Http2Failure),
 }
 
-/// Whether the server may send its first SETTINGS frame, which it delays while it [sheds](Connections::set_shedding) clients.
+/// Whether the server may send its first SETTINGS frame, which it delays while it
+/// [sheds](Connections::set_shedding) clients.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ServerPreface {
-    /// The server sheds clients, and has sent no frame yet.
+    /// No frame has been sent: the server is shedding, or the first poll has not checked that yet.
     Withheld,
-    /// The client has sent a request without waiting, or has waited long enough. A GOAWAY would only make it connect again.
+    /// The client has sent a request without waiting, or has waited long enough. A GOAWAY would
+    /// only make it connect again.
     AllowedDuringShedding,
     AllowedBeforeShedding,
 }
@@ -136,13 +138,14 @@ struct Connection<'a, S> {
     served: &'a Rc<ServedConnection<S>>,
     /// Received bytes that are left for the next poll.
     unread: Vec<u8>,
-    /// Streams that were opened in the current poll without a complete body, and may need a body timeout.
+    /// Streams that were opened in the current poll without a complete body, and may need a body
+    /// timeout.
     awaiting_body: Vec<StreamHandle>,
     /// Complete requests that wait because the connection is at its limits.
     waiting_requests: VecDeque<StreamHandle>,
-    /// Number of requests passed to the service in the current poll of the connection's task. Large ones count as several.
+    /// Counts towards `REQUESTS_PER_POLL`.
     requests_in_poll: usize,
-    /// The current time, cached for one poll of the connection's task. `None` until it is first needed.
+    /// Read lazily, at most once per poll.
     cached_now: Option<Instant>,
     server_preface: ServerPreface,
 }
@@ -154,7 +157,7 @@ struct IncomingPieces {
 }
 
 impl BodyPieces for IncomingPieces {
-    /// The next bytes of a streamed non-gRPC request body. The body ends early if its stream was reset or its response has ended.
+    /// The body ends early if its stream was reset or its response has ended.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         if !self.calls.awaits_response(self.stream) {
             return Poll::Ready(None);
@@ -165,8 +168,8 @@ impl BodyPieces for IncomingPieces {
 }
 
 impl<S: Service> Connection<'_, S> {
-    /// Serves the connection until it ends. Shedding delays it only for a limited time: the client may have no other endpoint,
-    /// and many calls need no disk.
+    /// Serves the connection until it ends. Shedding delays it only for a limited time: the client
+    /// may have no other endpoint, and many calls need no disk.
     async fn run(&mut self) -> ConnectionEnd {
         if self.connections.is_shedding() {
             let delay = self.connections.options().shed_delay;
@@ -182,8 +185,7 @@ impl<S: Service> Connection<'_, S> {
         poll_fn(|context| self.poll(context)).await
     }
 
-    /// One run of the connection's task: starts the requests that waited for capacity, receives, and sends. If a limit per poll
-    /// stops it, it continues after the shard's other connections. Ready when the connection ends.
+    /// Ready when the connection ends.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<ConnectionEnd> {
         self.control.register_waker(context);
         self.transport.reset_receive_budget();
@@ -203,7 +205,8 @@ impl<S: Service> Connection<'_, S> {
         match (has_more_to_receive, has_more_to_send) {
             (Err(end), _) | (_, Err(end)) => return Poll::Ready(end),
             (Ok(true), Ok(_)) | (Ok(_), Ok(true)) => self.connections.continue_later(self.control),
-            // Reading stopped at a full send buffer, which has space again. Poll again: no socket event would wake the task.
+            // Reading stopped at a full send buffer, which has space again. Poll again: no socket
+            // event would wake the task.
             _ if was_send_buffer_full && self.calls.session().sender.has_capacity() => {
                 context.waker().wake_by_ref()
             }
@@ -214,30 +217,23 @@ impl<S: Service> Connection<'_, S> {
         }
         self.calls.update_memory_charge();
         self.calls.wake_blocked_streams();
-        // Requests still wait, and the connection has capacity for them. Poll again to start them.
         if !self.waiting_requests.is_empty() && self.calls.has_capacity() {
             context.waker().wake_by_ref();
         }
         Poll::Pending
     }
 
-    /// Adapts the connection's buffer limits to memory pressure, and its rate limits to the current time.
     fn update_buffer_and_rate_limits(&self) {
         let mut session = self.calls.session();
         let allowance = Allowance::at_pressure(self.connections.options().memory.pressure());
         session.bounds.allowance = allowance;
         session.sender.bytes_max = allowance.send_buffer_bytes;
-        // The flood guard allows the client so many resets and control frames per second.
         session.guard.refill_budgets(self.connections.current_second());
     }
 
-    /// Queues a keepalive PING if one is due. Queues a GOAWAY if the connection must drain, or if the member has begun to shed
-    /// clients (send them to other members) since it accepted this one.
     fn queue_due_goaway_and_ping(&mut self) {
         let sheds = self.connections.is_shedding() && self.served.scope.has_grpc();
         if !sheds {
-            // A connection that arrives during shedding gets no GOAWAY, and no SETTINGS until this is set or a request arrives.
-            // Its gRPC client waits for them, and uses other members meanwhile.
             self.server_preface = ServerPreface::AllowedBeforeShedding;
         }
         let is_draining = self.control.must_drain.get()
@@ -251,8 +247,6 @@ impl<S: Service> Connection<'_, S> {
         }
     }
 
-    /// Whether a graceful shutdown is complete: the server has sent its final GOAWAY or the client has sent one, all streams are
-    /// closed, and all frames are sent.
     fn is_shut_down(&self) -> bool {
         let session = self.calls.session();
         (session.shutdown == Shutdown::Final || session.has_client_sent_goaway)
@@ -260,9 +254,9 @@ impl<S: Service> Connection<'_, S> {
             && session.sender.buffer.is_empty()
     }
 
-    /// Reads and handles frames from the socket. Returns true if it has stopped at the limit of bytes or requests per poll.
+    /// Reads and handles frames from the socket. Returns true if it has stopped at the limit of
+    /// bytes or requests per poll.
     fn receive(&mut self, context: &mut Context<'_>) -> Result<bool, ConnectionEnd> {
-        // At the limit of requests, `handle_frames` leaves the remaining bytes in `self.unread` for the next poll.
         let unread = std::mem::take(&mut self.unread);
         self.handle_frames(&unread)?;
         // Stop reading while the send buffer is full: handling frames may add to it.
@@ -278,8 +272,7 @@ impl<S: Service> Connection<'_, S> {
         Ok(!self.unread.is_empty())
     }
 
-    /// Handles the frames in `bytes`. After `REQUESTS_PER_POLL` requests, keeps the rest for the next poll of the connection's
-    /// task.
+    /// Leaves the rest in `unread` once `REQUESTS_PER_POLL` is reached.
     fn handle_frames(&mut self, mut bytes: &[u8]) -> Result<(), ConnectionEnd> {
         while !bytes.is_empty() {
             if self.requests_in_poll >= REQUESTS_PER_POLL {
@@ -294,7 +287,6 @@ impl<S: Service> Connection<'_, S> {
         Ok(())
     }
 
-    /// Acts on the effect of a received frame on a request: starts, refuses or drops the request.
     fn on_event(&mut self, event: SessionEvent) {
         match event {
             SessionEvent::Opened { slot, timeout, is_complete } => {
@@ -311,7 +303,8 @@ impl<S: Service> Connection<'_, S> {
         }
     }
 
-    /// Refuses a call on a connection without gRPC: its address has none, or it was accepted before the member was ready.
+    /// Refuses a call on a connection without gRPC: its address has none, or it was accepted before
+    /// the member was ready.
     fn refuse_grpc(&mut self, slot: usize) {
         let status = if self.served.scope == Scope::NotReady {
             // Close the connection gracefully: the client's next one may find the member ready.
@@ -327,8 +320,6 @@ impl<S: Service> Connection<'_, S> {
 
     /// Handles the head of a new request. `is_complete`: it has no body.
     fn on_request_head(&mut self, slot: usize, timeout: Option<Duration>, is_complete: bool) {
-        // A member that sheds clients withholds its SETTINGS: gRPC clients wait for them, and use other endpoints meanwhile.
-        // This client has not waited, so it is served.
         if self.server_preface == ServerPreface::Withheld {
             self.server_preface = ServerPreface::AllowedDuringShedding;
         }
@@ -366,13 +357,12 @@ impl<S: Service> Connection<'_, S> {
         }
     }
 
-    /// Sets the deadline that the client has asked for with `grpc-timeout`.
     fn set_timeout(&mut self, slot: usize, timeout: Duration) {
         self.calls.set_deadline(slot, self.now() + timeout, DeadlineKind::GrpcTimeout);
     }
 
-    /// Sets the deadline of a request that the service gets only with its whole body. Without a `timeout` of the client, it gets
-    /// the server's body timeout later in this poll, if it is still incomplete then. `is_complete`: it has no body.
+    /// Without a client `timeout`, the request gets the body timeout at the end of this poll, if it
+    /// is still incomplete then.
     fn await_body(&mut self, slot: usize, timeout: Option<Duration>, is_complete: bool) {
         match timeout {
             Some(Duration::ZERO) => return self.calls.expire(slot),
@@ -389,7 +379,6 @@ impl<S: Service> Connection<'_, S> {
         *self.cached_now.get_or_insert_with(Instant::now)
     }
 
-    /// Passes a complete request to the service. Queues it if the connection is at its limits, or earlier ones wait.
     fn start_or_queue(&mut self, slot: usize) {
         if self.waiting_requests.is_empty() && self.calls.has_capacity() {
             self.start_request(slot);
@@ -399,26 +388,24 @@ impl<S: Service> Connection<'_, S> {
         }
     }
 
-    /// Passes waiting requests to the service, as far as the connection's limits allow.
     fn start_waiting_requests(&mut self) {
         while self.requests_in_poll < REQUESTS_PER_POLL && self.calls.has_capacity() {
             let Some(stream) = self.waiting_requests.pop_front() else { break };
-            // Skip a call that has ended, for example at its deadline, while the connection's limits held it back.
+            // Skip a call that has ended, for example at its deadline, while the connection's
+            // limits held it back.
             if self.calls.awaits_response(stream) {
                 self.start_request(stream.slot);
             }
         }
-        // While this flag is set, a call that ends wakes the connection's task.
         self.calls.has_waiting_requests.set(!self.waiting_requests.is_empty());
     }
 
-    /// Passes a complete request to the service.
     fn start_request(&mut self, slot: usize) {
         self.requests_in_poll += 1;
         let Some((target, body)) = self.calls.session().take_request(slot) else {
             return;
         };
-        // A large request counts as several against the per-poll limit. Use its decompressed size: on the wire it may be tiny.
+        // Use the decompressed size: on the wire a large request may be tiny.
         self.requests_in_poll += body.as_ref().map_or(0, Bytes::len) / BYTES_PER_EXTRA_REQUEST;
         let allowance = self.calls.session().bounds.allowance;
         match (target, body) {
@@ -443,7 +430,8 @@ impl<S: Service> Connection<'_, S> {
         self.served.service.call(call);
     }
 
-    /// Spawns a task for an HTTP request that is not gRPC. The task ends if the client resets the stream.
+    /// Spawns a task for an HTTP request that is not gRPC. The task ends if the client resets the
+    /// stream.
     fn start_http(&self, slot: usize, parts: Parts, body: Body) {
         let body_bytes = if let Body::Whole(bytes) = &body { bytes.len() } else { 0 };
         self.calls.mark_in_service(slot, body_bytes);
@@ -455,8 +443,6 @@ impl<S: Service> Connection<'_, S> {
         let request = Request::from_parts(parts, body);
         let served = Rc::clone(self.served);
         runtime::spawn_local(async move {
-            // Race the response with a reset of the stream, which yields `None`. From `calls`, the gateway learns how
-            // many requests and responses wait on this connection.
             let response =
                 async { Some(served.respond(request, Rc::<Calls>::clone(&calls)).await) };
             let cancelled =
@@ -475,7 +461,6 @@ impl<S: Service> Connection<'_, S> {
         .detach();
     }
 
-    /// Refuses the request in `slot` while its body arrives. Under memory pressure, this counts in the budget's refusals.
     fn refuse_arriving_body(&self, slot: usize, status: &Status) {
         if self.calls.session().bounds.allowance.is_reduced {
             self.connections.options().memory.count_refused();
@@ -486,7 +471,6 @@ impl<S: Service> Connection<'_, S> {
         }
     }
 
-    /// Refuses a request whose body is invalid or too large: with a gRPC status or an HTTP error, depending on `target`.
     fn refuse_body(&self, slot: usize, target: &RequestTarget, status: &Status) {
         match target {
             RequestTarget::Http(_) if *status == Unavailable::TooManyRequests.into() => {
@@ -497,7 +481,8 @@ impl<S: Service> Connection<'_, S> {
         }
     }
 
-    /// Sets a deadline for the body of each newly opened request that is still incomplete, unless the client has set one.
+    /// Sets a deadline for the body of each newly opened request that is still incomplete, unless
+    /// the client has set one.
     fn set_body_timeouts(&mut self) {
         for StreamHandle { slot, id } in std::mem::take(&mut self.awaiting_body) {
             let needs_body_timeout = (self.calls.session().streams.get(slot))
@@ -509,16 +494,15 @@ impl<S: Service> Connection<'_, S> {
         }
     }
 
-    /// Sends the frames that flow control and the socket allow. Returns true if calling `send` again would send more.
+    /// Sends the frames that flow control and the socket allow. Returns true if calling `send`
+    /// again would send more.
     fn send(&mut self, context: &mut Context<'_>) -> Result<bool, ConnectionEnd> {
-        // A member that cannot serve withholds its first SETTINGS. gRPC clients wait for them, and use other members meanwhile.
         if self.server_preface == ServerPreface::Withheld {
             return Ok(false);
         }
         let mut session = self.calls.session();
         session.write_waiting_streams();
         let sender = &mut session.sender;
-        // The ACK of a client's PING may be delayed, so that the client pings less often. `acks.age` times that delay.
         if sender.holds_ping_ack() && self.is_ping_ack_due(sender) {
             sender.write_held_ping_ack();
         }
@@ -534,9 +518,7 @@ impl<S: Service> Connection<'_, S> {
         }
     }
 
-    /// Whether to send the delayed ACK of a client's PING now. gRPC clients ping to size their receive window, and the delay
-    /// makes them ping less often. It ends once so much data was sent that the client may need a larger window, or as the ACK
-    /// ages.
+    /// Whether to send the [held acknowledgement](crate::held_acks) now.
     fn is_ping_ack_due(&self, sender: &Sender) -> bool {
         if sender.may_need_larger_window() {
             return true;

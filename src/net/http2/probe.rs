@@ -1,7 +1,7 @@
-//! An HTTP/2 connection without socket, task and clock, for fuzzing.
+//! An HTTP/2 connection without a socket, task or clock, for fuzzing.
 //!
-//! A [`Probe`] handles a session's events as the connection's task does. The fuzzer decides when calls get a response, and
-//! checks the counters after every step.
+//! A [`Probe`] handles a session's events as the connection's task does. The fuzzer plays the
+//! service: it decides when calls get a response, and checks the counters after every step.
 
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -22,7 +22,8 @@ use crate::options::{IDLE_FRAMES_PER_SECOND, RESETS_PER_SECOND};
 /// Size of the filler that replaces the text of an HTTP error.
 const ERROR_BODY_BYTES: usize = 30;
 
-/// Extracts a unary call's gRPC message, maybe gzipped, from the body chunks `pieces`. `Err` is the status for the client.
+/// Extracts a unary call's gRPC message, maybe gzipped, from the body chunks `pieces`. `Err` is the
+/// status for the client.
 pub fn unframe<'a>(
     pieces: impl Iterator<Item = &'a [u8]>,
     bytes_max: usize,
@@ -34,7 +35,7 @@ pub fn unframe<'a>(
     assembler.finish()
 }
 
-/// For the fuzzer: the gRPC messages of a request stream that has arrived in `pieces`, and the error that ended it, if any.
+/// The messages of a request stream, and the error that ended it, if any.
 pub fn unframe_stream<'a>(
     pieces: impl Iterator<Item = &'a [u8]>,
     bytes_max: usize,
@@ -57,11 +58,11 @@ pub fn unframe_stream<'a>(
 /// The effect of received frames. Each `usize` is the stream's slot in `Session::streams`.
 #[derive(Debug)]
 pub enum Effect {
-    /// A gRPC call's request has fully arrived: the stream's slot, the method, and the request message.
+    /// A complete gRPC request.
     Call(usize, Method, Bytes),
-    /// The client has opened a gRPC call with streamed requests: the stream's slot, and the method.
+    /// A new gRPC call with streamed requests.
     Stream(usize, Method),
-    /// A non-gRPC HTTP request has fully arrived on the stream in this slot.
+    /// A complete non-gRPC request.
     Http(usize),
     /// A request was refused, or its deadline has passed.
     Refused(Code),
@@ -76,7 +77,8 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// Creates the server side of an HTTP/2 connection, as if the client's preface had been received.
+    /// Creates the server side of an HTTP/2 connection, as if the client's preface had been
+    /// received.
     pub fn new(streams_max: u32, message_bytes_max: usize) -> Self {
         let guard = FloodGuard::new(FloodLimits {
             idle_frames_per_second: IDLE_FRAMES_PER_SECOND,
@@ -88,7 +90,8 @@ impl Probe {
         Self { session, streams_max: streams_max as usize }
     }
 
-    /// Handles bytes from the client. An error ends the connection, and is the reason that was sent in the GOAWAY frame.
+    /// Handles bytes from the client. An error ends the connection, and is the reason that was sent
+    /// in the GOAWAY frame.
     pub fn receive(&mut self, mut bytes: &[u8]) -> Result<Vec<Effect>, String> {
         let mut effects = Vec::new();
         while !bytes.is_empty() {
@@ -108,7 +111,6 @@ impl Probe {
         Ok(effects)
     }
 
-    /// Handles an event of the session as a real connection does, and returns its effect for the fuzzer, if any.
     fn on_event(&mut self, event: SessionEvent) -> Option<Effect> {
         match event {
             SessionEvent::Opened { slot, timeout, is_complete } => {
@@ -128,8 +130,6 @@ impl Probe {
         }
     }
 
-    /// Handles the head of a new request as a real connection does. `is_complete`: it has no body. Returns what the fuzzer sees,
-    /// a started or a refused call, or `None` if there is nothing yet.
     fn on_request_head(
         &mut self,
         slot: usize,
@@ -140,12 +140,10 @@ impl Probe {
             Some(RequestTarget::Refused(http_status, status)) => {
                 Some(self.refuse(slot, http_status, &status))
             }
-            // A gRPC method's path without gRPC's content type gets a plain HTTP error, and no gRPC status.
             Some(RequestTarget::Unsupported) => {
                 self.respond_http(slot, ERROR_BODY_BYTES);
                 Some(Effect::Refused(Code::Unimplemented))
             }
-            // A request whose body is a stream goes to the fuzzer at once. Others wait for their whole body (`None`).
             Some(RequestTarget::Call(method, _)) => {
                 Some(self.start(slot, Effect::Stream(slot, method)))
             }
@@ -159,7 +157,6 @@ impl Probe {
         }
     }
 
-    /// Reports a completely received request to the fuzzer, which acts as the service, or refuses its invalid body.
     fn on_complete_request(&mut self, slot: usize) -> Option<Effect> {
         match self.session.take_request(slot)? {
             (RequestTarget::Call(method, _), Ok(message)) => {
@@ -172,8 +169,7 @@ impl Probe {
         }
     }
 
-    /// Marks the request in `slot` as passed to the fuzzer, which acts as the service. The slot stays taken until the fuzzer
-    /// responds. `effect` describes the request to the fuzzer, and is returned for the caller to report.
+    /// Marks the request as in service, and passes `effect` through.
     fn start(&mut self, slot: usize, effect: Effect) -> Effect {
         if let Some(stream) = self.session.streams.get_mut(slot) {
             stream.call.is_in_service = true;
@@ -181,8 +177,7 @@ impl Probe {
         effect
     }
 
-    /// Refuses a request whose body is invalid or too large, and returns the report of that for the fuzzer. Plain HTTP gets
-    /// filler bytes in place of an error page: only the framing is tested.
+    /// Plain HTTP gets filler instead of an error page, because only the framing is tested.
     fn refuse_body(&mut self, slot: usize, target: &RequestTarget, status: &Status) -> Effect {
         if matches!(target, RequestTarget::Http(_)) {
             self.respond_http(slot, ERROR_BODY_BYTES);
@@ -191,7 +186,6 @@ impl Probe {
         self.refuse(slot, StatusCode::OK, status)
     }
 
-    /// Ends a gRPC call with `status`, and frees its slot.
     fn refuse(&mut self, slot: usize, http_status: StatusCode, status: &Status) -> Effect {
         self.session.respond_status(slot, http_status, status);
         self.session.release(slot);
@@ -210,21 +204,18 @@ impl Probe {
         self.refuse(slot, StatusCode::OK, &Status::new(Code::InvalidArgument, text.to_owned()));
     }
 
-    /// Responds to a non-gRPC request with a body of `bytes` bytes. `slot` is its index in the fuzzed connection's table of
-    /// streams. Releasing it lets the connection free that entry once the stream is closed.
+    /// Responds to a non-gRPC request with a body of `bytes` bytes, and drops the call.
     pub fn respond_http(&mut self, slot: usize, bytes: usize) {
         self.session.respond_http(slot, Response::new(Bytes::from(vec![b'x'; bytes])));
         self.session.release(slot);
     }
 
-    /// Writes the headers of a streamed gRPC response. `slot` is the call's index in the fuzzed connection's table of streams.
     pub fn begin_stream(&mut self, slot: usize) {
         self.session.begin_stream(slot);
     }
 
-    /// Plays the service of a streaming call, for the fuzzer. Takes each request that has arrived, and responds with
-    /// `response_bytes` bytes unless the send queue is full. Ends the stream and returns true if the client has ended it, or
-    /// after an invalid request.
+    /// Answers each request that has arrived with `response_bytes` bytes, unless the send queue is
+    /// full. Returns true once the stream has ended.
     pub fn continue_stream(&mut self, slot: usize, response_bytes: usize) -> bool {
         let context = Context::from_waker(Waker::noop());
         loop {
@@ -245,8 +236,7 @@ impl Probe {
         }
     }
 
-    /// Ends a call as if its deadline had passed. Releases its `slot` in the table of streams, unless the service has got the
-    /// call: the service then does so by dropping it.
+    /// Ends a call as if its deadline had passed.
     pub fn expire(&mut self, slot: usize) {
         self.session.expire(slot, &DEADLINE_EXCEEDED);
         if self.session.is_undispatched(slot) {
@@ -254,12 +244,12 @@ impl Probe {
         }
     }
 
-    /// Begins a graceful shutdown of the fuzzed connection with a GOAWAY. Open calls go on.
     pub fn shut_down(&mut self) {
         self.session.shut_down();
     }
 
-    /// Takes the encoded HTTP/2 frames that the server has written since this method was last called.
+    /// Takes the encoded HTTP/2 frames that the server has written since this method was last
+    /// called.
     pub fn sent(&mut self) -> Vec<u8> {
         self.session.write_waiting_streams();
         self.session.sender.replace_buffer(Vec::new())
@@ -269,7 +259,8 @@ impl Probe {
         self.session.close();
     }
 
-    /// Panics if the session's counters disagree with its streams, or if it has more streams than allowed.
+    /// Panics if the session's counters disagree with its streams, or if it has more streams than
+    /// allowed.
     pub fn check(&self) {
         let session = &self.session;
         let pending_bytes: usize = session.streams.iter().map(|(_, it)| it.pending_bytes()).sum();
@@ -284,18 +275,15 @@ impl Probe {
         let closed_count = session.streams.iter().filter(|(_, it)| it.is_closed()).count();
         assert_eq!(session.open_streams.len() + closed_count, session.streams.len(), "slots");
         assert!(session.open_streams.len() <= self.streams_max, "streams are bounded");
-        // A closed stream keeps its slot until its call is dropped, so the session allows twice as many slots as streams.
         assert!(session.streams.len() <= 2 * self.streams_max, "slots are bounded");
     }
 
-    /// Number of entries in the fuzzed connection's table of streams: the open ones, and closed ones whose call is not dropped
-    /// yet.
+    /// The number of occupied slots.
     pub fn slots(&self) -> usize {
         self.session.streams.len()
     }
 }
 
-/// A response message of `bytes` arbitrary bytes.
 fn filler_message(bytes: usize) -> Encoded {
     let mut encoded = Encoded::with_capacity(bytes);
     encoded.buffer().extend(std::iter::repeat_n(7, bytes));

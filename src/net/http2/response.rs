@@ -1,9 +1,11 @@
 //! The half of a [`Session`] that writes responses.
 //!
-//! A response for a closed stream is dropped. Data that exceeds a flow-control window stays with its stream until
-//! [`Session::write_waiting_streams`] can write it. Streams with pending data take turns.
+//! A response for a closed stream is dropped. Data that exceeds a flow-control window stays with
+//! its stream until [`Session::write_waiting_streams`] can write it. Streams with pending data take
+//! turns.
 //!
-//! A status never follows half a message, since clients would report a malformed response. The stream is reset instead.
+//! A status never follows half a message, since clients would report a malformed response. The
+//! stream is reset instead.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -28,7 +30,8 @@ fn unanswered_stream(streams: &mut Slab<Http2Stream>, slot: usize) -> Option<&mu
 }
 
 impl Session {
-    /// Responds to a unary call. Returns the message's size, or a gRPC error code if the message cannot be sent.
+    /// Responds to a unary call. Returns the message's size, or a gRPC error code if the message
+    /// cannot be sent.
     pub(super) fn respond_unary(
         &mut self,
         slot: usize,
@@ -68,7 +71,6 @@ impl Session {
         self.close_if_done(slot);
     }
 
-    /// Writes the whole response to a non-gRPC request. Body bytes that flow control does not allow yet are queued.
     pub(super) fn respond_http(&mut self, slot: usize, response: Response<Bytes>) {
         let Some(stream) = unanswered_stream(&mut self.streams, slot) else { return };
         let (head, body) = response.into_parts();
@@ -83,7 +85,8 @@ impl Session {
         }
     }
 
-    /// Begins the response to a non-gRPC request. Its body follows in parts ([`Session::send_part`]).
+    /// Begins the response to a non-gRPC request. Its body follows in parts
+    /// ([`Session::send_part`]).
     pub(super) fn begin_http(&mut self, slot: usize, head: &http::response::Parts) {
         let Some(stream) = unanswered_stream(&mut self.streams, slot) else { return };
 
@@ -98,7 +101,8 @@ impl Session {
         self.sender.write_grpc_head(stream.id, stream.response.encoding);
     }
 
-    /// Sends one message of a streamed response, and returns its size. `None` if the stream has ended or the message is too big.
+    /// Sends one message of a streamed response, and returns its size. `None` if the stream has
+    /// ended or the message is too big.
     pub(super) fn send(&mut self, slot: usize, mut message: Encoded) -> Option<usize> {
         let message_bytes = message.payload_len();
         let stream = unanswered_stream(&mut self.streams, slot)?;
@@ -107,7 +111,7 @@ impl Session {
         }
         // `frame` writes the message's length into its gRPC frame head.
         if message.frame().is_none() {
-            // The message is too large for a gRPC frame. To skip it would hide the loss, so the stream ends.
+            // The message is too large for a gRPC frame. Skipping it would hide the loss.
             self.abort(slot, ErrorCode::INTERNAL_ERROR);
             return None;
         }
@@ -115,12 +119,12 @@ impl Session {
         Some(message_bytes)
     }
 
-    /// Whether the stream's messages are to be compressed.
     pub(super) fn is_compressed(&self, slot: usize) -> bool {
         self.streams.get(slot).is_some_and(|stream| stream.response.encoding == Encoding::Gzip)
     }
 
-    /// Begins a gRPC message of `bytes` bytes: queues its frame head. The message follows in parts ([`Session::send_part`]).
+    /// Begins a gRPC message of `bytes` bytes: queues its frame head. The message follows in parts
+    /// ([`Session::send_part`]).
     pub(super) fn begin_message(&mut self, slot: usize, bytes: u32) {
         if let Some(stream) = unanswered_stream(&mut self.streams, slot) {
             stream.response.missing_message_bytes = bytes as usize;
@@ -128,7 +132,7 @@ impl Session {
         }
     }
 
-    /// Sends the next part of a gRPC message or an HTTP body. Counts down the message's announced length. For a body it stays 0.
+    /// Sends the next part of a gRPC message or an HTTP body.
     pub(super) fn send_part(&mut self, slot: usize, part: Bytes) {
         if let Some(stream) = unanswered_stream(&mut self.streams, slot) {
             stream.response.missing_message_bytes =
@@ -137,7 +141,8 @@ impl Session {
         }
     }
 
-    /// Bytes that the stream can send now. `Pending` while that is 0; `Cancelled` if the client no longer waits.
+    /// Bytes that the stream can send now. `Pending` while that is 0; `Cancelled` if the client no
+    /// longer waits.
     pub(super) fn poll_capacity(
         &mut self,
         slot: usize,
@@ -152,8 +157,8 @@ impl Session {
             return Poll::Ready(Ok(connection_capacity.min(stream_window)));
         }
         stream.register_waker(context);
-        // Queue the stream, so that it is woken when the connection can send again. If its own flow-control window is used up, a
-        // WINDOW_UPDATE wakes it instead.
+        // Queue the stream, so that it is woken when the connection can send again. If its own
+        // flow-control window is used up, a WINDOW_UPDATE wakes it instead.
         if stream_window > 0 && !stream.response.is_waiting_to_send {
             stream.response.is_waiting_to_send = true;
             self.waiting_to_send.push_back(slot);
@@ -167,11 +172,11 @@ impl Session {
         if !stream.response.begun {
             return self.respond_status(slot, StatusCode::OK, status);
         }
-        // A status may only follow whole messages.
         if stream.response.pending.is_empty() && stream.response.missing_message_bytes == 0 {
             return self.end(slot, ResponseEnd::Status(status.clone()));
         }
-        // Reset an expired call with CANCEL as grpc-go's server does, so that its client reports the deadline.
+        // Reset an expired call with CANCEL as grpc-go's server does, so that its client reports
+        // the deadline.
         self.abort(slot, ErrorCode::CANCEL);
     }
 
@@ -182,7 +187,8 @@ impl Session {
         }
     }
 
-    /// Records that the call's handler has dropped it. The stream's state is freed once the HTTP/2 stream is closed as well.
+    /// Records that the call's handler has dropped it. The stream's state is freed once the HTTP/2
+    /// stream is closed as well.
     pub(super) fn release(&mut self, slot: usize) {
         let Some(stream) = self.streams.get_mut(slot) else { return };
         stream.call.released = true;
@@ -192,7 +198,6 @@ impl Session {
             }
             return;
         }
-        // The handler has not finished its response, so the client gets the error `INTERNAL`.
         if stream.response.begun {
             self.end(slot, ResponseEnd::Status(DROPPED));
         } else {
@@ -200,7 +205,6 @@ impl Session {
         }
     }
 
-    /// Whether the bytes of queued responses are within the connection's limit.
     #[inline]
     pub(super) fn has_capacity(&self) -> bool {
         self.queued_bytes <= self.bounds.allowance.queued_bytes_max
@@ -211,8 +215,9 @@ impl Session {
         self.queued_bytes + self.sender.buffer.len() - self.sender.sent_bytes
     }
 
-    /// Ready when the stream can take the next message. A stream that waits only for the connection's capacity is in no queue:
-    /// the caller must arrange for [`Session::wake_all`], as `Calls::poll_ready` does.
+    /// Ready when the stream can take the next message. A stream that waits only for the
+    /// connection's capacity is in no queue: the caller must arrange for [`Session::wake_all`], as
+    /// `Calls::poll_ready` does.
     pub(super) fn poll_ready(
         &mut self,
         slot: usize,
@@ -222,7 +227,8 @@ impl Session {
         let Some(stream) = unanswered_stream(&mut self.streams, slot) else {
             return Poll::Ready(Err(Cancelled));
         };
-        // One byte of flow-control window is enough to accept a message: the bytes that do not fit are queued.
+        // One byte of flow-control window is enough to accept a message: the bytes that do not fit
+        // are queued.
         if stream.response.pending.is_empty() && stream.response.send_window > 0 && has_capacity {
             return Poll::Ready(Ok(()));
         }
@@ -266,12 +272,12 @@ impl Session {
         Poll::Pending
     }
 
-    /// Whether the client still waits for a response on the stream in `slot`.
     pub(super) fn awaits_response(&mut self, slot: usize) -> bool {
         unanswered_stream(&mut self.streams, slot).is_some()
     }
 
-    /// Queues `data` on the stream, and writes as much as the flow-control windows and the send buffer allow.
+    /// Queues `data` on the stream, and writes as much as the flow-control windows and the send
+    /// buffer allow.
     fn queue_data(&mut self, slot: usize, data: Bytes) {
         let Some(stream) = self.streams.get_mut(slot) else { return };
         self.queued_bytes += data.len();
@@ -283,15 +289,16 @@ impl Session {
     pub(super) fn end(&mut self, slot: usize, end: ResponseEnd) {
         let Some(stream) = unanswered_stream(&mut self.streams, slot) else { return };
         if stream.response.missing_message_bytes > 0 {
-            // Trailers cannot follow half a message, so reset the stream. etcd's clients resume a watch after INTERNAL_ERROR.
+            // Trailers cannot follow half a message, so reset the stream. etcd's clients resume a
+            // watch after INTERNAL_ERROR.
             return self.abort(slot, ErrorCode::INTERNAL_ERROR);
         }
         stream.response.queued_end = Some(end);
         self.write_pending(slot);
     }
 
-    /// Writes a stream's pending data and its end, as far as the flow-control windows and the send buffer allow.
-    /// [`Session::write_waiting_streams`] writes the rest.
+    /// Writes a stream's pending data and its end, as far as the flow-control windows and the send
+    /// buffer allow. [`Session::write_waiting_streams`] writes the rest.
     pub(super) fn write_pending(&mut self, slot: usize) {
         let Some(stream) = self.streams.get_mut(slot) else { return };
         let response = &mut stream.response;
@@ -300,7 +307,8 @@ impl Session {
             self.queued_bytes -= written;
             if written < data.len() {
                 *data = data.slice(written..);
-                // Queue the stream for its turn to send, unless its own window is empty and needs a WINDOW_UPDATE first.
+                // Queue the stream for its turn to send, unless its own window is empty and needs a
+                // WINDOW_UPDATE first.
                 if response.send_window > 0 && !response.is_waiting_to_send {
                     response.is_waiting_to_send = true;
                     self.waiting_to_send.push_back(slot);
@@ -309,7 +317,8 @@ impl Session {
             }
             response.pending.pop_front();
         }
-        // Free the empty queue's allocation: streams such as watches are long-lived, and mostly idle.
+        // Free the empty queue's allocation: streams such as watches are long-lived, and mostly
+        // idle.
         response.pending = VecDeque::new();
         match response.queued_end.take() {
             Some(ResponseEnd::Status(status)) => {
@@ -323,8 +332,7 @@ impl Session {
         self.close_if_done(slot);
     }
 
-    /// Writes the pending data of the streams that wait to send, in turn, as far as the flow-control windows and the send buffer
-    /// allow. A stream with data left joins the queue again, unless it needs a WINDOW_UPDATE.
+    /// Gives the waiting streams a turn each, while there is capacity.
     pub(super) fn write_waiting_streams(&mut self) {
         while self.sender.can_write_data() {
             let Some(slot) = self.waiting_to_send.pop_front() else { return };
@@ -347,11 +355,13 @@ impl Session {
         }
     }
 
-    /// Frees a stream's buffers if it is closed. Its entry in `streams` stays until the handler has dropped the call.
+    /// Frees a stream's buffers if it is closed. Its entry in `streams` stays until the handler has
+    /// dropped the call.
     pub(super) fn close_if_done(&mut self, slot: usize) {
         let Some(stream) = self.streams.get_mut(slot) else { return };
         if stream.response.ended && !stream.request.ended && !stream.reset {
-            // The response came before the end of the request: the client need not send the rest (RFC 9113, section 8.1).
+            // The response came before the end of the request: the client need not send the rest
+            // (RFC 9113, section 8.1).
             stream.reset = true;
             self.sender.write_reset(stream.id, ErrorCode::NO_ERROR);
         }

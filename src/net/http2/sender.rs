@@ -1,10 +1,12 @@
 //! The send buffer of a connection: frames in the order in which they are sent.
 //!
-//! The connection's task sends the buffer once a poll. A small response is written as three frames at once. Data that
-//! exceeds a window or the buffer waits with its stream until [`Sender::can_write_data`].
+//! The connection's task sends the buffer once a poll. A small response is written as three frames
+//! at once. Data that exceeds a window or the buffer waits with its stream until
+//! [`Sender::can_write_data`].
 //!
-//! The header blocks of gRPC responses are nearly always the same. Their fields enter the client's dynamic table when they
-//! are first sent, and take one or two bytes later. A client with a smaller table gets literals.
+//! The header blocks of gRPC responses are nearly always the same. Their fields enter the client's
+//! dynamic table when they are first sent, and take one or two bytes later. A client with a smaller
+//! table gets literals.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -31,13 +33,14 @@ const GRPC_STATUS: &str = "grpc-status";
 const ENCODED_STATUS_200: u8 = 0x88;
 /// The index of the name `:status` in HPACK's static table, for literals.
 const STATUS_INDEX: usize = 8;
-/// Size of the entries `content-type: application/grpc` and `grpc-status: 0` in the client's dynamic table.
+/// Size of the entries `content-type: application/grpc` and `grpc-status: 0` in the client's
+/// dynamic table.
 const GRPC_ENTRIES_BYTES: usize =
     2 * ENTRY_OVERHEAD_BYTES + CONTENT_TYPE.len() + GRPC_CONTENT_TYPE.len() + GRPC_STATUS.len() + 1;
 /// The HPACK index of the entry that was last added to the dynamic table.
 const NEWEST_ENTRY_INDEX: usize = STATIC_ENTRIES + 1;
-/// Bytes of data after which the acknowledgement of a ping is no longer held back. This is half of HTTP/2's default window:
-/// with less in use, gRPC's clients do not widen it.
+/// Bytes of data after which the acknowledgement of a ping is no longer held back. This is half of
+/// HTTP/2's default window: with less in use, gRPC's clients do not widen it.
 const WINDOW_GROWTH_BYTES_MIN: usize = 32 << 10;
 
 #[derive(Debug)]
@@ -45,14 +48,15 @@ pub(super) struct Sender {
     pub(super) buffer: Vec<u8>,
     /// Bytes at the start of the send buffer that the socket has taken.
     pub(super) sent_bytes: usize,
-    /// Unsent bytes at which the send buffer counts as full. Set before each poll of the connection.
+    /// Unsent bytes at which the send buffer counts as full. Set before each poll of the
+    /// connection.
     pub(super) bytes_max: usize,
-    /// The connection's flow-control window.
     connection_window: i64,
     hpack_table: HpackTable,
     /// The DATA frame at the end of the send buffer, which further data of the same stream extends.
     last_data_frame: Option<LastDataFrame>,
-    /// Whether HEADERS, DATA or WINDOW_UPDATE were written since the client's last ping, so its next may be a bandwidth probe.
+    /// Whether HEADERS, DATA or WINDOW_UPDATE were written since the client's last ping, so its
+    /// next may be a bandwidth probe.
     expects_bandwidth_probe: bool,
     /// The payload of the ping whose acknowledgement is [held back](crate::held_acks).
     held_ping_ack: Option<[u8; 8]>,
@@ -63,7 +67,6 @@ pub(super) struct Sender {
 #[derive(Clone, Copy, Debug)]
 struct LastDataFrame {
     stream: u32,
-    /// The offset of the DATA frame in the send buffer.
     frame_offset: usize,
 }
 
@@ -78,7 +81,6 @@ struct HpackTable {
 }
 
 impl Sender {
-    /// An empty send buffer with HTTP/2's default window and HPACK table. No PING has arrived, so no ACK is being delayed.
     pub(super) fn new() -> Self {
         Self {
             buffer: Vec::new(),
@@ -93,15 +95,12 @@ impl Sender {
         }
     }
 
-    /// Whether HEADERS, DATA or WINDOW_UPDATE were written since the client's previous ping. If so, its new ping may be a gRPC
-    /// bandwidth probe, not part of a ping flood. Resets the flag, so call it once per ping.
+    /// Resets the flag, so call it once per ping.
     pub(super) fn take_expects_bandwidth_probe(&mut self) -> bool {
         std::mem::take(&mut self.expects_bandwidth_probe)
     }
 
-    /// Acknowledges a client's PING, after any earlier one. gRPC clients ping after data to size their receive window. If too
-    /// little data was sent for that to matter, the ACK waits for [`Sender::write_held_ping_ack`], so that the client pings less
-    /// often.
+    /// Acknowledges a ping after any earlier one, or [holds the ACK back](crate::held_acks).
     pub(super) fn acknowledge_ping(&mut self, payload: [u8; 8]) {
         self.write_held_ping_ack();
         self.held_ping_ack = Some(payload);
@@ -111,18 +110,16 @@ impl Sender {
         }
     }
 
-    /// Whether the ACK of a client's PING is being delayed, and is not in the send buffer yet.
     pub(super) fn holds_ping_ack(&self) -> bool {
         self.held_ping_ack.is_some()
     }
 
-    /// Whether the client may need a larger receive window. A gRPC client decides that from the DATA bytes that arrive between
-    /// its PING and the ACK.
+    /// Whether the client may need a larger receive window. A gRPC client decides that from the
+    /// DATA bytes that arrive between its PING and the ACK.
     pub(super) fn may_need_larger_window(&self) -> bool {
         self.data_bytes_since_ping_ack >= WINDOW_GROWTH_BYTES_MIN
     }
 
-    /// Writes the acknowledgement of a ping, if one is held back.
     pub(super) fn write_held_ping_ack(&mut self) {
         if let Some(payload) = self.held_ping_ack.take() {
             self.write_frame(kind::PING, flag::ACK, WHOLE_CONNECTION, &payload);
@@ -130,21 +127,19 @@ impl Sender {
         }
     }
 
-    /// Makes `buffer` the send buffer, and returns the old one, which must not be partly sent. New frames are appended to
-    /// `buffer`.
+    /// Makes `buffer` the send buffer, and returns the old one, which must not be partly sent. New
+    /// frames are appended to `buffer`.
     pub(super) fn replace_buffer(&mut self, buffer: Vec<u8>) -> Vec<u8> {
         // Later data must not extend a DATA frame of the old buffer.
         self.last_data_frame = None;
         std::mem::replace(&mut self.buffer, buffer)
     }
 
-    /// Whether the send buffer has fewer unsent bytes than its limit.
     #[inline]
     pub(super) fn has_capacity(&self) -> bool {
         self.buffer.len() - self.sent_bytes < self.bytes_max
     }
 
-    /// Whether the connection's flow-control window and the send buffer both allow more DATA.
     pub(super) fn can_write_data(&self) -> bool {
         self.connection_window > 0 && self.has_capacity()
     }
@@ -156,14 +151,14 @@ impl Sender {
         self.bytes_max.saturating_sub(unsent_bytes).min(window)
     }
 
-    /// Adds `bytes` to the connection's flow-control window. Returns false if the window then exceeds HTTP/2's maximum.
+    /// Returns false if the window exceeds HTTP/2's maximum.
     pub(super) fn widen_send_window(&mut self, bytes: u32) -> bool {
         self.connection_window += i64::from(bytes);
         self.connection_window <= WINDOW_MAX
     }
 
-    /// Sets the size that the client allows for its HPACK dynamic table. After a change the table counts as empty, because the
-    /// next header block evicts all its entries.
+    /// Sets the size that the client allows for its HPACK dynamic table. After a change the table
+    /// counts as empty, because the next header block evicts all its entries.
     pub(super) fn set_table_bytes(&mut self, bytes: u32) {
         let bytes_max = usize::try_from(bytes).unwrap_or(usize::MAX).min(TABLE_BYTES_DEFAULT);
         if bytes_max != self.hpack_table.bytes_max {
@@ -172,8 +167,6 @@ impl Sender {
         }
     }
 
-    /// Appends a frame to the send buffer. Records whether later data may extend it, and whether the client may react with a ping
-    /// that measures the bandwidth, which does not count as a flood.
     pub(super) fn write_frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
         let frame_offset = self.buffer.len();
         let is_extendable = kind == kind::DATA && flags == flag::NONE;
@@ -189,7 +182,8 @@ impl Sender {
         self.write_frame(kind::RST_STREAM, flag::NONE, stream, &code.0.to_be_bytes());
     }
 
-    /// Writes a GOAWAY frame. The server handles no stream after `last_stream_id`. `reason` is the frame's debug data.
+    /// Writes a GOAWAY frame. The server handles no stream after `last_stream_id`. `reason` is the
+    /// frame's debug data.
     pub(super) fn write_goaway(&mut self, last_stream_id: u32, code: ErrorCode, reason: &str) {
         let payload =
             [&last_stream_id.to_be_bytes()[..], &code.0.to_be_bytes()[..], reason.as_bytes()]
@@ -201,7 +195,8 @@ impl Sender {
         self.write_frame(kind::WINDOW_UPDATE, flag::NONE, stream, &bytes.to_be_bytes());
     }
 
-    /// Writes as much of `data` as the send buffer and both flow-control windows allow. Returns the number of bytes written.
+    /// Writes as much of `data` as the send buffer and both flow-control windows allow. Returns the
+    /// number of bytes written.
     pub(super) fn write_data(
         &mut self,
         stream: u32,
@@ -223,8 +218,9 @@ impl Sender {
         written
     }
 
-    /// Appends as much of `data` as fits into one DATA frame, and returns that length. Extends the buffer's last frame if
-    /// possible. This avoids a frame for each small message, which some clients treat as a flood attack.
+    /// Appends as much of `data` as fits into one DATA frame, and returns that length. Extends the
+    /// buffer's last frame if possible. This avoids a frame for each small message, which some
+    /// clients treat as a flood attack.
     fn append_data(&mut self, stream: u32, data: &[u8]) -> usize {
         let Some(frame_offset) = self.extendable_frame(stream) else {
             let piece = data.get(..PAYLOAD_BYTES_MAX).unwrap_or(data);
@@ -234,12 +230,12 @@ impl Sender {
         let free_bytes = frame_offset + HEAD_BYTES + PAYLOAD_BYTES_MAX - self.buffer.len();
         let piece = data.get(..free_bytes).unwrap_or(data);
         self.buffer.extend_from_slice(piece);
-        // Rewrite the frame's head with its new length.
         self.set_head(frame_offset, kind::DATA, flag::NONE, stream);
         piece.len()
     }
 
-    /// The offset of the buffer's last frame, if that is an unsent DATA frame of `stream` and is not full.
+    /// The offset of the buffer's last frame, if that is an unsent DATA frame of `stream` and is
+    /// not full.
     fn extendable_frame(&self, stream: u32) -> Option<usize> {
         let last = self
             .last_data_frame
@@ -253,12 +249,14 @@ impl Sender {
         self.write_frame(kind::DATA, flag::END_STREAM, stream, &[]);
     }
 
-    /// Writes the initial headers of a gRPC response. Its messages and trailers are written separately.
+    /// Writes the initial headers of a gRPC response. Its messages and trailers are written
+    /// separately.
     pub(super) fn write_grpc_head(&mut self, stream: u32, encoding: Encoding) {
         let frame_offset = self.begin_header_block();
         self.buffer.push(ENCODED_STATUS_200);
         let table = &mut self.hpack_table;
-        // `content-type` enters the client's HPACK table once, if it fits. `grpc-status: 0` enters later, and shifts its index.
+        // `content-type` enters the client's HPACK table once, if it fits. `grpc-status: 0` enters
+        // later, and shifts its index.
         if table.has_content_type {
             let index = NEWEST_ENTRY_INDEX + usize::from(table.has_status);
             put_integer(&mut self.buffer, Prefix::INDEXED, index);
@@ -283,7 +281,6 @@ impl Sender {
         self.end_header_block(frame_offset, stream, flag::END_HEADERS);
     }
 
-    /// Ends a gRPC response whose headers were already sent, by writing its trailers.
     pub(super) fn write_grpc_trailers(&mut self, stream: u32, status: &Status) {
         let frame_offset = self.begin_header_block();
         self.put_grpc_status(status);
@@ -308,7 +305,8 @@ impl Sender {
         self.end_header_block(frame_offset, stream, flag::END_HEADERS | flag::END_STREAM);
     }
 
-    /// Writes the headers of a response that is not gRPC. `end_flag` is `END_STREAM` if no body follows, or else `NONE`.
+    /// Writes the headers of a response that is not gRPC. `end_flag` is `END_STREAM` if no body
+    /// follows, or else `NONE`.
     pub(super) fn write_http_head(
         &mut self,
         stream: u32,
@@ -324,13 +322,12 @@ impl Sender {
         self.end_header_block(frame_offset, stream, flag::END_HEADERS | end_flag);
     }
 
-    /// Writes a field that does not enter the client's table. `name_index` is the index of `name` in HPACK's static table, or
-    /// [`NEW_NAME`].
+    /// Writes a field that does not enter the client's table. `name_index` is the index of `name`
+    /// in HPACK's static table, or [`NEW_NAME`].
     fn put_unindexed(&mut self, name_index: usize, name: &[u8], value: &[u8]) {
         put_literal(&mut self.buffer, Prefix::WITHOUT_INDEXING, name_index, name, value);
     }
 
-    /// Writes the field `:status`. 200 is a whole entry of HPACK's static table; other codes take only the name from it.
     fn put_http_status(&mut self, http_status: StatusCode) {
         if http_status == StatusCode::OK {
             self.buffer.push(ENCODED_STATUS_200);
@@ -339,15 +336,16 @@ impl Sender {
         }
     }
 
-    /// Writes the fields `grpc-status` and `grpc-message`. The status OK, which has no message, enters the client's HPACK table,
-    /// and then takes a byte.
+    /// Writes the fields `grpc-status` and `grpc-message`. The status OK, which has no message,
+    /// enters the client's HPACK table, and then takes a byte.
     fn put_grpc_status(&mut self, status: &Status) {
         let table = &mut self.hpack_table;
         let is_ok = status.code == Code::Ok;
         if is_ok && table.has_status {
             return put_integer(&mut self.buffer, Prefix::INDEXED, NEWEST_ENTRY_INDEX);
         }
-        // Add `grpc-status: 0` to the HPACK table only after `content-type`, so that the indexes of both are known.
+        // Add `grpc-status: 0` to the HPACK table only after `content-type`, so that the indexes of
+        // both are known.
         let enters_table = is_ok && table.has_content_type;
         table.has_status |= enters_table;
         let prefix = if enters_table { Prefix::WITH_INDEXING } else { Prefix::WITHOUT_INDEXING };
@@ -363,7 +361,6 @@ impl Sender {
     fn begin_header_block(&mut self) -> usize {
         // Later data must not extend a DATA frame that is no longer the buffer's last frame.
         self.last_data_frame = None;
-        // A gRPC client may react to a response with a PING that measures the bandwidth, and must not count as a flood.
         self.expects_bandwidth_probe = true;
         let frame_offset = self.buffer.len();
         self.buffer.extend_from_slice(&[0; HEAD_BYTES]);
@@ -381,7 +378,8 @@ impl Sender {
         frame_offset
     }
 
-    /// Completes the HEADERS frame at `frame_offset`. A header block that is too long is split into CONTINUATION frames.
+    /// Completes the HEADERS frame at `frame_offset`. A header block that is too long is split into
+    /// CONTINUATION frames.
     fn end_header_block(&mut self, frame_offset: usize, stream: u32, flags: u8) {
         if self.buffer.len() - frame_offset - HEAD_BYTES > PAYLOAD_BYTES_MAX {
             self.split_header_block(frame_offset, stream, flags);
@@ -398,7 +396,6 @@ impl Sender {
         }
     }
 
-    /// Rewrites the oversized header block at `frame_offset` of the send buffer as a HEADERS frame and CONTINUATION frames.
     #[cold]
     fn split_header_block(&mut self, frame_offset: usize, stream: u32, flags: u8) {
         let block = self.buffer.split_off(frame_offset);

@@ -1,14 +1,17 @@
-//! The server's state of one HTTP/2 connection (RFC 9113), without I/O: bytes in, events and bytes out.
+//! The server's state of one HTTP/2 connection (RFC 9113), without I/O: bytes in, events and bytes
+//! out.
 //!
-//! [`Session::receive`] reads frames and returns events. The half that writes responses is in `response.rs`, and the send
-//! buffer is [`Sender`]. Only incomplete frames are copied.
+//! [`Session::receive`] reads frames and returns events. The half that writes responses is in
+//! `response.rs`, and the send buffer is [`Sender`]. Only incomplete frames are copied.
 //!
 //! # Invariants
 //!
-//! - A malformed frame or header block ends the connection, a malformed request only its stream, as the RFC specifies.
+//! - A malformed frame or header block ends the connection, a malformed request only its stream, as
+//!   the RFC specifies.
 //! - Frames for a closed stream are skipped: the client may have sent them before it knew.
-//! - The number of open streams is at most the advertised one. With streams that were reset, but whose calls the service
-//!   still has, there are at most twice as many. The bytes of all incomplete bodies are bounded, too.
+//! - The number of open streams is at most the advertised one. With streams that were reset, but
+//!   whose calls the service still has, there are at most twice as many. The bytes of all
+//!   incomplete bodies are bounded, too.
 //! - Receive windows open again as data arrives, because other limits bound the memory.
 //!
 //! Server push, priorities and `CONNECT` are not supported.
@@ -47,14 +50,19 @@ const ERROR_CODE_BYTES: usize = 4;
 const WINDOW_TOO_LARGE: Http2Failure =
     Http2Failure::Protocol(ErrorCode::FLOW_CONTROL_ERROR, "window too large");
 
-/// The effect of a received frame on a request. Each `usize` is the stream's slot in `Session::streams`.
+/// The effect of a received frame on a request. Each `usize` is the stream's slot in
+/// `Session::streams`.
 #[derive(Debug)]
 pub(super) enum SessionEvent {
     /// A request has begun. `is_complete`: it has no body.
-    Opened { slot: usize, timeout: Option<Duration>, is_complete: bool },
-    /// The request on the stream in this slot has been received in full.
+    Opened {
+        slot: usize,
+        timeout: Option<Duration>,
+        is_complete: bool,
+    },
     RequestComplete(usize),
-    /// A request's body is invalid or exceeds a limit, so the request must be refused with this status.
+    /// A request's body is invalid or exceeds a limit, so the request must be refused with this
+    /// status.
     Refused(usize, Status),
     /// The stream was reset, maybe after the service has got the request.
     Reset(usize),
@@ -87,7 +95,6 @@ pub(super) struct Session {
     receive_window: ReceiveWindow,
     pub(super) guard: FloodGuard,
     pub(super) shutdown: Shutdown,
-    /// The client has sent GOAWAY.
     pub(super) has_client_sent_goaway: bool,
 
     pub(super) streams: Slab<Http2Stream>,
@@ -97,7 +104,8 @@ pub(super) struct Session {
     pub(super) bodies_bytes: usize,
 
     pub(super) sender: Sender,
-    /// Slots of the streams that wait only for the connection's window or for space in the send buffer.
+    /// Slots of the streams that wait only for the connection's window or for space in the send
+    /// buffer.
     pub(super) waiting_to_send: VecDeque<usize>,
     /// Response bytes of all streams that are not in the send buffer yet.
     pub(super) queued_bytes: usize,
@@ -119,7 +127,8 @@ impl Session {
             settings.extend_from_slice(&value.to_be_bytes());
         }
         sender.write_frame(kind::SETTINGS, flag::NONE, WHOLE_CONNECTION, &settings);
-        // SETTINGS cannot change the connection's receive window, so raise it from HTTP/2's default with a WINDOW_UPDATE.
+        // SETTINGS cannot change the connection's receive window, so raise it from HTTP/2's default
+        // with a WINDOW_UPDATE.
         let window_default = u32::try_from(WINDOW_DEFAULT).unwrap_or_default();
         sender.write_window_update(
             WHOLE_CONNECTION,
@@ -147,13 +156,15 @@ impl Session {
         }
     }
 
-    /// Consumes `input` up to and including the first frame that causes an event. `None` if no frame in `input` does.
+    /// Consumes `input` up to and including the first frame that causes an event. `None` if no
+    /// frame in `input` does.
     pub(super) fn receive(
         &mut self,
         input: &mut &[u8],
     ) -> Result<Option<SessionEvent>, Http2Failure> {
         loop {
-            // A frame that has begun in earlier input is completed in a buffer. Other frames are handled in place.
+            // A frame that has begun in earlier input is completed in a buffer. Other frames are
+            // handled in place.
             let event = if self.incoming.has_partial_frame() {
                 let frame = self.incoming.complete_frame(input)?;
                 let Some((head, frame)) = frame else { return Ok(None) };
@@ -174,7 +185,6 @@ impl Session {
         Ok(None)
     }
 
-    /// Handles one complete frame of the client. Returns its effect on a request, if any. An error ends the connection.
     fn handle_frame(
         &mut self,
         head: FrameHead,
@@ -202,7 +212,6 @@ impl Session {
             }
             kind::PUSH_PROMISE => Err(protocol_error("a client cannot push")),
             kind::PRIORITY if payload.len() != PRIORITY_BYTES => Err(frame_size_error()),
-            // Ignore PRIORITY frames and unknown types, but count them against the flood limit.
             _ => Ok(self.guard.count_idle_frame().map(|()| None)?),
         }
     }
@@ -215,8 +224,6 @@ impl Session {
         Ok(self.open_streams.get(&stream_id).copied())
     }
 
-    /// Handles a DATA frame: checks the connection's flow-control window, and passes the bytes to their request. A frame for a
-    /// closed stream is skipped.
     fn handle_data(
         &mut self,
         head: FrameHead,
@@ -238,8 +245,7 @@ impl Session {
         Ok(open_slot.and_then(|slot| self.receive_body(slot, chunk, frame_bytes, ends_stream)))
     }
 
-    /// Buffers a `chunk` of a request's body: in `streamed_body` if the call streams its requests, else in `body`. Checks the
-    /// stream's window against `frame_bytes`, which includes padding, and the declared `content-length` and the memory limits.
+    /// `frame_bytes` includes padding, which counts against the stream's window.
     fn receive_body(
         &mut self,
         slot: usize,
@@ -268,15 +274,14 @@ impl Session {
         } else {
             request.body.push(chunk)
         };
-        // The connection's count of buffered body bytes may also shrink here, because a refused request drops its body.
+        // The count may also shrink here, because a refused request drops its body.
         self.bodies_bytes = self.bodies_bytes + request.buffered_bytes() - buffered_before;
         if let Err(status) = pushed {
             return Some(SessionEvent::Refused(slot, status));
         }
-        // `is_reduced`: the limit is lower than usual because of memory pressure.
         let Allowance { bodies_bytes_max: bytes_max, is_reduced, .. } = self.bounds.allowance;
         if self.bodies_bytes > bytes_max && request.streamed_body.is_some() {
-            // Too many request bytes are buffered. A streaming call has already begun and cannot be refused, so reset its stream.
+            // A streaming call has already begun and cannot be refused.
             return self.reset(slot, ErrorCode::ENHANCE_YOUR_CALM);
         }
         if self.bodies_bytes > bytes_max {
@@ -299,8 +304,7 @@ impl Session {
         None
     }
 
-    /// Handles the end of a request. Resets the stream if the body is shorter than `content-length` has announced. There is no
-    /// event for a streamed body: the service already has the call, and is only woken.
+    /// There is no event for a streamed body: the service already has the call, and is only woken.
     fn end_request(&mut self, slot: usize) -> Option<SessionEvent> {
         let request = &mut self.streams.get_mut(slot)?.request;
         request.ended = true;
@@ -314,7 +318,6 @@ impl Session {
         Some(SessionEvent::RequestComplete(slot))
     }
 
-    /// Handles a HEADERS frame. Without END_HEADERS, its header block is kept until CONTINUATION frames complete it.
     fn handle_headers(
         &mut self,
         head: FrameHead,
@@ -335,7 +338,6 @@ impl Session {
         Ok(None)
     }
 
-    /// Adds a CONTINUATION frame to the incomplete header block, and handles the block once it is complete.
     fn handle_continuation(
         &mut self,
         head: FrameHead,
@@ -375,8 +377,7 @@ impl Session {
         Ok(event)
     }
 
-    /// Opens stream `id` for a new request. `ends_stream`: it has no body. `None` if the request is refused here, or ignored
-    /// after the final GOAWAY.
+    /// `None` if the request is refused here, or ignored after the final GOAWAY.
     fn open_stream(
         &mut self,
         id: u32,
@@ -387,7 +388,8 @@ impl Session {
             return None;
         }
         let SessionBounds { streams_max, message_bytes_max, .. } = self.bounds;
-        // `streams` also has reset streams whose calls the service still works on. So resets cannot evade the limit.
+        // `streams` also has reset streams whose calls the service still works on. So resets cannot
+        // evade the limit.
         if self.open_streams.len() >= streams_max
             || self.streams.len() >= streams_max.saturating_mul(2)
         {
@@ -429,7 +431,7 @@ impl Session {
         Some(SessionEvent::Opened { slot, timeout, is_complete: ends_stream })
     }
 
-    /// Handles an RST_STREAM frame, whose error code is ignored. It counts against the flood limit even for a closed stream.
+    /// A reset counts against the flood limit even if its stream is closed.
     fn handle_rst_stream(
         &mut self,
         head: FrameHead,
@@ -443,7 +445,7 @@ impl Session {
         Ok(open_slot.and_then(|slot| self.mark_reset(slot)))
     }
 
-    /// Sends RST_STREAM, and closes the stream. Returns `SessionEvent::Reset`, or `None` if `slot` is empty.
+    /// Sends RST_STREAM, and closes the stream.
     pub(super) fn reset(&mut self, slot: usize, code: ErrorCode) -> Option<SessionEvent> {
         let id = self.streams.get(slot)?.id;
         self.sender.write_reset(id, code);
@@ -457,7 +459,6 @@ impl Session {
         Some(SessionEvent::Reset(slot))
     }
 
-    /// Handles a SETTINGS frame: validates and applies the client's settings, and acknowledges them.
     fn handle_settings(&mut self, head: FrameHead, payload: &[u8]) -> Result<(), Http2Failure> {
         if head.stream != WHOLE_CONNECTION {
             return Err(protocol_error("settings of a stream"));
@@ -486,7 +487,8 @@ impl Session {
                 _ => {}
             }
         }
-        // Apply only the last INITIAL_WINDOW_SIZE of a SETTINGS frame, because each change updates all streams.
+        // Apply only the last INITIAL_WINDOW_SIZE of a SETTINGS frame, because each change updates
+        // all streams.
         if let Some(value) = initial_send_window {
             self.set_initial_send_window(value)?;
         }
@@ -495,7 +497,8 @@ impl Session {
         Ok(())
     }
 
-    /// Sets the initial send window, and shifts the windows of all streams by the change (RFC 9113, section 6.9.2).
+    /// Sets the initial send window, and shifts the windows of all streams by the change (RFC 9113,
+    /// section 6.9.2).
     fn set_initial_send_window(&mut self, value: u32) -> Result<(), Http2Failure> {
         let value = i64::from(value);
         if value > WINDOW_MAX {
@@ -512,15 +515,12 @@ impl Session {
         Ok(())
     }
 
-    /// Acknowledges a client's ping, unless it sends too many. The acknowledgement of the server's shutdown ping proves that the
-    /// client has received the first GOAWAY, so the final one follows.
     fn handle_ping(&mut self, head: FrameHead, payload: &[u8]) -> Result<(), Http2Failure> {
         if head.stream != WHOLE_CONNECTION {
             return Err(protocol_error("a ping on a stream"));
         }
         let Ok(payload) = payload.try_into() else { return Err(frame_size_error()) };
         if !head.has(flag::ACK) {
-            // gRPC clients ping after a response to measure the bandwidth. Such a ping is exempt from the rate limit.
             let may_be_bandwidth_probe = self.sender.take_expects_bandwidth_probe();
             self.guard.check_ping(
                 Instant::now(),
@@ -532,14 +532,11 @@ impl Session {
             self.shutdown = Shutdown::Final;
             self.sender.write_goaway(self.last_stream_id, ErrorCode::NO_ERROR, "");
         } else {
-            // Any other ACK counts towards the rate limit of frames that carry no request.
             self.guard.count_idle_frame()?;
         }
         Ok(())
     }
 
-    /// Handles a WINDOW_UPDATE frame: widens the send window of the connection (stream 0), or that of one stream, whose pending
-    /// data is then written. An increment of 0 and an overflow of the window are errors.
     fn handle_window_update(
         &mut self,
         head: FrameHead,
@@ -574,8 +571,8 @@ impl Session {
         Ok(None)
     }
 
-    /// Takes the target (gRPC method or HTTP head) of a new request if it need not wait for the body: the request is refused, or
-    /// its body is a stream. Without `has_grpc` every gRPC call is refused.
+    /// Takes the target of a request that need not wait for its body, because it is refused or
+    /// streamed. Without `has_grpc`, every gRPC call is refused.
     #[inline]
     pub(super) fn take_target_before_body(
         &mut self,
@@ -591,19 +588,18 @@ impl Session {
         })
     }
 
-    /// Takes the target (gRPC method or HTTP head) of the request in `slot`. `None` if the service has the request already.
     pub(super) fn take_target(&mut self, slot: usize) -> Option<RequestTarget> {
         self.streams.get_mut(slot)?.request.target.take()
     }
 
-    /// Whether `slot` has a request that the service has not got. If that request ends, the connection must release the slot.
-    /// Other slots stay taken until the service drops their calls.
+    /// Whether `slot` has a request that the service has not got. If that request ends, the
+    /// connection must release the slot. Other slots stay taken until the service drops their
+    /// calls.
     pub(super) fn is_undispatched(&self, slot: usize) -> bool {
         self.streams.get(slot).is_some_and(|stream| !stream.call.is_in_service)
     }
 
-    /// Takes a complete request from its stream: its target (gRPC method or HTTP head), and its body or the status that refuses
-    /// the body. `None` if the request was taken before, or `slot` is empty.
+    /// Takes a complete request. `None` if it was taken before.
     #[inline]
     pub(super) fn take_request(
         &mut self,
@@ -615,22 +611,22 @@ impl Session {
         Some((target, request.body.finish()))
     }
 
-    /// Sends a keepalive ping.
     pub(super) fn send_keepalive_ping(&mut self) {
         self.sender.write_frame(kind::PING, flag::NONE, WHOLE_CONNECTION, &PING_KEEPALIVE);
     }
 
-    /// Begins a graceful shutdown: open streams are served, and new ones until the client has received the GOAWAY.
+    /// Begins a graceful shutdown: open streams are served, and new ones until the client has
+    /// received the GOAWAY.
     pub(super) fn shut_down(&mut self) {
         if self.shutdown == Shutdown::No {
             self.shutdown = Shutdown::Announced;
             self.sender.write_goaway(STREAM_ID_MAX, ErrorCode::NO_ERROR, "");
-            // The acknowledgement of this ping proves that the client has received the GOAWAY. The final GOAWAY then follows.
+            // The acknowledgement of this ping proves that the client has received the GOAWAY. The
+            // final GOAWAY then follows.
             self.sender.write_frame(kind::PING, flag::NONE, WHOLE_CONNECTION, &PING_SHUTDOWN);
         }
     }
 
-    /// Sends a GOAWAY frame with the reason why the connection ends.
     pub(super) fn write_failure_goaway(&mut self, failure: Http2Failure) {
         let (code, reason) = match failure {
             Http2Failure::Protocol(code, reason) => (code, reason),
@@ -640,7 +636,8 @@ impl Session {
     }
 }
 
-/// The payload of a DATA or HEADERS frame without its padding, whose length is in the first byte of a PADDED frame.
+/// The payload of a DATA or HEADERS frame without its padding, whose length is in the first byte of
+/// a PADDED frame.
 fn strip_padding(head: FrameHead, payload: &[u8]) -> Result<&[u8], Http2Failure> {
     if !head.has(flag::PADDED) {
         return Ok(payload);

@@ -13,7 +13,8 @@ use crate::deadline;
 use crate::grpc::{Assembler, Encoding, GrpcDeframer};
 use crate::options::STREAM_WINDOW_BYTES;
 
-/// A receive window (RFC 9113, section 5.2): the bytes that the client may send before the next window update.
+/// A receive window (RFC 9113, section 5.2): the bytes that the client may send before the next
+/// window update.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReceiveWindow {
     size_bytes: u32,
@@ -32,7 +33,8 @@ impl ReceiveWindow {
         true
     }
 
-    /// Restores the receive window to its full size. Returns the increment for `WINDOW_UPDATE`, `None` if less than half is used.
+    /// Restores the receive window to its full size. Returns the increment for `WINDOW_UPDATE`,
+    /// `None` if less than half is used.
     pub(super) fn refill(&mut self) -> Option<u32> {
         if self.bytes_left > self.size_bytes / 2 {
             return None;
@@ -43,7 +45,8 @@ impl ReceiveWindow {
     }
 }
 
-/// An HTTP/2 stream. The session keeps it from its first frame until it is closed *and* the service has dropped the call.
+/// An HTTP/2 stream. The session keeps it from its first frame until it is closed *and* the service
+/// has dropped the call.
 #[derive(Debug)]
 pub(super) struct Http2Stream {
     pub(super) id: u32,
@@ -60,7 +63,8 @@ pub(super) struct IncomingRequest {
     pub(super) target: Option<RequestTarget>,
     pub(super) body: Assembler,
     pub(super) receive_window: ReceiveWindow,
-    /// Bytes of the body that `content-length` has announced and that have not arrived. `None` without that header.
+    /// Bytes of the body that `content-length` has announced and that have not arrived. `None`
+    /// without that header.
     pub(super) missing_content_bytes: Option<u64>,
     /// For a streaming request: the received messages that the service has not read yet.
     pub(super) streamed_body: Option<GrpcDeframer>,
@@ -69,8 +73,7 @@ pub(super) struct IncomingRequest {
 }
 
 impl IncomingRequest {
-    /// A request whose head has arrived. `ended`: it has no body. The body will be collected whole in `body`, unless the method
-    /// streams its requests: then it goes to `streamed_body`.
+    /// Set `ended` if the request has no body.
     #[inline(always)]
     pub(super) fn new(head: Http2RequestHead, ended: bool, message_bytes_max: usize) -> Self {
         let body = match &head.target {
@@ -108,7 +111,6 @@ impl IncomingRequest {
 
 #[derive(Debug, Default)]
 pub(super) struct ResponseState {
-    /// The stream's send window: the response bytes that the client's flow control still allows.
     pub(super) send_window: i64,
     pub(super) begun: bool,
     /// The compression of response messages, which is the same as the request's.
@@ -117,9 +119,10 @@ pub(super) struct ResponseState {
     pub(super) pending: VecDeque<Bytes>,
     /// Bytes that the service still has to supply of a message that it sends in parts.
     pub(super) missing_message_bytes: usize,
-    /// The end of the response, which is written after the pending data. `None` if no end waits to be written.
+    /// Written after the pending data.
     pub(super) queued_end: Option<ResponseEnd>,
-    /// The stream is queued in [`Session::waiting_to_send`](super::session::Session::waiting_to_send).
+    /// The stream is queued in
+    /// [`Session::waiting_to_send`](super::session::Session::waiting_to_send).
     pub(super) is_waiting_to_send: bool,
     /// The whole response is written to the send buffer.
     pub(super) ended: bool,
@@ -139,27 +142,28 @@ pub(super) enum DeadlineKind {
     /// The client's `grpc-timeout`, which lasts until the call ends.
     #[default]
     GrpcTimeout,
-    /// The server's timeout for receiving the request's body, which lasts until the service gets the request.
+    /// The server's timeout for receiving the request's body, which lasts until the service gets
+    /// the request.
     BodyTimeout,
 }
 
-/// Names a stream that may end meanwhile. The id shows whether another stream has reused its slot in `Session::streams`.
+/// Names a stream that may end meanwhile. The id shows whether another stream has reused its slot
+/// in `Session::streams`.
 #[derive(Clone, Copy)]
 pub(super) struct StreamHandle {
     pub(super) slot: usize,
     pub(super) id: u32,
 }
 
-/// The state of the gRPC call or HTTP request on an HTTP/2 stream, such as its deadline and its waiting tasks.
 #[derive(Debug, Default)]
 pub(super) struct CallState {
     pub(super) deadline: Option<deadline::DeadlineKey>,
     pub(super) deadline_kind: DeadlineKind,
-    /// Size of the request in bytes. Until the call ends, it counts against the connection's memory limit for running calls.
+    /// Size of the request in bytes. Until the call ends, it counts against the connection's memory
+    /// limit for running calls.
     pub(super) request_bytes: usize,
-    /// Whether the stream's request was passed to the service that handles it.
+    /// The request was passed to the service.
     pub(super) is_in_service: bool,
-    /// Whether the deadline of the stream's call has passed.
     pub(super) expired: bool,
     /// The service has dropped the call.
     pub(super) released: bool,
@@ -175,7 +179,8 @@ impl Http2Stream {
         self.reset || (self.request.ended && self.response.ended)
     }
 
-    /// Whether no response can follow: the stream was reset, or the response's end is written or queued.
+    /// Whether no response can follow: the stream was reset, or the response's end is written or
+    /// queued.
     pub(super) fn is_answered(&self) -> bool {
         self.reset || self.response.ended || self.response.queued_end.is_some()
     }
@@ -189,20 +194,18 @@ impl Http2Stream {
         self.response.pending.iter().map(Bytes::len).sum()
     }
 
-    /// Adds `bytes` to the stream's send window. Returns false if the window then exceeds HTTP/2's maximum.
+    /// Returns false if the window exceeds HTTP/2's maximum.
     pub(super) fn widen_send_window(&mut self, bytes: i64) -> bool {
         self.response.send_window += bytes;
         self.response.send_window <= WINDOW_MAX
     }
 
-    /// Registers the task that serves the stream's call, to be woken when the stream's state changes.
     pub(super) fn register_waker(&mut self, context: &Context<'_>) {
         self.call.waker.register(context.waker());
     }
 
     /// Registers the task to be woken when more of the request arrives.
     pub(super) fn wait_for_request(&mut self, context: &Context<'_>) {
-        // The body of a non-gRPC request is read by another task than the one that sends the response.
         let is_plain_http =
             self.request.streamed_body.as_ref().is_some_and(GrpcDeframer::is_plain_http);
         let waker =

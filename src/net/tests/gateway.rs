@@ -1,4 +1,5 @@
-//! The JSON gateway over HTTP/1.1, HTTP/2 and a websocket. The test service echoes the requests of a watch.
+//! The JSON gateway over HTTP/1.1, HTTP/2 and a websocket. The test service echoes the requests of
+//! a watch.
 
 use urd_runtime as runtime;
 

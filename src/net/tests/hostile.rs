@@ -76,12 +76,14 @@ fn calm(bytes: &[u8]) -> Option<String> {
     Some(String::from_utf8(payload[8..].to_vec()).unwrap())
 }
 
-/// Options with which no second passes for the budgets of frames, so that a flood exceeds them on a slow machine, too.
+/// Options with which no second passes for the budgets of frames, so that a flood exceeds them on a
+/// slow machine, too.
 fn without_refills() -> Options {
     Options { tick: Duration::from_secs(3600), ..Options::default() }
 }
 
-/// Writes `flood` repeatedly until the server ends the connection. Returns what the server has sent.
+/// Writes `flood` repeatedly until the server ends the connection. Returns what the server has
+/// sent.
 async fn flood(server: &Server, begin: &[u8], mut flood: impl FnMut(u32) -> Vec<u8>) -> Vec<u8> {
     let mut raw = server.raw().await;
     until(|| server.connections.count() > 0).await;
@@ -255,7 +257,8 @@ fn a_reset_stream_counts_until_the_service_has_dropped_its_call() {
             write(&mut raw, &raw_frame(RESET, 0, stream, &[0, 0, 0, 8])).await;
         }
         until(|| server.toy.held.borrow().len() == 10).await;
-        // An open stream waits until a response frees capacity for it. Waiting streams that were reset are dropped.
+        // An open stream waits until a response frees capacity for it. Waiting streams that were
+        // reset are dropped.
         write(&mut raw, &call(101, RANGE, b"")).await;
         runtime::sleep(Duration::from_millis(20)).await;
         assert_eq!(server.toy.taken.get(), 10);

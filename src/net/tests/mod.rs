@@ -42,12 +42,14 @@ struct Toy {
     watches: RefCell<Vec<Box<dyn ReplyStream>>>,
     /// Calls received, of any method.
     taken: Cell<usize>,
-    /// Messages that `RangeStream` has sent, and streams that it has ended because the caller had cancelled them.
+    /// Messages that `RangeStream` has sent, and streams that it has ended because the caller had
+    /// cancelled them.
     streamed: Cell<usize>,
     stream_cancelled: Cell<usize>,
     /// Plain requests that wait for this to be set.
     http_released: Cell<bool>,
-    /// Pieces that the bodies of `/pieces` have so far, tasks that wait for more, and the number of such bodies.
+    /// Pieces that the bodies of `/pieces` have so far, tasks that wait for more, and the number of
+    /// such bodies.
     pieces: Cell<usize>,
     piece_wakers: RefCell<Vec<std::task::Waker>>,
     piece_bodies: Cell<usize>,

@@ -8,7 +8,8 @@
 //! | `NAME-peer.crt`, `NAME-peer.key` | a member's certificate for peers |
 //! | `client.crt`, `client.key` | a client's certificate with the common name `root` |
 //!
-//! Certificates are valid for a year, CAs for ten. Keys are on the curve P-256. Only their owner may read them.
+//! Certificates are valid for a year, CAs for ten. Keys are on the curve P-256. Only their owner
+//! may read them.
 
 use std::fs;
 use std::io::{self, Write};
@@ -22,7 +23,8 @@ use crate::tls::{ClientTls, HTTP_2, TlsError};
 
 const HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 const CLIENT_FILE_STEM: &str = "client";
-/// The common name in the client certificate. With authentication enabled, it makes the client the user `root`.
+/// The common name in the client certificate. With authentication enabled, it makes the client the
+/// user `root`.
 const CLIENT_COMMON_NAME: &str = "root";
 const CLIENT_CA: &str = "ca";
 const PEER_CA: &str = "peer-ca";
@@ -39,7 +41,8 @@ impl Certificates {
         Certificates { directory: directory.to_owned() }
     }
 
-    /// Creates the CAs, a client certificate, and certificates for each named member, all with their keys.
+    /// Creates the CAs, a client certificate, and certificates for each named member, all with
+    /// their keys.
     pub fn create<'a>(
         directory: &Path,
         members: impl Iterator<Item = &'a str>,
@@ -66,7 +69,6 @@ impl Certificates {
         Ok(certificates)
     }
 
-    /// Has `authority` issue a certificate, and writes it with its key to `NAME.crt` and `NAME.key`.
     fn issue(
         &self,
         authority: &Authority,
@@ -77,7 +79,6 @@ impl Certificates {
         self.write(name, &certificate, &key)
     }
 
-    /// Writes `NAME.crt`, and `NAME.key`, which only its owner may read.
     fn write(&self, name: &str, certificate: &str, key: &str) -> io::Result<()> {
         fs::write(self.certificate_path(name), certificate)?;
         files::create_private(&self.key_path(name))?.write_all(key.as_bytes())
@@ -91,7 +92,8 @@ impl Certificates {
         self.directory.join(format!("{name}.key"))
     }
 
-    /// Flags of etcd and Urd for member `name`. With them a member requires certificates from clients and peers.
+    /// Flags of etcd and Urd for member `name`. With them a member requires certificates from
+    /// clients and peers.
     pub fn member_flags(&self, name: &str) -> Vec<String> {
         let peer_stem = peer_file_stem(name);
         vec![
@@ -106,7 +108,8 @@ impl Certificates {
         ]
     }
 
-    /// The paths that a client passes to `--cacert`, `--cert` and `--key`, each with the flag's name.
+    /// The paths that a client passes to `--cacert`, `--cert` and `--key`, each with the flag's
+    /// name.
     pub fn client_files(&self) -> [(&'static str, PathBuf); 3] {
         [
             ("cacert", self.certificate_path(CLIENT_CA)),
@@ -127,7 +130,6 @@ impl Certificates {
     }
 }
 
-/// The name, without an extension, of the files with a member's certificate and key for peers.
 fn peer_file_stem(name: &str) -> String {
     format!("{name}-peer")
 }

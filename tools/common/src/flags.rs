@@ -1,5 +1,5 @@
-//! Command lines of the tools. Durations and numbers have the forms that `urd` accepts. An error shows the correct
-//! form.
+//! Command lines of the tools. Durations and numbers have the forms that `urd` accepts. An error
+//! shows the correct form.
 
 use std::error::Error as _;
 use std::ffi::OsString;
@@ -13,14 +13,14 @@ use urd_base::manual::ManualCommand;
 pub use urd_base::values::duration;
 use urd_base::values::unsigned;
 
-/// Parses the command line, or prints the error or the help and exits. Adds the subcommands of [`ManualCommand`] to a binary that
-/// has subcommands. If the user chooses one of them, runs it and exits.
+/// Parses the command line, or prints the error or the help and exits. Adds the subcommands of
+/// [`ManualCommand`] to a binary that has subcommands. If the user chooses one of them, runs it and
+/// exits.
 pub fn parse<C: Parser>() -> C {
     try_parse(std::env::args_os().collect(), |command| command).unwrap_or_else(|error| error.exit())
 }
 
-/// Parses `arguments`, after `adapt` has modified `C`'s clap command. Unlike [`parse`], returns the error or the help. If the
-/// user chooses the added subcommand `completion` or `manual`, runs it and exits.
+/// Like [`parse`], but returns the error or the help. `adapt` modifies the clap command first.
 pub fn try_parse<C: Parser>(
     arguments: Vec<OsString>,
     adapt: fn(Command) -> Command,
@@ -55,7 +55,8 @@ fn with_number_advice(mut error: clap::Error) -> clap::Error {
         && is_invalid_integer
         && let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue)
     {
-        // The parser of `urd` reads more forms than Rust's, such as `0x10`. For others, such as `1K`, its error has the advice.
+        // The parser of `urd` reads more forms than Rust's, such as `0x10`. For others, such as
+        // `1K`, its error has the advice.
         let advice = match unsigned(value) {
             Ok(number) => format!("write {number}"),
             Err(reason) => reason.trim_start_matches("parse error; ").to_owned(),

@@ -33,8 +33,8 @@ pub fn get(endpoint: &str, tls: &ClientTls, path: &str) -> Result<HttpAnswer, Ht
     send(endpoint, tls, HttpRequest::new("GET", path), GET_TIMEOUTS)
 }
 
-/// Sends a request with the tools' `User-Agent`, and reads the whole response. An error's text is just its cause, such as
-/// `connection refused`, for use within a longer message.
+/// Sends a request with the tools' `User-Agent`, and reads the whole response. An error's text is
+/// just its cause, such as `connection refused`, for use within a longer message.
 pub fn send(
     endpoint: &str,
     tls: &ClientTls,
@@ -45,7 +45,6 @@ pub fn send(
     request.headers.push(("Connection", "close".to_owned()));
     let start_agent = || {
         let target: EndpointTarget = endpoint.parse()?;
-        // The second argument is the client's first endpoint, whose use of TLS applies to all. This endpoint is its own first.
         let encryption = tls.encryption(&target, &target)?;
         let connector = Connector::new(target.server, encryption);
         Ok::<_, HttpCause>(HttpAgent::start(Route::direct(connector), timeouts, HttpLimits::NONE)?)

@@ -1,11 +1,11 @@
-//! Code that the programs in `tools` and `benches` share: command lines, endpoints, TLS and logins as etcdctl has them, a
-//! lean gRPC client, HTTP/1.1 requests, members as child processes and their status, networks and disks with faults, and the load
-//! generator's report.
+//! Code that the programs in `tools` and `benches` share: command lines, endpoints, TLS and logins
+//! as etcdctl has them, a lean gRPC client, HTTP/1.1 requests, members as child processes and their
+//! status, networks and disks with faults, and the load generator's report.
 //!
 //! # What it may know
 //!
-//! `urd_base`, `urd_proto`, `urd_client` and `urd_runtime`. It knows neither the store nor the server, so a tool that uses it
-//! builds neither.
+//! `urd_base`, `urd_proto`, `urd_client` and `urd_runtime`. It knows neither the store nor the
+//! server.
 //!
 //! # What always holds
 //!

@@ -5,7 +5,8 @@ use std::io::{self, IsTerminal, Write};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 pub use urd_base::credentials::{ClientCredentials, Secret};
 
-/// Prints `question` on standard error and reads a line from standard input. A terminal does not show the typed text.
+/// Prints `question` on standard error and reads a line from standard input. A terminal does not
+/// show the typed text.
 pub fn ask_password(question: &str) -> io::Result<Secret> {
     let stdin = io::stdin();
     if !stdin.is_terminal() {
@@ -22,7 +23,6 @@ pub fn ask_password(question: &str) -> io::Result<Secret> {
     response
 }
 
-/// Prints `question` on standard error, and returns the next line of standard input without its line break.
 fn prompt_and_read_line(question: &str) -> io::Result<Secret> {
     let mut stderr = io::stderr();
     stderr.write_all(question.as_bytes())?;

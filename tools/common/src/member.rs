@@ -1,4 +1,5 @@
-//! Members of a cluster as processes. Tests, `torture`, the benches and `localcluster` all launch them with [`MemberProcess`].
+//! Members of a cluster as processes. Tests, `torture`, the benches and `localcluster` all launch
+//! them with [`MemberProcess`].
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,7 +19,8 @@ use crate::tls::{ClientTls, HTTP_2};
 const HEALTH_INTERVAL: Duration = Duration::from_millis(20);
 const LOG_LINES_SHOWN: usize = 15;
 
-/// A cluster member that is run as a child process. It keeps its ports and files while it is stopped.
+/// A cluster member that is run as a child process. It keeps its ports and files while it is
+/// stopped.
 #[derive(Debug)]
 pub struct MemberProcess {
     pub name: String,
@@ -30,7 +32,8 @@ pub struct MemberProcess {
     pub peer: String,
     /// The peer URL to advertise. `None`: the one at which the member listens.
     pub advertised_peer_url: Option<String>,
-    /// A command through which the server is started, such as `ip netns exec NAME`. May be empty. See [`server::command`].
+    /// A command through which the server is started, such as `ip netns exec NAME`. May be empty.
+    /// See [`server::command`].
     pub wrapper_command: Vec<String>,
     /// The value of `--initial-cluster`.
     pub initial_cluster: String,
@@ -69,7 +72,8 @@ impl MemberProcess {
         MemberProcess::on_ports(directory, &name(nth), ports::free(), ports::free())
     }
 
-    /// A member on these ports of 127.0.0.1. Its data are in `directory/NAME`, and its log is `directory/NAME.log`.
+    /// A member on these ports of 127.0.0.1. Its data are in `directory/NAME`, and its log is
+    /// `directory/NAME.log`.
     pub fn on_ports(
         directory: &Path,
         name: &str,
@@ -82,7 +86,6 @@ impl MemberProcess {
             client: format!("127.0.0.1:{client_port}"),
             peer: format!("127.0.0.1:{peer_port}"),
             advertised_peer_url: None,
-            // No wrapper command, such as `ip netns exec NAME`.
             wrapper_command: Vec::new(),
             initial_cluster: String::new(),
             initial_state: "new",
@@ -125,7 +128,8 @@ impl MemberProcess {
         format!("{}={}", self.name, self.peer_url())
     }
 
-    /// The names of etcd's flags for the member's name, data directory, URLs and initial cluster, each with its value.
+    /// The names of etcd's flags for the member's name, data directory, URLs and initial cluster,
+    /// each with its value.
     pub fn settings(&self) -> [(&'static str, String); 7] {
         [
             ("name", self.name.clone()),
@@ -143,8 +147,8 @@ impl MemberProcess {
         self.settings().map(|(name, value)| format!("--{name}={value}"))
     }
 
-    /// The command that runs `program` in the log's directory, with the member's flags and then `arguments`. The words of
-    /// `wrapper_command`, such as `ip netns exec NAME`, come before `program`.
+    /// The command that runs `program` in the log's directory, with the member's flags and then
+    /// `arguments`.
     pub fn command(&self, program: &Path, arguments: &[String]) -> Command {
         let mut command = server::command(program, &self.wrapper_command);
         command.args(self.flags()).arg(format!("--initial-cluster-state={}", self.initial_state));
@@ -171,7 +175,8 @@ impl MemberProcess {
         Ok(())
     }
 
-    /// Waits for the end of the member's process. Fails if there is none, or if it still runs after `timeout`.
+    /// Waits for the end of the member's process. Fails if there is none, or if it still runs after
+    /// `timeout`.
     pub fn wait_exit(&mut self, timeout: Duration) -> io::Result<ExitStatus> {
         let Some(child) = &mut self.child else { return Err(self.failure("it does not run")) };
         let Some(status) = child.wait(timeout)? else {
@@ -181,8 +186,8 @@ impl MemberProcess {
         Ok(status)
     }
 
-    /// Whether the member's process runs, paused or not. If it has ended, forgets the process, so that the member can be started
-    /// again.
+    /// Whether the member's process runs, paused or not. If it has ended, forgets the process, so
+    /// that the member can be started again.
     pub fn runs(&mut self) -> bool {
         let runs = self.child.as_mut().is_some_and(|child| matches!(child.ended(), Ok(None)));
         if !runs {
@@ -217,7 +222,8 @@ impl MemberProcess {
         server::log_end(&self.log, lines).unwrap_or_default()
     }
 
-    /// Sends SIGKILL and waits for the process to exit. Returns the time of the signal, since freeing its memory delays the exit.
+    /// Sends SIGKILL and waits for the process to exit. Returns the time of the signal, since
+    /// freeing its memory delays the exit.
     pub fn kill(&mut self) -> Instant {
         self.signal(Signal::KILL);
         let killed = Instant::now();
@@ -238,12 +244,11 @@ impl MemberProcess {
         self.paused = false;
     }
 
-    /// Sends SIGTERM, which asks for an orderly end.
+    /// Sends SIGTERM, for a graceful shutdown.
     pub fn terminate(&self) {
         self.signal(Signal::TERM);
     }
 
-    /// Sends a signal to the member's process, if it has one.
     fn signal(&self, signal: Signal) {
         if let Some(child) = &self.child {
             child.signal(signal);

@@ -31,7 +31,6 @@ pub async fn statuses(
     responses
 }
 
-/// Sends MemberRemove to an endpoint, to remove a member by its id.
 pub async fn remove(
     endpoint: &Endpoint,
     id: u64,
@@ -46,8 +45,8 @@ pub fn is_leader(status: &StatusResponse) -> bool {
     member != 0 && member == status.leader
 }
 
-/// The index of the leader in `statuses`, or `None` if no member reports that it leads. If several do, the highest term wins: the
-/// others are deposed leaders.
+/// The index of the leader in `statuses`, or `None` if no member reports that it leads. If several
+/// do, the highest term wins: the others are deposed leaders.
 pub fn leader<'a>(statuses: impl Iterator<Item = Option<&'a StatusResponse>>) -> Option<usize> {
     let term_and_index = |(index, status): (usize, Option<&StatusResponse>)| {
         status.filter(|status| is_leader(status)).map(|status| (status.raft_term, index))

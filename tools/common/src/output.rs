@@ -1,4 +1,5 @@
-//! Printing macros that survive a closed pipe, as after `2>&1 | head`. Those of `std` panic there, in the middle of any work.
+//! Printing macros that survive a closed pipe, as after `2>&1 | head`. Those of `std` panic there,
+//! in the middle of any work.
 //!
 //! `#[macro_use] extern crate urd_tools;` puts them in the place of `std`'s for a whole program.
 

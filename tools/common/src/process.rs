@@ -1,4 +1,5 @@
-//! Child processes that are killed when this one drops them or is interrupted, and process statistics from `/proc`.
+//! Child processes that are killed when this one drops them or is interrupted, and process
+//! statistics from `/proc`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,7 +21,8 @@ const SIGNAL_EXIT_CODE_BASE: i32 = 128;
 static CHILD_PIDS: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
 static SIGNAL_THREAD: Once = Once::new();
 
-/// A child process. It is killed when the `Child` is dropped, and when a signal interrupts the parent.
+/// A child process. It is killed when the `Child` is dropped, and when a signal interrupts the
+/// parent.
 #[derive(Debug)]
 pub struct Child {
     /// This process's end of the child's standard input, if that is a pipe.
@@ -36,9 +38,8 @@ pub struct Child {
 impl Child {
     /// Starts `command`. An error names the program.
     pub fn spawn(command: &mut Command) -> io::Result<Child> {
-        // The first child starts the thread that kills all children when a signal interrupts this process.
         SIGNAL_THREAD.call_once(kill_all_when_interrupted);
-        // Hold the lock until the child is registered, so that the thread that kills all children on a signal cannot miss it.
+        // Hold the lock until the child is registered, so that the signal thread cannot miss it.
         let mut child_pids = CHILD_PIDS.lock();
         let mut child = command.spawn().map_err(|error| {
             io::Error::new(error.kind(), format!("{}: {error}", command.get_program().display()))
@@ -63,14 +64,14 @@ impl Child {
     pub fn ended(&mut self) -> io::Result<Option<ExitStatus>> {
         let status = self.child.try_wait()?;
         if status.is_some() {
-            // The kernel may now give the pid to another process, which must not get this child's signals.
             self.has_ended = true;
             CHILD_PIDS.lock().remove(&self.pid.as_raw_nonzero().get());
         }
         Ok(status)
     }
 
-    /// Waits for the child to end, and returns its exit status. `None` if it still runs after `timeout`.
+    /// Waits for the child to end, and returns its exit status. `None` if it still runs after
+    /// `timeout`.
     pub fn wait(&mut self, timeout: Duration) -> io::Result<Option<ExitStatus>> {
         let deadline = Instant::now() + timeout;
         loop {
@@ -91,7 +92,6 @@ impl Child {
 }
 
 impl Drop for Child {
-    /// Kills the child, and waits for its exit.
     fn drop(&mut self) {
         // Errors are ignored: `kill` and `wait` fail only if the process has already ended.
         self.child.kill().ok();
@@ -100,12 +100,14 @@ impl Drop for Child {
     }
 }
 
-/// Starts a thread that, on SIGINT, SIGTERM or SIGHUP, kills all running children and exits this process.
+/// Starts a thread that, on SIGINT, SIGTERM or SIGHUP, kills all running children and exits this
+/// process.
 fn kill_all_when_interrupted() {
     let Ok(mut signals) = Signals::new([SIGINT, SIGTERM, SIGHUP]) else { return };
     thread::spawn(move || {
         if let Some(signal) = signals.forever().next() {
-            // Hold the lock on the set of children until this process exits, so that no further child starts.
+            // Hold the lock on the set of children until this process exits, so that no further
+            // child starts.
             let child_pids = CHILD_PIDS.lock();
             for pid in child_pids.iter().copied().filter_map(Pid::from_raw) {
                 kill_process(pid, Signal::KILL).ok();
@@ -118,7 +120,8 @@ fn kill_all_when_interrupted() {
 /// Fields of `/proc/PID/stat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stat {
-    /// The process state in `/proc/PID/stat`: `Z` or `X` if it has ended, `T` or `t` if it is stopped.
+    /// The process state in `/proc/PID/stat`: `Z` or `X` if it has ended, `T` or `t` if it is
+    /// stopped.
     pub state: char,
     pub parent: i32,
     pub group: i32,
@@ -134,9 +137,9 @@ impl Stat {
         Stat::parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
     }
 
-    /// Parses the text of `/proc/PID/stat`. `None` if it is malformed.
     fn parse(stat: &str) -> Option<Stat> {
-        // Split after the last `)`: the second field is the program's name, which may contain spaces and parentheses.
+        // Split after the last `)`: the second field is the program's name, which may contain
+        // spaces and parentheses.
         let (_, rest) = stat.rsplit_once(") ")?;
         let fields: Vec<&str> = rest.split(' ').collect();
         // Fields are numbered from 1, as in `man proc_pid_stat`. `fields` begins with the third.
@@ -160,7 +163,8 @@ pub fn cpu_time(pid: Pid) -> io::Result<Duration> {
     Ok(Duration::from_secs_f64(stat.cpu_ticks as f64 / ticks_per_second))
 }
 
-/// A number from a file in `/proc/PID` that has lines such as `VmHWM:   123 kB`. `name` includes the colon.
+/// A number from a file in `/proc/PID` that has lines such as `VmHWM: 123 kB`. `name` includes the
+/// colon.
 pub fn proc_number(pid: Pid, file: &str, name: &str) -> io::Result<u64> {
     let path = format!("/proc/{}/{file}", pid.as_raw_nonzero());
     let text = fs::read_to_string(&path)?;

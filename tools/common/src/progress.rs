@@ -1,4 +1,5 @@
-//! A progress bar on terminals. Its own thread reads the progress a few times a second, which costs the load nothing.
+//! A progress bar on terminals. Its own thread reads the progress a few times a second, which costs
+//! the load nothing.
 
 use std::io::{IsTerminal, Write, stderr};
 use std::sync::mpsc;
@@ -10,13 +11,14 @@ const BAR_COLUMNS: usize = 40;
 
 /// A progress bar on stderr, shown until this value is dropped.
 pub struct ProgressLine {
-    /// The sender whose drop stops the drawing thread, and that thread. `None` if stderr is not a terminal.
+    /// The sender whose drop stops the drawing thread, and that thread. `None` if stderr is not a
+    /// terminal.
     drawing: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
 }
 
 impl ProgressLine {
-    /// Shows the bar if stderr is a terminal. `progress` returns the finished part, from 0 to 1, and the number of requests so
-    /// far.
+    /// Shows the bar if stderr is a terminal. `progress` returns the finished part, from 0 to 1,
+    /// and the number of requests so far.
     pub fn start(progress: impl Fn() -> (f64, u64) + Send + 'static) -> ProgressLine {
         if !stderr().is_terminal() {
             return ProgressLine { drawing: None };
@@ -24,7 +26,6 @@ impl ProgressLine {
         let (stop_sender, stop_receiver) = mpsc::channel::<()>();
         let draw = move || {
             let mut previous_requests = 0;
-            // Redraw the bar until the `ProgressLine` is dropped, which closes the channel.
             while stop_receiver.recv_timeout(REDRAW_INTERVAL)
                 == Err(mpsc::RecvTimeoutError::Timeout)
             {
@@ -45,7 +46,6 @@ impl ProgressLine {
 }
 
 impl Drop for ProgressLine {
-    /// Removes the bar: closing the channel makes the drawing thread erase it and end.
     fn drop(&mut self) {
         if let Some((stop_sender, thread)) = self.drawing.take() {
             drop(stop_sender);

@@ -1,7 +1,7 @@
 //! The result of a run of the load generator, in its JSON form.
 //!
-//! `benchmark` writes it and the benches read it. It has the whole histogram, as percentiles of several runs cannot be
-//! combined.
+//! `benchmark` writes it and the benches read it. It has the whole histogram, as percentiles of
+//! several runs cannot be combined.
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -55,7 +55,8 @@ pub struct BenchmarkReport {
     /// Errors that `--survive-failover` tolerated. `None` without that flag.
     #[serde(default)]
     pub failover: Option<FailoverReport>,
-    /// Separate results for each kind of request, and for other timed work, such as watch events or a workload's preparation.
+    /// Separate results for each kind of request, and for other timed work, such as watch events or
+    /// a workload's preparation.
     #[serde(default)]
     pub kinds: Vec<RequestKindReport>,
     /// Further counts of a workload by name, such as conflicts or received events.
@@ -68,7 +69,6 @@ pub struct BenchmarkReport {
 pub struct FailoverReport {
     /// Number of errors after which a request or a connection was retried at another member.
     pub errors: u64,
-    /// How often each error message occurred among the errors that led to a retry at another member.
     pub error_counts: BTreeMap<String, u64>,
     /// The longest time without a successful response, in nanoseconds.
     pub longest_without_answer_ns: u64,
@@ -159,7 +159,6 @@ impl Latency {
 }
 
 impl BenchmarkReport {
-    /// Rebuilds the histogram of latencies from the pairs in `histogram`.
     pub fn latency_histogram(&self) -> Histogram<u64> {
         histogram_of_pairs(&self.histogram)
     }

@@ -13,7 +13,8 @@ use crate::tls::{ClientTls, HTTP_1};
 /// Maximum number of bytes that [`log_end`] reads from the end of a server's output file.
 const LOG_END_BYTES: u64 = 64 << 10;
 
-/// The path of another binary of the same build: in the running binary's directory, or its parent for a test binary.
+/// The path of another binary of the same build: in the running binary's directory, or its parent
+/// for a test binary.
 pub fn built(program: &str) -> io::Result<PathBuf> {
     let current_binary = env::current_exe()?;
     let directory = current_binary.parent().unwrap_or(Path::new("/"));
@@ -37,8 +38,8 @@ pub fn find(program: &Path) -> Option<PathBuf> {
     env::split_paths(&path).map(|directory| directory.join(program)).find(|file| file.is_file())
 }
 
-/// The command that starts `program`, through `wrapper_command` (such as `ip netns exec NAME`) unless that is empty. The server
-/// does not inherit the `ETCD_*` variables of this process.
+/// The command that starts `program`, through `wrapper_command` (such as `ip netns exec NAME`)
+/// unless that is empty. The server does not inherit the `ETCD_*` variables of this process.
 pub fn command(program: &Path, wrapper_command: &[String]) -> Command {
     let mut words = wrapper_command.iter().map(OsStr::new).chain([program.as_os_str()]);
     let mut command = Command::new(words.next().unwrap_or_default());
@@ -60,8 +61,8 @@ pub fn log_to(command: &mut Command, log: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Requests `/health` from a server at `address` without TLS. An error says why the server is not healthy. A member is
-/// healthy if it has a leader; a full disk does not matter.
+/// Requests `/health` from a server at `address` without TLS. An error says why the server is not
+/// healthy. A member is healthy if it has a leader; a full disk does not matter.
 pub fn health(address: &str) -> io::Result<()> {
     let answer = http::get(address, &ClientTls::none(HTTP_1), "/health?exclude=NOSPACE");
     let answer = answer.map_err(io::Error::other)?;
@@ -77,7 +78,8 @@ fn is_healthy(body: &str) -> bool {
     compact.contains(r#""health":"true""#)
 }
 
-/// The last `lines` lines of a server's output file, from its last 64 KiB. Empty if there is no such file.
+/// The last `lines` lines of a server's output file, from its last 64 KiB. Empty if there is no
+/// such file.
 pub fn log_end(log: &Path, lines: usize) -> io::Result<String> {
     let mut file = match File::open(log) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(String::new()),

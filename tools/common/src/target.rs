@@ -1,4 +1,5 @@
-//! Endpoints in all forms that etcdctl accepts: the address, the use of TLS, and the name in the server's certificate.
+//! Endpoints in all forms that etcdctl accepts: the address, the use of TLS, and the name in the
+//! server's certificate.
 //!
 //! | form | connects to | TLS |
 //! |---|---|---|
@@ -25,7 +26,6 @@ pub struct EndpointTarget {
 pub enum TlsUse {
     Always,
     Never,
-    /// TLS is used if the flags configure it.
     IfConfigured,
 }
 
@@ -41,7 +41,6 @@ pub enum TargetError {
 impl FromStr for EndpointTarget {
     type Err = TargetError;
 
-    /// Parses `host:port`, `http://…`, `https://…`, `unix:PATH` or `unixs:PATH`. A URL's user, path and query are ignored.
     fn from_str(text: &str) -> Result<EndpointTarget, TargetError> {
         let text = text.trim();
         let unix_schemes = [("unix:", TlsUse::IfConfigured), ("unixs:", TlsUse::Always)];
@@ -74,8 +73,8 @@ impl FromStr for EndpointTarget {
 }
 
 impl EndpointTarget {
-    /// The name that the server's certificate must have. For a unix socket it is the file's name, so that TLS works
-    /// there too.
+    /// The name that the server's certificate must have. For a unix socket it is the file's name,
+    /// so that TLS works there too.
     pub fn server_name(&self) -> String {
         match &self.server {
             ServerAddress::Tcp(authority) => host_without_port(authority).to_owned(),

@@ -1,7 +1,7 @@
 //! TLS of the tools, with etcdctl's flags and rules.
 //!
-//! The flags fill the same [`Settings`] as those of the server, and [`urd_client::tls`] reads the files. The system's certificate
-//! authorities are trusted unless `--cacert` names others.
+//! The flags fill the same [`Settings`] as those of the server, and [`urd_client::tls`] reads the
+//! files. The system's certificate authorities are trusted unless `--cacert` names others.
 
 use std::sync::{Arc, OnceLock};
 
@@ -18,7 +18,8 @@ use crate::target::{EndpointTarget, TlsUse};
 pub struct ClientTls {
     /// The configuration from the TLS flags. `None` if no flag is set.
     config_from_flags: Option<Arc<ClientConfig>>,
-    /// The default configuration, for endpoints that require TLS although no flag configures it. Loaded at the first use.
+    /// The default configuration, for endpoints that require TLS although no flag configures it.
+    /// Loaded at the first use.
     default_config: Arc<OnceLock<Arc<ClientConfig>>>,
     alpn_protocol: &'static [u8],
 }
@@ -37,10 +38,10 @@ pub const HTTP_2: &[u8] = b"h2";
 /// ALPN name of HTTP/1.1.
 pub const HTTP_1: &[u8] = b"http/1.1";
 
-/// Reads the certificate and key files of `settings` into a client configuration that offers `alpn_protocol` by ALPN.
 fn load_config(settings: &Settings, alpn_protocol: &[u8]) -> Result<Arc<ClientConfig>, TlsError> {
     let identity = TlsIdentity::load(settings)?;
-    // Fail early for a CA file without certificates: every handshake would fail, with an error that does not name the file.
+    // Fail early for a CA file without certificates: every handshake would fail, with an error that
+    // does not name the file.
     let empty_ca_file =
         identity.warnings().into_iter().find(|it| matches!(it.flaw, Flaw::Empty(_)));
     if let Some(warning) = empty_ca_file
@@ -54,7 +55,8 @@ fn load_config(settings: &Settings, alpn_protocol: &[u8]) -> Result<Arc<ClientCo
 }
 
 impl ClientTls {
-    /// Reads the files of `settings`. Endpoints without a scheme use TLS if any setting differs from its default.
+    /// Reads the files of `settings`. Endpoints without a scheme use TLS if any setting differs
+    /// from its default.
     pub fn load(settings: &Settings, alpn_protocol: &'static [u8]) -> Result<ClientTls, TlsError> {
         if *settings == Settings::default() {
             return Ok(ClientTls::none(alpn_protocol));
@@ -62,7 +64,8 @@ impl ClientTls {
         ClientTls::load_secure(settings, alpn_protocol)
     }
 
-    /// Reads the files of `settings`. Endpoints without a scheme use TLS, as with `--insecure-transport=false`.
+    /// Reads the files of `settings`. Endpoints without a scheme use TLS, as with
+    /// `--insecure-transport=false`.
     pub fn load_secure(
         settings: &Settings,
         alpn_protocol: &'static [u8],
@@ -76,8 +79,8 @@ impl ClientTls {
         ClientTls { config_from_flags: None, default_config: Arc::default(), alpn_protocol }
     }
 
-    /// The TLS settings for connections to `target`, or `None` for plain text. Like etcdctl, a client that uses TLS for its
-    /// `first` endpoint uses it for all, whatever their schemes are.
+    /// The TLS settings for connections to `target`, or `None` for plain text. Like etcdctl, a
+    /// client that uses TLS for its `first` endpoint uses it for all, whatever their schemes are.
     pub fn encryption(
         &self,
         target: &EndpointTarget,
@@ -93,8 +96,7 @@ impl ClientTls {
         Ok(Some(Encryption { config, name }))
     }
 
-    /// The TLS configuration for an endpoint, or `None` for plain text. An endpoint that requires TLS although no flag is set
-    /// gets the default configuration, which is loaded at its first use.
+    /// `None` for plain text.
     fn config_for(&self, tls_use: TlsUse) -> Result<Option<Arc<ClientConfig>>, TlsError> {
         match (tls_use, &self.config_from_flags) {
             (TlsUse::Never, _) | (TlsUse::IfConfigured, None) => Ok(None),
@@ -110,8 +112,8 @@ impl ClientTls {
     }
 }
 
-/// The root cause of an error, for use in a sentence: `connection refused` instead of `transport error`. A TLS error comes with
-/// advice on how to fix it.
+/// The root cause of an error, for use in a sentence: `connection refused` instead of
+/// `transport error`. A TLS error comes with advice on how to fix it.
 pub fn first_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let without_advice = || as_sentence_part(&causes(error).last().unwrap_or(error).to_string());
     causes(error).find_map(explain).unwrap_or_else(without_advice)
@@ -151,7 +153,8 @@ pub(crate) fn explain(error: &(dyn std::error::Error + 'static)) -> Option<Strin
 
 const NO_TLS: &str = "the server does not speak TLS at this address";
 
-/// Explains why a server has refused the TLS handshake. `None` unless the error `text` reports a received TLS alert.
+/// Explains why a server has refused the TLS handshake. `None` unless the error `text` reports a
+/// received TLS alert.
 fn explain_alert(text: &str) -> Option<String> {
     let (_, alert) = text.split_once(ALERT_RECEIVED)?;
     Some(match alert.contains("certificate") && !alert.ends_with("is revoked") {

@@ -1,4 +1,5 @@
-//! Endpoints from SRV records, by etcdctl's rules: `--discovery-srv`, `--discovery-srv-name`, `--insecure-discovery`.
+//! Endpoints from SRV records, by etcdctl's rules: `--discovery-srv`, `--discovery-srv-name`,
+//! `--insecure-discovery`.
 
 use urd_client::dns::{self, SrvLookup, SrvTarget};
 use urd_client::tls::ServerDomain;
@@ -12,8 +13,9 @@ pub struct Discovery {
     pub domain: String,
     /// `--discovery-srv-name`, which distinguishes the clusters of a domain. May be empty.
     pub name: String,
-    /// `--insecure-discovery`: accept servers without TLS, and certificates that name only the host in the SRV record. Otherwise
-    /// certificates must name the domain of `--discovery-srv`, since a forged SRV record could point to any host.
+    /// `--insecure-discovery`: accept servers without TLS, and certificates that name only the host
+    /// in the SRV record. Otherwise certificates must name the domain of `--discovery-srv`, since a
+    /// forged SRV record could point to any host.
     pub is_insecure: bool,
 }
 
@@ -31,7 +33,8 @@ impl Discovery {
     /// # Errors
     /// No server was found. The error has the reason.
     pub fn endpoints(&self) -> Result<Vec<String>, String> {
-        // Look up the SRV records in a separate thread, because the caller's thread may be running tokio's tasks.
+        // Look up the SRV records in a separate thread, because the caller's thread may be running
+        // tokio's tasks.
         let found = std::thread::scope(|scope| {
             scope.spawn(|| dns::find(SERVICE, &self.name, &self.domain)).join()
         });
@@ -39,7 +42,6 @@ impl Discovery {
         self.usable_endpoints(&found)
     }
 
-    /// The URLs of the `found` servers. Skips those without TLS, unless `--insecure-discovery` is set. Fails if none is left.
     fn usable_endpoints(&self, found: &SrvLookup) -> Result<Vec<String>, String> {
         let (usable, ignored): (Vec<&SrvTarget>, Vec<&SrvTarget>) =
             found.servers.iter().partition(|server| server.is_encrypted || self.is_insecure);

@@ -8,7 +8,8 @@ use std::process::ExitCode;
 #[derive(Debug)]
 pub(crate) struct Failure {
     code: u8,
-    /// The error message. `None` if the command has already printed its error, and only the exit code is needed.
+    /// The error message. `None` if the command has already printed its error, and only the exit
+    /// code is needed.
     text: Option<String>,
     /// Whether the same command may succeed later, without a change by the user.
     is_transient: bool,
@@ -30,7 +31,6 @@ impl Failure {
         Failure::with_exit_code(3, text)
     }
 
-    /// The failure for an invalid value of a flag.
     pub(crate) fn bad_flag_value(text: impl Display) -> Failure {
         Failure::with_exit_code(4, text)
     }
@@ -59,7 +59,6 @@ impl Failure {
         Failure { text: self.text.map(|text| format!("{what} ({text})")), ..self }
     }
 
-    /// Changes the exit code.
     pub(crate) fn set_exit_code(self, code: u8) -> Failure {
         Failure { code, ..self }
     }
@@ -82,20 +81,21 @@ impl Failure {
     }
 }
 
-/// Unless the command `has_succeeded`, fails with `exit_code` and no message: the command has printed its errors already.
+/// Unless the command `has_succeeded`, fails with `exit_code` and no message: the command has
+/// printed its errors already.
 pub(crate) fn succeed_or_exit(has_succeeded: bool, exit_code: u8) -> Result<(), Failure> {
     if has_succeeded { Ok(()) } else { Err(Failure::silent_exit(exit_code)) }
 }
 
 impl Display for Failure {
-    /// Writes the error message, or nothing for a failure that has only an exit code.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.text().unwrap_or_default())
     }
 }
 
 impl From<io::Error> for Failure {
-    /// Reports an I/O error as a failure to write to standard output. Do not use it for other I/O errors.
+    /// Reports an I/O error as a failure to write to standard output. Do not use it for other I/O
+    /// errors.
     fn from(error: io::Error) -> Failure {
         Failure::error(format!("cannot write the result: {error}"))
     }

@@ -1,11 +1,13 @@
-//! Text in Go's forms, which etcdctl's users and scripts know: quoted strings, numbers, booleans and JSON.
+//! Text in Go's forms, which etcdctl's users and scripts know: quoted strings, numbers, booleans
+//! and JSON.
 
 use urd_base::go::push_json;
 pub(crate) use urd_base::go::{GoDuration, quote};
 pub(crate) use urd_tools::flags::duration;
 pub(crate) use urd_tools::size::show_size;
 
-/// The bytes of a string in double quotes, as Go's `strconv.Unquote` returns them. `None` if the syntax is invalid.
+/// The bytes of a string in double quotes, as Go's `strconv.Unquote` returns them. `None` if the
+/// syntax is invalid.
 pub(crate) fn unquote(quoted: &[u8]) -> Option<Vec<u8>> {
     let mut rest = quoted.strip_prefix(b"\"")?.strip_suffix(b"\"")?;
     let mut bytes = Vec::with_capacity(rest.len());
@@ -19,7 +21,8 @@ pub(crate) fn unquote(quoted: &[u8]) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Decodes the escape that follows a backslash, and appends it to `bytes`. Returns the rest of `text`, or `None` if invalid.
+/// Decodes the escape that follows a backslash, and appends it to `bytes`. Returns the rest of
+/// `text`, or `None` if invalid.
 fn unescape<'a>(text: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
     let (&letter, mut rest) = text.split_first()?;
     let byte = match letter {
@@ -39,7 +42,8 @@ fn unescape<'a>(text: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
             return Some(rest);
         }
         b'0'..=b'7' => {
-            // An octal escape has no letter: its first character is already one of the three digits.
+            // An octal escape has no letter: its first character is already one of the three
+            // digits.
             rest = text;
             take_number(&mut rest, 3, 8)?.try_into().ok()?
         }
@@ -49,7 +53,8 @@ fn unescape<'a>(text: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
     Some(rest)
 }
 
-/// Removes exactly `digit_count` digits from the start of `text`, and returns their value. `None` if there are fewer.
+/// Removes exactly `digit_count` digits from the start of `text`, and returns their value. `None`
+/// if there are fewer.
 fn take_number(text: &mut &[u8], digit_count: usize, radix: u32) -> Option<u32> {
     let mut digits = text.split_off(..digit_count)?.iter();
     digits.try_fold(0, |number, &digit| Some(number * radix + char::from(digit).to_digit(radix)?))
@@ -69,7 +74,6 @@ pub(crate) fn parse_u64(text: &str, radix: u32) -> Result<u64, String> {
         .map_err(|error| strconv_error_text("ParseUint", text, error.kind()))
 }
 
-/// The error text of Go's `strconv.FUNCTION` for a `text` that is not a valid number.
 fn strconv_error_text(function: &str, text: &str, kind: &std::num::IntErrorKind) -> String {
     use std::num::IntErrorKind::{NegOverflow, PosOverflow};
     let reason = match kind {
@@ -79,7 +83,8 @@ fn strconv_error_text(function: &str, text: &str, kind: &std::num::IntErrorKind)
     format!("strconv.{function}: parsing {}: {reason}", quote(text.as_bytes()))
 }
 
-/// Parses a flag's value as an integer: decimal, or with one of Go's prefixes `0x`, `0o`, `0b` and `0`.
+/// Parses a flag's value as an integer: decimal, or with one of Go's prefixes `0x`, `0o`, `0b` and
+/// `0`.
 pub(crate) fn flag_number(text: &str) -> Result<i64, String> {
     urd_base::values::integer(text).map_err(|reason| {
         let reason = reason.replace("parse error", "invalid syntax");

@@ -1,15 +1,17 @@
-//! `urdctl`: a command-line client for both APIs, with the grammar, output and exit codes of etcdctl.
+//! `urdctl`: a command-line client for both APIs, with the grammar, output and exit codes of
+//! etcdctl.
 //!
 //! | API | used with | modules |
 //! |---|---|---|
 //! | v3, gRPC | default, as in etcdctl 3.7 | [`v3`] |
 //! | v2, HTTP | `ETCDCTL_API=2` or `--api 2`, as in etcdctl 3.4 | [`v2`] |
 //!
-//! Both use [`options`] (flags and environment), [`output`], [`failure`] (exit codes), [`go`] (text in Go's forms),
-//! [`process`] (programs run for an event or under a lock), [`prompt`] (passwords) and `urd_tools::tls`.
+//! Both use [`options`] (flags and environment), [`output`], [`failure`] (exit codes), [`go`] (text
+//! in Go's forms), [`process`] (programs run for an event or under a lock), [`prompt`] (passwords)
+//! and `urd_tools::tls`.
 //!
-//! Where etcdctl 3.4 and 3.7 differ, v3 follows 3.7. Only tables have the ASCII rules of 3.4, which etcd's
-//! documentation shows and scripts expect.
+//! Where etcdctl 3.4 and 3.7 differ, v3 follows 3.7. Only tables have the ASCII rules of 3.4, which
+//! etcd's documentation shows and scripts expect.
 //!
 //! `urdutl` has the commands for a member's files.
 
@@ -33,7 +35,8 @@ use failure::Failure;
 
 fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    // `manual` is not a clap command, since that would make `urdctl ma`, short for `make-mirror`, ambiguous.
+    // `manual` is not a clap command, since that would make `urdctl ma`, short for `make-mirror`,
+    // ambiguous.
     let words = arguments.get(1..).unwrap_or_default();
     if words.first().is_some_and(|command| command == "manual") {
         return urd_base::manual::run(v3::command(), words);

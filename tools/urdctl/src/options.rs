@@ -16,8 +16,8 @@ const VARIABLE_PREFIX: &str = "ETCDCTL_";
 const VARIABLES_WITHOUT_FLAG: &[&str] =
     &["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
-// Collects the arguments of a command that takes none, to refuse them with etcdctl's error. Not a doc comment, because clap would
-// show it as help text.
+// Collects the arguments of a command that takes none, to refuse them with etcdctl's error. Not a
+// doc comment, because clap would show it as help text.
 #[derive(Debug, Args)]
 pub(crate) struct NoArguments {
     #[arg(hide = true)]
@@ -25,7 +25,6 @@ pub(crate) struct NoArguments {
 }
 
 impl NoArguments {
-    /// Fails with `refusal` if there are arguments.
     pub(crate) fn ensure_empty(&self, refusal: impl FnOnce() -> Failure) -> Result<(), Failure> {
         if self.words.is_empty() { Ok(()) } else { Err(refusal()) }
     }
@@ -38,7 +37,6 @@ pub(crate) struct RoleName {
     pub words: Vec<String>,
 }
 
-/// Returns the word if `words` has exactly one. Otherwise fails with `refusal`.
 pub(crate) fn single_argument(
     words: &[String],
     refusal: impl FnOnce() -> Failure,
@@ -46,7 +44,8 @@ pub(crate) fn single_argument(
     if let [word] = words { Ok(word) } else { Err(refusal()) }
 }
 
-/// Parses a command line as Go programs do: accepts `--flag=false`, repeated flags, and values that begin with a dash.
+/// Parses a command line as Go programs do: accepts `--flag=false`, repeated flags, and values that
+/// begin with a dash.
 pub(crate) fn parse<C: Parser>(words: Vec<OsString>) -> Result<C, clap::Error> {
     C::from_arg_matches(&accept_go_flags(C::command()).try_get_matches_from(words)?)
 }
@@ -71,7 +70,8 @@ pub(crate) fn environment() -> BTreeMap<String, String> {
         .collect()
 }
 
-/// The name of the `ETCDCTL_*` variable that sets the flag `arg`. `None` unless it is a global flag with a long name.
+/// The name of the `ETCDCTL_*` variable that sets the flag `arg`. `None` unless it is a global flag
+/// with a long name.
 fn variable_name_of(arg: &Arg) -> Option<String> {
     if !arg.is_global_set() {
         return None;
@@ -80,7 +80,8 @@ fn variable_name_of(arg: &Arg) -> Option<String> {
     Some(format!("{VARIABLE_PREFIX}{}", long.to_uppercase().replace('-', "_")))
 }
 
-/// Fails if a global flag is given both on the command line and as an `ETCDCTL_*` variable. Warns of unknown variables.
+/// Fails if a global flag is given both on the command line and as an `ETCDCTL_*` variable. Warns
+/// of unknown variables.
 pub(crate) fn check_environment(
     command: &Command,
     matches: &ArgMatches,
@@ -110,7 +111,8 @@ pub(crate) fn check_environment(
     Ok(())
 }
 
-/// Prints the help or version that clap reports as `error`. A real parse error becomes a failure with the exit code `code`.
+/// Prints the help or version that clap reports as `error`. A real parse error becomes a failure
+/// with the exit code `code`.
 pub(crate) fn help_or_failure(error: &clap::Error, code: u8) -> Result<(), Failure> {
     let text = error.render().to_string();
     match error.kind() {

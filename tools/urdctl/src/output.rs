@@ -6,8 +6,9 @@ use urd_base::output;
 
 use crate::failure::Failure;
 
-/// Writes to standard output and flushes it, since a command such as `watch` may keep running. If the reader has closed the pipe,
-/// as `head` does, the command ends without a message. So a command with work left to do uses [`print_report`].
+/// Writes to standard output and flushes it, since a command such as `watch` may keep running. If
+/// the reader has closed the pipe, as `head` does, the command ends without a message. So a command
+/// with work left to do uses [`print_report`].
 pub(crate) fn print(text: impl AsRef<[u8]>) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_ref()).and_then(|()| out.flush()) {
@@ -16,7 +17,8 @@ pub(crate) fn print(text: impl AsRef<[u8]>) -> Result<(), Failure> {
     }
 }
 
-/// Writes the progress of a command's work to standard output. The work goes on if the reader has closed the pipe.
+/// Writes the progress of a command's work to standard output. The work goes on if the reader has
+/// closed the pipe.
 pub(crate) fn print_report(text: impl AsRef<[u8]>) -> Result<(), Failure> {
     Ok(output::print(text)?)
 }

@@ -8,8 +8,9 @@ use std::process::{Command, ExitStatus};
 use crate::failure::Failure;
 use crate::go;
 
-/// Runs a program to its end, with `variables` added to the environment. If it does not start, fails with Go's error text.
-/// `command_line` is the program and its arguments. An empty one counts as a success.
+/// Runs a program to its end, with `variables` added to the environment. If it does not start,
+/// fails with Go's error text. `command_line` is the program and its arguments. An empty one counts
+/// as a success.
 pub(crate) fn run(
     command_line: &[OsString],
     variables: &[(&str, OsString)],
@@ -30,8 +31,9 @@ pub(crate) fn run(
     })
 }
 
-/// Runs a program from tokio's blocking thread pool, so that urdctl's connection to the cluster stays alive meanwhile. Unless the
-/// program succeeds, fails with its exit code, or with 1 if it did not start or a signal ended it.
+/// Runs a program from tokio's blocking thread pool, so that urdctl's connection to the cluster
+/// stays alive meanwhile. Unless the program succeeds, fails with its exit code, or with 1 if it
+/// did not start or a signal ended it.
 pub(crate) async fn run_in_thread(
     command_line: &[OsString],
     variables: Vec<(&'static str, OsString)>,

@@ -1,4 +1,5 @@
-//! The commands of `urdutl archive`, and `urdutl restore`, which creates a data directory as of a revision or a time.
+//! The commands of `urdutl archive`, and `urdutl restore`, which creates a data directory as of a
+//! revision or a time.
 //!
 //! The member may continue to archive meanwhile: files with their final names are complete.
 
@@ -29,10 +30,11 @@ pub(crate) enum Command {
 
 /// Print the revisions and times that can be restored from an archive
 ///
-/// Each line is a range without a gap. A gap has missing entries, for example because the archive's disk was full, or
-/// because the member was down and got a snapshot from the others. If the archive has several timelines or a branch, a
-/// line before the ranges names each timeline. The exit code is 1 if a file in a directory is cut short, or if the newest
-/// state cannot be restored because a file is missing.
+/// Each line is a range without a gap. A gap has missing entries, for example because the archive's
+/// disk was full, or because the member was down and got a snapshot from the others. If the archive
+/// has several timelines or a branch, a line before the ranges names each timeline. The exit code
+/// is 1 if a file in a directory is cut short, or if the newest state cannot be restored because a
+/// file is missing.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
     #[command(flatten)]
@@ -41,8 +43,9 @@ pub(crate) struct ListArgs {
 
 /// Create a member's data directory from an archive, as of any revision or time
 ///
-/// Run this once for each member of the new cluster, with the same archive, revision or time, --initial-cluster and
-/// token. The members of the old cluster are removed. Revisions, leases, users, roles and v2 keys are kept.
+/// Run this once for each member of the new cluster, with the same archive, revision or time,
+/// --initial-cluster and token. The members of the old cluster are removed. Revisions, leases,
+/// users, roles and v2 keys are kept.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
     /// The archive: a member's --archive-dir or a copy of it, or the cluster's --archive-url
@@ -67,7 +70,6 @@ pub(crate) struct RestoreArgs {
     target: NewMemberArgs,
 }
 
-/// Runs a subcommand of `urdutl archive`.
 pub(crate) fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     match command {
         Command::List(args) => print_ranges(&args.location.open()?, format, out),
@@ -76,7 +78,6 @@ pub(crate) fn run(command: &Command, format: Format, out: &mut impl Write) -> Re
     }
 }
 
-/// `urdutl restore`: creates a member's data directory from an archive, as of a revision, a time, or its newest state.
 pub(crate) fn run_restore(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failure> {
     let archive =
         open_archive(&args.archive, args.identity.as_deref())?.with_timeline(args.timeline.clone());

@@ -1,4 +1,5 @@
-//! `urdutl archive list`: the timelines of an archive, and the revisions and times that can be restored from each.
+//! `urdutl archive list`: the timelines of an archive, and the revisions and times that can be
+//! restored from each.
 
 use std::io::{self, Write};
 
@@ -31,8 +32,8 @@ struct ListedRange {
 }
 
 impl ListedRange {
-    /// The gapless ranges that can be restored from `series`, the archive's files of one timeline. `timelines_before` is the
-    /// highest `timeline` of the series before it. `default_series` is the one that a restore takes without `--timeline`.
+    /// `timelines_before` is the highest `timeline` of the preceding series, and `default_series`
+    /// is the one that a restore uses without `--timeline`.
     fn of_series(
         series: &Series,
         timelines_before: u64,
@@ -43,8 +44,9 @@ impl ListedRange {
         let spans = series.spans();
         let to_range = |span: &RestorableSpan| {
             let newest_file = span.newest();
-            // A side branch: two members have uploaded at once, and the other member's file goes past this range. Its name
-            // includes the hash of its last entry, so that `--timeline` can select it.
+            // A side branch: two members have uploaded at once, and the other member's file goes
+            // past this range. Its name includes the hash of its last entry, so that `--timeline`
+            // can select it.
             let is_side_branch =
                 Some(span) != spans.last() && series.overlapping_file(span).is_some();
             Self {
@@ -52,7 +54,8 @@ impl ListedRange {
                 last_revision: newest_file.end.revision.0,
                 first_time: span.begin().time.to_string(),
                 last_time: newest_file.end.time.to_string(),
-                // Files of releases up to 0.2.0 number their timelines from 1. In later files `legacy_timeline` is 0.
+                // Files of releases up to 0.2.0 number their timelines from 1. In later files
+                // `legacy_timeline` is 0.
                 timeline: timelines_before + newest_file.legacy_timeline.max(1),
                 name: if is_side_branch {
                     format!("{id}-{}", newest_file.end_hash)
@@ -72,8 +75,7 @@ impl ListedRange {
         spans.iter().map(to_range).collect()
     }
 
-    /// The line that `urdutl archive list` prints before a timeline's ranges: its name, where it comes from, and whether it is
-    /// the default or has no writes of clients.
+    /// The line that precedes a timeline's ranges.
     fn heading(&self, series: &Series) -> String {
         let mut heading = format!("timeline {}", self.name);
         if let Some(origin) = &self.origin {
@@ -92,14 +94,12 @@ impl ListedRange {
     }
 }
 
-/// `urdutl archive list`: prints the revisions and times that can be restored from each timeline. Fails afterwards if a file is
-/// missing or cut short.
+/// Fails after printing if a file is missing or truncated.
 pub(crate) fn print_ranges(
     archive: &ArchiveSource,
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    // A series has the archive's files of one timeline. `choice` is the series that a restore would take.
     let default_choice = archive.choice();
     let default_series =
         default_choice.as_ref().ok().map(|default_choice| default_choice.series.id());
@@ -120,7 +120,6 @@ pub(crate) fn print_ranges(
     let Some((_, first_range)) = ranges.first() else {
         return Err(Failure::unusable(NotArchived::Nothing));
     };
-    // Name the timelines only if there are several, or if one has branched from another.
     let has_headings =
         ranges.iter().any(|(_, range)| range.name != first_range.name || range.parent.is_some());
     let mut previous_name = None;

@@ -9,7 +9,8 @@ use urd_store::storage;
 
 use crate::failure::{Failure, complain};
 
-// The archive to read, and its decryption key. A doc comment would become the help text of every command.
+// The archive to read, and its decryption key. A doc comment would become the help text of every
+// command.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ArchiveArgs {
     /// The archive: a member's --archive-dir or a copy of it, or the cluster's --archive-url
@@ -30,7 +31,8 @@ impl ArchiveArgs {
     }
 }
 
-/// Opens the archive in a directory or at a URL. `identity` is the file with the key that decrypts it.
+/// Opens the archive in a directory or at a URL. `identity` is the file with the key that decrypts
+/// it.
 pub(crate) fn open_archive(
     archive: &Path,
     identity: Option<&Path>,
@@ -46,7 +48,6 @@ pub(crate) fn warn_of_skipped(archive: &ArchiveSource) {
 }
 
 impl From<RestoreError> for Failure {
-    /// Reports damage if a file of the archive is damaged or missing, or if the engine refuses the snapshot in it.
     fn from(error: RestoreError) -> Failure {
         match error {
             RestoreError::File(ArchiveFileError::Damaged { .. })

@@ -29,9 +29,10 @@ use crate::output::Format;
 
 /// Print the changes of keys in an archive, oldest first
 ///
-/// Each line has the time, the revision, PUT or DELETE, and the key. With --write-out=json it is an object, with the key
-/// and any value in base64. The command replays the archive in a temporary directory, which needs space for a copy of the
-/// data: the variable TMPDIR chooses its place. The exit code is 1 if a file is damaged or missing.
+/// Each line has the time, the revision, PUT or DELETE, and the key. With --write-out=json it is an
+/// object, with the key and any value in base64. The command replays the archive in a temporary
+/// directory, which needs space for a copy of the data: the variable TMPDIR chooses its place. The
+/// exit code is 1 if a file is damaged or missing.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -58,11 +59,9 @@ pub(crate) struct Args {
     values: bool,
 }
 
-/// `urdutl archive log`: prints the changes of keys within the requested revisions and times, and warns of gaps in the archive.
 pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     let window = args.requested_window()?;
     let archive = args.location.open()?;
-    // The gapless ranges of the timeline that `--timeline` names, or of the default one.
     let spans = match archive.choice() {
         Err(NotArchived::Nothing) => Vec::new(),
         choice => choice.map_err(Failure::unusable)?.spans(),
@@ -79,7 +78,8 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
     let mut previous_span = None::<&RestorableSpan>;
     for span in spans.iter().filter(|span| window.overlaps(span)) {
         let begin_revision = span.begin().revision;
-        // Only the changes after a range's first snapshot are replayed, so earlier ones cannot be printed.
+        // Only the changes after a range's first snapshot are replayed, so earlier ones cannot be
+        // printed.
         if previous_span.is_none()
             && begin_revision > Revision(1)
             && !window.begins_after(span.begin())
@@ -113,7 +113,8 @@ pub(crate) fn create_scratch() -> io::Result<TempDir> {
     let path = scratch.path().to_owned();
     std::thread::Builder::new().spawn(move || {
         if let Some(signal) = signals.forever().next() {
-            // Try three times to remove the temporary directory: another thread may still be replaying the archive into it.
+            // Try three times to remove the temporary directory: another thread may still be
+            // replaying the archive into it.
             (0..3).any(|_| std::fs::remove_dir_all(&path).is_ok());
             emulate_default_handler(signal).ok();
         }
@@ -121,14 +122,12 @@ pub(crate) fn create_scratch() -> io::Result<TempDir> {
     Ok(scratch)
 }
 
-/// The failure for an I/O error in the temporary directory.
 pub(crate) fn scratch_failure(error: io::Error) -> Failure {
     let temp_dir = std::env::temp_dir();
     Failure::Unusable(format!("create a directory in {}: {error}; set TMPDIR", temp_dir.display()))
 }
 
-/// Replays `span`, a gapless range of the archive, in the directory `scratch`. Prints the changes in `window` of the keys that
-/// `args` select.
+/// Replays `span` in the directory `scratch`, and prints the selected changes.
 fn print_span(
     args: &Args,
     archive: &ArchiveSource,
@@ -155,7 +154,6 @@ fn print_span(
 }
 
 impl Args {
-    /// The revisions and times that the `--from-` and `--to-` flags select. Fails if a range ends before it begins.
     fn requested_window(&self) -> Result<ChangeWindow, Failure> {
         let first = self.from_revision.unwrap_or(1);
         let last = self.to_revision.unwrap_or(i64::MAX);
@@ -168,7 +166,6 @@ impl Args {
         Ok(ChangeWindow { revisions: Revision(first)..=Revision(last), times })
     }
 
-    /// Whether the changes of `key` are printed: it matches the KEY argument, as a prefix with `--prefix`, or none is given.
     fn selects_key(&self, key: &[u8]) -> bool {
         let wanted = self.key.as_ref().map(|wanted| wanted.as_encoded_bytes());
         wanted
@@ -176,7 +173,6 @@ impl Args {
     }
 }
 
-/// One line for a put or a deletion. It has the quoted value if `shows_values`, and else its size.
 fn change_as_text(time: UtcTime, change: &StoredVersion<'_>, shows_values: bool) -> String {
     let revision = change.mod_revision;
     let key = quote(&change.key);
@@ -187,7 +183,6 @@ fn change_as_text(time: UtcTime, change: &StoredVersion<'_>, shows_values: bool)
     }
 }
 
-/// A JSON object for a put or a deletion, with the key in base64. It has the value only if `shows_values`.
 fn change_as_json(time: UtcTime, change: &StoredVersion<'_>, shows_values: bool) -> String {
     let mut object = json!({
         "time": time.to_string(),

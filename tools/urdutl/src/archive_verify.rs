@@ -1,4 +1,5 @@
-//! `urdutl archive verify`: restores the newest state of an archive, and compares it with the running cluster.
+//! `urdutl archive verify`: restores the newest state of an archive, and compares it with the
+//! running cluster.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -25,12 +26,15 @@ use crate::member::check_store;
 /// Timeout of HashKV, for which the cluster reads its whole history.
 const HASH_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Restore the newest state of an archive in a temporary directory, check it, and compare HashKV with the cluster
+/// Restore the newest state of an archive in a temporary directory, check it, and compare HashKV
+/// with the cluster
 ///
-/// The directory needs space for a copy of the data: the variable TMPDIR chooses its place. The exit code is 1 if a file
-/// is damaged or missing, or if the hashes differ. It is 2 if the cluster cannot be asked.
+/// The directory needs space for a copy of the data: the variable TMPDIR chooses its place. The
+/// exit code is 1 if a file is damaged or missing, or if the hashes differ. It is 2 if the cluster
+/// cannot be asked.
 ///
-/// As for urdctl, ETCDCTL_USER, ETCDCTL_PASSWORD, ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY stand in for their flags.
+/// As for urdctl, ETCDCTL_USER, ETCDCTL_PASSWORD, ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY
+/// stand in for their flags.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -63,13 +67,12 @@ fn parse_endpoint(text: &str) -> Result<Url, String> {
     Url::parse(&whole)
 }
 
-/// `urdutl archive verify`: restores the archive's newest state in a temporary directory and checks it. With `--endpoints`,
-/// compares its HashKV with the cluster's at the same revision.
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let archive = args.location.open()?;
     let client = args.connect()?;
     warn_of_skipped(&archive);
-    // Request the cluster's hash first, since the cluster may compact the archive's newest revision during the restore.
+    // Request the cluster's hash first, since the cluster may compact the archive's newest revision
+    // during the restore.
     let newest_revision = archive.newest_span().map(|span| span.end().revision.0);
     let cluster_hash = client
         .as_ref()
@@ -92,8 +95,8 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     Ok(writeln!(out, "HashKV is {hash}, as in the cluster")?)
 }
 
-/// Compacts the restored `store` as far as the cluster, and returns its HashKV at `revision`. Fails if the cluster's differs.
-/// `cluster_hash` is the cluster's response from before the restore.
+/// Compacts the restored `store` as far as the cluster, and returns its HashKV at `revision`. Fails
+/// if the cluster's differs. `cluster_hash` is the cluster's response from before the restore.
 fn compare_with_cluster(
     store: &mut Store,
     revision: i64,
@@ -101,8 +104,9 @@ fn compare_with_cluster(
     mut cluster_hash: HashKvResponse,
 ) -> Result<u32, Failure> {
     if cluster_hash.compact_revision < store.view().compacted().0 {
-        // The archive has a later compaction than the cluster's HashKV response, so the hashes would differ. Request a new one.
-        // Revision 0 means the cluster's newest, which must still be the archive's.
+        // The archive has a later compaction than the cluster's HashKV response, so the hashes
+        // would differ. Request a new one. Revision 0 means the cluster's newest, which must still
+        // be the archive's.
         cluster_hash = request_hash(client, 0)?;
         if cluster_hash.hash_revision != revision {
             let reason = format!("the cluster has compacted revision {revision}: try again");
@@ -137,7 +141,8 @@ fn request_hash(client: &Client, revision: i64) -> Result<HashKvResponse, Failur
     })
 }
 
-/// Compacts the restored `store` to the live cluster's compacted `revision`, so that their hashes are comparable.
+/// Compacts the restored `store` to the live cluster's compacted `revision`, so that their hashes
+/// are comparable.
 fn compact(store: &mut Store, revision: i64) -> Checked<()> {
     if revision > store.view().compacted().0 {
         // Apply the compaction as a raft entry after the store's last one.
@@ -151,7 +156,6 @@ fn compact(store: &mut Store, revision: i64) -> Checked<()> {
 }
 
 impl Args {
-    /// A client for the cluster at `--endpoints`. `None` without that flag.
     fn connect(&self) -> Result<Option<Client>, Failure> {
         if self.endpoints.is_empty() {
             return Ok(None);
@@ -168,7 +172,7 @@ impl Args {
         Client::start(&cluster).map(Some).map_err(Failure::unusable)
     }
 
-    /// The user and password from the flags, or from `ETCDCTL_USER` and `ETCDCTL_PASSWORD`. Prompts for a missing password.
+    /// Prompts for a missing password.
     fn credentials(&self) -> Result<ClientCredentials, Failure> {
         let user = flag_or_etcdctl_env(self.user.as_ref(), "USER").unwrap_or_default();
         if user.is_empty() && (self.password.is_some() || self.password_file.is_some()) {

@@ -1,8 +1,8 @@
 //! Opens a backup: a file of `etcdctl snapshot save`, or `member/snap/db` of a stopped member.
 //!
-//! In a member of Urd, `member/snap/db` is a link to the checkpoint. The checkpoint and the log are converted to
-//! a snapshot in memory. A copy of `db` alone only lists other files. In earlier releases `db` had the data, but
-//! not the log.
+//! In a member of Urd, `member/snap/db` is a link to the checkpoint. The checkpoint and the log are
+//! converted to a snapshot in memory. A copy of `db` alone only lists other files. In earlier
+//! releases `db` had the data, but not the log.
 
 use std::path::Path;
 
@@ -29,7 +29,6 @@ pub(crate) fn open(file: &Path, missing_log: MissingLog) -> Result<Database, Fai
         Err(error @ EtcdFileError::NotEtcd(_)) => error,
         opened => return opened.map_err(|error| file_failure(file, error)),
     };
-    // The file is not in etcd's format. In a member of Urd, `member/snap/db` is a link to its checkpoint.
     let directory = urd_base::files::parent(file);
     let data_dir = directory.join("../..");
     let is_member_link = file.is_symlink() && file.ends_with("db") && is_beside_member(directory);
@@ -40,7 +39,8 @@ pub(crate) fn open(file: &Path, missing_log: MissingLog) -> Result<Database, Fai
         Some(member) if has_log(member) => member.replayed_store()?,
         Some(member) => accept_without_log(file, member.checkpoint_store()?, missing_log)?,
         None => {
-            // A copy of a checkpoint file has all data only if an earlier release wrote it. Otherwise it only lists other files.
+            // A copy of a checkpoint file has all data only if an earlier release wrote it.
+            // Otherwise it only lists other files.
             let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             let disk = ReadOnlyDisk::new(directory);
             match block_on(storage::read_checkpoint_file(&disk, name))? {
@@ -58,12 +58,12 @@ pub(crate) fn open(file: &Path, missing_log: MissingLog) -> Result<Database, Fai
     Database::from_bytes(bytes).map_err(|error| file_failure(file, error))
 }
 
-/// Whether the directory `snap` has a member's state directory in it, or beside it as in release 0.2.0.
+/// Whether the directory `snap` has a member's state directory in it, or beside it as in release
+/// 0.2.0.
 fn is_beside_member(snap: &Path) -> bool {
     ["urd", "../urd"].iter().any(|state| snap.join(state).exists())
 }
 
-/// Handles a checkpoint whose log is missing: returns `store` with a warning, or fails.
 fn accept_without_log(
     file: &Path,
     store: Store,
@@ -84,7 +84,6 @@ fn accept_without_log(
     Ok(store)
 }
 
-/// The failure for a copy of a checkpoint's manifest, which has no data without the files that it lists.
 fn manifest_only_failure(file: &Path) -> Failure {
     Failure::Unusable(format!(
         "{} is a checkpoint of Urd, which only lists other files. For a backup, use `etcdctl snapshot save`, or copy \
@@ -93,7 +92,6 @@ fn manifest_only_failure(file: &Path) -> Failure {
     ))
 }
 
-/// Converts an error of reading the etcd database `file` to a failure that names the file. Most such errors mean damage.
 pub(crate) fn file_failure(file: &Path, error: EtcdFileError) -> Failure {
     let text = format!("{}: {error}", file.display());
     match error {

@@ -1,7 +1,8 @@
 //! `urdutl check`: verifies a member's data and reports what is damaged.
 //!
-//! Checkpoint and log are first checked separately, so that damage in one does not hide damage in the other. Then the
-//! log is applied to the checkpoint in memory. All pages are verified before any code reads them.
+//! Checkpoint and log are first checked separately, so that damage in one does not hide damage in
+//! the other. Then the log is applied to the checkpoint in memory. All pages are verified before
+//! any code reads them.
 
 use std::io::Write;
 
@@ -15,20 +16,18 @@ use crate::member::{Directories, OfflineLog, OfflineMember, check_store, open_ve
 
 /// Verify checkpoint and log in full, and print what is damaged
 ///
-/// Verifies every page of the newest checkpoint, the structure of its files, its tables, every write of the log, and
-/// that the log continues from the checkpoint and reaches its recorded end. Then applies the log in memory and checks
-/// the result. The time depends on the size of the data.
+/// Verifies every page of the newest checkpoint, the structure of its files, its tables, every
+/// write of the log, and that the log continues from the checkpoint and reaches its recorded end.
+/// Then applies the log in memory and checks the result. The time depends on the size of the data.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     directories: Directories,
 }
 
-/// `urdutl check`: verifies the checkpoint and the log separately, then applies the log in memory. Reports all damage at the end.
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let member = OfflineMember::open(&args.directories)?;
     let mut faults = Faults::default();
-    // `record_damage` adds damage to `faults` and returns `None`, so that the check goes on.
     let identity = faults.record_damage(member.identity())?;
     if let Some(None) = identity {
         let directory = args.directories.data_dir.display();
@@ -71,7 +70,8 @@ impl Faults {
         self.lines.push(fault);
     }
 
-    /// If `result` reports damaged data, records that and returns `Ok(None)`, so that the check continues. Returns other errors.
+    /// If `result` reports damaged data, records that and returns `Ok(None)`, so that the check
+    /// continues. Returns other errors.
     fn record_damage<T>(&mut self, result: Result<T, Failure>) -> Result<Option<T>, Failure> {
         match result {
             Ok(value) => Ok(Some(value)),
@@ -89,7 +89,8 @@ fn describe_log(log: &OfflineLog, out: &mut impl Write) -> Result<(), Failure> {
     Ok(writeln!(out, "log: entries {first} to {last}, {writes} writes, {segments} segments")?)
 }
 
-/// Checks every page of a checkpoint, the structure of its files, and its tables. Prints its size, and returns its store.
+/// Checks every page of a checkpoint, the structure of its files, and its tables. Prints its size,
+/// and returns its store.
 fn check_checkpoint(engine: Engine, out: &mut impl Write) -> Result<Store, Failure> {
     let statistics = engine.statistics();
     let store = open_verified_store(engine)?;
@@ -106,8 +107,9 @@ fn check_checkpoint(engine: Engine, out: &mut impl Write) -> Result<Store, Failu
     check_store(&store).map(|()| store)
 }
 
-/// Decodes every entry. Checks that terms never fall, and that the log agrees with `checkpoint_end`, the index and term of the
-/// checkpoint's last entry. Adds the damage that it finds to `faults`.
+/// Decodes every entry. Checks that terms never fall, and that the log agrees with
+/// `checkpoint_end`, the index and term of the checkpoint's last entry. Adds the damage that it
+/// finds to `faults`.
 fn check_entries(
     log: &OfflineLog,
     checkpoint_end: Stamp,
@@ -118,7 +120,8 @@ fn check_entries(
     for_each_entry(&entries, entries.first(), entries.last(), |entry| {
         let index = entry.index;
         let term = entry.term;
-        // The log may lack the checkpoint's last entry. Its term is still a lower bound for the next one.
+        // The log may lack the checkpoint's last entry. Its term is still a lower bound for the
+        // next one.
         if index == checkpoint_end.index.0 + 1 {
             previous_term = previous_term.max(checkpoint_end.term.0);
         }

@@ -21,7 +21,6 @@ pub(crate) struct Args {
     data_dir: PathBuf,
 }
 
-/// `urdutl defrag`: merges the files of a stopped member's store, which frees the space of compacted data.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let data_dir = args.data_dir.display();
     let member = OfflineMember::from_locked_dir(DataDir::open_existing(&args.data_dir)?, None);
@@ -42,7 +41,6 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         // `u64::MAX` is the free space to assume if an earlier release's data must be converted.
         let mut store = Store::open(storage::open(disk, u64::MAX).await?)?;
         store.set_defragmenting(true);
-        // `run_all_jobs` does all background work, including the defragmentation, and writes a checkpoint.
         Ok(store.run_all_jobs(disk).await?)
     })
 }

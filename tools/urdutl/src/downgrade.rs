@@ -1,4 +1,4 @@
-//! `urdutl downgrade`: gives a member's files the places and the format that earlier releases need.
+//! `urdutl downgrade`: converts a member's files to the layout and format of earlier releases.
 
 use std::io::Write;
 
@@ -13,16 +13,15 @@ use crate::member::{Directories, OfflineMember, check_store};
 
 /// Make a stopped member's data readable for an earlier release of Urd
 ///
-/// The earlier release must understand the cluster version, which `status` prints. Below cluster version 11, this needs free
-/// disk space of up to twice the data's size. An interruption loses nothing. The next start of this release converts the data
-/// again.
+/// The earlier release must understand the cluster version, which `status` prints. Below cluster
+/// version 11, this needs free disk space of up to twice the data's size. An interruption loses
+/// nothing. The next start of this release converts the data again.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     directories: Directories,
 }
 
-/// `urdutl downgrade`: gives a stopped member's files the format and the places that earlier releases of Urd need.
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let Directories { data_dir, wal_dir } = &args.directories;
     let shown_dir = data_dir.display();
@@ -32,7 +31,8 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         return Err(Failure::Unusable(format!("{shown_dir} has no member of Urd")));
     }
     if block_on(storage::has_tree_format(&ReadOnlyDisk::new(&member.engine_dir)))? {
-        // The store already has the earlier release's format. Remove newer-format files that an interrupted downgrade has left.
+        // The store already has the earlier release's format. Remove newer-format files that an
+        // interrupted downgrade has left.
         member.change_store(async |disk| Ok(urd_engine::remove_files(disk).await?))?;
     } else {
         let cluster_version = member.replayed_store()?.members().version();
@@ -42,7 +42,8 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
                  a copy of the data from before the upgrade"
             )));
         }
-        // Only 0.3.0 and later understand this cluster version, and they keep their files where this release does.
+        // Only 0.3.0 and later understand this cluster version, and they keep their files where
+        // this release does.
         if cluster_version.has(Feature::Histories) {
             return Ok(writeln!(
                 out,
@@ -51,7 +52,8 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         }
         let store = member.checkpoint_store()?;
         check_store(&store)?;
-        // Only release 0.1.0 needs its format, and only in place of a checkpoint. Without one, all data are in the log.
+        // Only release 0.1.0 needs its format, and only in place of a checkpoint. Without one, all
+        // data are in the log.
         if !cluster_version.has(Feature::FileSnapshots) && store.statistics().checkpoint > 0 {
             member.change_store(async |disk| Ok(storage::downgrade(disk, &store.view()).await?))?;
         }

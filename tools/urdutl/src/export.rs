@@ -14,11 +14,11 @@ use crate::target::NewMemberArgs;
 
 /// Create a data directory for etcd 3.4 to 3.7
 ///
-/// Revisions, leases, users and roles are kept. v2 keys keep their indexes, for an etcd with the v2 API (3.4 and 3.5
-/// with --enable-v2).
+/// Revisions, leases, users and roles are kept. v2 keys keep their indexes, for an etcd with the v2
+/// API (3.4 and 3.5 with --enable-v2).
 ///
-/// The only member of a cluster keeps its name and URLs. For any other cluster, give the first members of the new one,
-/// and run this once for each of them, with the same --data-dir.
+/// The only member of a cluster keeps its name and URLs. For any other cluster, give the first
+/// members of the new one, and run this once for each of them, with the same --data-dir.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -38,12 +38,12 @@ pub(crate) struct Args {
     /// The new cluster's token
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     initial_cluster_token: String,
-    /// The etcd member's peer URLs, as in --initial-cluster [default: those of the exported member, if it was the only one]
+    /// The etcd member's peer URLs, as in --initial-cluster [default: those of the exported member,
+    /// if it was the only one]
     #[arg(long, value_name = "URLS")]
     initial_advertise_peer_urls: Option<String>,
 }
 
-/// `urdutl export`: writes the data of a stopped member as an etcd data directory, for a member of a new cluster.
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let member = OfflineMember::open(&args.directories)?;
     let mut store = member.replayed_store()?;
@@ -52,7 +52,6 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let members = store.members().to_vec();
     let exported = members.iter().find(|member| member.id == exported_id);
     let exported = exported.cloned().unwrap_or_default();
-    // Compute the ids of the new member and its cluster, as a first start does.
     let new_identity = new_member_args(args, &exported, members.len())?.resolve()?.identity;
     let new_members = new_identity.initial_members.iter().map(|initial| members::Member {
         id: initial.id,
@@ -76,7 +75,8 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     Ok(writeln!(out, "exported revision {revision} with {keys} keys to {target_dir}")?)
 }
 
-/// The etcd member's settings. Its name and URLs default to those of `exported`, if that is its cluster's only member.
+/// The etcd member's settings. Its name and URLs default to those of `exported`, if that is its
+/// cluster's only member.
 fn new_member_args(
     args: &Args,
     exported: &members::Member,

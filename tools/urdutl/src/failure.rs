@@ -1,5 +1,5 @@
-//! Errors and their exit codes: damaged data, or data that could not be read. Under the name `etcdutl` the codes are
-//! those of etcdutl.
+//! Errors and their exit codes: damaged data, or data that could not be read. Under the name
+//! `etcdutl` the codes are those of etcdutl.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -16,9 +16,11 @@ use urd_wal::ReadError;
 pub(crate) enum Failure {
     /// The data is damaged. Each string is one line that describes damage.
     Damaged(Vec<String>),
-    /// The command cannot do its work for a reason other than damage, such as an I/O error or a missing file.
+    /// The command cannot do its work for a reason other than damage, such as an I/O error or a
+    /// missing file.
     Unusable(String),
-    /// Another process, such as a running server, holds the lock on the data directory or the database.
+    /// Another process, such as a running server, holds the lock on the data directory or the
+    /// database.
     InUse(String),
     /// Flags or arguments do not fit together.
     Arguments(String),
@@ -45,7 +47,6 @@ impl Failure {
         Failure::Unusable(why.to_string())
     }
 
-    /// The lines to print to standard error. A closed pipe has none.
     pub(crate) fn message_lines(&self) -> &[String] {
         match self {
             Failure::Damaged(lines) => lines,
@@ -57,7 +58,6 @@ impl Failure {
         }
     }
 
-    /// 1 for damaged data and 2 for any other failure. When run under the name `etcdutl`, the codes of that tool instead.
     pub(crate) fn exit_code(&self) -> ExitCode {
         ExitCode::from(match self {
             Failure::Damaged(_) => 1,
@@ -70,7 +70,8 @@ impl Failure {
 }
 
 impl From<io::Error> for Failure {
-    /// Converts an error of writing to standard output. Other I/O errors need a context, such as a path.
+    /// Converts an error of writing to standard output. Other I/O errors need a context, such as a
+    /// path.
     fn from(error: io::Error) -> Failure {
         if urd_base::output::is_closed(&error) {
             return Failure::Closed;
@@ -80,7 +81,6 @@ impl From<io::Error> for Failure {
 }
 
 impl From<DataDirError> for Failure {
-    /// A bad identity file, a log without one, or a log that has lost its end is damage. A held lock means `InUse`.
     fn from(error: DataDirError) -> Failure {
         match error {
             DataDirError::InUse(_) => Failure::InUse(error.to_string()),
@@ -116,7 +116,6 @@ impl From<urd_wal::OpenError> for Failure {
 }
 
 impl From<Fatal> for Failure {
-    /// Converts an error of replaying the log. It means damage, except for an I/O error or an entry of a newer release.
     fn from(error: Fatal) -> Failure {
         match error {
             Fatal::Damaged(damage) => damage.into(),
@@ -128,7 +127,6 @@ impl From<Fatal> for Failure {
 }
 
 impl From<StoreFault> for Failure {
-    /// Converts an error of reading the store. It means damage, unless a newer release has written the data.
     fn from(fault: StoreFault) -> Failure {
         match fault.is_newer() {
             true => Failure::unusable(fault),
@@ -143,12 +141,12 @@ impl From<Rejected> for Failure {
     }
 }
 
-/// Whether this binary was started under the name `etcdutl`, for example through a link.
 pub(crate) fn is_etcdutl() -> bool {
     is_invoked_as("etcdutl")
 }
 
-/// Prints an error or a warning to standard error. Under the name `etcdutl`, errors begin with "Error".
+/// Prints an error or a warning to standard error. Under the name `etcdutl`, errors begin with
+/// "Error".
 pub(crate) fn complain(text: &str) {
     let prefix = if is_etcdutl() && !text.starts_with("warning: ") { "Error" } else { "urdutl" };
     // A failed write to standard error is ignored: the exit code still reports the error.

@@ -12,9 +12,11 @@ use crate::failure::Failure;
 use crate::member::{Directories, OfflineMember, check_store};
 use crate::output::{self, Format, Row};
 
-/// Print HashKV of a backup, or the HashKV that a server would return after starting from a data directory
+/// Print HashKV of a backup, or the HashKV that a server would return after starting from a data
+/// directory
 ///
-/// With --data-dir, the log is applied up to its commit index, or to its end if the member is the only voter.
+/// With --data-dir, the log is applied up to its commit index, or to its end if the member is the
+/// only voter.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// A backup, or member/snap/db of a stopped member
@@ -34,7 +36,6 @@ pub(crate) struct Args {
     checkpoint_only: bool,
 }
 
-/// `urdutl hashkv`: prints HashKV of a backup file, or of a stopped member's data directory.
 pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     if let Some(file) = &args.file {
         return Ok(hash_of_backup(file, args.rev)?.print(format, out)?);
@@ -54,7 +55,7 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
     Ok(output::print(&document, format, out)?)
 }
 
-/// Loads the backup `file` into memory, and returns its HashKV up to revision `rev` (0: the newest) as a row to print.
+/// Loads the whole backup into memory.
 fn hash_of_backup(file: &Path, rev: i64) -> Result<Row, Failure> {
     let store = restore::read(&backup::open(file, MissingLog::Refuse)?);
     let hash_kv = store

@@ -14,11 +14,12 @@ use crate::target::NewMemberArgs;
 
 /// Create a member's data directory from that of a stopped etcd member
 ///
-/// Reads the database, the log and the v2 keys of etcd 3.4 to 3.7, and changes nothing there. Revisions, leases, users
-/// and roles are kept, and v2 keys keep their indexes.
+/// Reads the database, the log and the v2 keys of etcd 3.4 to 3.7, and changes nothing there.
+/// Revisions, leases, users and roles are kept, and v2 keys keep their indexes.
 ///
-/// The only member of a cluster keeps its name and peer URLs. For a larger cluster, list the new cluster's members in
-/// --initial-cluster, and run this command once for each of them, with a copy of the same etcd data directory.
+/// The only member of a cluster keeps its name and peer URLs. For a larger cluster, list the new
+/// cluster's members in --initial-cluster, and run this command once for each of them, with a copy
+/// of the same etcd data directory.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// etcd's --data-dir
@@ -36,18 +37,19 @@ pub(crate) struct Args {
     /// The new member's name [default: the etcd member's name, if it was the only member]
     #[arg(long)]
     name: Option<String>,
-    /// All members of the new cluster, as name=peer URL, separated by commas [default: only this member]
+    /// All members of the new cluster, as name=peer URL, separated by commas [default: only this
+    /// member]
     #[arg(long, value_name = "MEMBERS")]
     initial_cluster: Option<String>,
     /// The new cluster's token
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     initial_cluster_token: String,
-    /// The new member's peer URLs, as in --initial-cluster [default: the etcd member's URLs, if it was the only member]
+    /// The new member's peer URLs, as in --initial-cluster [default: the etcd member's URLs, if it
+    /// was the only member]
     #[arg(long, value_name = "URLS")]
     initial_advertise_peer_urls: Option<String>,
 }
 
-/// `urdutl import`: creates a member of Urd from the database, the v2 keys and the log of a stopped etcd member.
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     new_member::check_place(&args.data_dir, args.wal_dir.as_deref())?;
     let source = EtcdFiles::open(&args.from, args.from_wal_dir.as_deref())?;
@@ -63,7 +65,6 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let now_unix_ns = i64::try_from(since_epoch.as_nanos()).unwrap_or(i64::MAX);
     // Apply etcd's `.snap` file and its log on top of the database.
     let report = source.replay_log_into(&mut store, now_unix_ns)?;
-    // If the database records a timeline of Urd, the new member's timeline branches from it.
     history::restore(&source.database, &mut store)
         .map_err(|error| ImportError::database(&source.path, error))?;
     let member =
@@ -84,7 +85,8 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The new member's settings. Its name and URLs default to those of the etcd member `etcd_member_id`, if that was the only one.
+/// The new member's settings. Its name and URLs default to those of the etcd member
+/// `etcd_member_id`, if that was the only one.
 fn new_member_args(
     args: &Args,
     etcd_member_id: u64,
@@ -121,8 +123,6 @@ pub(crate) fn cluster_of_one(name: &str, urls: &str) -> String {
     members.join(",")
 }
 
-/// The error text for an import that needs the new cluster's flags. It suggests flags for `etcd_member` alone, and shows the end
-/// of its log, by which the user can find the member with the newest data.
 fn missing_flags_message(etcd_member: Option<&EtcdMember>, report: &ReplayReport) -> String {
     let member_count = report.members.len();
     let last_entry = report.last;
@@ -150,7 +150,6 @@ fn missing_flags_message(etcd_member: Option<&EtcdMember>, report: &ReplayReport
 }
 
 impl From<ImportError> for Failure {
-    /// Converts an error of reading etcd's files.
     fn from(error: ImportError) -> Failure {
         match error.is_damage() {
             true => Failure::damaged(error),

@@ -1,12 +1,14 @@
-//! `urdutl`: reads a member's data directory that no server uses, and creates one from a backup. It has the commands and
-//! the grammar of etcdutl, and under that name also its exit codes.
+//! `urdutl`: reads a member's data directory that no server uses, and creates one from a backup. It
+//! has the commands and the grammar of etcdutl, and under that name also its exit codes.
 //!
-//! Each command has a file with its name, such as [`status`] and [`wal_dump`]; `restore` and `archive list` are in [`archive`].
-//! [`member`] and [`backup`] open the data, [`failure`] has the exit codes, [`show`] prints requests, [`output`] prints
-//! documents. Commands that create a directory get its flags from [`target`].
+//! Each command has a file with its name, such as [`status`] and [`wal_dump`]; `restore` and
+//! `archive list` are in [`archive`]. [`member`] and [`backup`] open the data, [`failure`] has the
+//! exit codes, [`show`] prints requests, [`output`] prints documents. Commands that create a
+//! directory get its flags from [`target`].
 //!
-//! Only `defrag`, `downgrade` and `revert` change existing data. A directory is locked against a server while a command runs. A
-//! server ends when it reads a damaged page. This program must not, so it verifies all pages of a checkpoint before it reads one.
+//! Only `defrag`, `downgrade` and `revert` change existing data. A directory is locked against a
+//! server while a command runs. A server ends when it reads a damaged page. This program must not,
+//! so it verifies all pages of a checkpoint before it reads one.
 
 mod archive;
 mod archive_list;
@@ -52,16 +54,18 @@ const LOCK_RETRY: Duration = Duration::from_millis(50);
 
 /// Reads a data directory of Urd that no server uses, and restores backups.
 ///
-/// Only defrag, downgrade and revert change existing data. Exit codes: 0, success; 1, data is damaged; 2, the command line is
-/// wrong, or the directory cannot be read (it is missing, or a server uses it). Under the name etcdutl they are those of
-/// etcdutl.
+/// Only defrag, downgrade and revert change existing data. Exit codes: 0, success; 1, data is
+/// damaged; 2, the command line is wrong, or the directory cannot be read (it is missing, or a
+/// server uses it). Under the name etcdutl they are those of etcdutl.
 #[derive(Debug, Parser)]
 #[command(name = "urdutl", version, infer_subcommands = true)]
 struct Cli {
-    /// Output format. Only `snapshot status` and `hashkv FILE` support the formats `table` and `fields`
+    /// Output format. Only `snapshot status` and `hashkv FILE` support the formats `table` and
+    /// `fields`
     #[arg(short, long, global = true, value_name = "FORMAT", default_value = "simple")]
     write_out: Format,
-    /// How long to wait for data that a server has locked; 0 means for ever [default: not at all; 10s under the name etcdutl]
+    /// How long to wait for data that a server has locked; 0 means for ever [default: not at all;
+    /// 10s under the name etcdutl]
     #[arg(long, global = true, value_name = "TIME", value_parser = flags::duration)]
     timeout: Option<Duration>,
     #[command(subcommand)]
@@ -96,7 +100,8 @@ enum Command {
     Version,
 }
 
-/// Always fails: Urd has no storage version of etcd to change. `export` creates a data directory for any etcd from 3.4 on
+/// Always fails: Urd has no storage version of etcd to change. `export` creates a data directory
+/// for any etcd from 3.4 on
 #[derive(Debug, clap::Args)]
 struct MigrateArgs {
     /// The data directory
@@ -124,7 +129,8 @@ fn main() -> ExitCode {
     let cli = parse_command_line();
     let mut out = BufWriter::new(io::stdout().lock());
     let outcome = run_when_unlocked(&cli, &mut out);
-    // If only the end of the output meets a closed pipe, the work is done, and the exit code is its result.
+    // If only the end of the output meets a closed pipe, the work is done, and the exit code is its
+    // result.
     match outcome.and_then(|()| Ok(UntilClosed(&mut out).flush()?)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
@@ -140,14 +146,17 @@ fn main() -> ExitCode {
 
 /// Parses the command line, or exits.
 fn parse_command_line() -> Cli {
-    // Accept etcdutl's grammar: flags before a command's name, and Go's forms such as `--flag=false`.
+    // Accept etcdutl's grammar: flags before a command's name, and Go's forms such as
+    // `--flag=false`.
     let arguments = commands_first(&accept_go_flags(Cli::command()), std::env::args_os().collect());
     flags::try_parse(arguments.clone(), accept_go_flags).unwrap_or_else(|error| {
-        // Let clap print and exit, except for errors under the name `etcdutl`, which get that tool's exit codes.
+        // Let clap print and exit, except for errors under the name `etcdutl`, which get that
+        // tool's exit codes.
         if !is_etcdutl() || !error.use_stderr() {
             error.exit();
         }
-        // Under that name, a missing subcommand prints the help to standard output, and is no error.
+        // Under that name, a missing subcommand prints the help to standard output, and is no
+        // error.
         if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
             write!(io::stdout(), "{}", error.render()).ok();
             exit(0);
@@ -157,8 +166,7 @@ fn parse_command_line() -> Cli {
     })
 }
 
-/// etcdutl's exit code for a wrong command line: 4 for an unknown output format, 128 if a `snapshot` command has too few or too
-/// many positional arguments, and else 1.
+/// etcdutl's exit code for an invalid command line.
 fn etcdutl_exit_code(error: &clap::Error, arguments: &[OsString]) -> i32 {
     let invalid_argument = error.get(clap::error::ContextKind::InvalidArg).map(ToString::to_string);
     let invalid_argument = invalid_argument.unwrap_or_default();
@@ -176,7 +184,8 @@ fn etcdutl_exit_code(error: &clap::Error, arguments: &[OsString]) -> i32 {
     }
 }
 
-/// Repeats the command while a server has its data locked, until `--timeout`. A timeout of 0 means for ever.
+/// Repeats the command while a server has its data locked, until `--timeout`. A timeout of 0 means
+/// for ever.
 fn run_when_unlocked(cli: &Cli, out: &mut impl Write) -> Result<(), Failure> {
     let timeout = match cli.timeout {
         None if is_etcdutl() => Some(LOCK_TIMEOUT),
@@ -192,7 +201,6 @@ fn run_when_unlocked(cli: &Cli, out: &mut impl Write) -> Result<(), Failure> {
     }
 }
 
-/// Runs one subcommand, which prints its result to `out`.
 fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     match command {
         Command::Status(args) => status::run(args, format.require_simple_or_json()?, out),

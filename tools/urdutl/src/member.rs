@@ -20,7 +20,8 @@ use urd_wal::{Offline, OpenError};
 
 use crate::failure::{Failure, complain};
 
-// The flags that locate a member's files. Not a doc comment: clap would show it as the help of each command with these flags.
+// The flags that locate a member's files. Not a doc comment: clap would show it as the help of each
+// command with these flags.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Directories {
     /// The data directory, as the server's --data-dir
@@ -47,7 +48,6 @@ pub(crate) struct OfflineMember {
 }
 
 impl OfflineMember {
-    /// Opens a stopped member's data directory for reading, and locks it against a server.
     pub(crate) fn open(directories: &Directories) -> Result<OfflineMember, Failure> {
         Ok(OfflineMember::from_locked_dir(
             DataDir::open_read_only(&directories.data_dir)?,
@@ -55,7 +55,6 @@ impl OfflineMember {
         ))
     }
 
-    /// Finds the directories of the member's identity, log and store in a data directory that the caller has locked.
     pub(crate) fn from_locked_dir(data_dir: DataDir, wal_dir: Option<&Path>) -> OfflineMember {
         let state_dir = data_dir.state_dir();
         let log_dir = data_dir.log_dir(wal_dir);
@@ -69,17 +68,18 @@ impl OfflineMember {
         }
     }
 
-    /// Moves the member's files to where earlier releases find them.
     pub(crate) fn move_to_earlier_layout(mut self) -> Result<(), Failure> {
         Ok(self.data_dir.move_back(self.wal_dir.as_deref())?)
     }
 
-    /// The ids of the member and its cluster, from `identity.json`. `None` if that file does not exist.
+    /// The ids of the member and its cluster, from `identity.json`. `None` if that file does not
+    /// exist.
     pub(crate) fn identity(&self) -> Result<Option<StoredIdentity>, Failure> {
         Ok(self.data_dir.stored_identity()?)
     }
 
-    /// The newest checkpoint, whose files have not been verified. A checkpoint of an earlier release is converted in memory.
+    /// The newest checkpoint, whose files have not been verified. A checkpoint of an earlier
+    /// release is converted in memory.
     pub(crate) fn unverified_checkpoint(&self) -> Result<Engine, Failure> {
         let mut warnings = Vec::new();
         let engine = block_on(storage::read(&ReadOnlyDisk::new(&self.engine_dir), &mut warnings));
@@ -89,7 +89,8 @@ impl OfflineMember {
         Ok(engine?)
     }
 
-    /// Runs `change` on the store's files, then gives new files to the directory's owner: the server may run as another user.
+    /// Runs `change` on the store's files, then gives new files to the directory's owner: the
+    /// server may run as another user.
     pub(crate) fn change_store(
         &self,
         change: impl AsyncFnOnce(&PlainDisk) -> Result<(), Failure>,
@@ -110,8 +111,8 @@ impl OfflineMember {
         changed.and(chown_files().map_err(io_failure))
     }
 
-    /// Opens and verifies the raft log, and prints its warnings. Fails if the log ends before the position that the file
-    /// `log-end` records as durable.
+    /// Opens and verifies the raft log, and prints its warnings. Fails if the log ends before the
+    /// position that the file `log-end` records as durable.
     pub(crate) fn open_log(&self) -> Result<OfflineLog, Failure> {
         self.data_dir.check_log(self.wal_dir.as_deref())?;
         let known_end = log_end::read(&self.state_dir).inspect_err(|warning| warn(warning));
@@ -140,8 +141,8 @@ impl OfflineMember {
         Ok(store)
     }
 
-    /// Applies the log's committed entries to `store`, as a server's start does. The checksums of the store's files must have
-    /// been verified.
+    /// Applies the log's committed entries to `store`, as a server's start does. The checksums of
+    /// the store's files must have been verified.
     pub(crate) fn replay(&self, log: &OfflineLog, store: &mut Store) -> Result<(), Failure> {
         // This sets the cluster version, on which the outcomes of the entries depend.
         self.apply_bootstrap_state(log, store)?;
@@ -152,8 +153,9 @@ impl OfflineMember {
         Ok(replay::replay_all(&entries, Index(hard_state.commit), member_id, store)?)
     }
 
-    /// Adds to `store` what a server's first start adds without a log entry: the initial members, and the id of the log and the
-    /// history on which they have agreed. A store that has these stays as it is.
+    /// Adds to `store` what a server's first start adds without a log entry: the initial members,
+    /// and the id of the log and the history on which they have agreed. A store that has these
+    /// stays as it is.
     pub(crate) fn apply_bootstrap_state(
         &self,
         log: &OfflineLog,
@@ -203,8 +205,9 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// Writes the files of a new cluster's only member, which has no checkpoint yet. Its log has a put, and a transaction that
-    /// the founded cluster version rejects. So a correct replay ends at revision 2, and one under an older version at revision 3.
+    /// Writes the files of a new cluster's only member, which has no checkpoint yet. Its log has a
+    /// put, and a transaction that is rejected under the cluster version set at bootstrap. So a
+    /// correct replay ends at revision 2, and one under an older version at revision 3.
     pub(crate) fn new_cluster_with_a_rejected_txn(path: &Path) -> Directories {
         let data_dir = DataDir::open(path).unwrap();
         let peer_urls = vec!["http://127.0.0.1:2380".to_owned()];

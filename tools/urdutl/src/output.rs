@@ -35,7 +35,6 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    /// Prints the row in one of etcdutl's `--write-out` formats.
     pub(crate) fn print(&self, format: Format, out: &mut impl Write) -> io::Result<()> {
         let cells = self.columns.iter().map(|(_, cell)| cell.as_str());
         let mut fields = self.fields.iter();
@@ -75,7 +74,8 @@ pub(crate) fn print(document: &Value, format: Format, out: &mut impl Write) -> i
     }
 }
 
-/// Prints a JSON value as `name: value` lines. The names of nested fields are joined with dots, as in `a.b`.
+/// Prints a JSON value as `name: value` lines. The names of nested fields are joined with dots, as
+/// in `a.b`.
 fn print_fields(name: &str, value: &Value, out: &mut impl Write) -> io::Result<()> {
     match value {
         Value::Object(fields) => {

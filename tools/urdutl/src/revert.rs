@@ -13,8 +13,8 @@ const REMOVING_V2: &str =
 
 /// Turn a stopped member's data directory into one for etcd 3.4 to 3.7
 ///
-/// Run this on each member, and start etcd with the same flags. It is the same cluster then, with all writes that Urd
-/// has acknowledged. Urd's files are kept in member/urd.reverted.
+/// Run this on each member, and start etcd with the same flags. It is the same cluster then, with
+/// all writes that Urd has acknowledged. Urd's files are kept in member/urd.reverted.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -22,12 +22,12 @@ pub(crate) struct Args {
     /// Omit the v2 keys: etcd 3.6 does not start with them
     #[arg(long)]
     without_v2: bool,
-    /// Drop uncommitted entries that etcd's log cannot represent. Safe only while etcd serves on a majority of the members
+    /// Drop uncommitted entries that etcd's log cannot represent. Safe only while etcd serves on a
+    /// majority of the members
     #[arg(long)]
     drop_uncommitted: bool,
 }
 
-/// `urdutl revert`: replaces a stopped member's files by a data directory for etcd, in the same place. Urd's files are kept.
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let path = &args.directories.data_dir;
     let wal_dir = args.directories.wal_dir.as_deref();
@@ -68,7 +68,6 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     )?)
 }
 
-/// Reads what the conversion to etcd's files needs: the identity, the store with all committed entries, and the later entries.
 fn read_member_data(member: &OfflineMember) -> Result<back::RevertedMember, Failure> {
     let missing = || Failure::Unusable("the data directory has no member".to_owned());
     let identity = member.identity()?.ok_or_else(missing)?;

@@ -1,4 +1,5 @@
-//! Requests as one line of text. A new kind of request gets its arm in [`command_text`].
+//! Formats requests as one line of text, with sizes in place of values. A new kind of request gets
+//! its arm in [`command_text`].
 
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
@@ -14,7 +15,6 @@ pub(crate) fn quoted_key(key: &[u8]) -> String {
     format!("\"{}\"", key.escape_ascii())
 }
 
-/// The text of a request in an entry.
 pub(crate) fn command_text(request: &Command) -> String {
     match request {
         Command::CompressedPut(_) | Command::CompressedTxn(_) => {
@@ -65,7 +65,6 @@ pub(crate) fn command_text(request: &Command) -> String {
             format!("v2 expiry cutoff={} nodes_max={}", request.cutoff, request.nodes_max)
         }
         Command::ClusterVersion(request) => format!("cluster version {}", request.version()),
-        // Records the cluster's history, a leader's mark, or the ids of members' disks.
         Command::Identify(request) => {
             let history = request.next_history().map(|history| format!(" {history}"));
             let disks = request.disks().map(|(member, disk)| format!(" disk {member}={disk}"));
@@ -79,7 +78,7 @@ pub(crate) fn command_text(request: &Command) -> String {
     }
 }
 
-/// The text of a step in copying another cluster. It omits the keys, as there are many.
+/// Omits the keys, because there are many.
 fn migration_text(request: &migration::MigrationRequest) -> String {
     let Some(step) = &request.step else { return "copy nothing".to_owned() };
     match step {
@@ -131,7 +130,7 @@ fn migration_text(request: &migration::MigrationRequest) -> String {
     }
 }
 
-/// The text of an auth request, without password hashes and tokens.
+/// Omits password hashes and tokens.
 fn auth_text(request: &auth::AuthRequest) -> String {
     use auth::AuthRequest;
     match request {
@@ -163,7 +162,6 @@ fn auth_text(request: &auth::AuthRequest) -> String {
     }
 }
 
-/// The text of a request of etcd's v2 API, with the sizes of values instead of their contents.
 fn v2_text(request: &v2::V2Request) -> String {
     let mut line = format!("v2 {:?} path={:?}", request.action(), request.path);
     // Deletions, refreshes and directories have no value.
@@ -189,7 +187,6 @@ fn v2_text(request: &v2::V2Request) -> String {
     line
 }
 
-/// The text of a put, with the size of its value instead of the content.
 fn put_text(request: &PutRequest) -> String {
     let mut line = format!("put key={}", quoted_key(&request.key));
     if request.ignore_value {
@@ -218,7 +215,6 @@ fn key_range_text(first: &[u8], end: &[u8]) -> String {
     format!("key={}{end}", quoted_key(first))
 }
 
-/// The text of a transaction: the number of comparisons, and the operations of both branches.
 fn txn_text(request: &TxnRequest) -> String {
     let compares = request.compare.len();
     let success = operations_text(&request.success);

@@ -23,21 +23,23 @@ pub(crate) enum Command {
 
 /// Print hash, revision, number of keys, size and format of a backup
 ///
-/// The numbers are those of `etcdutl snapshot status` for the same file. The whole file is read and compared with the
-/// SHA-256 at its end.
+/// The numbers are those of `etcdutl snapshot status` for the same file. The whole file is read and
+/// compared with the SHA-256 at its end.
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatusArgs {
     /// The backup
     file: PathBuf,
-    /// Also print the origin and the timeline of the data, and the raft index at which the backup was taken
+    /// Also print the origin and the timeline of the data, and the raft index at which the backup
+    /// was taken
     #[arg(long)]
     history: bool,
 }
 
 /// Create a member's data directory from a backup
 ///
-/// Run this once for each member of the new cluster, with the same backup, --initial-cluster and --initial-cluster-token.
-/// The members of the old cluster are removed. Revisions, leases, users and roles are kept.
+/// Run this once for each member of the new cluster, with the same backup, --initial-cluster and
+/// --initial-cluster-token. The members of the old cluster are removed. Revisions, leases, users
+/// and roles are kept.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
     /// The backup: of etcd 3.4 to 3.7, or of Urd
@@ -47,10 +49,12 @@ pub(crate) struct RestoreArgs {
     /// Do not compare the file with the hash at its end. A copy of a member's database has none
     #[arg(long)]
     skip_hash_check: bool,
-    /// Add this to the newest revision, so that clients never see a revision from after the backup again
+    /// Add this to the newest revision, so that clients never see a revision from after the backup
+    /// again
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     bump_revision: u64,
-    /// Mark all restored revisions as compacted, so that watches from before the restore end. Needs --bump-revision
+    /// Mark all restored revisions as compacted, so that watches from before the restore end. Needs
+    /// --bump-revision
     #[arg(long)]
     mark_compacted: bool,
     /// Without effect: etcdutl has this flag
@@ -58,7 +62,6 @@ pub(crate) struct RestoreArgs {
     initial_memory_map_size: Option<u64>,
 }
 
-/// Runs a subcommand of `urdutl snapshot`.
 pub(crate) fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     match command {
         Command::Status(args) => print_status(args, format, out),
@@ -66,7 +69,6 @@ pub(crate) fn run(command: &Command, format: Format, out: &mut impl Write) -> Re
     }
 }
 
-/// `urdutl snapshot status`: prints a backup's hash, revision and size. Then verifies the SHA-256 at its end, if it has one.
 fn print_status(args: &StatusArgs, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     let to_failure = |error| file_failure(&args.file, error);
     let database = backup::open(&args.file, MissingLog::Refuse)?;
@@ -99,8 +101,7 @@ fn status_row(status: &DatabaseStatus) -> std::io::Result<Row> {
     Ok(Row { columns, fields, json: serde_json::to_string(status)? })
 }
 
-/// Adds the cluster's origin and timeline, and the raft index at which the backup was taken. They are empty and 0 for a backup
-/// without a history.
+/// The added fields are empty or 0 for a backup without a history.
 fn add_history(row: &mut Row, taken_at: Option<&Taken>) {
     let origin = taken_at.map(|taken_at| taken_at.history.origin.to_string()).unwrap_or_default();
     let timeline =
@@ -120,7 +121,6 @@ fn add_history(row: &mut Row, taken_at: Option<&Taken>) {
     }
 }
 
-/// `urdutl snapshot restore`: creates the data directory for a member of a new cluster from a backup.
 fn restore_backup(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failure> {
     if (args.bump_revision > 0) != args.mark_compacted {
         let text = "--mark-compacted and a --bump-revision above 0 need each other";
@@ -142,7 +142,8 @@ fn restore_backup(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
         return Err(to_failure(EtcdFileError::NoHash));
     }
     let member = NewMember::begin(target)?;
-    // Verify the backup in a second thread, since hashing it takes about as long as building the store.
+    // Verify the backup in a second thread, since hashing it takes about as long as building the
+    // store.
     let (checked, store) = thread::scope(|scope| {
         let check = scope.spawn(|| if checks_hash { verify(&database) } else { database.check() });
         let store = member.build(|write| {

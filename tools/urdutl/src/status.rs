@@ -17,14 +17,14 @@ use crate::failure::{Failure, complain};
 use crate::member::{Directories, OfflineLog, OfflineMember};
 use crate::output::{self, Format};
 
-/// Print the cluster and member ids, revisions and raft indexes in a data directory, without verifying all pages
+/// Print the cluster and member ids, revisions and raft indexes in a data directory, without
+/// verifying all pages
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     directories: Directories,
 }
 
-/// `urdutl status`: prints the ids, the history, and the positions of checkpoint and log in a stopped member's data directory.
 pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     let member = OfflineMember::open(&args.directories)?;
     let identity = member.identity()?.as_ref().map(identity_json);
@@ -33,7 +33,8 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
     let mut store = Store::open(engine)?;
     let view = store.view();
     let log = member.open_log()?;
-    // A cluster's first start sets its history and version without a log entry. Repeat that, in case no checkpoint has them yet.
+    // A cluster's first start sets its history and version without a log entry. Repeat that, in
+    // case no checkpoint has them yet.
     let bootstrap = member.apply_bootstrap_state(&log, &mut store);
     let history =
         bootstrap.and_then(|()| newest_history(&member, &store, &log)).unwrap_or_else(|_| {
@@ -47,7 +48,8 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
         "cluster_version": highest_cluster_version(&store, &log)?.0,
         "history": history.as_ref().map(history_json),
         "checkpoint": checkpoint,
-        // Revisions and key count as of the newest checkpoint, without the later entries of the log.
+        // Revisions and key count as of the newest checkpoint, without the later entries of the
+        // log.
         "store": {
             "revision": view.revision().0,
             // The revision of the last compaction; -1 before the first.
@@ -59,8 +61,8 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
     Ok(output::print(&status, format, out)?)
 }
 
-/// The highest cluster version in the store and in any entry of the log, committed or not. A release that does not
-/// support this version cannot use the data.
+/// The highest cluster version in the store and in any entry of the log, committed or not. A
+/// release that does not support this version cannot use the data.
 fn highest_cluster_version(store: &Store, log: &OfflineLog) -> Result<Version, Failure> {
     let entries = log.entries();
     let mut highest = store.members().version();
@@ -71,7 +73,6 @@ fn highest_cluster_version(store: &Store, log: &OfflineLog) -> Result<Version, F
     Ok(highest)
 }
 
-/// The ids of the cluster and its members, in hexadecimal.
 fn identity_json(stored: &StoredIdentity) -> Value {
     let initial = stored.initial_members.iter().map(|member| MemberId(member.id).to_string());
     json!({
@@ -82,8 +83,8 @@ fn identity_json(stored: &StoredIdentity) -> Value {
     })
 }
 
-/// The cluster's history (its origin and timeline) as a server's start would find it. Verifies the files and applies the log only
-/// if an entry after the checkpoint changes the history.
+/// The history that a server would find at startup. Replays the log only if an entry after the
+/// checkpoint changes the history.
 fn newest_history(
     member: &OfflineMember,
     store: &Store,
@@ -103,7 +104,7 @@ fn newest_history(
     Ok(store.members().history().cloned())
 }
 
-/// Whether `command` gives the cluster a new origin or timeline: directly, or when it stops copying another cluster.
+/// The end of a migration also starts a new timeline.
 fn changes_history(command: &Command) -> bool {
     match command {
         Command::Identify(request) => request.next_history().is_some(),
@@ -112,7 +113,6 @@ fn changes_history(command: &Command) -> bool {
     }
 }
 
-/// The cluster's origin and timeline, and the entry after which that timeline has branched from its parent.
 fn history_json(history: &ClusterHistory) -> Value {
     let is_pending = history.timeline == Timeline::PENDING;
     json!({
@@ -127,10 +127,10 @@ fn history_json(history: &ClusterHistory) -> Value {
     })
 }
 
-/// The position and the sizes of the newest checkpoint. Pages have 4 KiB.
 fn checkpoint_json(view: &View, statistics: &EngineStatistics) -> Value {
     json!({
-        // The checkpoint's sequence number. 0 for an earlier release's B+tree, whose sizes are printed as converted in memory.
+        // The checkpoint's sequence number. 0 for an earlier release's B+tree, whose sizes are
+        // printed as converted in memory.
         "number": statistics.checkpoint,
         "applied_index": view.applied().0,
         "applied_term": view.term().0,
@@ -140,14 +140,14 @@ fn checkpoint_json(view: &View, statistics: &EngineStatistics) -> Value {
         "bytes_in_use": statistics.bytes_in_use,
         "pages": statistics.bytes.div_ceil(4096),
         "pages_free": (statistics.bytes - statistics.bytes_in_use) / 4096,
-        // `publication`, `root` and `depth` described the B+tree of earlier releases. They stay, as scripts may read them.
+        // `publication`, `root` and `depth` described the B+tree of earlier releases. They stay, as
+        // scripts may read them.
         "publication": 0,
         "root": 0,
         "depth": 0,
     })
 }
 
-/// The log's range of indexes, its size, and raft's hard state.
 fn log_json(log: &OfflineLog) -> Result<Value, Failure> {
     let summary = log.summary();
     let hard_state =

@@ -11,10 +11,12 @@ use urd_start::new_member;
 
 use crate::failure::{Failure, is_etcdutl};
 
-// Flags for the member to create, as in etcdutl. Not a doc comment: clap would show that as the help of each command with them.
+// Flags for the member to create, as in etcdutl. Not a doc comment: clap would show that as the
+// help of each command with them.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct NewMemberArgs {
-    /// The data directory to create. It must be new or empty [default: --name plus `.urd`, or `.etcd` when run as etcdutl]
+    /// The data directory to create. It must be new or empty [default: --name plus `.urd`, or
+    /// `.etcd` when run as etcdutl]
     #[arg(long, value_name = "DIR", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     pub(crate) data_dir: Option<PathBuf>,
     /// The directory for the write-ahead log [default: in the data directory]
@@ -26,7 +28,8 @@ pub(crate) struct NewMemberArgs {
     /// All members of the new cluster, as name=peer URL, separated by commas
     #[arg(long, value_name = "MEMBERS", default_value = "default=http://localhost:2380")]
     pub(crate) initial_cluster: String,
-    /// The new cluster's token. If it differs from that of the old cluster, members of the two never connect
+    /// The new cluster's token. If it differs from that of the old cluster, members of the two
+    /// never connect
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     pub(crate) initial_cluster_token: String,
     /// This member's peer URLs, as in --initial-cluster
@@ -35,7 +38,8 @@ pub(crate) struct NewMemberArgs {
 }
 
 impl NewMemberArgs {
-    /// Checks the flags, and computes the ids of the member and the cluster, as a server does at its first start.
+    /// Checks the flags, and computes the ids of the member and the cluster, as a server does at
+    /// its first start.
     pub(crate) fn resolve(&self) -> Result<new_member::NewMemberTarget, Failure> {
         // Build a server's command line from the flags, so that the server's own code checks them.
         let flag = |name: &str, value: &dyn AsRef<std::ffi::OsStr>| {

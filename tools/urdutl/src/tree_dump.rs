@@ -10,9 +10,11 @@ use crate::failure::Failure;
 use crate::member::{Directories, OfflineMember};
 use crate::show;
 
-/// Print the store's applied index, revisions and key count, then each version of each key, the newest version first
+/// Print the store's applied index, revisions and key count, then each version of each key, the
+/// newest version first
 ///
-/// Values are printed as their lengths. Versions that a running compaction has not removed yet are included.
+/// Values are printed as their lengths. Versions that a running compaction has not removed yet are
+/// included.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -28,7 +30,6 @@ pub(crate) struct Args {
     replay: bool,
 }
 
-/// `urdutl tree dump`: prints a summary of a stopped member's store, then every version of the keys with `--prefix`.
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let member = OfflineMember::open(&args.directories)?;
     let store = if args.replay { member.replayed_store()? } else { member.checkpoint_store()? };
@@ -54,7 +55,8 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     flow.break_value().map_or(Ok(()), |error| Err(error.into()))
 }
 
-/// Prints each key with `prefix` once, also deleted ones. Reads only the index, which has no values.
+/// Prints each key with `prefix` once, also deleted ones. Reads only the index, which has no
+/// values.
 fn write_keys(view: &View, prefix: &[u8], out: &mut impl Write) -> Result<(), Failure> {
     let mut versions = view.snapshot().versions(prefix)?;
     let mut last_key = None;
@@ -68,7 +70,6 @@ fn write_keys(view: &View, prefix: &[u8], out: &mut impl Write) -> Result<(), Fa
     Ok(())
 }
 
-/// Prints one version of a key: its revision and sub-revision, then its metadata and value size, or that it is a deletion.
 fn write_version(version: &StoredVersion<'_>, out: &mut impl Write) -> io::Result<()> {
     write!(out, "{} mod={}.{}", show::quoted_key(&version.key), version.mod_revision, version.sub)?;
     match &version.value {

@@ -12,7 +12,8 @@ use crate::show;
 
 /// Print the log: the hard state, then each entry with its index, term and requests
 ///
-/// Values are printed as their lengths. Entries from before the checkpoint are included if they still exist.
+/// Values are printed as their lengths. Entries from before the checkpoint are included if they
+/// still exist.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -25,7 +26,7 @@ pub(crate) struct Args {
     to: Option<u64>,
 }
 
-/// `urdutl wal dump`: prints the hard state and the log's entries. Goes on after an unreadable entry, and fails at the end.
+/// Continues after an unreadable entry, and fails at the end.
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     // `member` holds the lock that keeps servers out of the data directory until the dump ends.
     let member = OfflineMember::open(&args.directories)?;

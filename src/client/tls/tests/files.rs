@@ -192,7 +192,8 @@ fn a_file_with_a_flaw_is_used_at_the_start_but_replaces_no_good_one() {
 #[test]
 fn changed_files_are_reloaded_unless_they_are_invalid() {
     let files = Files::new();
-    // As Kubernetes mounts a secret: files are links into a directory, and another link selects the directory.
+    // As Kubernetes mounts a secret: files are links into a directory, and another link selects the
+    // directory.
     let root = files.directory.path();
     let write = |version: &str, certificate: &str, key: &str| {
         fs::create_dir(root.join(version)).unwrap();

@@ -535,7 +535,8 @@ fn counters_are_right_after_random_frames() {
 #[test]
 fn only_a_ping_after_a_little_data_waits_for_its_acknowledgement() {
     let mut session = session_with_settings();
-    // Writes so many bytes of data, and receives the ping `number`. Returns the numbers of the pings that are acknowledged.
+    // Writes so many bytes of data, and receives the ping `number`. Returns the numbers of the
+    // pings that are acknowledged.
     let mut ping_after = |data_bytes: usize, number: u8| {
         session.sender.write_data(1, &mut 65_535, &vec![0; data_bytes]);
         feed(&mut session, &frame(kind::PING, 0, 0, &[number; 8])).unwrap();

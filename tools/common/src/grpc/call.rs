@@ -32,7 +32,6 @@ impl From<Vec<u8>> for CallRequest {
     }
 }
 
-/// The outcome of a call.
 #[derive(Debug)]
 pub struct CallAnswer {
     /// When the response arrived, or the call failed.
@@ -40,7 +39,6 @@ pub struct CallAnswer {
     pub outcome: Result<CallResponse, CallError>,
 }
 
-/// A message of a stream.
 #[derive(Debug)]
 pub struct StreamMessage {
     /// When the message arrived.
@@ -87,13 +85,13 @@ impl Call {
         self.retries = 0;
     }
 
-    /// Queues a message of the response stream, and wakes the task that reads it.
     pub(super) fn receive(&mut self, message: StreamMessage) {
         self.unread_messages.push_back(message);
         self.waker.wake();
     }
 
-    /// Ends `call`, and wakes or resumes the task that waits for it. A resumed task may use the channel before this returns.
+    /// Ends `call`, and wakes or resumes the task that waits for it. A resumed task may use the
+    /// channel before this returns.
     pub(super) fn end(call: &SharedCall, answer: CallAnswer) {
         let mut call = call.borrow_mut();
         call.request = None;
@@ -113,7 +111,6 @@ impl Call {
         self.answer.is_some()
     }
 
-    /// Takes the answer once the call has ended.
     #[inline]
     pub(super) fn poll_answer(&mut self, cx: &Context<'_>) -> Poll<CallAnswer> {
         if let Some(answer) = self.answer.take() {
@@ -125,7 +122,8 @@ impl Call {
         Poll::Pending
     }
 
-    /// Takes the next message of the response stream. `None` if the stream has ended with the status OK.
+    /// Takes the next message of the response stream. `None` if the stream has ended with the
+    /// status OK.
     pub(super) fn poll_message(
         &mut self,
         cx: &Context<'_>,

@@ -1,12 +1,13 @@
-//! A connection that tasks of one executor share: calls and streams as futures.
+//! A connection that the tasks of one executor share, with calls and streams as futures. A
+//! `method_index` refers to the paths given to `Endpoint::dial`.
 //!
-//! A lost connection fails its open calls and streams. The channel connects again at once, so later calls wait for at
-//! most the dial timeout. If that fails, all further calls fail. The channel repeats unprocessed calls, and renews the
-//! token. If the server refuses that login, all further calls fail too.
+//! A lost connection fails its open calls and streams. The channel reconnects at once, to another
+//! server if it has a [`Failover`], so later calls wait for at most the dial timeout. It also
+//! retries unprocessed calls and renews the token. If reconnecting fails or the login is refused,
+//! all further calls fail.
 //!
-//! After a loss, a channel with a [`Failover`] connects to another server.
-//!
-//! Calls have no timeout, and the messages that wait in a stream have no limit: the caller must read them.
+//! Calls have no timeout, and a stream buffers messages without limit, so the caller must read
+//! them.
 
 use std::cell::{OnceCell, RefCell};
 use std::future::poll_fn;
@@ -48,27 +49,30 @@ struct Shared {
 }
 
 impl Channel {
-    /// Connects to the server of `dial`. Whenever the connection is lost, the channel connects to that server again.
+    /// Connects to the server of `dial`. Whenever the connection is lost, the channel connects to
+    /// that server again.
     pub async fn connect(dial: Dial) -> Result<Channel, TransportError> {
         let connected = dial.connect().await?;
         Ok(Channel::new(dial, connected, None))
     }
 
-    /// Connects to the first server of `dials` that responds, or fails after `timeout`. Whenever the connection is lost, the
-    /// channel moves on to the following servers, round-robin.
+    /// Connects to the first server of `dials` that responds, or fails after `timeout`. Whenever
+    /// the connection is lost, the channel moves on to the following servers, round-robin.
     pub async fn connect_to_any(dials: Vec<Dial>, timeout: Duration) -> Result<Channel, String> {
         let first = dials[0].clone();
         let connected = first.connect_briefly().await.ok();
         Channel::or_elsewhere(first, connected, Rc::new(RoundRobin { dials, timeout })).await
     }
 
-    /// Connects to the server of `dial`. If that fails, and whenever the connection is lost, `failover` chooses another server.
+    /// Connects to the server of `dial`. If that fails, and whenever the connection is lost,
+    /// `failover` chooses another server.
     pub async fn with_failover(dial: Dial, failover: Rc<dyn Failover>) -> Result<Channel, String> {
         let connected = dial.connect().await.ok();
         Channel::or_elsewhere(dial, connected, failover).await
     }
 
-    /// A channel on the connection to the server of `dial`. If there is none, connects to a server that `failover` chooses.
+    /// A channel on the connection to the server of `dial`. If there is none, connects to a server
+    /// that `failover` chooses.
     async fn or_elsewhere(
         mut dial: Dial,
         connected: Option<Connected<SharedCall>>,
@@ -81,7 +85,6 @@ impl Channel {
         Ok(Channel::new(dial, connected, Some(failover)))
     }
 
-    /// Starts the task that sends and receives on `connected`. Dropping the channel cancels that task.
     fn new(
         dial: Dial,
         connected: Connected<SharedCall>,
@@ -92,12 +95,14 @@ impl Channel {
         Channel { shared, spare_calls: RefCell::default(), _driver }
     }
 
-    /// Drops the connection, which fails its open calls and streams with `reason`, and connects to the next server.
+    /// Drops the connection, which fails its open calls and streams with `reason`, and connects to
+    /// the next server.
     pub fn leave(&self, reason: String) {
         self.shared.exchange.leave(reason);
     }
 
-    /// Connects to the next server once the open calls have finished. Further calls wait for that. Bidirectional streams fail.
+    /// Connects to the next server once the open calls have finished. Further calls wait for that.
+    /// Bidirectional streams fail.
     pub fn leave_after_open_calls(&self) {
         self.shared.exchange.leave_after_open_calls();
     }
@@ -122,14 +127,14 @@ impl Channel {
         self.shared.exchange.bytes_received.get()
     }
 
-    /// Makes a unary call. `method_index` indexes the gRPC methods given to `Endpoint::dial`. `keep` decides whether the answer
-    /// contains the response message.
+    /// Makes a unary call.
     pub async fn call(&self, method_index: usize, request: Vec<u8>, keep: Keep) -> CallAnswer {
         self.answer(self.queue_call(method_index, Some(request.into()), keep)).await
     }
 
-    /// Makes a unary call without allocations and task switches, and discards the response message. `resumer` must be that of the
-    /// calling future, which delays the thread's other connections until it waits again.
+    /// Makes a unary call without allocations and task switches, and discards the response message.
+    /// `resumer` must be that of the calling future, which delays the thread's other connections
+    /// until it waits again.
     #[inline]
     pub fn call_resuming(
         &self,
@@ -156,20 +161,19 @@ impl Channel {
         })
     }
 
-    /// Makes a server-streaming call. `method_index` indexes the gRPC methods given to `Endpoint::dial`.
+    /// Makes a server-streaming call.
     pub fn stream(&self, method_index: usize, request: Vec<u8>) -> CallStream {
         let call = self.queue_call(method_index, Some(request.into()), Keep::EachMessage);
         CallStream { shared: self.shared.clone(), call }
     }
 
-    /// Opens a bidirectional stream. `method_index` indexes the gRPC methods given to `Endpoint::dial`.
+    /// Opens a bidirectional stream.
     pub fn open(&self, method_index: usize) -> CallStream {
         let call = self.queue_call(method_index, None, Keep::EachMessage);
         CallStream { shared: self.shared.clone(), call }
     }
 
-    /// Queues a call for the connection's task to start: a bidirectional stream if there is no `request`. The call fails at once
-    /// if the channel has given up reconnecting.
+    /// Without a `request`, the call is a bidirectional stream.
     #[inline]
     fn queue_call(
         &self,
@@ -188,8 +192,8 @@ impl Channel {
 }
 
 impl CallStream {
-    /// Sends a message, which begins with gRPC's 5-byte prefix. Does nothing if the stream has ended:
-    /// [`next`](Self::next) returns the reason.
+    /// Sends a message, which begins with gRPC's 5-byte prefix. Does nothing if the stream has
+    /// ended: [`next`](Self::next) returns the reason.
     pub fn send(&self, message: &[u8]) {
         self.shared.exchange.queue_message(&self.call, message);
     }
@@ -201,8 +205,6 @@ impl CallStream {
 }
 
 impl Shared {
-    /// Sends the channel's calls and receives their responses. Reconnects whenever the connection ends. If that fails, fails all
-    /// queued calls and returns.
     async fn drive(self: Rc<Self>, mut dial: Dial, mut connected: Connected<SharedCall>) {
         loop {
             let disconnection =
@@ -218,7 +220,8 @@ impl Shared {
         }
     }
 
-    /// Replaces the connection to the server of `dial`. If the channel has a failover, sets `dial` to the new server.
+    /// Replaces the connection to the server of `dial`. If the channel has a failover, sets `dial`
+    /// to the new server.
     async fn reconnect(
         &self,
         dial: &mut Dial,

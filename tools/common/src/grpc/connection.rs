@@ -1,9 +1,9 @@
 //! HTTP/2 and gRPC of one client connection, without I/O: bytes in, bytes and finished calls out.
 //!
-//! A load generator shares the machine with the server that it measures, so a call must cost little. The kinds of calls
-//! are known in advance ([`RequestHead`]): request headers are copied from templates. One output buffer has the frames
-//! of many calls. Responses are parsed in the receive buffer. Trailers equal to the last successful ones are not
-//! decoded.
+//! A load generator shares the machine with the server that it measures, so a call must cost
+//! little. The kinds of calls are known in advance ([`RequestHead`]): request headers are copied
+//! from templates. One output buffer has the frames of many calls. Responses are parsed in the
+//! receive buffer. Trailers equal to the last successful ones are not decoded.
 //!
 //! The order of use:
 //!
@@ -11,11 +11,13 @@
 //! 2. Send [`output`](Connection::output). Pass received bytes to [`receive`](Connection::receive).
 //! 3. While there is [`capacity`](Connection::capacity), call [`start`](Connection::start) or
 //!    [`open_stream`](Connection::open_stream).
-//! 4. Collect [`take_messages`](Connection::take_messages), then [`next_finished`](Connection::next_finished).
-//! 5. After an error, or if it is [`draining`](Connection::draining) and has no open calls, make a new connection.
+//! 4. Collect [`take_messages`](Connection::take_messages), then
+//!    [`next_finished`](Connection::next_finished).
+//! 5. After an error, or if it is [`draining`](Connection::draining) and has no open calls, make a
+//!    new connection.
 //!
-//! Not supported: ending a stream before the server does (drop the connection instead), server push, priorities and
-//! compressed messages. `window.rs` has the receive windows.
+//! Not supported: ending a stream before the server does (drop the connection instead), server
+//! push, priorities and compressed messages. `window.rs` has the receive windows.
 
 use super::frames::{put_frame, put_settings, put_window_update};
 use super::login::Token;
@@ -34,7 +36,8 @@ use urd_proto::http2::hpack::{HeaderDecoder, HeaderError, HeaderFields};
 
 /// Limit of a header block in several CONTINUATION frames.
 const HEADER_BLOCK_BYTES_MAX: usize = 64 * 1024;
-/// Limit of unsent bytes while no call is open. Exceeding it ends the connection: the server reads no ACKs of PING or SETTINGS.
+/// Limit of unsent bytes while no call is open. Exceeding it ends the connection: the server reads
+/// no ACKs of PING or SETTINGS.
 const UNSENT_BYTES_MAX: usize = 1024 * 1024;
 
 /// Why a connection cannot continue. All its open calls fail.
@@ -48,7 +51,8 @@ pub enum ConnectionError {
     Goaway { code: ErrorCode, debug: String },
 }
 
-/// The outcome of a gRPC call, with the `context` value that the caller passed when it started the call.
+/// The outcome of a gRPC call, with the `context` value that the caller passed when it started the
+/// call.
 #[derive(Debug)]
 pub struct FinishedCall<T> {
     pub context: T,
@@ -65,17 +69,16 @@ pub struct ArrivedMessage {
 /// Request bytes of an HTTP/2 stream that wait for the server's flow-control windows.
 struct SendBuffer {
     stream: u32,
-    /// The request messages to send on the HTTP/2 stream, each with gRPC's 5-byte prefix.
     bytes: Vec<u8>,
-    /// Number of the stream's buffered request bytes that are already written as DATA frames.
+    /// How much of `bytes` has been written as DATA frames.
     sent_bytes: usize,
-    /// The stream's HTTP/2 send window in bytes, minus the server's initial window size. May be negative.
+    /// The stream's HTTP/2 send window in bytes, minus the server's initial window size. May be
+    /// negative.
     window_beyond_initial: i64,
     /// Whether the request ends with the pending data, so that the last DATA frame gets END_STREAM.
     ends_request: bool,
 }
 
-/// The server's HTTP/2 settings.
 struct ServerSettings {
     /// False until SETTINGS arrive. No call may start before, as the limits are unknown.
     have_arrived: bool,
@@ -84,7 +87,8 @@ struct ServerSettings {
     frame_bytes_max: usize,
 }
 
-/// Hashes stream ids, which are odd and ascending. A multiplication spreads them well and costs a nanosecond.
+/// Hashes stream ids, which are odd and ascending. A multiplication spreads them well and costs a
+/// nanosecond.
 #[derive(Default)]
 struct StreamIdHasher(u64);
 
@@ -93,7 +97,6 @@ impl Hasher for StreamIdHasher {
         self.0
     }
 
-    /// Hashes any bytes, as the trait requires. Stream ids go through `write_u32` directly.
     fn write(&mut self, bytes: &[u8]) {
         for &byte in bytes {
             self.write_u32(byte.into());
@@ -119,14 +122,15 @@ pub struct Connection<T> {
     send_window_bytes: i64,
     /// Requests with bytes left to send.
     blocked_requests: VecDeque<SendBuffer>,
-    /// The send buffers of streaming calls on which the client may send more messages, by stream id.
+    /// The send buffers of streaming calls on which the client may send more messages, by stream
+    /// id.
     bidirectional_buffers: BTreeMap<u32, SendBuffer>,
     receive_windows: ReceiveWindows,
-    /// The frame header and the bytes so far of an HTTP/2 header block that waits for CONTINUATION frames.
+    /// A header block that waits for CONTINUATION frames.
     partial_header_block: Option<(FrameHeader, Vec<u8>)>,
-    /// The encoded trailers of the last successful response. Equal trailers are not decoded again.
+    /// The encoded trailers and headers of the last successful response. Equal blocks are not
+    /// decoded again.
     last_ok_trailers: Vec<u8>,
-    /// The encoded headers of the last successful response. Equal headers are not decoded again.
     last_ok_headers: Vec<u8>,
     draining: bool,
     finished_calls: VecDeque<FinishedCall<T>>,
@@ -137,8 +141,8 @@ impl<T> Connection<T> {
     /// Creates a connection with the HTTP/2 preface and the client's SETTINGS ready to send.
     pub fn new(request_head: RequestHead) -> Connection<T> {
         let mut output = PREFACE.to_vec();
-        // With a table size of 0, the server's header blocks depend on no earlier ones. So they can be compared or skipped
-        // undecoded.
+        // With a table size of 0, the server's header blocks depend on no earlier ones. So they can
+        // be compared or skipped undecoded.
         put_settings(&mut output, &[(setting::HEADER_TABLE_SIZE, 0), (setting::ENABLE_PUSH, 0)]);
         Connection {
             header_encoder: HeadEncoder::new(request_head),
@@ -174,18 +178,16 @@ impl<T> Connection<T> {
         self.server_settings.have_arrived
     }
 
-    /// Sets the auth token that later calls send in their headers.
     pub fn set_token(&mut self, token: Token) {
         self.header_encoder.set_token(token);
     }
 
-    /// The sequence number of the auth token that calls are sent with. Each new login increments it.
     pub fn token_number(&self) -> u64 {
         self.header_encoder.token_number()
     }
 
-    /// The number of calls that may start now. 0 until the server's SETTINGS arrive, and once the connection accepts no more
-    /// calls.
+    /// The number of calls that may start now. 0 until the server's SETTINGS arrive, and once the
+    /// connection accepts no more calls.
     pub fn capacity(&self) -> usize {
         if !self.server_settings.have_arrived || self.draining {
             return 0;
@@ -193,7 +195,6 @@ impl<T> Connection<T> {
         self.server_settings.streams_max.saturating_sub(self.open_calls.len())
     }
 
-    /// Calls that have not ended.
     pub fn calls_open(&self) -> usize {
         self.open_calls.len()
     }
@@ -208,19 +209,18 @@ impl<T> Connection<T> {
         self.open_calls.len() > self.bidirectional_buffers.len()
     }
 
-    /// Whether a gRPC call has ended, and is not removed yet.
     pub fn has_finished_calls(&self) -> bool {
         !self.finished_calls.is_empty()
     }
 
-    /// Removes the first of the gRPC calls that have ended.
     pub fn next_finished(&mut self) -> Option<FinishedCall<T>> {
         self.finished_calls.pop_front()
     }
 
     /// Removes the received messages of streaming calls. Messages of one stream are in order.
     pub fn take_messages(&mut self) -> Vec<ArrivedMessage> {
-        // Unlike `mem::take`, this keeps the buffer, which would otherwise grow anew for each receive.
+        // Unlike `mem::take`, this keeps the buffer, which would otherwise grow anew for each
+        // receive.
         self.arrived_messages.split_off(0)
     }
 
@@ -229,21 +229,20 @@ impl<T> Connection<T> {
         self.open_calls.into_values().map(|incoming| incoming.context)
     }
 
-    /// Starts a call of the first gRPC method that the connection was created with. `message` begins with gRPC's 5-byte prefix.
-    /// [`capacity`](Self::capacity) must be above 0.
+    /// Like [`start_at`](Self::start_at), for the first method.
     pub fn start(&mut self, message: &[u8], keep: Keep, context: T) {
         self.start_at(0, message, keep, context);
     }
 
-    /// Starts a call with one request, and returns its stream id. `method_index` indexes the gRPC methods that the connection was
-    /// created with. `message` begins with gRPC's 5-byte prefix. `context` is returned with the call's outcome.
+    /// Starts a call with one request, and returns its stream id. `method_index` refers to the
+    /// paths of the [`RequestHead`], and `message` includes gRPC's 5-byte prefix.
+    /// [`capacity`](Self::capacity) must be above 0.
     pub fn start_at(&mut self, method_index: usize, message: &[u8], keep: Keep, context: T) -> u32 {
         let stream = self.put_request_headers(method_index, keep, context);
         let length = message.len() as i64;
         let fits_one_frame = length <= self.send_window_bytes
             && length <= self.server_settings.initial_window_bytes
             && message.len() <= self.server_settings.frame_bytes_max;
-        // Write the request at once if flow control admits it and no earlier request waits. Otherwise buffer a copy.
         if fits_one_frame && self.blocked_requests.is_empty() {
             self.send_window_bytes -= length;
             put_frame(&mut self.output, kind::DATA, flag::END_STREAM, stream, message);
@@ -260,8 +259,8 @@ impl<T> Connection<T> {
         stream
     }
 
-    /// Starts a streaming call, and returns its stream id for [`send`](Self::send). `method_index` indexes the gRPC methods that
-    /// the connection was created with. [`capacity`](Self::capacity) must be above 0.
+    /// Like [`start_at`](Self::start_at), for a call whose requests follow through
+    /// [`send`](Self::send).
     pub fn open_stream(&mut self, method_index: usize, context: T) -> u32 {
         let stream = self.put_request_headers(method_index, Keep::EachMessage, context);
         let buffer = SendBuffer {
@@ -275,7 +274,8 @@ impl<T> Connection<T> {
         stream
     }
 
-    /// Sends a message, which begins with gRPC's 5-byte prefix, on an open stream. Does nothing if the stream has ended.
+    /// Sends a message, which begins with gRPC's 5-byte prefix, on an open stream. Does nothing if
+    /// the stream has ended.
     pub fn send(&mut self, stream: u32, message: &[u8]) {
         if let Some(buffer) = self.bidirectional_buffers.get_mut(&stream) {
             buffer.bytes.extend_from_slice(message);
@@ -287,13 +287,14 @@ impl<T> Connection<T> {
         }
     }
 
-    /// Takes the next stream id for a new call, appends the call's HEADERS frame to the output, and returns that id.
+    /// Opens a new stream, and returns its id.
     fn put_request_headers(&mut self, method_index: usize, keep: Keep, context: T) -> u32 {
         assert!(self.capacity() > 0, "no capacity for a call");
         let stream = self.next_stream_id;
         // A client's streams have odd ids.
         self.next_stream_id += 2;
-        // HTTP/2 stream ids cannot be reused. Once they run out, the connection finishes its open calls and is replaced.
+        // HTTP/2 stream ids cannot be reused. Once they run out, the connection finishes its open
+        // calls and is replaced.
         self.draining |= self.next_stream_id > STREAM_ID_MAX;
 
         put_frame(
@@ -307,11 +308,11 @@ impl<T> Connection<T> {
         stream
     }
 
-    /// Sends as many pending request bytes as the server's flow-control windows admit.
     fn send_buffered_requests(&mut self) {
         let window = &mut self.send_window_bytes;
         let output = &mut self.output;
-        // Keep a request until it is sent completely, unless its call has ended by a reset or an early response.
+        // Keep a request until it is sent completely, unless its call has ended by a reset or an
+        // early response.
         self.blocked_requests.retain_mut(|buffer| {
             self.open_calls.contains_key(&buffer.stream)
                 && !buffer.put_data_frames(&self.server_settings, window, output)
@@ -321,8 +322,9 @@ impl<T> Connection<T> {
         }
     }
 
-    /// Parses the complete HTTP/2 frames in `bytes`, and returns their total length. The caller must pass the remaining bytes,
-    /// fewer than [`RECEIVE_BYTES_MIN`], again when more have arrived.
+    /// Parses the complete HTTP/2 frames in `bytes`, and returns their total length. The caller
+    /// must pass the remaining bytes, fewer than [`RECEIVE_BYTES_MIN`], again when more have
+    /// arrived.
     pub fn receive(&mut self, bytes: &[u8]) -> Result<usize, ConnectionError> {
         let mut parsed_bytes = 0;
         while let Some(frame_header) = FrameHeader::parse(&bytes[parsed_bytes..]) {
@@ -340,7 +342,6 @@ impl<T> Connection<T> {
         Ok(parsed_bytes)
     }
 
-    /// Handles one HTTP/2 frame from the server.
     fn handle_frame(
         &mut self,
         frame_header: FrameHeader,
@@ -368,8 +369,6 @@ impl<T> Connection<T> {
         }
     }
 
-    /// Handles a DATA frame: adds its payload to the call's response, and refills the receive windows. Fails the call if the
-    /// response is malformed.
     fn handle_data(
         &mut self,
         frame_header: FrameHeader,
@@ -405,7 +404,6 @@ impl<T> Connection<T> {
         Ok(())
     }
 
-    /// Handles a HEADERS frame. Keeps an incomplete header block until its CONTINUATION frames arrive.
     fn handle_headers(
         &mut self,
         frame_header: FrameHeader,
@@ -425,7 +423,6 @@ impl<T> Connection<T> {
         }
     }
 
-    /// Handles a CONTINUATION frame: appends it to the incomplete header block, and handles that block after its last frame.
     fn handle_continuation(
         &mut self,
         frame_header: FrameHeader,
@@ -455,7 +452,8 @@ impl<T> Connection<T> {
         block: &[u8],
     ) -> Result<(), ConnectionError> {
         let Some(incoming) = self.open_calls.get_mut(&frame_header.stream) else {
-            // Skip the headers of a stream that was reset. That is safe, as the client has no HPACK dynamic table to update.
+            // Skip the headers of a stream that was reset. That is safe, as the client has no HPACK
+            // dynamic table to update.
             return Ok(());
         };
         let ends_response = frame_header.has(flag::END_STREAM);
@@ -470,8 +468,8 @@ impl<T> Connection<T> {
             let mut fields = HeaderFields::new(HEADER_BLOCK_BYTES_MAX);
             HeaderDecoder::new(0).decode(block, &mut fields)?;
             let checked = super::status::check_block(&fields, ends_response, incoming.has_headers);
-            // Cache a valid header block, to skip decoding an equal one. gRPC's Trailers-Only responses bypass the cache: a block
-            // that is valid as trailers may be invalid as a whole response.
+            // Trailers-Only responses bypass the cache: a block that is valid as trailers may be
+            // invalid as a whole response.
             if checked.is_ok() && (!ends_response || incoming.has_headers) {
                 cached_block.clear();
                 cached_block.extend_from_slice(block);
@@ -496,7 +494,6 @@ impl<T> Connection<T> {
         Ok(())
     }
 
-    /// Handles RST_STREAM: fails the stream's call. A refused stream was not processed, so its call is safe to repeat.
     fn handle_reset(
         &mut self,
         frame_header: FrameHeader,
@@ -511,7 +508,6 @@ impl<T> Connection<T> {
         Ok(())
     }
 
-    /// Handles SETTINGS: applies the server's limits, acknowledges them, and sends the request bytes that they now admit.
     fn handle_settings(
         &mut self,
         frame_header: FrameHeader,
@@ -541,7 +537,8 @@ impl<T> Connection<T> {
                     self.server_settings.initial_window_bytes = value.into();
                 }
                 setting::MAX_FRAME_SIZE => {
-                    // Keep frames at 16 KiB even if the server allows more: larger frames would not be faster.
+                    // Keep frames at 16 KiB even if the server allows more: larger frames would not
+                    // be faster.
                     self.server_settings.frame_bytes_max =
                         PAYLOAD_BYTES_MAX.min(value as usize).max(1);
                 }
@@ -554,7 +551,6 @@ impl<T> Connection<T> {
         Ok(())
     }
 
-    /// Handles PING: acknowledges the server's ping, or measures the round trip of the client's own.
     fn handle_ping(
         &mut self,
         frame_header: FrameHeader,
@@ -570,9 +566,11 @@ impl<T> Connection<T> {
         self.put_ack(kind::PING, payload)
     }
 
-    /// Appends the acknowledgement of a PING or SETTINGS frame to the output. Fails if the server floods the client with them.
+    /// Appends the acknowledgement of a PING or SETTINGS frame to the output. Fails if the server
+    /// floods the client with them.
     fn put_ack(&mut self, kind: u8, payload: &[u8]) -> Result<(), ConnectionError> {
-        // While calls are open, a large output may be their requests. Without calls, it shows that the server does not read.
+        // While calls are open, a large output may be their requests. Without calls, it shows that
+        // the server does not read.
         if self.output.len() > UNSENT_BYTES_MAX && self.open_calls.is_empty() {
             return Err(ConnectionError::Protocol(
                 "the server sends PING or SETTINGS without reading the responses",
@@ -582,9 +580,9 @@ impl<T> Connection<T> {
         Ok(())
     }
 
-    /// Handles GOAWAY: no new calls start, and those that the server has not processed fail as safe to repeat.
     fn handle_goaway(&mut self, payload: &[u8]) -> Result<(), ConnectionError> {
-        // The payload has a stream id of 31 bits, an error code of 4 bytes, and then text for debugging.
+        // The payload has a stream id of 31 bits, an error code of 4 bytes, and then text for
+        // debugging.
         let (Some(last_processed_stream), Some(code)) =
             (payload.first_chunk::<4>(), payload.get(4..8))
         else {
@@ -605,7 +603,6 @@ impl<T> Connection<T> {
         Ok(())
     }
 
-    /// Handles WINDOW_UPDATE: grows the send window of a stream, or of the connection (stream 0), and sends what that admits.
     fn handle_window_update(
         &mut self,
         frame_header: FrameHeader,
@@ -646,8 +643,6 @@ impl<T> Connection<T> {
         );
     }
 
-    /// Ends the call on `stream`, and queues its outcome for [`next_finished`](Self::next_finished). Does nothing if it has
-    /// ended.
     fn finish_call(&mut self, stream: u32, outcome: Result<CallResponse, CallError>) {
         self.bidirectional_buffers.remove(&stream);
         if let Some(incoming) = self.open_calls.remove(&stream) {
@@ -657,8 +652,8 @@ impl<T> Connection<T> {
 }
 
 impl SendBuffer {
-    /// Writes as many of the stream's pending bytes to `output` as HTTP/2 flow control allows. True once the request has ended.
-    /// `send_window_bytes` is the connection's window, and shrinks by the bytes written.
+    /// Writes as much as flow control allows, and returns true once the request has ended.
+    /// `send_window_bytes` is the connection's window.
     fn put_data_frames(
         &mut self,
         server_settings: &ServerSettings,
@@ -699,7 +694,8 @@ fn parse_u32(payload: &[u8], wrong_size_error: &'static str) -> Result<u32, Conn
     Ok(u32::from_be_bytes(bytes))
 }
 
-/// The payload of a DATA or HEADERS frame without its padding. In a padded frame, the first byte is the padding's length.
+/// The payload of a DATA or HEADERS frame without its padding. In a padded frame, the first byte is
+/// the padding's length.
 fn without_padding(frame_header: FrameHeader, payload: &[u8]) -> Result<&[u8], ConnectionError> {
     if !frame_header.has(flag::PADDED) {
         return Ok(payload);

@@ -16,18 +16,19 @@ use crate::tls::Encryption;
 /// Pauses between attempts to reconnect double from `PAUSE_MIN` to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// Timeout for connecting to one of several servers. It is short because a paused process accepts and never responds.
+/// Timeout for connecting to one of several servers. It is short because a paused process accepts
+/// and never responds.
 const BRIEF_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 /// A server to connect to, the calls to make there, and a timeout.
 #[derive(Clone, Debug)]
 pub struct Dial {
     pub address: ResolvedAddress,
-    /// The server's `host:port`, which is resolved again if connecting to `address` fails. `None` for a unix socket.
+    /// The server's `host:port`, which is resolved again if connecting to `address` fails. `None`
+    /// for a unix socket.
     pub host_and_port: Option<String>,
     pub request_head: RequestHead,
     pub timeout: Duration,
-    /// The TLS settings. `None` for a connection without TLS.
     pub encryption: Option<Encryption>,
     /// The source of the auth token that each request carries. `None` without credentials.
     pub login: Option<Arc<SharedLogin>>,
@@ -40,7 +41,6 @@ pub struct Connected<T> {
 }
 
 impl Dial {
-    /// Connection settings without TLS and without a login.
     #[cfg(test)]
     pub fn plain(address: ResolvedAddress, head: RequestHead, timeout: Duration) -> Dial {
         Dial {
@@ -63,8 +63,9 @@ impl Dial {
         self.connect_within(self.timeout.min(BRIEF_TIMEOUT_MAX)).await
     }
 
-    /// Reconnects after a loss, with retries until the timeout. Pauses first if the lost connection got no response
-    /// (`had_response` is false), to avoid a busy loop with a server that accepts connections and closes them at once.
+    /// Reconnects after a loss, with retries until the timeout. Pauses first if the lost connection
+    /// got no response (`had_response` is false), to avoid a busy loop with a server that accepts
+    /// connections and closes them at once.
     pub async fn reconnect<T>(&self, had_response: bool) -> Result<Connected<T>, TransportError> {
         let deadline = Instant::now() + self.timeout;
         let mut pause = if had_response { Duration::ZERO } else { PAUSE_MIN };
@@ -82,8 +83,8 @@ impl Dial {
         }
     }
 
-    /// Connects to the known address. If that fails, tries the other addresses of the server's name. Each attempt may take
-    /// `timeout`. An error is that of the known address.
+    /// Connects to the known address. If that fails, tries the other addresses of the server's
+    /// name. Each attempt may take `timeout`. An error is that of the known address.
     async fn connect_within<T>(&self, timeout: Duration) -> Result<Connected<T>, TransportError> {
         let error = match self.connect_to(&self.address, timeout).await {
             Ok(connected) => return Ok(connected),
@@ -97,8 +98,8 @@ impl Dial {
         Err(error)
     }
 
-    /// The addresses to which the server's name resolves now, other than the known `address`. Empty if the server has no host
-    /// name, or if the lookup fails.
+    /// The addresses to which the server's name resolves now, other than the known `address`. Empty
+    /// if the server has no host name, or if the lookup fails.
     async fn other_addresses(&self) -> Vec<ResolvedAddress> {
         let host_and_port =
             self.host_and_port.clone().filter(|it| it.parse::<SocketAddr>().is_err());
@@ -112,7 +113,6 @@ impl Dial {
             .collect()
     }
 
-    /// Connects to one address and waits for the server's HTTP/2 settings, all within `timeout`.
     async fn connect_to<T>(
         &self,
         address: &ResolvedAddress,

@@ -15,7 +15,8 @@ use crate::tls::{ClientTls, Encryption, HTTP_2, TlsError};
 
 const PORT_DEFAULT: u16 = 2379;
 
-/// A gRPC server's address, with the TLS settings and the login for it. [`EndpointTarget`] has the accepted address syntax.
+/// A gRPC server's address, with the TLS settings and the login for it. [`EndpointTarget`] has the
+/// accepted address syntax.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
     /// `host:port`, also the `:authority` of requests.
@@ -25,7 +26,6 @@ pub struct Endpoint {
     login: Option<Arc<SharedLogin>>,
 }
 
-/// Why an endpoint is unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum EndpointError {
     #[error("{0:?} is not HOST:PORT or http://HOST:PORT")]
@@ -50,12 +50,11 @@ impl FromStr for Endpoint {
 }
 
 impl Endpoint {
-    /// Parses an endpoint such as `host:port`, `https://host:port` or `unix://path`. Its scheme and `tls` decide whether it uses
-    /// TLS.
+    /// Parses an endpoint such as `host:port`, `https://host:port` or `unix://path`. Its scheme and
+    /// `tls` decide whether it uses TLS.
     pub fn new(text: &str, tls: &ClientTls) -> Result<Endpoint, EndpointError> {
         let target: EndpointTarget =
             text.parse().map_err(|error| EndpointError::Target(text.into(), error))?;
-        // The second argument is the client's first endpoint, whose use of TLS applies to all. This endpoint is its own first.
         let encryption = tls.encryption(&target, &target);
         let encryption = encryption.map_err(|error| EndpointError::Tls(text.into(), error))?;
         let authority = match &target.server {
@@ -67,13 +66,12 @@ impl Endpoint {
         Ok(Endpoint { authority, server: target.server, encryption, login: None })
     }
 
-    /// Returns this endpoint with a login, whose token is sent with each request.
     pub fn with_login(self, login: Option<Arc<SharedLogin>>) -> Endpoint {
         Endpoint { login, ..self }
     }
 
-    /// An endpoint for another member's client `url`, with the login of `self`. `None` if `url` is unusable, or if `self` uses
-    /// TLS and `url` does not, which would expose the auth token.
+    /// An endpoint for another member's client `url`, with the login of `self`. `None` if `url` is
+    /// unusable, or if `self` uses TLS and `url` does not, which would expose the auth token.
     pub fn of_member(&self, url: &str, tls: &ClientTls) -> Option<Endpoint> {
         let other = Endpoint::new(url, tls).ok()?.with_login(self.login.clone());
         if self.encryption.is_some() && other.encryption.is_none() {
@@ -82,8 +80,8 @@ impl Endpoint {
         Some(other)
     }
 
-    /// Prepares connections for calls of `paths` (`/package.Service/Method` each). Blocks if the host must be looked up
-    /// in DNS.
+    /// Prepares connections for calls of `paths` (`/package.Service/Method` each). Blocks if the
+    /// host must be looked up in DNS.
     pub fn dial(&self, paths: &[&'static str], timeout: Duration) -> Result<Dial, EndpointError> {
         let request_head = RequestHead::new(&self.authority, paths)
             .ok_or_else(|| EndpointError::Authority(self.authority.clone()))?;

@@ -1,11 +1,14 @@
-//! The loop of a channel's connection: it starts waiting calls, sends, receives, and ends the calls.
+//! The loop of a channel's connection: it starts waiting calls, sends, receives, and ends the
+//! calls.
 //!
-//! One receive and one send serve all tasks whose responses arrived together. For that, the loop yields after it has woken them.
-//! Tasks run in the order of their wake-ups, so they have queued their next calls when the loop continues. A task with
-//! a [`Resumer`](super::resumer::Resumer) queues its next call at once, and needs no yield.
+//! One receive and one send serve all tasks whose responses arrived together. For that, the loop
+//! yields after it has woken them. Tasks run in the order of their wake-ups, so they have queued
+//! their next calls when the loop continues. A task with a [`Resumer`](super::resumer::Resumer)
+//! queues its next call at once, and needs no yield.
 //!
-//! A call that the server has not processed is sent again. So is a call that is refused because its token has expired,
-//! after a new login. Both happen at most [`RETRIES_MAX`] times. The channel decides where to connect after a loss.
+//! A call that the server has not processed is sent again. So is a call that is refused because its
+//! token has expired, after a new login. Both happen at most [`RETRIES_MAX`] times. The channel
+//! decides where to connect after a loss.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
@@ -30,7 +33,8 @@ use super::unary::UnaryError;
 /// Maximum number of reads in a row from one connection before other connections are served.
 const RECEIVES_PER_POLL: usize = 16;
 
-/// The calls that wait for a connection, and the statistics of all connections so far. It outlives reconnections.
+/// The calls that wait for a connection, and the statistics of all connections so far. It outlives
+/// reconnections.
 #[derive(Default)]
 pub(super) struct Exchange {
     /// Calls that wait until the connection admits another stream.
@@ -39,9 +43,11 @@ pub(super) struct Exchange {
     calls_with_messages: RefCell<Vec<SharedCall>>,
     /// Why to drop the connection at once. `None` unless [`leave`](Self::leave) was called.
     reason_to_leave: Cell<Option<String>>,
-    /// Whether no further calls start, and the connection is dropped when the open ones have finished.
+    /// Whether no further calls start, and the connection is dropped when the open ones have
+    /// finished.
     is_leaving: Cell<bool>,
-    /// Wakes the task that runs [`run_connection`](Self::run_connection). Empty while that task runs.
+    /// Wakes the task that runs [`run_connection`](Self::run_connection). Empty while that task
+    /// runs.
     waker: RefCell<WakerSlot>,
     /// Whether a call other than a bidirectional stream is open.
     pub(super) awaits_response: Cell<bool>,
@@ -85,7 +91,8 @@ impl Exchange {
         if call.has_ended() {
             return;
         }
-        // A stream that has not started sends its bytes when it starts. An open one with unsent bytes is in the list already.
+        // A stream that has not started sends its bytes when it starts. An open one with unsent
+        // bytes is in the list already.
         if call.stream_id.is_some() && call.unsent_bytes.is_empty() {
             self.calls_with_messages.borrow_mut().push(stream.clone());
             self.waker.borrow_mut().wake();
@@ -106,14 +113,16 @@ impl Exchange {
         self.waker.borrow_mut().wake();
     }
 
-    /// Starts no further calls on the current connection, and drops it when only bidirectional streams are open.
+    /// Starts no further calls on the current connection, and drops it when only bidirectional
+    /// streams are open.
     pub(super) fn leave_after_open_calls(&self) {
         self.is_leaving.set(true);
         self.waker.borrow_mut().wake();
     }
 
-    /// Makes the queued calls on a connection to the server of `dial`, until that connection ends. Then fails its open calls.
-    /// A failed login ends the connection, too. But a transient failure is retried, unless the channel `can_fail_over`.
+    /// Makes the queued calls on a connection to the server of `dial`, until that connection ends.
+    /// Then fails its open calls. A failed login ends the connection, too. But a transient failure
+    /// is retried, unless the channel `can_fail_over`.
     pub(super) async fn run_connection(
         &self,
         dial: &Dial,
@@ -134,7 +143,8 @@ impl Exchange {
             has_received_response: false,
         };
         let error = poll_fn(|cx| {
-            // Take the waker out meanwhile, so that the calls of resumed tasks cause no further poll.
+            // Take the waker out meanwhile, so that the calls of resumed tasks cause no further
+            // poll.
             let mut waker = self.waker.take();
             let polled = self.poll_send_and_receive(cx, &mut link);
             waker.register(cx.waker());
@@ -151,8 +161,8 @@ impl Exchange {
         Disconnection { has_served, login_error: link.login_error }
     }
 
-    /// Starts waiting calls, sends, receives and delivers responses until the socket would block. Ready once the connection has
-    /// ended, with the error for the calls that are still open.
+    /// Starts waiting calls, sends, receives and delivers responses until the socket would block.
+    /// Ready once the connection has ended, with the error for the calls that are still open.
     fn poll_send_and_receive(&self, cx: &mut Context<'_>, link: &mut Link<'_>) -> Poll<CallError> {
         for _ in 0..RECEIVES_PER_POLL {
             if let Some(reason) = self.reason_to_leave.take() {
@@ -202,7 +212,6 @@ impl Exchange {
         connection.draining() && connection.calls_open() == 0
     }
 
-    /// Starts as many waiting calls as the connection admits.
     fn start_calls(&self, link: &mut Link<'_>) {
         let mut waiting_calls = self.waiting_calls.borrow_mut();
         while link.connection.capacity() > 0
@@ -212,7 +221,6 @@ impl Exchange {
         }
     }
 
-    /// Writes the queued messages of open streams to `connection`.
     fn send_messages(&self, connection: &mut Connection<SharedCall>) {
         for call in self.calls_with_messages.borrow_mut().drain(..) {
             let mut call = call.borrow_mut();
@@ -222,7 +230,8 @@ impl Exchange {
         }
     }
 
-    /// Passes the received messages and outcomes to their calls. Returns whether a call without a resumer has finished.
+    /// Passes the received messages and outcomes to their calls. Returns whether a call without a
+    /// resumer has finished.
     fn deliver_responses(&self, link: &mut Link<'_>) -> bool {
         let messages = link.connection.take_messages();
         if messages.is_empty() && !link.connection.has_finished_calls() {
@@ -243,7 +252,6 @@ impl Exchange {
         has_woken_callers
     }
 
-    /// Ends a call with `answer`, or queues it again if the server has not processed it or has refused its auth token.
     fn end_or_repeat(&self, link: &mut Link<'_>, finished: &SharedCall, answer: CallAnswer) {
         let mut call = finished.borrow_mut();
         if let Some(stream) = call.stream_id.take() {
@@ -266,7 +274,6 @@ impl Exchange {
         }
     }
 
-    /// Records whether a response is awaited, and moves the socket's byte counts into the totals of all connections.
     fn update_statistics(&self, link: &mut Link<'_>) {
         self.awaits_response.set(link.connection.awaits_response());
         self.bytes_sent.update(|bytes| bytes + take(&mut link.transport.bytes_sent));
@@ -274,7 +281,6 @@ impl Exchange {
     }
 }
 
-/// The error of the calls that were open when their connection failed with `error`.
 fn error_of_open_calls(error: &TransportError) -> CallError {
     match error.is_transient() {
         true => CallError::Lost(error.to_string()),
@@ -287,7 +293,7 @@ impl Link<'_> {
     fn start_call(&mut self, waiting: &SharedCall) {
         let connection = &mut self.connection;
         let mut call = waiting.borrow_mut();
-        // Record which auth token the call carries: if the server refuses it, that token is the one to replace.
+        // If the server refuses the call, this is the token to replace.
         call.token_number = connection.token_number();
         let context = waiting.clone();
         let stream = match &call.request {
@@ -320,7 +326,6 @@ impl Link<'_> {
         *error == CallError::Unprocessed || (error.needs_login() && self.dial.login.is_some())
     }
 
-    /// Begins a login that replaces the refused auth token, unless a login is under way or the client has no credentials.
     fn begin_login(&mut self, refused_token_number: u64) {
         if self.running_login.is_none()
             && let Some(login) = self.dial.login.clone()
@@ -331,7 +336,6 @@ impl Link<'_> {
         }
     }
 
-    /// Advances the login, if one is under way. Once it has succeeded, calls use its token.
     fn poll_login(&mut self, cx: &mut Context<'_>) -> Result<(), UnaryError> {
         if let Some(login) = &mut self.running_login
             && let Poll::Ready(token) = login.poll(cx)

@@ -24,7 +24,8 @@ pub trait Failover {
     /// Chooses the server to try after `failed`. An error counts as a failed attempt to connect.
     fn next_server<'a>(&'a self, failed: &'a Dial) -> NextServer<'a>;
 
-    /// Receives the error of an attempt to connect, `tried_for` after the first one began. Returns whether to make another.
+    /// Receives the error of an attempt to connect, `tried_for` after the first one began. Returns
+    /// whether to make another.
     fn tolerate(&self, error: &str, tried_for: Duration) -> bool;
 
     /// Whether the channel's owner needs no further connection.
@@ -49,14 +50,16 @@ impl Failover for RoundRobin {
     }
 }
 
-/// The server after `dial` in `dials`, round-robin, without repeated addresses. The first one if `dial` is not in the list.
+/// The server after `dial` in `dials`, round-robin, without repeated addresses. The first one if
+/// `dial` is not in the list.
 pub fn dial_after(dials: &[Dial], dial: &Dial) -> Dial {
     let first_index = |dial: &Dial| dials.iter().position(|other| other.address == dial.address);
     let next = dials.iter().find(|other| first_index(other) > first_index(dial));
     next.unwrap_or(&dials[0]).clone()
 }
 
-/// Tries the servers that `failover` chooses until one accepts a connection. Sets `dial`, the failed server, to that one.
+/// Tries the servers that `failover` chooses until one accepts a connection. Sets `dial`, the
+/// failed server, to that one.
 pub(super) async fn connect_elsewhere<T>(
     failover: &dyn Failover,
     dial: &mut Dial,
@@ -82,7 +85,6 @@ pub trait MaybeTransient {
 }
 
 impl MaybeTransient for CallError {
-    /// Whether the member was unavailable, did not process the call, or was disconnected, so that another one may succeed.
     fn is_transient(&self) -> bool {
         const UNAVAILABLE: Code = Code(14);
         match self {
@@ -94,7 +96,6 @@ impl MaybeTransient for CallError {
 }
 
 impl MaybeTransient for TransportError {
-    /// Whether the connection failed, was lost, or was ended by the server (GOAWAY). A violation of HTTP/2 is not transient.
     fn is_transient(&self) -> bool {
         match self {
             TransportError::Connect { .. } | TransportError::Io(_) | TransportError::Closed => true,
@@ -104,7 +105,6 @@ impl MaybeTransient for TransportError {
 }
 
 impl MaybeTransient for UnaryError {
-    /// Whether the call may succeed at another member or later.
     fn is_transient(&self) -> bool {
         match self {
             UnaryError::Transport(error) => error.is_transient(),

@@ -1,7 +1,7 @@
 //! The login of a user, which all connections share.
 //!
-//! Tokens expire, and each change of users and roles makes them invalid. Then one task logs in again, and the others
-//! wait for its token. [`unary`](super::unary) makes the calls.
+//! Tokens expire, and each change of users and roles makes them invalid. Then one task logs in
+//! again, and the others wait for its token. [`unary`](super::unary) makes the calls.
 
 use std::sync::Arc;
 
@@ -18,7 +18,6 @@ pub struct SharedLogin {
 #[derive(Debug)]
 pub(super) struct TokenState {
     pub(super) token: Token,
-    /// Whether a task is logging in to renew the shared auth token. Other tasks wait for that token.
     pub(super) is_renewing: bool,
 }
 

@@ -1,7 +1,7 @@
 //! The headers of requests, encoded once for each kind of call.
 //!
-//! The client has no dynamic table for responses, and declares that to the server. So equal header blocks have equal
-//! meanings, and the connection may compare bytes instead of decoding them.
+//! The client has no dynamic table for responses, and declares that to the server. So equal header
+//! blocks have equal meanings, and the connection may compare bytes instead of decoding them.
 
 use super::login::Token;
 use urd_proto::http2::hpack::{
@@ -9,10 +9,12 @@ use urd_proto::http2::hpack::{
     put_literal,
 };
 
-/// The values for the HTTP/2 headers of gRPC requests: `:authority`, the `:path` of each method, and the auth token.
+/// The values for the HTTP/2 headers of gRPC requests: `:authority`, the `:path` of each method,
+/// and the auth token.
 ///
-/// As with other gRPC clients, the first request adds the fields to HPACK's dynamic table, and later ones send one byte for each.
-/// So the server has the same work as in production. If its table is below the default size, the fields are always sent in full.
+/// As with other gRPC clients, the first request adds the fields to HPACK's dynamic table, and
+/// later ones send one byte for each. So the server has the same work as in production. If its
+/// table is below the default size, the fields are always sent in full.
 #[derive(Clone, Debug)]
 pub struct RequestHead {
     authority: String,
@@ -22,7 +24,8 @@ pub struct RequestHead {
 
 /// `:method: POST` and `:scheme: http`, both in the static table.
 const METHOD_AND_SCHEME: [u8; 2] = [0x83, 0x86];
-/// HPACK's table size update to 0, which empties the dynamic table. It must be at the start of a header block.
+/// HPACK's table size update to 0, which empties the dynamic table. It must be at the start of a
+/// header block.
 pub(super) const TABLE_RESIZE_TO_0: u8 = 0x20;
 
 const AUTHORITY_BYTES_MAX: usize = 1024;
@@ -31,8 +34,8 @@ const AUTHORITY_BYTES_MAX: usize = 1024;
 type Field<'a> = (usize, &'static str, &'a str);
 
 impl RequestHead {
-    /// Request headers for the gRPC methods `paths` (`/package.Service/Method` each) at `authority` (`host:port`). `None` if the
-    /// authority is too long.
+    /// Request headers for the gRPC methods `paths` (`/package.Service/Method` each) at `authority`
+    /// (`host:port`). `None` if the authority is too long.
     pub fn new(authority: &str, paths: &[&'static str]) -> Option<RequestHead> {
         if authority.len() > AUTHORITY_BYTES_MAX {
             return None;
@@ -42,7 +45,8 @@ impl RequestHead {
             paths: paths.into(),
             token: Token::default(),
         };
-        // The encoder refers to fields by their index in the server's HPACK dynamic table, so the server must evict none of them.
+        // The encoder refers to fields by their index in the server's HPACK dynamic table, so the
+        // server must evict none of them.
         assert!(head.table_bytes() <= TABLE_BYTES_DEFAULT, "all fields stay in the peer's table");
         Some(head)
     }
@@ -56,7 +60,8 @@ impl RequestHead {
         }
     }
 
-    /// The bytes that the shared header fields and all `:path` fields would take in the server's HPACK dynamic table.
+    /// The bytes that the shared header fields and all `:path` fields would take in the server's
+    /// HPACK dynamic table.
     fn table_bytes(&self) -> usize {
         let entry_bytes =
             |(_, name, value): Field<'_>| ENTRY_OVERHEAD_BYTES + name.len() + value.len();
@@ -64,8 +69,7 @@ impl RequestHead {
         shared + self.paths.iter().map(|path| entry_bytes(path_field(path))).sum::<usize>()
     }
 
-    /// The header fields that all calls share, in the order in which grpc-go sends them after `:path`. Each has the index of its
-    /// name in HPACK's static table (0 if it is not there), its name and its value.
+    /// In the order in which grpc-go sends them after `:path`.
     fn shared_fields(&self) -> impl Iterator<Item = Field<'_>> {
         let fields = [
             (1, ":authority", self.authority.as_str()),
@@ -82,7 +86,7 @@ fn path_field(path: &str) -> Field<'_> {
     (4, ":path", path)
 }
 
-/// Appends the headers specific to the gRPC method `path`: `hasleader` for `Watch`, which Kubernetes and etcdctl also send.
+/// Adds `hasleader` for `Watch`, as Kubernetes and etcdctl do.
 fn put_method_fields(block: &mut Vec<u8>, path: &str) {
     if path == "/etcdserverpb.Watch/Watch" {
         put_literal(block, Prefix::WITHOUT_INDEXING, NEW_NAME, b"hasleader", b"true");
@@ -90,16 +94,19 @@ fn put_method_fields(block: &mut Vec<u8>, path: &str) {
 }
 
 /// Encodes the headers of one connection's requests.
+///
+/// Each new entry shifts all indexes of the server's HPACK dynamic table, so fields are tracked by
+/// their *insertion number*: the count of fields that were added before them.
 pub struct HeadEncoder {
     head: RequestHead,
     table_use: TableUse,
-    /// The number of header fields added to the server's HPACK dynamic table so far. The newest has the lowest index.
     insertion_count: usize,
-    /// The insertion number, in the HPACK dynamic table, of the first header field that all calls share. `None` until added.
+    /// The insertion number of the first field that all calls share. `None` until it is added.
     first_shared_insertion: Option<usize>,
-    /// For each gRPC method: the insertion number of its `:path` field in the HPACK dynamic table. `None` until added.
+    /// The insertion number of each method's `:path`. `None` until it is added.
     path_insertions: Vec<Option<usize>>,
-    /// For each gRPC method: the encoded header block that further calls reuse. Empty until it is first needed.
+    /// For each gRPC method: the encoded header block that further calls reuse. Empty until it is
+    /// first needed.
     cached_blocks: Vec<Vec<u8>>,
     /// A header block that changes the server's HPACK dynamic table, and so is sent only once.
     single_use_block: Vec<u8>,
@@ -115,7 +122,6 @@ enum TableUse {
 }
 
 impl HeadEncoder {
-    /// An encoder for a new connection, whose HPACK dynamic table at the server is still empty.
     pub fn new(head: RequestHead) -> HeadEncoder {
         let method_count = head.paths.len();
         HeadEncoder {
@@ -129,8 +135,8 @@ impl HeadEncoder {
         }
     }
 
-    /// Sets the auth token of further calls. The next calls add all header fields to the HPACK dynamic table again. If they no
-    /// longer fit into that table, the encoder stops using it.
+    /// Sets the auth token of further calls. The next calls add all header fields to the HPACK
+    /// dynamic table again. If they no longer fit into that table, the encoder stops using it.
     pub(super) fn set_token(&mut self, token: Token) {
         self.head.token = token;
         self.first_shared_insertion = None;
@@ -145,7 +151,8 @@ impl HeadEncoder {
         self.head.token.sequence_number
     }
 
-    /// Handles the server's limit for the HPACK dynamic table. Below the default size, the encoder stops using the table.
+    /// Handles the server's limit for the HPACK dynamic table. Below the default size, the encoder
+    /// stops using the table.
     pub(super) fn set_table_size_limit(&mut self, bytes: usize) {
         if bytes < TABLE_BYTES_DEFAULT && self.table_use == TableUse::InUse {
             self.table_use = TableUse::ToBeEmptied;
@@ -153,8 +160,8 @@ impl HeadEncoder {
         }
     }
 
-    /// The encoded header block for a call of the gRPC method at `method_index`. The caller must send it, because it may change
-    /// the server's HPACK dynamic table. A block that changes nothing is cached for later calls.
+    /// The header block for a call. The caller must send it, because it may change the server's
+    /// table.
     pub fn block(&mut self, method_index: usize) -> &[u8] {
         if self.cached_blocks[method_index].is_empty() {
             match self.table_use {
@@ -177,7 +184,6 @@ impl HeadEncoder {
         &self.cached_blocks[method_index]
     }
 
-    /// Encodes a header block that spells out its fields, and neither reads nor changes the server's HPACK dynamic table.
     fn encode_without_table(&self, method_index: usize) -> Vec<u8> {
         let mut block = METHOD_AND_SCHEME.to_vec();
         for (name_index, name, value) in self.fields(method_index) {
@@ -193,18 +199,17 @@ impl HeadEncoder {
         block
     }
 
-    /// The `:path` field of a gRPC method, followed by the fields that all calls share.
     fn fields(&self, method_index: usize) -> impl Iterator<Item = Field<'_>> {
         std::iter::once(path_field(self.head.paths[method_index])).chain(self.head.shared_fields())
     }
 
-    /// Encodes a header block that adds missing fields to the server's HPACK dynamic table and refers to those already in it.
-    /// Records the insertion number of each new field: the count of fields that were added before it.
+    /// Adds missing fields to the server's table, and refers to those already in it.
     fn encode_with_insertions(&mut self, method_index: usize) -> Vec<u8> {
         let first_shared_insertion = self.first_shared_insertion;
         let mut block = METHOD_AND_SCHEME.to_vec();
         let mut insertion_count = self.insertion_count;
-        // Field 0 is `:path`, which is always new. The shared fields follow, and are new only in the first block with this token.
+        // Field 0 is `:path`, which is always new. The shared fields follow, and are new only in
+        // the first block with this token.
         for (nth, (name_index, name, value)) in self.fields(method_index).enumerate() {
             match first_shared_insertion {
                 Some(first_shared) if nth > 0 => {
@@ -230,8 +235,7 @@ impl HeadEncoder {
         block
     }
 
-    /// Re-encodes the cached header block of each method whose fields are in the HPACK dynamic table, because each new entry
-    /// shifts all indexes. An insertion number counts the fields that were added to the table before a field.
+    /// Updates the indexes in the cached blocks after an insertion.
     fn reencode_cached_blocks(&mut self) {
         let Some(first_shared) = self.first_shared_insertion else { return };
         let paths = self.head.paths.iter().zip(&self.path_insertions);
@@ -248,8 +252,7 @@ impl HeadEncoder {
     }
 }
 
-/// Appends the HPACK index of a field in the dynamic table, to which `insertion_count` fields were added so far. The newest field
-/// has the lowest index, right after those of the static table.
+/// The newest field has the lowest index, right after those of the static table.
 fn put_table_index(block: &mut Vec<u8>, insertion_count: usize, insertion_number: usize) {
     put_integer(block, Prefix::INDEXED, STATIC_ENTRIES + insertion_count - insertion_number);
 }

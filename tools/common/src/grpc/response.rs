@@ -3,7 +3,8 @@
 use super::status::CallError;
 use super::window::StreamWindow;
 
-/// Most bytes that are allocated for a message in advance, whatever length the server declares.
+/// Maximum number of bytes that are allocated for a message in advance, whatever length the server
+/// declares.
 const RESERVED_BYTES_MAX: usize = 64 << 20;
 /// Size of the prefix of a gRPC message: the compressed flag and the length.
 pub const MESSAGE_HEAD_BYTES: usize = 5;
@@ -30,7 +31,6 @@ pub struct CallResponse {
 /// The state of an open call's response.
 pub(super) struct IncomingResponse<T> {
     pub(super) context: T,
-    /// The response's headers have arrived.
     pub(super) has_headers: bool,
     pub(super) body: Body,
     pub(super) window: StreamWindow,
@@ -54,15 +54,16 @@ pub(super) struct Body {
 }
 
 impl Body {
-    /// Parses the next bytes of a gRPC response's body, and passes each complete message of a stream to `on_message`. Fails for a
-    /// compressed message, and for a second message in a unary response.
+    /// Parses the next bytes of a gRPC response's body, and passes each complete message of a
+    /// stream to `on_message`. Fails for a compressed message, and for a second message in a unary
+    /// response.
     pub(super) fn receive(
         &mut self,
         mut input: &[u8],
         mut on_message: impl FnMut(Vec<u8>),
     ) -> Result<(), CallError> {
         loop {
-            // Each message has a prefix of 5 bytes: the compressed flag and the length. The prefix may span several inputs.
+            // The prefix may span several inputs.
             let missing_prefix_bytes =
                 (MESSAGE_HEAD_BYTES as u64).saturating_sub(self.received_bytes) as usize;
             let (prefix_part, rest) = input.split_at(missing_prefix_bytes.min(input.len()));
@@ -86,7 +87,6 @@ impl Body {
             self.received_bytes += message_part.len() as u64;
             if self.keep != Keep::Nothing {
                 if self.message.is_empty() {
-                    // The server may declare a false length, so the first allocation is limited.
                     self.message.reserve_exact(missing_bytes.min(RESERVED_BYTES_MAX));
                 }
                 self.message.extend_from_slice(message_part);
@@ -104,7 +104,8 @@ impl Body {
         }
     }
 
-    /// The size of the current message with gRPC's 5-byte prefix. Valid once the prefix has arrived.
+    /// The size of the current message with gRPC's 5-byte prefix. Valid once the prefix has
+    /// arrived.
     fn expected_bytes(&self) -> u64 {
         let [_, length @ ..] = self.prefix;
         MESSAGE_HEAD_BYTES as u64 + u64::from(u32::from_be_bytes(length))
@@ -119,7 +120,8 @@ impl Body {
         }
     }
 
-    /// Takes the message of a call that ended with status OK. Empty for a stream, whose messages were delivered as they arrived.
+    /// Takes the message of a call that ended with status OK. Empty for a stream, whose messages
+    /// were delivered as they arrived.
     pub(super) fn take_response(&mut self) -> Result<CallResponse, CallError> {
         if self.keep == Keep::EachMessage && self.received_bytes == 0 {
             return Ok(CallResponse::default());

@@ -1,7 +1,7 @@
 //! Continues a task on the stack of the connection that has received its response.
 //!
-//! Waking the task instead, and then the connection for the task's next call, costs `benchmark put` more CPU. All other
-//! events, such as timers, wake the task as usual.
+//! Waking the task instead, and then the connection for the task's next call, costs `benchmark put`
+//! more CPU. All other events, such as timers, wake the task as usual.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -37,7 +37,8 @@ impl Resumer {
         .await;
     }
 
-    /// Polls the future now, and wakes its task if that completes it. Does nothing if the task was cancelled.
+    /// Polls the future now, and wakes its task if that completes it. Does nothing if the task was
+    /// cancelled.
     pub(super) fn resume(&self) {
         let Some(resumable) = self.0.upgrade() else { return };
         let mut resumable = resumable.borrow_mut();

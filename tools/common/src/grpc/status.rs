@@ -29,13 +29,15 @@ pub enum CallError {
     Protocol(String),
     #[error("malformed response: {0}")]
     Malformed(&'static str),
-    /// An informational (1xx) header block. The connection skips it and waits for the final headers.
+    /// An informational (1xx) header block. The connection skips it and waits for the final
+    /// headers.
     #[error("informational response")]
     Interim,
 }
 
-/// Most retries of a call that no server has processed, or whose auth token was refused. One is not enough: each change of the
-/// cluster's users can invalidate a new token before it is used.
+/// Maximum number of retries of a call that no server has processed, or whose auth token was
+/// refused. One is not enough: each change of the cluster's users can invalidate a new token before
+/// it is used.
 pub const RETRIES_MAX: u8 = 10;
 
 impl CallError {
@@ -65,11 +67,12 @@ impl fmt::Debug for Code {
     }
 }
 
-/// Whether a write may have been applied although the server responded with this error. After any other error the write
-/// was not applied and never will be, so it may be repeated.
+/// Whether a write may have been applied although the server responded with this error. After any
+/// other error the write was not applied and never will be, so it may be repeated.
 pub fn leaves_outcome_open(code: Code, message: &str) -> bool {
-    // With these codes a proxy or gRPC itself reports that the request is invalid or impossible: InvalidArgument, NotFound,
-    // AlreadyExists, ResourceExhausted, FailedPrecondition, OutOfRange and Unimplemented.
+    // With these codes a proxy or gRPC itself reports that the request is invalid or impossible:
+    // InvalidArgument, NotFound, AlreadyExists, ResourceExhausted, FailedPrecondition, OutOfRange
+    // and Unimplemented.
     const REFUSAL_CODES: [u32; 7] = [3, 5, 6, 8, 9, 11, 12];
     match message.strip_prefix("etcdserver: ") {
         Some(reason) => reason.starts_with("request timed out"),
@@ -77,8 +80,9 @@ pub fn leaves_outcome_open(code: Code, message: &str) -> bool {
     }
 }
 
-/// Checks the headers or the trailers of a gRPC response. Fails if they are malformed or have a status other than OK.
-/// `ends_response`: the block is the last one. `has_headers`: the response's headers came before.
+/// Checks the headers or the trailers of a gRPC response. Fails if they are malformed or have a
+/// status other than OK. `ends_response`: the block is the last one. `has_headers`: the response's
+/// headers came before.
 pub(super) fn check_block(
     fields: &HeaderFields,
     ends_response: bool,

@@ -1,9 +1,10 @@
 //! The socket of a [`Connection`], with TLS or without.
 //!
-//! With TLS, all waiting bytes are encrypted into as few records as possible and sent with one system call.
+//! With TLS, all waiting bytes are encrypted into as few records as possible and sent with one
+//! system call.
 //!
-//! The connections of an executor share one receive buffer. Only the bytes of an incomplete frame are kept per
-//! connection.
+//! The connections of an executor share one receive buffer. Only the bytes of an incomplete frame
+//! are kept per connection.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -21,7 +22,6 @@ use urd_runtime::TcpStream;
 use super::connection::{Connection, ConnectionError, RECEIVE_BYTES_MIN};
 use crate::tls::{self, Encryption};
 
-/// Size of the receive buffer that the connections of a thread share.
 const RECEIVE_BYTES: usize = 128 * 1024;
 const _: () = assert!(RECEIVE_BYTES >= 2 * RECEIVE_BYTES_MIN);
 
@@ -42,7 +42,6 @@ pub enum TransportError {
     Connection(#[from] ConnectionError),
 }
 
-/// The socket of an HTTP/2 connection, with or without TLS.
 pub struct Transport {
     stream: MaybeTlsStream<TcpStream>,
     /// How many bytes of the connection's output buffer are already written to the socket.
@@ -55,7 +54,7 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Connects to the gRPC server at `address`, with TLS if `encryption` is given. `timeout` does not cover the TLS handshake.
+    /// `timeout` does not cover the TLS handshake.
     pub async fn connect(
         address: &ResolvedAddress,
         encryption: Option<Encryption>,
@@ -104,8 +103,7 @@ impl Transport {
         Poll::Ready(Ok(()))
     }
 
-    /// Reads from the socket once, into the buffer that this thread's connections share, and passes the bytes to `connection`.
-    /// Keeps the bytes of an incomplete frame for the next read.
+    /// Reads from the socket once, and passes the bytes to `connection`.
     pub fn poll_receive<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -120,7 +118,8 @@ impl Transport {
                 return Poll::Ready(Err(TransportError::Closed));
             }
             self.bytes_received += received_bytes as u64;
-            // Put the previous read's incomplete frame into the space that was left in front of the new bytes.
+            // Put the previous read's incomplete frame into the space that was left in front of the
+            // new bytes.
             buffer[..partial_bytes].copy_from_slice(&self.partial_frame);
             self.partial_frame.clear();
             let filled_bytes = partial_bytes + received_bytes;
@@ -134,7 +133,8 @@ impl Transport {
     pub async fn open<T>(&mut self, connection: &mut Connection<T>) -> Result<(), TransportError> {
         poll_fn(|cx| {
             while !connection.is_open() {
-                // Read the server's SETTINGS even if the socket's send buffer is full: a later poll sends the unsent output.
+                // Read the server's SETTINGS even if the socket's send buffer is full: a later poll
+                // sends the unsent output.
                 if let Poll::Ready(Err(error)) = self.poll_send(cx, connection) {
                     return Poll::Ready(Err(error));
                 }
@@ -146,7 +146,7 @@ impl Transport {
     }
 }
 
-/// Opens a TCP connection without Nagle's delay, or a connection to a unix socket. `timeout` applies only to TCP.
+/// `timeout` applies only to TCP.
 async fn connect_socket(address: &ResolvedAddress, timeout: Duration) -> io::Result<TcpStream> {
     match address {
         ResolvedAddress::Unix(path) => TcpStream::connect_unix(path),
@@ -158,7 +158,6 @@ async fn connect_socket(address: &ResolvedAddress, timeout: Duration) -> io::Res
     }
 }
 
-/// The text of an error, with advice on how to fix it if it is a TLS error.
 fn text_with_tls_advice(error: &io::Error) -> String {
     tls::explain(error).unwrap_or_else(|| error.to_string())
 }

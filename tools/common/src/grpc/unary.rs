@@ -1,4 +1,5 @@
-//! A single call on its own connection, for requests beside the load: status, compaction, hashes, logins.
+//! A single call on its own connection, for requests beside the load: status, compaction, hashes,
+//! logins.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -19,7 +20,8 @@ use super::status::CallError;
 use super::transport::TransportError;
 use crate::login::{ClientCredentials, Secret};
 
-/// Timeout of a login. It is long because the server hashes a password, and many clients may log in at the same time.
+/// Timeout of a login. It is long because the server hashes a password, and many clients may log in
+/// at the same time.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a task checks whether another task's login has ended.
 const LOGIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -39,8 +41,8 @@ pub enum UnaryError {
     TimedOut(String, Duration),
 }
 
-/// Calls `path` (`/package.Service/Method`) of the server at `endpoint`. Uses a new connection. If the server refuses the auth
-/// token, logs in again and repeats the call once.
+/// Calls `path` (`/package.Service/Method`) of the server at `endpoint`. Uses a new connection. If
+/// the server refuses the auth token, logs in again and repeats the call once.
 pub async fn call<Q: Message, R: Message + Default>(
     endpoint: &Endpoint,
     path: &'static str,
@@ -58,7 +60,7 @@ pub async fn call<Q: Message, R: Message + Default>(
     }
 }
 
-/// Makes one unary call on a new connection. `dial` gives the server, and the gRPC method as the first in its list.
+/// Calls the first method of `dial`.
 async fn call_with_timeout<Q: Message, R: Message + Default>(
     dial: &Dial,
     request: &Q,
@@ -72,7 +74,6 @@ async fn call_with_timeout<Q: Message, R: Message + Default>(
     answered.or(timed_out).await
 }
 
-/// Connects, sends `request` to the first gRPC method of `dial`, and waits for the response without a timeout.
 async fn connect_and_call<Q: Message, R: Message + Default>(
     dial: &Dial,
     request: &Q,
@@ -112,8 +113,8 @@ pub fn framed(message: &impl Message) -> Vec<u8> {
 }
 
 impl SharedLogin {
-    /// Gets the first auth token: logs in at `dial`'s server with a password, or takes the token in `credentials`. A password
-    /// file is not read, and gives no token.
+    /// Gets the first auth token: logs in at `dial`'s server with a password, or takes the token in
+    /// `credentials`. A password file is not read, and gives no token.
     pub async fn new(
         dial: &Dial,
         credentials: ClientCredentials,
@@ -132,13 +133,14 @@ impl SharedLogin {
         Ok(SharedLogin { credentials, state: Mutex::new(state) })
     }
 
-    /// Replaces the auth token with sequence number `old_number` by logging in again, unless another task has already done so.
-    /// Without a password, returns the same token.
+    /// Replaces the auth token with sequence number `old_number` by logging in again, unless
+    /// another task has already done so. Without a password, returns the same token.
     pub async fn renew(&self, dial: &Dial, old_number: u64) -> Result<Token, UnaryError> {
         let ClientCredentials::Password { user, password } = &self.credentials else {
             return Ok(self.token());
         };
-        // Only one task logs in at a time. The others wait here until its token has arrived, or its login has failed.
+        // Only one task logs in at a time. The others wait here until its token has arrived, or its
+        // login has failed.
         loop {
             {
                 let mut state = self.state.lock();
@@ -152,7 +154,6 @@ impl SharedLogin {
             }
             Timer::new(LOGIN_POLL_INTERVAL).await;
         }
-        // The guard clears `is_renewing`, also if the login fails or is cancelled.
         let guard = RenewalGuard(self);
         let text = authenticate(dial, user, password).await?;
         let token = Token { text, sequence_number: old_number + 1 };
@@ -171,7 +172,7 @@ impl Drop for RenewalGuard<'_> {
     }
 }
 
-/// Logs in at `dial`'s server on a new connection, and returns the auth token. `None` if authentication is not enabled.
+/// Returns the auth token, or `None` if authentication is disabled.
 async fn authenticate(
     dial: &Dial,
     user: &str,

@@ -1,4 +1,5 @@
-//! Small ext4 file systems that can be filled or stalled, each in a file. They need root and a kernel that allows loop mounts.
+//! Small ext4 file systems that can be filled or stalled, each in a file. They need root and a
+//! kernel that allows loop mounts.
 
 use std::fs::File;
 use std::io::Read;
@@ -25,8 +26,8 @@ pub struct LoopDisk {
 }
 
 impl LoopDisk {
-    /// Creates a file system with `bytes` in `name.img`, mounted at `name` in `directory`. An error says why that is
-    /// impossible here.
+    /// Creates a file system with `bytes` in `name.img`, mounted at `name` in `directory`. An error
+    /// says why that is impossible here.
     pub fn mount(directory: &Path, name: &str, bytes: u64) -> Result<LoopDisk, String> {
         let image = directory.join(format!("{name}.img"));
         let mount = directory.join(name);
@@ -46,10 +47,9 @@ impl LoopDisk {
 }
 
 impl Drop for LoopDisk {
-    /// Unmounts the file system. If it stays busy, detaches it lazily.
     fn drop(&mut self) {
-        // Retry while the file system is busy: the kernel closes the files of io_uring's rings some time after their process has
-        // ended.
+        // Retry while the file system is busy: the kernel closes the files of io_uring's rings some
+        // time after their process has ended.
         for _ in 0..UNMOUNT_ATTEMPTS {
             if run(Command::new("umount").arg(&self.mount)).is_ok() {
                 return;
@@ -70,10 +70,10 @@ pub struct Frozen {
 }
 
 impl Frozen {
-    /// Stalls all writes to the file system at `mount`, until the result is dropped or this process ends.
     pub fn new(mount: &Path) -> Result<Frozen, String> {
-        // The shell freezes the file system, prints a line to report that, and thaws it once its standard input closes. So it
-        // thaws even if this process is killed. It ignores SIGPIPE, in case that happens before it prints.
+        // The shell freezes the file system, prints a line to report that, and thaws it once its
+        // standard input closes. So it thaws even if this process is killed. It ignores SIGPIPE, in
+        // case that happens before it prints.
         let script = r#"fsfreeze --freeze "$0" || exit; trap '' PIPE; echo; read -r _; fsfreeze --unfreeze "$0""#;
         let mut shell = Command::new("sh");
         shell.args(["-c", script]).arg(mount).stdin(Stdio::piped()).stdout(Stdio::piped());

@@ -1,5 +1,5 @@
-//! Faults around a cluster of real processes, for tests, `torture` and `failover`: networks whose links can be cut, and disks
-//! that can be filled or frozen. [`crate::member`] has the processes.
+//! Faults around a cluster of real processes, for tests, `torture` and `failover`: networks whose
+//! links can be cut, and disks that can be filled or frozen. [`crate::member`] has the processes.
 
 pub mod disk;
 pub mod network;

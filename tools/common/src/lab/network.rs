@@ -1,7 +1,8 @@
-//! Networks whose links can be cut: a namespace for each member, and one with a bridge between them, the hub.
+//! Networks whose links can be cut: a namespace for each member, and one with a bridge between
+//! them, the hub.
 //!
-//! Clients run in the hub. So the machine's own network is not touched, and all addresses are constant. A rule at the
-//! receiver cuts one direction of a link.
+//! Clients run in the hub. So the machine's own network is not touched, and all addresses are
+//! constant. A rule at the receiver cuts one direction of a link.
 //!
 //! It needs root, `ip` (iproute2) and `nft` (nftables).
 
@@ -41,7 +42,8 @@ impl Network {
         &self.prefix
     }
 
-    /// Configures member `nth`, which does not run yet, to start in its network namespace and to listen at its address there.
+    /// Configures member `nth`, which does not run yet, to start in its network namespace and to
+    /// listen at its address there.
     pub fn place(&self, nth: usize, member: &mut MemberProcess) {
         let address = Self::address(nth);
         member.client = format!("{address}:{CLIENT_PORT}");
@@ -54,13 +56,12 @@ impl Network {
         format!("{}-{nth}", self.prefix)
     }
 
-    /// The name of the hub: the network namespace with the bridge between the members, in which clients run.
+    /// The name of the hub's namespace.
     pub fn hub(&self) -> String {
         format!("{}-hub", self.prefix)
     }
 
-    /// Moves the calling thread into the hub, the network namespace with the bridge between the members. The threads and
-    /// processes that it starts later are there, too.
+    /// Moves the calling thread, and the threads and processes that it starts later, into the hub.
     pub fn enter_hub(&self) -> Result<(), String> {
         let path = Path::new("/run/netns").join(self.hub());
         let hub = File::open(&path).map_err(|error| format!("{}: {error}", path.display()))?;
@@ -112,7 +113,6 @@ impl Network {
         (0..self.members).try_for_each(|nth| self.nft(nth, &flush))
     }
 
-    /// Runs `nft` with `arguments` in the network namespace of member `nth`.
     fn nft(&self, nth: usize, arguments: &[&str]) -> Result<(), String> {
         let namespace = self.namespace(nth);
         run(Command::new("ip").args(["netns", "exec", &namespace, "nft"]).args(arguments))?;
@@ -127,8 +127,8 @@ pub struct Namespaces {
 }
 
 impl Namespaces {
-    /// Creates a network namespace for each member, and one with a bridge between them, the hub. Their names have `kind` and this
-    /// process's id. First removes the namespaces of this `kind` that killed processes have left.
+    /// Creates namespaces named after `kind` and this process's id. First removes those of this
+    /// `kind` that killed processes left behind.
     pub fn create(kind: &str, members: usize) -> Result<Namespaces, String> {
         static NETWORKS_CREATED: AtomicU32 = AtomicU32::new(0);
         remove_leftovers(kind);
@@ -169,7 +169,6 @@ impl Namespaces {
 }
 
 impl Drop for Namespaces {
-    /// Deletes the network namespaces of all members, and the one with the bridge between them.
     fn drop(&mut self) {
         let members = (0..self.network.members).map(|nth| self.network.namespace(nth));
         for namespace in members.chain([self.network.hub()]) {
@@ -179,7 +178,8 @@ impl Drop for Namespaces {
     }
 }
 
-/// Removes the network namespaces of processes that no longer exist. Their names begin with `kind`, the process id and a dash.
+/// Removes the network namespaces of processes that no longer exist. Their names begin with `kind`,
+/// the process id and a dash.
 fn remove_leftovers(kind: &str) {
     let Ok(entries) = std::fs::read_dir("/run/netns") else { return };
     for entry in entries.flatten() {
@@ -191,7 +191,6 @@ fn remove_leftovers(kind: &str) {
     }
 }
 
-/// Runs `ip` with `arguments`. An error names the packages that the network faults need.
 fn ip(arguments: &[&str]) -> Result<(), String> {
     let hint = "apt-get install -y iproute2 nftables";
     run(Command::new("ip").args(arguments)).map_err(|error| format!("{error} ({hint})"))?;

@@ -1,7 +1,9 @@
 //! Tries a cluster's members in order until one responds.
 //!
-//! If a connection cannot be made, or a read is interrupted, the next member is tried. An interrupted change is not
-//! repeated: its outcome is unknown, and the error says so.
+//! If a connection cannot be made, or a read is interrupted, the next member is tried. An
+//! interrupted write is not retried: its outcome is unknown, and the error says so.
+//!
+//! Error texts begin with a space where etcdctl prints two after `Error:`.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +22,8 @@ pub(crate) struct Client {
     endpoints: Vec<String>,
     tls: ClientTls,
     authorization: Option<Secret>,
-    /// `--timeout`: for connecting to an endpoint, and for a read that the next endpoint could answer.
+    /// `--timeout`: for connecting to an endpoint, and for a read that the next endpoint could
+    /// answer.
     endpoint_timeout: Duration,
     /// When `--total-timeout` ends.
     deadline: Instant,
@@ -45,7 +48,8 @@ impl Client {
         Ok(client)
     }
 
-    /// A client for the endpoints of the flags. `--total-timeout` counts from now, for all its requests together.
+    /// A client for the endpoints of the flags. `--total-timeout` counts from now, for all its
+    /// requests together.
     pub(crate) fn new(global: &Global) -> Result<Client, Failure> {
         let authorization = match global.credentials()? {
             ClientCredentials::Password { user, password } => {
@@ -64,8 +68,7 @@ impl Client {
         })
     }
 
-    /// Replaces the endpoints by the client URLs of all members, as the first responding endpoint lists them. Fails with exit
-    /// code 2 if the members cannot be listed.
+    /// Replaces the endpoints with the client URLs of all members.
     fn sync_endpoints(&mut self) -> Result<(), Failure> {
         let members = self.members().map_err(|failure| failure.set_exit_code(2))?;
         let member_urls: Vec<String> =
@@ -76,7 +79,6 @@ impl Client {
                  endpoints({}).",
                 self.endpoints.join(",")
             );
-            // The text begins with a space, since etcdctl prints two after `Error:`.
             return Err(Failure::with_exit_code(4, " client: no endpoints available"));
         }
         // Of the members' URLs, those that the user gave stay first, so that they are tried first.
@@ -116,13 +118,12 @@ impl Client {
         if statuses.contains(&answer.status) { Ok(answer) } else { Err(response_failure(&answer)) }
     }
 
-    /// Sends a request to the endpoints in order until one responds, within `--total-timeout`.
     pub(crate) fn send(&self, request: &HttpRequest) -> Result<HttpAnswer, Failure> {
         self.send_with_failover(request, Wait::UntilTotalTimeout)
     }
 
-    /// Sends a request to the endpoints in order until one responds. A read also moves on after a 5xx status or a broken
-    /// connection. A write does not, because it may have been applied.
+    /// A read also fails over after a 5xx status. A write does not, because it may have been
+    /// applied.
     pub(crate) fn send_with_failover(
         &self,
         request: &HttpRequest,
@@ -171,7 +172,8 @@ impl Client {
         Err(unavailable_failure(&endpoint_errors))
     }
 
-    /// The timeouts of a request to one endpoint. `time_left` is the rest of `--total-timeout`, which does not limit a watch.
+    /// The timeouts of a request to one endpoint. `time_left` is the rest of `--total-timeout`,
+    /// which does not limit a watch.
     fn attempt_timeouts(
         &self,
         time_left: Duration,
@@ -187,7 +189,8 @@ impl Client {
     }
 }
 
-/// The text of an error, with the TLS flags renamed to those of the v2 commands, such as `--ca-file`.
+/// The text of an error, with the TLS flags renamed to those of the v2 commands, such as
+/// `--ca-file`.
 fn v2_error_text(error: &HttpClientError) -> String {
     let text = error.to_string().replace("--cacert", "--ca-file");
     text.replace("--cert", "--cert-file").replace("--key", "--key-file")
@@ -202,8 +205,6 @@ fn is_same_endpoint(url: &str, endpoint: &str) -> bool {
     bare(url) == bare(endpoint)
 }
 
-/// The failure, with exit code 4, if no endpoint has served a request. The text begins with a space, since etcdctl prints two
-/// after `Error:`.
 fn unavailable_failure(endpoint_errors: &[String]) -> Failure {
     let numbered = endpoint_errors.iter().enumerate();
     let numbered =
@@ -221,7 +222,6 @@ pub(crate) fn json_request(method: &'static str, path: &str, document: &Value) -
     }
 }
 
-/// Parses the body of a response as JSON. Fails with exit code 4.
 pub(crate) fn parse_json(answer: &HttpAnswer) -> Result<Value, Failure> {
     serde_json::from_slice(&answer.body).map_err(|_| {
         Failure::with_exit_code(
@@ -231,7 +231,8 @@ pub(crate) fn parse_json(answer: &HttpAnswer) -> Result<Value, Failure> {
     })
 }
 
-/// The failure, with exit code 4, for an error response that is not in the error format of the keys API.
+/// The failure, with exit code 4, for an error response that is not in the error format of the keys
+/// API.
 pub(crate) fn response_failure(answer: &HttpAnswer) -> Failure {
     let message = serde_json::from_slice::<Value>(&answer.body)
         .ok()

@@ -15,7 +15,8 @@ use crate::{go, prompt};
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Global {
-    /// URLs of members, separated by commas; also as ETCDCTL_ENDPOINTS (by default `http://127.0.0.1:2379,http://127.0.0.1:4001`)
+    /// URLs of members, separated by commas; also as ETCDCTL_ENDPOINTS (by default
+    /// `http://127.0.0.1:2379,http://127.0.0.1:4001`)
     #[arg(long, global = true, default_value = "", hide_default_value = true)]
     pub(super) endpoints: String,
     /// An older name of --endpoints; also as ETCDCTL_ENDPOINT
@@ -43,7 +44,8 @@ pub(crate) struct Global {
         value_name = "NAME"
     )]
     username: Secret,
-    /// Timeout for connecting to a member, and for its response to a read that another member can answer
+    /// Timeout for connecting to a member, and for its response to a read that another member can
+    /// answer
     #[arg(long, global = true, default_value = "2s", value_parser = go::duration, value_name = "TIME")]
     pub(super) timeout: Duration,
     /// Timeout of a command, except watches
@@ -58,7 +60,8 @@ pub(crate) struct Global {
     /// Certificates of the CAs to trust, PEM; also as ETCDCTL_CA_FILE
     #[arg(long, global = true, value_name = "FILE")]
     ca_file: Option<PathBuf>,
-    /// Domain whose SRV records name the members, instead of --endpoints; also as ETCDCTL_DISCOVERY_SRV
+    /// Domain whose SRV records name the members, instead of --endpoints; also as
+    /// ETCDCTL_DISCOVERY_SRV
     #[arg(short = 'D', long, global = true, value_name = "DOMAIN")]
     discovery_srv: Option<String>,
     /// Accept members without TLS, and certificates that do not name the domain of --discovery-srv
@@ -73,7 +76,6 @@ pub(crate) struct Global {
 }
 
 impl Global {
-    /// The settings for finding endpoints in DNS. `None` unless `--discovery-srv` or its environment variable names a domain.
     fn discovery(&self) -> Option<Discovery> {
         let from_environment = || std::env::var("ETCDCTL_DISCOVERY_SRV").ok();
         let domain = self
@@ -84,7 +86,6 @@ impl Global {
         Some(Discovery { domain, name: String::new(), is_insecure: self.insecure_discovery })
     }
 
-    /// Endpoints from DNS, or else from the flags.
     pub(super) fn endpoints(&self) -> Result<Vec<String>, Failure> {
         match self.discovery() {
             Some(discovery) => discovery.endpoints().map_err(Failure::error),
@@ -92,8 +93,6 @@ impl Global {
         }
     }
 
-    /// The endpoints from `--endpoints`, else `--endpoint`, else `--peers`, else the default. Each flag's `ETCDCTL_*` variable is
-    /// tried before the next flag.
     fn given_endpoints(&self) -> Vec<String> {
         let variable = |name: &str| std::env::var(name).unwrap_or_default();
         let given = [
@@ -110,7 +109,6 @@ impl Global {
         given.split(',').map(|endpoint| endpoint.trim().to_owned()).collect()
     }
 
-    /// The TLS settings from the flags or their environment variables.
     pub(super) fn tls(&self) -> Result<ClientTls, Failure> {
         let path_from = |flag: &Option<PathBuf>, variable_name: &str| {
             let from_environment = std::env::var_os(variable_name).map(PathBuf::from);
@@ -126,7 +124,7 @@ impl Global {
         ClientTls::load(&settings, HTTP_1).map_err(Failure::error)
     }
 
-    /// The credentials from `--username`, or else from `ETCDCTL_USERNAME`. Prompts for the password if these have none.
+    /// Prompts for the password if the user name comes without one.
     pub(super) fn credentials(&self) -> Result<ClientCredentials, Failure> {
         let from_environment = || std::env::var("ETCDCTL_USERNAME").unwrap_or_default().into();
         let user =
@@ -136,19 +134,19 @@ impl Global {
     }
 }
 
-/// Prints `text` on stderr without `Error:`, as etcdctl 3.4 does for some errors. Returns a silent failure with exit code 1.
+/// Prints `text` on stderr without `Error:`, as etcdctl 3.4 does for some errors. Returns a silent
+/// failure with exit code 1.
 pub(super) fn print_plain_error(text: impl std::fmt::Display) -> Failure {
     eprintln!("{text}");
     Failure::silent_exit(1)
 }
 
-/// Returns a function for `map_err` that prints a failure after `prefix` instead of `Error:`, and turns it into a silent one with
-/// exit code 1. etcdctl 3.4 prints errors about members, users and roles in this way.
+/// [`print_plain_error`] with a prefix, for `map_err`. etcdctl 3.4 prints errors about members,
+/// users and roles this way.
 pub(super) fn print_error_after(prefix: &str) -> impl Fn(Failure) -> Failure {
     move |failure| print_plain_error(format!("{prefix}{}", failure.to_string().trim_start()))
 }
 
-/// The failure for wrong arguments, with exit code 1.
 pub(super) fn usage_failure(text: &str) -> Failure {
     // Begin the text with a space, since etcdctl prints two after `Error:`.
     Failure::error(format!(" {text}"))

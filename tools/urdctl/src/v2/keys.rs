@@ -120,7 +120,6 @@ pub(crate) struct RmArgs {
     with_index: i64,
 }
 
-/// `get KEY`: prints a key's value. Fails for a directory.
 pub(crate) fn get(global: &Global, args: &GetArgs) -> Result<(), Failure> {
     let key = key_argument(&args.words)?;
     let response = read_node(
@@ -134,7 +133,6 @@ pub(crate) fn get(global: &Global, args: &GetArgs) -> Result<(), Failure> {
     response.print(&global.output)
 }
 
-/// `ls [KEY]`: prints the keys in a directory, or the key itself if it is not a directory.
 pub(crate) fn list(global: &Global, args: &LsArgs) -> Result<(), Failure> {
     let key = args.words.first().map_or("/", |key| &key[..]);
     let response = read_node(
@@ -155,7 +153,6 @@ pub(crate) fn list(global: &Global, args: &LsArgs) -> Result<(), Failure> {
     print(&text)
 }
 
-/// Appends the key of `node` and those of all nodes below it to `text`, one per line.
 fn append_subtree(node: &Node, marks_directories: bool, text: &mut String) {
     let suffix = if node.dir && marks_directories { "/" } else { "" };
     *text += &format!("{}{suffix}\n", node.key);
@@ -171,7 +168,6 @@ struct ReadOptions {
     quorum: bool,
 }
 
-/// Requests a key or a directory from the v2 keys API.
 fn read_node(global: &Global, key: &str, options: ReadOptions) -> Result<KeysResponse, Failure> {
     let query = form(&[
         ("quorum", options.quorum.to_string()),
@@ -182,7 +178,6 @@ fn read_node(global: &Global, key: &str, options: ReadOptions) -> Result<KeysRes
     KeysResponse::parse(&Client::for_all_members(global)?.send(&request)?)
 }
 
-/// `set KEY [VALUE]`: creates or replaces a key. With `--swap-with-index` or `--swap-with-value` it is a compare-and-swap.
 pub(crate) fn set(global: &Global, args: &SetArgs) -> Result<(), Failure> {
     let (key, value) = key_and_value(&args.words)?;
     let query = preconditions(args.swap_with_index, &args.swap_with_value);
@@ -190,7 +185,6 @@ pub(crate) fn set(global: &Global, args: &SetArgs) -> Result<(), Failure> {
         .print(&global.output)
 }
 
-/// `mk KEY [VALUE]`: creates a key that must not exist. With `--in-order`, KEY is a directory, and the server names the new key.
 pub(crate) fn make(global: &Global, args: &MkArgs) -> Result<(), Failure> {
     let (key, value) = key_and_value(&args.words)?;
     let fields = form_fields(Some(value), args.ttl);
@@ -202,7 +196,6 @@ pub(crate) fn make(global: &Global, args: &MkArgs) -> Result<(), Failure> {
     response?.print(&global.output)
 }
 
-/// `update KEY [VALUE]`: replaces the value of a key that must exist.
 pub(crate) fn update(global: &Global, args: &UpdateArgs) -> Result<(), Failure> {
     let (key, value) = key_and_value(&args.words)?;
     let query = [("prevExist", "true".to_owned())];
@@ -234,7 +227,6 @@ pub(crate) fn put_directory(
     if global.output == "simple" { Ok(()) } else { response.print(&global.output) }
 }
 
-/// `rm KEY`: deletes a key, or with `--dir` or `--recursive` a directory.
 pub(crate) fn remove(global: &Global, args: &RmArgs) -> Result<(), Failure> {
     let key = key_argument(&args.words)?;
     let mut query = Vec::new();
@@ -253,7 +245,8 @@ pub(crate) fn remove_directory(global: &Global, args: &KeyArgs) -> Result<(), Fa
     print_removed(global, &write_node(global, "DELETE", key, &[("dir", "true".to_owned())], &[])?)
 }
 
-/// Prints the response to a deletion. Simple output is empty for a directory, which has no previous value to print.
+/// Prints the response to a deletion. Simple output is empty for a directory, which has no previous
+/// value to print.
 fn print_removed(global: &Global, response: &KeysResponse) -> Result<(), Failure> {
     if response.node.dir && global.output == "simple" {
         return Ok(());
@@ -261,7 +254,8 @@ fn print_removed(global: &Global, response: &KeysResponse) -> Result<(), Failure
     response.print(&global.output)
 }
 
-/// The query that requires a key's last change to have `index` and `value`. 0 and the empty value require nothing.
+/// The query that requires a key's last change to have `index` and `value`. 0 and the empty value
+/// require nothing.
 fn preconditions(index: i64, value: &str) -> Vec<(&'static str, String)> {
     let mut query = Vec::new();
     if index != 0 {
@@ -273,7 +267,6 @@ fn preconditions(index: i64, value: &str) -> Vec<(&'static str, String)> {
     query
 }
 
-/// The form fields for writing a key, or without `value` a directory. `ttl` is in seconds, and is sent only if it is positive.
 fn form_fields(value: Option<String>, ttl: i64) -> Vec<(&'static str, String)> {
     let mut fields = Vec::new();
     if ttl > 0 {
@@ -285,7 +278,6 @@ fn form_fields(value: Option<String>, ttl: i64) -> Vec<(&'static str, String)> {
     fields
 }
 
-/// Sends a request that changes `key` to the v2 keys API, with `body` as a URL-encoded form.
 fn write_node(
     global: &Global,
     method: &'static str,
@@ -310,7 +302,8 @@ pub(crate) fn key_argument(arguments: &[String]) -> Result<&str, Failure> {
     arguments.first().map(|key| &key[..]).ok_or_else(|| usage_failure("key required"))
 }
 
-/// The key and the value from the arguments `KEY [VALUE]`. Without VALUE, all of standard input is the value.
+/// The key and the value from the arguments `KEY [VALUE]`. Without VALUE, all of standard input is
+/// the value.
 fn key_and_value(arguments: &[String]) -> Result<(&str, String), Failure> {
     let key = key_argument(arguments)?;
     if let Some(value) = arguments.get(1) {
@@ -322,7 +315,8 @@ fn key_and_value(arguments: &[String]) -> Result<(&str, String), Failure> {
     }
 }
 
-/// The URL path of `key`. Unlike in etcdctl, `..` cannot lead out of the keys API, for example to the members.
+/// The URL path of `key`. Unlike in etcdctl, `..` cannot lead out of the keys API, for example to
+/// the members.
 pub(crate) fn key_url_path(key: &str) -> String {
     escape_path(&format!("{KEYS_PATH}{}", canonical_path(key)))
 }

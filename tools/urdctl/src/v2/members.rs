@@ -69,7 +69,7 @@ pub(crate) fn run(global: &Global, command: &MemberCommand) -> Result<(), Failur
     }
 }
 
-/// `member list`: prints a line for each member. A member has no name until it has started.
+/// A member has no name until it has started.
 fn list(global: &Global) -> Result<(), Failure> {
     let client = Client::for_all_members(global)?;
     let members = client.members().map_err(print_error_after(""))?;
@@ -97,7 +97,6 @@ fn fetch_leader_id(client: &Client) -> Result<String, Failure> {
     Ok(ListedMember::from_json(&parse_json(&response)?).id)
 }
 
-/// `member add`: adds a member, and prints the environment variables to start it with.
 fn add(global: &Global, name: &str, peer_url: &str) -> Result<(), Failure> {
     let client = Client::for_all_members(global)?;
     let request = json_request("POST", "/v2/members", &json!({ "peerURLs": [peer_url] }));
@@ -118,7 +117,6 @@ fn add(global: &Global, name: &str, peer_url: &str) -> Result<(), Failure> {
     ))
 }
 
-/// `member remove`: removes the member `id`. Prints a hint if the user has given a member's name instead.
 fn remove(global: &Global, id: &str) -> Result<(), Failure> {
     let client = Client::for_all_members(global)?;
     let members = client
@@ -143,7 +141,6 @@ fn remove(global: &Global, id: &str) -> Result<(), Failure> {
     print(format!("Removed member {id} from cluster\n"))
 }
 
-/// `member update`: replaces the peer URLs of the member `id` by a comma-separated list.
 fn update(global: &Global, id: &str, peer_urls: &str) -> Result<(), Failure> {
     let peer_urls: Vec<&str> = peer_urls.split(',').collect();
     let path = format!("/v2/members/{}", http::escape_path(id));
@@ -152,8 +149,6 @@ fn update(global: &Global, id: &str, peer_urls: &str) -> Result<(), Failure> {
     print(format!("Updated member with ID {id} in cluster\n"))
 }
 
-/// `cluster-health`: prints the health of each member, and of the cluster. Ends with exit code 5 unless all members are healthy.
-/// With `--forever` it repeats the check instead.
 pub(crate) fn health(global: &Global, args: &HealthArgs) -> Result<(), Failure> {
     let client = Client::new(global)?;
     let members = match client.members() {
@@ -184,7 +179,8 @@ pub(crate) fn health(global: &Global, args: &HealthArgs) -> Result<(), Failure> 
     }
 }
 
-/// Requests a member's health at each of its URLs until one responds, and prints it. An unreachable member is not healthy.
+/// Requests a member's health at each of its URLs until one responds, and prints it. An unreachable
+/// member is not healthy.
 fn check_member_health(client: &Client, member: &ListedMember) -> Result<bool, Failure> {
     let id = &member.id;
     if member.client_urls.is_empty() {

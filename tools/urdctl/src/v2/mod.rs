@@ -1,7 +1,7 @@
 //! The v2 command line: the commands, output and exit codes of etcdctl 3.4 with `ETCDCTL_API=2`.
 //!
-//! [`keys`] and [`watch`] are for keys, [`members`] for the cluster, [`users`] and [`roles`] for authentication.
-//! [`client`] tries endpoints, [`node`] reads and prints responses about keys.
+//! [`keys`] and [`watch`] are for keys, [`members`] for the cluster, [`users`] and [`roles`] for
+//! authentication. [`client`] tries endpoints, [`node`] reads and prints responses about keys.
 //!
 //! There is no `backup`, which copies etcd's own files.
 
@@ -26,8 +26,8 @@ use crate::options;
 
 /// A command-line client for etcd's v2 API, with etcdctl's commands and output.
 ///
-/// Exit codes are those of etcdctl: 0, success; 1, wrong arguments; 2, no endpoint could be reached; 4, the server
-/// refused the request; 5, the cluster is not healthy.
+/// Exit codes are those of etcdctl: 0, success; 1, wrong arguments; 2, no endpoint could be
+/// reached; 4, the server refused the request; 5, the cluster is not healthy.
 #[derive(Debug, Parser)]
 #[command(name = "urdctl", version, disable_version_flag = true)]
 struct Cli {
@@ -79,7 +79,7 @@ enum Commands {
     Auth(users::AuthCommand),
 }
 
-/// Parses a command line of the v2 API, and runs its command. `arguments` begins with the program's name.
+/// `arguments` begins with the program's name.
 pub(crate) fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
     let asks_for_version = arguments.get(1).is_some_and(|word| word == "--version" || word == "-v");
     if asks_for_version {

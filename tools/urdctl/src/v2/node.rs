@@ -44,7 +44,6 @@ struct KeysErrorBody {
 }
 
 impl KeysResponse {
-    /// Parses a response of the keys API. An error response becomes a failure with exit code 4.
     pub(crate) fn parse(answer: &HttpAnswer) -> Result<KeysResponse, Failure> {
         if !matches!(answer.status, 200 | 201) {
             let Ok(error_body) = serde_json::from_slice::<KeysErrorBody>(&answer.body) else {
@@ -68,7 +67,8 @@ impl KeysResponse {
         Ok(response)
     }
 
-    /// Prints the response in a format of `--output`. An unknown format prints only a warning, and is no failure.
+    /// Prints the response in a format of `--output`. An unknown format prints only a warning, and
+    /// is no failure.
     pub(crate) fn print(&self, format: &str) -> Result<(), Failure> {
         let previous_value = self.previous.as_ref().map(|node| &node.value[..]);
         let text = match format {
@@ -93,7 +93,6 @@ impl KeysResponse {
         print(&text)
     }
 
-    /// The response as `--output=extended` prints it.
     fn extended_text(&self, previous_value: Option<&str>) -> String {
         let node = &self.node;
         let mut text = format!(
@@ -112,7 +111,6 @@ impl KeysResponse {
 }
 
 impl Node {
-    /// The node and its children as `--output=json` prints them. `dir`, `expiration` and `ttl` are omitted unless they are set.
     fn json(&self) -> String {
         let dir = if self.dir { ",\"dir\":true" } else { "" };
         let nodes = match &self.nodes {

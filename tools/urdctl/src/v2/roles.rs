@@ -86,7 +86,6 @@ fn role_name_argument(role: &RoleName) -> Result<&str, Failure> {
     single_argument(&role.words, || print_plain_error("Please provide a role name"))
 }
 
-/// `role add`: creates a role without permissions.
 fn add(global: &Global, name: &str) -> Result<(), Failure> {
     let client = Client::for_all_members(global)?;
     let path = role_url_path(name);
@@ -98,12 +97,11 @@ fn add(global: &Global, name: &str) -> Result<(), Failure> {
     print(format!("Role {name} created\n"))
 }
 
-/// The JSON of a role without permissions.
 fn empty_role_json(name: &str) -> Value {
     json!({ "role": name, "permissions": { "kv": { "read": null, "write": null } } })
 }
 
-/// `role grant` and `role revoke`. `grant_or_revoke` is the name of the JSON field in which the server gets the permission.
+/// `grant_or_revoke` names the JSON field that carries the permission.
 fn change_permission(
     global: &Global,
     args: &PermissionArgs,

@@ -1,4 +1,5 @@
-//! `user add`, `get`, `list`, `remove`, `grant`, `revoke` and `passwd`, and `auth enable` and `disable`.
+//! `user add`, `get`, `list`, `remove`, `grant`, `revoke` and `passwd`, and `auth enable` and
+//! `disable`.
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -56,7 +57,6 @@ pub(crate) enum AuthCommand {
     Disable(NoArguments),
 }
 
-/// `auth enable` and `auth disable`.
 pub(crate) fn auth(global: &Global, command: &AuthCommand) -> Result<(), Failure> {
     let (method, no_arguments, confirmation) = match command {
         AuthCommand::Enable(no_arguments) => ("PUT", no_arguments, "Authentication Enabled\n"),
@@ -67,7 +67,8 @@ pub(crate) fn auth(global: &Global, command: &AuthCommand) -> Result<(), Failure
     print(confirmation)
 }
 
-/// Sends a request about users or roles. Returns the response's JSON, `Null` if empty. Prints an error without `Error:`.
+/// Sends a request about users or roles. Returns the response's JSON, `Null` if empty. Prints an
+/// error without `Error:`.
 pub(crate) fn call_auth_api(
     client: &Client,
     method: &'static str,
@@ -140,7 +141,8 @@ pub(crate) fn run(global: &Global, command: &UserCommand) -> Result<(), Failure>
     }
 }
 
-/// Creates or changes a user. `--total-timeout` begins here, so a prompt for the password does not count.
+/// Creates or changes a user. `--total-timeout` begins here, so a prompt for the password does not
+/// count.
 fn put_user(global: &Global, name: &str, user: &Value) -> Result<Value, Failure> {
     call_auth_api(&Client::for_all_members(global)?, "PUT", &user_url_path(name), Some(user))
 }
@@ -151,18 +153,19 @@ fn ask_new_password() -> Result<String, Failure> {
     Ok(new.reveal().to_owned())
 }
 
-/// `user get`: prints a user's name and roles. The server sends each role as an object or as its name.
+/// The server sends each role either as an object or as its name.
 fn get(global: &Global, name: &str) -> Result<(), Failure> {
     let user = call_auth_api(&Client::for_all_members(global)?, "GET", &user_url_path(name), None)?;
     let roles = user["roles"].as_array().into_iter().flatten();
-    // Like etcdctl, print an extra space for each role that the server sends as an object. Scripts may rely on that.
+    // Like etcdctl, print an extra space for each role that the server sends as an object. Scripts
+    // may rely on that.
     let spaces = " ".repeat(roles.clone().filter(|role| role.is_object()).count());
     let roles = roles.filter_map(|role| role["role"].as_str().or(role.as_str()));
     let roles = format!("{spaces}{}", roles.collect::<Vec<_>>().join(" "));
     print(format!("User: {}\nRoles: {roles}\n", user["user"].as_str().unwrap_or_default()))
 }
 
-/// `user grant` and `user revoke`. `grant_or_revoke` is the name of the JSON field in which the server gets the roles.
+/// `grant_or_revoke` names the JSON field that carries the roles.
 fn change_roles(global: &Global, args: &UserRoles, grant_or_revoke: &str) -> Result<(), Failure> {
     let UserRoles { words, roles } = args;
     if roles.is_empty() {

@@ -31,8 +31,8 @@ pub(crate) struct WatchArgs {
     recursive: bool,
 }
 
-/// The program that runs for each change gets ETCD_WATCH_ACTION, ETCD_WATCH_MODIFIED_INDEX, ETCD_WATCH_KEY and ETCD_WATCH_VALUE
-/// in its environment.
+/// The program that runs for each change gets ETCD_WATCH_ACTION, ETCD_WATCH_MODIFIED_INDEX,
+/// ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment.
 #[derive(Debug, Args)]
 #[command(override_usage = "urdctl exec-watch [options] <key> -- <command> [args...]")]
 pub(crate) struct ExecWatchArgs {
@@ -49,7 +49,6 @@ pub(crate) struct ExecWatchArgs {
     recursive: bool,
 }
 
-/// Receives the changes of a key by one long poll after the other.
 struct Watcher {
     client: Client,
     path: String,
@@ -67,7 +66,6 @@ impl Watcher {
         after_index: i64,
     ) -> Result<Watcher, Failure> {
         end_on_interrupt()?;
-        // A `waitIndex` of 0 waits for the next change.
         let wait_index = if after_index > 0 { after_index.cast_unsigned() + 1 } else { 0 };
         Ok(Watcher {
             client: Client::for_all_members(global)?,
@@ -77,7 +75,6 @@ impl Watcher {
         })
     }
 
-    /// Waits for the next change with long polls.
     fn next_change(&mut self) -> Result<KeysResponse, Failure> {
         loop {
             let query = form(&[
@@ -98,7 +95,6 @@ impl Watcher {
     }
 }
 
-/// `watch KEY`: prints the next change, or with `--forever` all changes. Changes of directories are skipped.
 pub(crate) fn watch(global: &Global, args: &WatchArgs) -> Result<(), Failure> {
     let key = key_argument(&args.words)?;
     let mut watcher = Watcher::start(global, key, args.recursive, args.after_index)?;
@@ -117,8 +113,6 @@ pub(crate) fn watch(global: &Global, args: &WatchArgs) -> Result<(), Failure> {
     }
 }
 
-/// `exec-watch KEY -- PROGRAM...`: starts the program for each change, which it gets in `ETCD_WATCH_*` variables. Ends with exit
-/// code 1 if the program cannot be started.
 pub(crate) fn exec_watch(global: &Global, args: ExecWatchArgs) -> Result<(), Failure> {
     let mut arguments = args.words.into_iter();
     let key = arguments.next();
@@ -141,7 +135,7 @@ pub(crate) fn exec_watch(global: &Global, args: ExecWatchArgs) -> Result<(), Fai
             ("ETCD_WATCH_VALUE", response.node.value.into()),
         ];
         let command_line = program.clone();
-        // Run the program of `exec-watch` from a new thread, so that the next change does not wait for it to exit.
+        // Use a new thread, so that the next change does not wait for the program to exit.
         std::thread::spawn(move || {
             if let Err(failure) = process::run(&command_line, &variables) {
                 eprintln!("Error:  {failure}");

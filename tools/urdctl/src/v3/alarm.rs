@@ -19,7 +19,6 @@ pub(crate) enum AlarmCommand {
     List(NoArguments),
 }
 
-/// `alarm list` and `alarm disarm`. The latter deactivates each listed alarm, and prints those that it has disarmed.
 pub(crate) async fn run(global: &Global, command: AlarmCommand) -> Result<(), Failure> {
     let (verb, no_arguments) = match &command {
         AlarmCommand::Disarm(no_arguments) => ("disarm", no_arguments),

@@ -21,8 +21,8 @@ use crate::output::print;
 pub(crate) enum AuthCommand {
     /// Enable authentication. There must be a user root
     Enable {
-        /// First create or replace the user root, with the password of --user=root. If authentication is enabled already,
-        /// only check the password
+        /// First create or replace the user root, with the password of --user=root. If
+        /// authentication is enabled already, only check the password
         #[arg(long)]
         create_root: bool,
         #[command(flatten)]
@@ -72,7 +72,8 @@ pub(crate) fn name_argument(words: &[String], kind: &str, verb: &str) -> Result<
     one_argument(words, &refusal).map(str::to_owned)
 }
 
-/// Calls a method that changes users or roles, and prints the response. `confirmation` is the text for simple output.
+/// Calls a method that changes users or roles, and prints the response. `confirmation` is the text
+/// for simple output.
 pub(crate) async fn change_and_print<Q, A>(
     global: &Global,
     method: &Method<Q, A>,
@@ -87,7 +88,8 @@ where
     printer.print_confirmation(confirmation, &Client::new(global)?.call(method, request).await?)
 }
 
-/// Creates the user root with the client's password, unless authentication is enabled. Safe to repeat after any failure.
+/// Creates the user root with the client's password, unless authentication is enabled. Safe to
+/// repeat after any failure.
 async fn create_root_user(client: &Client) -> Result<(), Failure> {
     let (name, password) = match client.credentials() {
         ClientCredentials::Password { user, password } if user == "root" => {
@@ -100,7 +102,8 @@ async fn create_root_user(client: &Client) -> Result<(), Failure> {
     }
     let add_request = pb::AuthUserAddRequest { name, password, ..Default::default() };
     match client.call(&USER_ADD, &add_request).await {
-        // Delete an existing root and add it again: a new password would have no effect on a user added with --no-password.
+        // Delete an existing root and add it again: a new password would have no effect on a user
+        // added with --no-password.
         Err(failure) if failure.text() == Some("etcdserver: user name already exists") => {
             let delete_request = pb::AuthUserDeleteRequest { name: add_request.name.clone() };
             client.call(&USER_DELETE, &delete_request).await?;

@@ -36,7 +36,6 @@ pub(crate) struct PerfArgs {
     after: CleanupArgs,
 }
 
-/// `check perf` and `check datascale`.
 pub(crate) async fn run(global: &Global, command: CheckCommand) -> Result<(), Failure> {
     // Called only to fail for an unknown output format.
     global.printer()?;
@@ -46,7 +45,6 @@ pub(crate) async fn run(global: &Global, command: CheckCommand) -> Result<(), Fa
     }
 }
 
-/// `check perf`: puts keys at a fixed rate, deletes them, and checks throughput and latency.
 async fn perf(global: &Global, args: PerfArgs) -> Result<(), Failure> {
     // Puts per second and number of clients, for `--load` s, m, l and xl.
     let workloads = [(150, 50), (1000, 200), (8000, 500), (15000, 1000)];
@@ -69,8 +67,6 @@ async fn perf(global: &Global, args: PerfArgs) -> Result<(), Failure> {
     judge_results(&results?, rate)
 }
 
-/// Prints the verdicts of `check perf`. It passes if no put has failed, the throughput exceeds 90 % of `target_rate`, no put took
-/// over 0.5 s, and the standard deviation of the latencies is at most 0.1 s.
 fn judge_results(results: &PutResults, target_rate: u32) -> Result<(), Failure> {
     let mut passed = results.print_errors()?;
     let is_slow = results.puts_per_second() / f64::from(target_rate) <= 0.9;

@@ -1,15 +1,16 @@
 //! A connection to one of the endpoints, with failover.
 //!
-//! It uses tonic with the messages of `urd-proto`. The `etcd-client` crate keeps its messages private, and `-w json`,
-//! `fields` and `protobuf` have to print whole messages. It also has no `RangeStream`, and does not report which
-//! endpoint has failed.
+//! It uses tonic with the messages of `urd-proto`. The `etcd-client` crate keeps its messages
+//! private, and `-w json`, `fields` and `protobuf` have to print whole messages. It also has no
+//! `RangeStream`, and does not report which endpoint has failed.
 //!
-//! **Failover.** Endpoints are tried in order. Each that cannot be reached is reported on standard error. With several
-//! endpoints, one must also respond to a first request, as a paused process still accepts connections. If the
-//! connection breaks during a read, the next endpoint gets the read. A change is not repeated: its outcome is unknown,
-//! and the error says so. A request with a response is not repeated either, with one exception: if the token was
-//! refused because it has expired or is older than the newest change of users and roles, the request is sent again with
-//! a new token.
+//! **Failover.** Endpoints are tried in order. Each that cannot be reached is reported on standard
+//! error. With several endpoints, one must also respond to a first request, as a paused process
+//! still accepts connections. If the connection breaks during a read, the next endpoint gets the
+//! read. A change is not repeated: its outcome is unknown, and the error says so. A request with a
+//! response is not repeated either, with one exception: if the token was refused because it has
+//! expired or is older than the newest change of users and roles, the request is sent again with a
+//! new token.
 //!
 //! [`urd_client::failover`] carries this out, with the messages and timeouts of [`CommandPolicy`].
 
@@ -43,7 +44,6 @@ const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 /// A connection, with its endpoint as the user wrote it.
 type Connection = call::EndpointConnection<String>;
 
-/// A client of a cluster.
 pub(crate) struct Client {
     failover: Failover<CommandPolicy>,
 }
@@ -61,13 +61,12 @@ struct CommandPolicy {
     debug: bool,
     /// The server has responded on the current connection.
     has_responded: Cell<bool>,
-    /// Whether an endpoint that does not respond gives a warning.
     warns_of_failover: Cell<bool>,
 }
 
 impl Client {
-    /// A client for the endpoints of the flags. Prompts for the password if `--user` has none. The first call connects.
-    /// Fails for an unknown output format, also in a command that uses none.
+    /// A client for the endpoints of the flags. Prompts for the password if `--user` has none. The
+    /// first call connects. Fails for an unknown output format, also in a command that uses none.
     pub(crate) fn new(global: &Global) -> Result<Client, Failure> {
         global.printer()?;
         Client::with_endpoints(
@@ -78,7 +77,6 @@ impl Client {
         )
     }
 
-    /// A client for `endpoints`, with the timeouts and size limits of the flags. The first call connects.
     pub(crate) fn with_endpoints(
         global: &Global,
         endpoints: Vec<String>,
@@ -121,7 +119,8 @@ impl Client {
         })
     }
 
-    /// A client with the same settings and a separate connection. It does not prompt for the password again.
+    /// A client with the same settings and a separate connection. It does not prompt for the
+    /// password again.
     pub(crate) fn with_separate_connection(&self) -> Client {
         Client { failover: Failover::new(self.failover.policy.clone()) }
     }
@@ -136,10 +135,10 @@ impl Client {
         })
     }
 
-    /// A client that connects only to the learner at `endpoint`. A learner serves no login, so it gets this client's token.
+    /// A client that connects only to the learner at `endpoint`. A learner serves no login, so it
+    /// gets this client's token.
     pub(crate) async fn for_learner(&self, endpoint: &str) -> Result<Client, Failure> {
         let mut learner = self.for_endpoint(endpoint)?;
-        // Connect and log in if necessary, to get a recent token.
         let connection =
             self.failover.connection_for_stream(self.failover.policy.timeout(None)).await?;
         learner.failover.policy.credentials = match &connection.metadata.token {
@@ -173,8 +172,7 @@ impl Client {
         self.call_within(Some(self.failover.policy.command_timeout), method, request).await
     }
 
-    /// Makes a unary gRPC call, and waits at most `timeout` for each attempt's response. `None` means no limit. If the connection
-    /// breaks, a read is repeated at the next endpoint, and a change is not.
+    /// `timeout` applies to each attempt. `None` means no limit.
     pub(crate) async fn call_within<Q, A>(
         &self,
         timeout: Option<Duration>,
@@ -199,7 +197,8 @@ impl Client {
         Ok(response)
     }
 
-    /// Opens a gRPC stream in both directions. As in etcdctl, a watch requires a member that has a leader.
+    /// Opens a gRPC stream in both directions. As in etcdctl, a watch requires a member that has a
+    /// leader.
     pub(crate) async fn stream<Q, A>(
         &self,
         method: &Method<Q, A>,
@@ -223,7 +222,6 @@ impl Client {
         })
     }
 
-    /// Ends the warnings about endpoints that do not respond.
     pub(crate) fn silence_failover_warnings(&self) {
         self.failover.policy.warns_of_failover.set(false);
     }
@@ -238,7 +236,6 @@ impl Client {
         self.failover.target()
     }
 
-    /// Fails if the encoded request exceeds `--max-request-bytes`.
     fn check_size(&self, request: &impl Message) -> Result<(), Failure> {
         let request_bytes = request.encoded_len();
         let bytes_max = self.failover.policy.request_bytes_max;
@@ -258,13 +255,12 @@ impl CommandPolicy {
         }
     }
 
-    /// The limits of a call: `--dial-timeout` for connecting, and `response` for each attempt.
     fn timeout(&self, response: Option<Duration>) -> Timeout {
         Timeout::Each { connect: self.timing.dial_timeout, response }
     }
 
-    /// A hint to append to a connection error, empty if the server has responded. A server that requires TLS or a client
-    /// certificate may end a connection without a reason.
+    /// A hint to append to a connection error, empty if the server has responded. A server that
+    /// requires TLS or a client certificate may end a connection without a reason.
     fn advice_on_tls(&self, endpoint: &str) -> &'static str {
         if self.has_responded.get() {
             return "";
@@ -278,7 +274,6 @@ impl CommandPolicy {
         }
     }
 
-    /// The TLS settings for `target`, or `None` for plain text. If the first endpoint uses TLS, all do, as in etcdctl.
     fn encryption(&self, target: &EndpointTarget) -> Result<Option<Encryption>, String> {
         let first_endpoint =
             self.endpoints.first().and_then(|first_endpoint| first_endpoint.parse().ok());
@@ -286,7 +281,8 @@ impl CommandPolicy {
         encryption.map_err(|error| error.to_string())
     }
 
-    /// The auth token for later calls, from a login if there is a password. `None` without a user, or if authentication is off.
+    /// The auth token for later calls, from a login if there is a password. `None` without a user,
+    /// or if authentication is off.
     async fn token(&self, connection: &Connection) -> Result<Option<Bytes>, Failure> {
         let (name, password) = match &self.credentials {
             ClientCredentials::None | ClientCredentials::PasswordFile { .. } => return Ok(None),
@@ -314,8 +310,8 @@ impl CommandPolicy {
         if self.endpoints.len() == 1 {
             return Ok(connection);
         }
-        // Of several endpoints, accept only one that responds to a health check, as a paused process still accepts connections.
-        // A member that cannot serve reports there that clients should use the others. A server's error counts as a response.
+        // A paused process still accepts connections, so require a response; an error from the
+        // server counts as one.
         match connection.sheds_clients().await {
             Ok(true) => Err("it sends its clients to the other members".to_owned()),
             Err(status) if is_broken(&status) => Err(root_cause(&status)),
@@ -333,7 +329,6 @@ impl Policy for CommandPolicy {
         self.endpoints.clone()
     }
 
-    /// Connects to `endpoint` within `--dial-timeout`. After an error, the caller tries the next endpoint.
     async fn dial(&self, endpoint: &String) -> Result<Connection, Unusable<Failure>> {
         let dial_timeout = self.timing.dial_timeout;
         let opened = tokio::time::timeout(dial_timeout, self.open(endpoint)).await;
@@ -341,7 +336,6 @@ impl Policy for CommandPolicy {
         opened.unwrap_or_else(timed_out).map_err(Unusable::Endpoint)
     }
 
-    /// Logs in on a new connection before calls use it. Warns of the `skipped` endpoints, which were tried first and failed.
     async fn accept(
         &self,
         connection: &mut Connection,
@@ -384,7 +378,6 @@ impl Policy for CommandPolicy {
         root_cause(status) + self.advice_on_tls(&connection.target)
     }
 
-    /// Allows repeating a read whose connection has broken `break_count` times, until that count is the number of endpoints.
     fn check_repeat(
         &self,
         connection: &Connection,
@@ -399,8 +392,9 @@ impl Policy for CommandPolicy {
     }
 }
 
-/// Logs in. If a password with a line break at its end is refused, tries it without: a variable that Kubernetes takes from a
-/// Secret keeps the line break that `--initial-root-password-file` drops.
+/// Logs in. If a password with a line break at its end is refused, tries it without: a variable
+/// that Kubernetes takes from a Secret keeps the line break that `--initial-root-password-file`
+/// drops.
 async fn log_in(
     connection: &Connection,
     name: &str,
@@ -465,14 +459,12 @@ impl From<BrokenStream> for Failure {
     }
 }
 
-/// Parses an endpoint, such as an item of `--endpoints`.
 fn parse_endpoint(endpoint: &str) -> Result<EndpointTarget, Failure> {
     endpoint.parse().map_err(|error| {
         Failure::bad_arguments(format!("endpoint {endpoint} cannot be used: {error}"))
     })
 }
 
-/// The failure of a unary call. Its text says if a change may have been made.
 fn failure_of(
     failed: CallFailure<CommandPolicy>,
     timeout: Option<Duration>,
@@ -496,7 +488,6 @@ fn failure_of(
     }
 }
 
-/// The failure of a call that has timed out. Its text says if a change may have been made.
 fn timeout_failure(endpoint: &str, timeout: Option<Duration>, effect: Effect) -> Failure {
     let duration = go::GoDuration(timeout.unwrap_or_default());
     let warning = unknown_outcome_warning(effect);
@@ -522,7 +513,6 @@ fn is_transient(status: &Status) -> bool {
     }
 }
 
-/// The warning to append to an error that leaves the outcome of a write unknown. Empty for reads.
 fn unknown_outcome_warning(effect: Effect) -> &'static str {
     match effect {
         Effect::Change => {
@@ -532,12 +522,10 @@ fn unknown_outcome_warning(effect: Effect) -> &'static str {
     }
 }
 
-/// The root cause of a failed connection, or else the message of `status`.
 fn root_cause(status: &Status) -> String {
     status.source().map_or_else(|| status.message().to_owned(), first_cause)
 }
 
-/// The text of a server's error: only the message if it begins with `etcdserver: `, else `rpc error: code = ... desc = ...`.
 pub(crate) fn error_text(status: &Status) -> String {
     if status.message().starts_with("etcdserver: ") {
         return status.message().to_owned();

@@ -22,7 +22,6 @@ pub(crate) struct CompactionArgs {
     physical: bool,
 }
 
-/// `compaction REVISION`: removes the history before that revision.
 pub(crate) async fn run(global: &Global, args: CompactionArgs) -> Result<(), Failure> {
     let revision = one_argument(&args.words, "compaction command needs 1 argument")?;
     let revision = go::parse_i64(revision, 10).map_err(Failure::error)?;

@@ -9,14 +9,13 @@ use crate::output::print;
 
 /// Print a completion script for a shell
 ///
-/// For the current shell, run `source <(urdctl completion bash)`. To keep it, write it to the shell's directory for
-/// such scripts.
+/// For the current shell, run `source <(urdctl completion bash)`. To keep it, write it to the
+/// shell's directory for such scripts.
 #[derive(Debug, Args)]
 pub(crate) struct CompletionArgs {
     shell: Shell,
 }
 
-/// `completion`: prints a shell's completion script. It completes `etcdctl` if this binary was started under that name.
 pub(crate) fn run(args: &CompletionArgs, mut command: Command) -> Result<(), Failure> {
     let mut script = Vec::new();
     let name = if is_invoked_as("etcdctl") { "etcdctl" } else { "urdctl" };

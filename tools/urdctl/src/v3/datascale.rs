@@ -12,7 +12,6 @@ use crate::failure::{Failure, succeed_or_exit};
 use crate::output::print_report;
 
 const MEMORY_METRIC: &str = "process_resident_memory_bytes ";
-/// Size of each key-value pair that `check datascale` puts: half key, half value.
 const PAIR_BYTES: usize = 1024;
 
 #[derive(Debug, Args)]
@@ -27,7 +26,6 @@ pub(crate) struct DatascaleArgs {
     after: CleanupArgs,
 }
 
-/// `check datascale`: puts many keys, prints how much the first endpoint's resident memory has grown, and deletes the keys.
 pub(crate) async fn run(global: &Global, args: DatascaleArgs) -> Result<(), Failure> {
     // Number of keys and number of clients, for `--load` s, m, l and xl.
     let workloads = [(10_000, 50), (100_000, 200), (1_000_000, 500), (3_000_000, 1000)];
@@ -63,7 +61,8 @@ pub(crate) async fn run(global: &Global, args: DatascaleArgs) -> Result<(), Fail
     print_report(format!("PASS: Approximate system memory used : {mebibytes:.2} MB.\n"))
 }
 
-/// Reads a server's resident memory from its `/metrics`. `before_or_after` is only for the error message.
+/// Reads a server's resident memory from its `/metrics`. `before_or_after` is only for the error
+/// message.
 fn resident_bytes(endpoint: &str, tls: &ClientTls, before_or_after: &str) -> Result<f64, Failure> {
     let result = http::get(endpoint, tls, "/metrics").map_err(|error| error.to_string());
     let result = result.and_then(|answer| {

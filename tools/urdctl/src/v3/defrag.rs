@@ -15,8 +15,9 @@ use crate::output::print_report;
 
 /// Give the space of a member's compacted data back to the file system
 ///
-/// The member merges the files of its index, and rewrites each file of its history that has compacted changes. Reads and
-/// writes go on meanwhile. Members free most of this space by themselves after a compaction, so the command is rarely needed.
+/// The member merges the files of its index, and rewrites each file of its history that has
+/// compacted changes. Reads and writes go on meanwhile. Members free most of this space by
+/// themselves after a compaction, so the command is rarely needed.
 #[derive(Debug, Args)]
 pub(crate) struct DefragArgs {
     /// Include all members of the cluster, not only --endpoints
@@ -26,7 +27,6 @@ pub(crate) struct DefragArgs {
     words: Vec<String>,
 }
 
-/// `defrag`: defragments one endpoint after the other, and goes on after an error. Fails if any of them has failed.
 pub(crate) async fn run(global: &Global, args: DefragArgs) -> Result<(), Failure> {
     let client = Client::new(global)?;
     let mut has_failed = false;

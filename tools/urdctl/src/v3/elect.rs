@@ -19,7 +19,8 @@ use super::watching::ResumingWatch;
 use super::words::bytes_of;
 use crate::failure::Failure;
 
-/// TTL of the candidate's lease, in seconds. If urdctl crashes while it leads, another candidate wins after this time.
+/// TTL of the candidate's lease, in seconds. If urdctl crashes while it leads, another candidate
+/// wins after this time.
 const SESSION_TTL_SECONDS: i64 = 60;
 
 /// Campaign in an election, or print its leader (-l)
@@ -34,8 +35,6 @@ pub(crate) struct ElectArgs {
     listen: bool,
 }
 
-/// `elect`: with `-l`, prints the election's leader until interrupted. With a proposal, campaigns with it as the value, prints
-/// this client's key once it has won, and leads until interrupted.
 pub(crate) async fn run(global: &Global, args: ElectArgs) -> Result<(), Failure> {
     let (name, proposal) = match &args.words[..] {
         [name] => (bytes_of(name.clone()), None),
@@ -56,7 +55,6 @@ pub(crate) async fn run(global: &Global, args: ElectArgs) -> Result<(), Failure>
         }
         Some(_) if args.listen => Err(Failure::bad_arguments("proposal given but -l is set")),
         Some(proposal) => {
-            // Adds a key with a lease under `NAME/`, and runs the closure once that key is the oldest there.
             run_when_first_in_queue(
                 client,
                 SESSION_TTL_SECONDS,
@@ -72,8 +70,7 @@ pub(crate) async fn run(global: &Global, args: ElectArgs) -> Result<(), Failure>
     }
 }
 
-/// Prints the key and value of the leader of the election `name`, and again whenever the leader or its value changes. Each
-/// candidate has a key under `NAME/`, and the oldest key leads.
+/// Prints the leader's key and value, and again whenever either changes.
 async fn observe(client: &Rc<Client>, printer: Printer, name: &[u8]) -> Result<(), Failure> {
     let candidate_keys = keys_of(name);
     loop {

@@ -28,9 +28,9 @@ enum EndpointCommand {
     Health,
     /// Print the status of each endpoint
     ///
-    /// Simple output has, separated by commas: endpoint, member id, version, storage version, size, size in use, share
-    /// of unused space, quota, leader, learner, raft term, raft index, applied index, errors, version of a downgrade,
-    /// and whether a downgrade is in progress.
+    /// Simple output has, separated by commas: endpoint, member id, version, storage version, size,
+    /// size in use, share of unused space, quota, leader, learner, raft term, raft index, applied
+    /// index, errors, version of a downgrade, and whether a downgrade is in progress.
     Status {
         /// Also print the origin and the timeline of the data
         #[arg(long)]
@@ -70,7 +70,6 @@ pub(crate) async fn select_endpoints(
         .collect())
 }
 
-/// The members of the cluster, by a linearizable read.
 pub(crate) async fn list_members(client: &Client) -> Result<pb::MemberListResponse, Failure> {
     let members = client.call(&MEMBER_LIST, &pb::MemberListRequest { linearizable: true }).await;
     members.map_err(|failure| {
@@ -78,7 +77,6 @@ pub(crate) async fn list_members(client: &Client) -> Result<pb::MemberListRespon
     })
 }
 
-/// `endpoint health`: checks and prints each endpoint. Fails unless all are healthy.
 async fn health(global: &Global, client: Client, endpoints: Vec<String>) -> Result<(), Failure> {
     // Check all endpoints at the same time, as each may take its whole timeout.
     let mut tasks = Vec::new();
@@ -97,7 +95,6 @@ async fn health(global: &Global, client: Client, endpoints: Vec<String>) -> Resu
     Ok(())
 }
 
-/// An endpoint is healthy if it serves a linearizable read and reports no alarm. `took` is the duration of the read.
 async fn check_health(client: &Client, endpoint: String) -> Health {
     let started_at = Instant::now();
     let request = pb::RangeRequest { key: "health".into(), ..Default::default() };
@@ -105,14 +102,14 @@ async fn check_health(client: &Client, endpoint: String) -> Health {
     let took = go::GoDuration(started_at.elapsed()).to_string();
     let permission_denied = "etcdserver: permission denied";
     let error = match read {
-        // "Permission denied" counts as healthy, because the server reports it only after a quorum has confirmed the read.
+        // "Permission denied" counts as healthy, because the server reports it only after a quorum
+        // has confirmed the read.
         Err(failure) if failure.text() != Some(permission_denied) => Some(failure.to_string()),
         _ => alarm_error(client).await,
     };
     Health { endpoint, took, error }
 }
 
-/// The reason why alarms make an endpoint unhealthy: the active ones, or that they cannot be listed. `None` if there are none.
 async fn alarm_error(client: &Client) -> Option<String> {
     match list_alarms(client).await {
         Err(_) => Some("Unable to fetch the alarm list".to_owned()),
@@ -128,7 +125,6 @@ async fn alarm_error(client: &Client) -> Option<String> {
     }
 }
 
-/// `endpoint status`: prints the status of each endpoint that responds. Fails if one does not. `shows_history` is `--history`.
 async fn status(
     global: &Global,
     client: &Client,
@@ -150,7 +146,6 @@ async fn status(
     succeed_or_exit(statuses.len() == endpoints.len(), 1)
 }
 
-/// `endpoint hashkv`: prints the hash up to `revision` of each endpoint that responds. Fails if one does not.
 async fn hash(
     global: &Global,
     client: &Client,

@@ -32,7 +32,8 @@ pub(crate) struct Global {
     /// Timeout for connecting to an endpoint
     #[arg(long, global = true, default_value = "2s", value_parser = go::duration, value_name = "TIME")]
     pub dial_timeout: Duration,
-    /// Timeout of a short-running command such as get or put, without the time to connect [default: 5s]
+    /// Timeout of a short-running command such as get or put, without the time to connect [default:
+    /// 5s]
     #[arg(long, global = true, value_parser = go::duration, value_name = "TIME")]
     pub command_timeout: Option<Duration>,
     /// Interval of keepalive pings on a quiet connection; 10s at least
@@ -75,10 +76,12 @@ pub(crate) struct Global {
     /// Domain whose SRV records name the endpoints, instead of --endpoints
     #[arg(short, long, global = true, value_name = "DOMAIN")]
     pub discovery_srv: Option<String>,
-    /// Suffix of the service names in the SRV records of --discovery-srv, for several clusters in one domain
+    /// Suffix of the service names in the SRV records of --discovery-srv, for several clusters in
+    /// one domain
     #[arg(long, global = true, value_name = "NAME")]
     pub discovery_srv_name: Option<String>,
-    /// Accept endpoints without TLS from --discovery-srv; false requires TLS, and certificates that name that flag's domain
+    /// Accept endpoints without TLS from --discovery-srv; false requires TLS, and certificates that
+    /// name that flag's domain
     #[arg(long, global = true, action = ArgAction::Set, default_value = "true", value_parser = go::flag_bool, num_args = 0..=1,
         require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub insecure_discovery: bool,
@@ -93,14 +96,12 @@ impl Global {
         self.command_timeout.unwrap_or(Duration::from_secs(5))
     }
 
-    /// The settings for finding endpoints in DNS. `None` without `--discovery-srv`.
     fn discovery(&self) -> Option<Discovery> {
         let domain = self.discovery_srv.clone().filter(|domain| !domain.is_empty())?;
         let name = self.discovery_srv_name.clone().unwrap_or_default();
         Some(Discovery { domain, name, is_insecure: self.insecure_discovery })
     }
 
-    /// The endpoints from DNS if `--discovery-srv` is given, or else those of `--endpoints`.
     pub(crate) fn endpoints(&self) -> Result<Vec<String>, Failure> {
         match self.discovery() {
             Some(discovery) => discovery.endpoints().map_err(Failure::error),
@@ -108,7 +109,7 @@ impl Global {
         }
     }
 
-    /// The TLS settings from the flags. `protocol` is the ALPN name to offer.
+    /// `protocol` is the ALPN name to offer.
     pub(crate) fn tls(&self, protocol: &'static [u8]) -> Result<ClientTls, Failure> {
         let settings = tls::Settings {
             trusted_ca_file: path_flag("cacert", self.cacert.as_deref())?,
@@ -121,7 +122,7 @@ impl Global {
         load_tls(&settings, self.insecure_transport, protocol)
     }
 
-    /// The token of `--auth-jwt-token`, or else `--user` and its password. Prompts for the password if no flag has it.
+    /// Prompts for the password if no flag has it.
     pub(crate) fn credentials(&self) -> Result<ClientCredentials, Failure> {
         if let Some(token) = self.auth_jwt_token.as_ref().filter(|token| !token.is_empty()) {
             return Ok(ClientCredentials::Token(token.clone()));
@@ -129,7 +130,6 @@ impl Global {
         password_credentials(self.user.as_ref(), self.password.as_ref(), "Password: ")
     }
 
-    /// The printer for `--write-out` and `--hex`. Fails for an unknown format.
     pub(crate) fn printer(&self) -> Result<Printer, Failure> {
         let format = match &self.write_out[..] {
             "simple" => Format::Simple,
@@ -148,8 +148,7 @@ impl Global {
     }
 }
 
-/// Reads the certificate and key files of `settings`. With `insecure_transport`, endpoints without a scheme need no TLS.
-/// `protocol` is the ALPN name to offer.
+/// With `insecure_transport`, endpoints without a scheme need no TLS.
 pub(crate) fn load_tls(
     settings: &tls::Settings,
     insecure_transport: bool,
@@ -162,7 +161,6 @@ pub(crate) fn load_tls(
     loaded.map_err(Failure::bad_arguments)
 }
 
-/// The path that a flag names, `None` if the flag is not given. Fails if the flag's value is empty.
 pub(crate) fn path_flag(flag: &str, value: Option<&str>) -> Result<Option<PathBuf>, Failure> {
     match value {
         Some("") => {
@@ -172,8 +170,8 @@ pub(crate) fn path_flag(flag: &str, value: Option<&str>) -> Result<Option<PathBu
     }
 }
 
-/// The credentials from the flags for a user and a password. `user` may contain the password after a colon. Without a password,
-/// prompts with `question`. An empty name or password means no login.
+/// The credentials from the flags for a user and a password. `user` may contain the password after
+/// a colon. Without a password, prompts with `question`. An empty name or password means no login.
 pub(crate) fn password_credentials(
     user: Option<&Secret>,
     password: Option<&Secret>,

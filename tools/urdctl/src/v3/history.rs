@@ -1,4 +1,5 @@
-//! `history`: lists the changes of keys that no compaction has removed. It is a watch that ends at the present revision.
+//! `history`: lists the changes of keys that no compaction has removed. It is a watch that ends at
+//! the present revision.
 
 use std::ffi::OsString;
 use std::rc::Rc;
@@ -18,13 +19,14 @@ use crate::failure::Failure;
 use crate::go;
 use crate::output::print;
 
-/// Interval of a watch's progress requests. They are repeated because a server ignores them until it has sent all events.
+/// Interval of a watch's progress requests. They are repeated because a server ignores them until
+/// it has sent all events.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// List the changes of a key, or of all keys with a prefix, oldest first
 ///
-/// Each line has the revision, PUT or DELETE, and the key. Other output formats are those of `watch`. For changes that a
-/// compaction has removed, see `urdutl archive log`.
+/// Each line has the revision, PUT or DELETE, and the key. Other output formats are those of
+/// `watch`. For changes that a compaction has removed, see `urdutl archive log`.
 #[derive(Debug, Args)]
 pub(crate) struct HistoryArgs {
     /// The key whose changes to list, or with --prefix a key prefix
@@ -44,8 +46,6 @@ pub(crate) struct HistoryArgs {
     values: bool,
 }
 
-/// `history`: prints past changes of keys. It watches from an old revision, and stops after the one that was the newest at its
-/// start, or after `--to-revision`.
 pub(crate) async fn run(global: &Global, args: HistoryArgs) -> Result<(), Failure> {
     let printer = global.printer()?;
     if printer.format == Format::Table {
@@ -62,7 +62,8 @@ pub(crate) async fn run(global: &Global, args: HistoryArgs) -> Result<(), Failur
     let last_revision =
         span.newest_revision(&client).await?.min(args.to_revision.unwrap_or(i64::MAX));
     let mut next_revision = args.from_revision.unwrap_or(1);
-    // Without `--from-revision`, the list begins after the compaction. Once events are printed, skipping would leave a gap.
+    // Without `--from-revision`, the list begins after the compaction. Once events are printed,
+    // skipping would leave a gap.
     let mut may_skip_compacted = args.from_revision.is_none();
     let watch_from = |revision| ResumingWatch::new(Rc::clone(&client), span.watch(revision));
     let mut watch_stream = watch_from(next_revision);
@@ -94,8 +95,6 @@ pub(crate) async fn run(global: &Global, args: HistoryArgs) -> Result<(), Failur
     Ok(())
 }
 
-/// Waits for the watch's next response, and sends progress requests meanwhile. They are repeated because a server ignores them
-/// until it has sent all events.
 async fn next_with_progress_requests(
     watch_stream: &mut ResumingWatch,
 ) -> Result<pb::WatchResponse, Failure> {
@@ -109,8 +108,6 @@ async fn next_with_progress_requests(
     futures_lite::future::or(watch_stream.next(), keep_requesting).await
 }
 
-/// Prints the events of `history`. Simple output has one line each: revision, type, key, and the value or its size. Other formats
-/// are those of `watch`.
 fn print_events(
     printer: Printer,
     response: &pb::WatchResponse,

@@ -6,8 +6,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::Failure;
 
-/// Receives SIGINT and SIGTERM from its creation on. A signal that arrives while the command is busy is kept, and does not end
-/// the process.
+/// Receives SIGINT and SIGTERM from its creation on. A signal that arrives while the command is
+/// busy is kept, and does not end the process.
 #[derive(Debug)]
 pub(crate) struct Interrupts {
     interrupt: Signal,
@@ -15,8 +15,6 @@ pub(crate) struct Interrupts {
 }
 
 impl Interrupts {
-    /// Installs handlers for SIGINT and SIGTERM. From now on these signals do not end the process: `run_until_signal` reports
-    /// them.
     pub(crate) fn new() -> Result<Interrupts, Failure> {
         let listen = |kind| {
             signal(kind)

@@ -18,7 +18,8 @@ use super::words::bytes_of;
 use crate::failure::Failure;
 use crate::go;
 
-/// `del KEY RANGE_END` without `--range` waits this long before it deletes, so that the user can interrupt it.
+/// `del KEY RANGE_END` without `--range` waits this long before it deletes, so that the user can
+/// interrupt it.
 const DELETION_DELAY: Duration = Duration::from_secs(2);
 
 /// Get a key or a range of keys
@@ -77,8 +78,8 @@ pub(crate) struct GetArgs {
 
 /// Put a key
 ///
-/// Without VALUE and --ignore-value, the value is read from standard input. A value that begins with a dash follows
-/// `--`: `urdctl put KEY -- -VALUE`.
+/// Without VALUE and --ignore-value, the value is read from standard input. A value that begins
+/// with a dash follows `--`: `urdctl put KEY -- -VALUE`.
 #[derive(Debug, Args)]
 #[command(override_usage = "urdctl put [options] <key> <value>")]
 pub(crate) struct PutArgs {
@@ -120,7 +121,6 @@ pub(crate) struct DelArgs {
     range: bool,
 }
 
-/// `get`: reads a key or a range, and prints it.
 pub(crate) async fn get(global: &Global, args: GetArgs) -> Result<(), Failure> {
     let mut printer = global.printer()?;
 
@@ -165,14 +165,12 @@ async fn read_stream(
     tokio::time::timeout(timeout, read).await.map_err(timed_out)?
 }
 
-/// `put`: writes a key, and prints the response.
 pub(crate) async fn put(global: &Global, args: PutArgs) -> Result<(), Failure> {
     let printer = global.printer()?;
     let request = args.request()?;
     printer.print_put(&Client::new(global)?.call(&PUT, &request).await?)
 }
 
-/// `del`: deletes a key or a range, and prints the response.
 pub(crate) async fn delete(global: &Global, args: DelArgs) -> Result<(), Failure> {
     let printer = global.printer()?;
     let request = args.request().await?;
@@ -184,7 +182,8 @@ pub(super) fn operation(request: pb::request_op::Request) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-/// A range of keys as in etcd's API: `end` is excluded. An empty `end` means only `key`, and `\0` all keys from `key` on.
+/// A range of keys as in etcd's API: `end` is excluded. An empty `end` means only `key`, and `\0`
+/// all keys from `key` on.
 pub(super) struct Span {
     pub(super) key: Bytes,
     pub(super) end: Bytes,
@@ -209,7 +208,6 @@ impl Span {
         })
     }
 
-    /// A request that reads all keys of the span.
     pub(super) fn range(&self) -> pb::RangeRequest {
         pb::RangeRequest {
             key: self.key.clone(),
@@ -218,7 +216,6 @@ impl Span {
         }
     }
 
-    /// A request that watches all keys of the span.
     pub(super) fn watch(&self, start_revision: i64) -> pb::WatchCreateRequest {
         pb::WatchCreateRequest {
             key: self.key.clone(),
@@ -228,8 +225,8 @@ impl Span {
         }
     }
 
-    /// Requests the cluster's newest revision, from the header of a count of the span's first key. So the user needs only the
-    /// permission to read that key.
+    /// Requests the cluster's newest revision, from the header of a count of the span's first key.
+    /// So the user needs only the permission to read that key.
     pub(super) async fn newest_revision(&self, client: &Client) -> Result<i64, Failure> {
         let request =
             pb::RangeRequest { key: self.key.clone(), count_only: true, ..Default::default() };
@@ -253,9 +250,9 @@ pub(super) fn parse_span(
     }
     Ok(match end {
         Some(end) => Span { key, end },
-        // An empty key is invalid in a request. With `--from-key` it means all keys, as the empty prefix does.
+        // An empty key is invalid in a request. With `--from-key` it means all keys, as the empty
+        // prefix does.
         None if prefix || (from_key && key.is_empty()) => Span::of_prefix(key),
-        // A range end of `\0` means that there is no upper bound.
         None if from_key => Span { key, end: Bytes::from_static(b"\0") },
         None => Span { key, end: Bytes::new() },
     })
@@ -270,7 +267,6 @@ fn refuse_prefix_with_from_key(prefix: bool, from_key: bool) -> Result<(), Failu
     Ok(())
 }
 
-/// Whether `--consistency` is `s`.
 pub(crate) fn is_serializable(consistency: &str) -> Result<bool, Failure> {
     match consistency {
         "s" => Ok(true),
@@ -283,8 +279,7 @@ pub(crate) fn is_serializable(consistency: &str) -> Result<bool, Failure> {
 }
 
 impl GetArgs {
-    /// Checks the arguments and flags of `get`, and builds its request. A negative revision counts as 0, which means that it is
-    /// not set.
+    /// A negative revision counts as unset.
     pub(crate) fn request(&self) -> Result<pb::RangeRequest, Failure> {
         if self.words.is_empty() {
             return Err(Failure::bad_arguments(
@@ -327,7 +322,6 @@ impl GetArgs {
         })
     }
 
-    /// Parses `--sort-by` and `--order`.
     fn sorting(&self) -> Result<(SortTarget, SortOrder), Failure> {
         let order = match &self.order.to_uppercase()[..] {
             "ASCEND" => SortOrder::Ascend,
@@ -343,7 +337,8 @@ impl GetArgs {
             "VERSION" => SortTarget::Version,
             _ => return Err(Failure::bad_flag_value(format!("bad sort target {}", self.sort_by))),
         };
-        // Keys ascend anyway, so request no sorting: to sort, a server reads all keys before it applies the limit.
+        // Keys ascend anyway, so request no sorting: to sort, a server reads all keys before it
+        // applies the limit.
         match (target, order) {
             (SortTarget::Key, SortOrder::Ascend) => Ok((target, SortOrder::None)),
             other => Ok(other),
@@ -352,7 +347,7 @@ impl GetArgs {
 }
 
 impl PutArgs {
-    /// Builds the request of `put KEY [VALUE]`. Without VALUE and `--ignore-value`, reads the value from standard input.
+    /// May read the value from standard input.
     pub(crate) fn request(self) -> Result<pb::PutRequest, Failure> {
         const USAGE_ERROR: &str =
             "put command needs 1 argument and input from stdin or 2 arguments";
@@ -388,8 +383,7 @@ impl PutArgs {
 }
 
 impl DelArgs {
-    /// Builds the request of `del KEY [RANGE_END]`. With RANGE_END but without `--range`, warns and waits, so that the user can
-    /// interrupt it.
+    /// May warn and wait for [`DELETION_DELAY`].
     pub(crate) async fn request(self) -> Result<pb::DeleteRangeRequest, Failure> {
         if self.words.is_empty() || self.words.len() > 2 {
             return Err(Failure::bad_arguments(

@@ -72,7 +72,6 @@ pub(crate) async fn run(global: &Global, command: LeaseCommand) -> Result<(), Fa
     }
 }
 
-/// Parses the only argument as a lease's id, in hexadecimal. Fails with `usage_error` unless there is exactly one.
 fn parse_lease_id(arguments: &[String], usage_error: &str) -> Result<i64, Failure> {
     let lease = one_argument(arguments, usage_error)?;
     go::parse_i64(lease, 16).map_err(|error| {
@@ -80,7 +79,6 @@ fn parse_lease_id(arguments: &[String], usage_error: &str) -> Result<i64, Failur
     })
 }
 
-/// `lease grant TTL`, with TTL in seconds. The server chooses the lease's id.
 async fn grant(global: &Global, arguments: &[String]) -> Result<(), Failure> {
     let ttl = one_argument(arguments, "lease grant command needs TTL argument")?;
     let ttl = go::parse_i64(ttl, 10)
@@ -99,7 +97,7 @@ async fn revoke(global: &Global, arguments: &[String]) -> Result<(), Failure> {
     printer.print_confirmation(format!("lease {id:016x} revoked\n"), &revoked)
 }
 
-/// `lease timetolive ID`. A failed request ends with exit code 2, as in etcdctl.
+/// A failed request exits with code 2, as in etcdctl.
 async fn time_to_live(
     global: &Global,
     arguments: &[String],
@@ -112,8 +110,7 @@ async fn time_to_live(
     printer.print_time_to_live(&response.map_err(|failure| failure.set_exit_code(2))?, shows_keys)
 }
 
-/// `lease keep-alive ID`: renews a lease after each third of its TTL until it is gone, or only `once`. A failed renewal ends with
-/// exit code 2, as in etcdctl.
+/// A failed renewal exits with code 2, as in etcdctl.
 async fn keep_alive(global: &Global, arguments: &[String], once: bool) -> Result<(), Failure> {
     let id = parse_lease_id(arguments, "lease keep-alive command needs lease ID as argument")?;
     let printer = global.printer()?;

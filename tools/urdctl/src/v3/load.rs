@@ -1,5 +1,5 @@
-//! Puts of random keys by many clients, each on its own connection, and their latencies. Also the steps before and after
-//! the load that `check perf` and `check datascale` share.
+//! Puts of random keys by many clients, each on its own connection, and their latencies. Also the
+//! steps before and after the load that `check perf` and `check datascale` share.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -35,7 +35,6 @@ pub(crate) struct PutLoad {
     pub puts_max: u64,
 }
 
-/// The latencies and errors of the puts of `check perf` or `check datascale`.
 #[derive(Debug, Default)]
 pub(crate) struct PutResults {
     /// The latency of each successful put.
@@ -47,7 +46,8 @@ pub(crate) struct PutResults {
 }
 
 impl PutLoad {
-    /// Sends the puts. Fails if a signal interrupts them. In any case, the caller must then call [`clean_up`].
+    /// Sends the puts. Fails if a signal interrupts them. In any case, the caller must then call
+    /// [`clean_up`].
     pub(crate) async fn run(
         &self,
         client: &Client,
@@ -59,12 +59,12 @@ impl PutLoad {
         })
     }
 
-    /// Runs `clients` tasks that put keys, each on a separate connection, and shows a progress bar. Returns the results of all.
     async fn run_clients(&self, client: &Client) -> Result<PutResults, Failure> {
         let started_at = Instant::now();
         let results = Rc::new(RefCell::new(PutResults::default()));
         let started_puts = Arc::new(AtomicU64::new(0));
-        // A `JoinSet` aborts its tasks when it is dropped, so an interrupted `check` command stops all its clients.
+        // A `JoinSet` aborts its tasks when it is dropped, so an interrupted `check` command stops
+        // all its clients.
         let mut tasks = JoinSet::new();
         for _ in 0..self.clients {
             let load = self.clone();
@@ -92,8 +92,8 @@ impl PutLoad {
         Ok(results)
     }
 
-    /// One client's loop: puts random keys until the load's duration is over or all its puts have started. All clients share
-    /// `started_puts` and `results`. Each reserves the next time slot in `results`, so that together they keep the target rate.
+    /// One client's loop. Each put reserves the next time slot in the shared `results`, so that all
+    /// clients together keep the target rate.
     async fn put_until_the_end(
         &self,
         client: &Client,
@@ -134,16 +134,16 @@ impl PutLoad {
         self.rate.map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate)
     }
 
-    /// When the next put is due, as the time since the load began: at `scheduled`, or later if the puts lag their target rate. As
-    /// in etcdctl, the backlog is limited to one put for each client, so that a burst after a server's stall cannot hide the
-    /// stall in the measured throughput.
+    /// When the next put is due, as the time since the load began: at `scheduled`, or later if the
+    /// puts lag their target rate. As in etcdctl, the backlog is limited to one put for each
+    /// client, so that a burst after a server's stall cannot hide the stall in the measured
+    /// throughput.
     fn due_time(&self, scheduled: Duration, now: Duration) -> Duration {
         let lag_max =
             self.put_interval().saturating_mul(self.clients.try_into().unwrap_or(u32::MAX));
         scheduled.max(now.saturating_sub(lag_max))
     }
 
-    /// The load's prefix, followed by a random number that is padded with zeros to `key_bytes` digits, and to at least 20.
     fn random_key(&self) -> Bytes {
         let digits = self.key_bytes.max(20);
         format!("{}{:0digits$}", self.prefix, fastrand::u64(..)).into()
@@ -168,7 +168,7 @@ impl PutResults {
             .sqrt()
     }
 
-    /// Prints each error of a `check` command's puts, with its count. Returns true if no put has failed.
+    /// Returns true if no put has failed.
     pub(crate) fn print_errors(&self) -> Result<bool, Failure> {
         if self.error_counts.is_empty() {
             return Ok(true);
@@ -181,7 +181,6 @@ impl PutResults {
     }
 }
 
-/// Timeout of the deletion, compaction and defragmentation that clean up after a `check` command.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The cleanup after `check perf` and `check datascale`.
@@ -195,7 +194,6 @@ pub(crate) struct CleanupArgs {
     pub auto_defrag: bool,
 }
 
-/// Picks one of four workloads by the value of `--load`: `s`, `m`, `l` or `xl`.
 pub(crate) fn choose_workload<T>(
     name: &str,
     [small, medium, large, largest]: [T; 4],
@@ -211,7 +209,8 @@ pub(crate) fn choose_workload<T>(
     }
 }
 
-/// Fails if there are keys with `prefix`, because a `check` command deletes all such keys when it ends.
+/// Fails if there are keys with `prefix`, because a `check` command deletes all such keys when it
+/// ends.
 pub(crate) async fn ensure_no_keys(client: &Client, prefix: &str) -> Result<(), Failure> {
     let request = pb::RangeRequest {
         key: prefix.to_owned().into(),
@@ -228,7 +227,6 @@ pub(crate) async fn ensure_no_keys(client: &Client, prefix: &str) -> Result<(), 
     )))
 }
 
-/// Deletes the keys that a `check` command has put, then carries out `--auto-compact` and `--auto-defrag` if they are set.
 pub(crate) async fn clean_up(
     client: &Client,
     prefix: &str,

@@ -17,8 +17,8 @@ use crate::{go, process};
 
 /// Hold a lock until interrupted, or while a program runs
 ///
-/// The program gets ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment. urdctl ends with the program's exit code.
-/// Flags of the program follow `--`.
+/// The program gets ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment. urdctl ends with the
+/// program's exit code. Flags of the program follow `--`.
 #[derive(Debug, Args)]
 #[command(override_usage = "urdctl lock <lockname> [exec-command arg1 arg2 ...]")]
 pub(crate) struct LockArgs {
@@ -30,7 +30,6 @@ pub(crate) struct LockArgs {
     ttl: i64,
 }
 
-/// `lock`: waits for the lock. Then runs the program, or else prints the lock's key and holds the lock until interrupted.
 pub(crate) async fn run(global: &Global, args: LockArgs) -> Result<(), Failure> {
     let mut arguments = args.words.into_iter();
     let Some(name) = arguments.next().map(bytes_of) else {
@@ -41,7 +40,6 @@ pub(crate) async fn run(global: &Global, args: LockArgs) -> Result<(), Failure> 
     let program: Vec<OsString> = arguments.collect();
     let printer = global.printer()?;
     let client = Rc::new(Client::new(global)?);
-    // Adds a key with a lease under `NAME/`, runs the closure once that key is the oldest there, and then deletes the key.
     run_when_first_in_queue(
         client,
         args.ttl,
@@ -58,7 +56,6 @@ pub(crate) async fn run(global: &Global, args: LockArgs) -> Result<(), Failure> 
     .await
 }
 
-/// Runs `program` with `ETCD_LOCK_KEY` and `ETCD_LOCK_REV` set from the response to a read of this client's lock key.
 async fn run_program(
     program: &[OsString],
     lock_key_response: &RangeResponse,

@@ -83,7 +83,6 @@ struct Mirror {
     copied_count: Rc<Cell<u64>>,
 }
 
-/// `make-mirror`: copies the keys with `--prefix`, and then all their changes, to another cluster. Ends only with an error.
 pub(crate) async fn run(global: &Global, args: MakeMirrorArgs) -> Result<(), Failure> {
     let destination = one_argument(&args.words, "make-mirror takes one destination argument")?;
     if args.no_dest_prefix && !args.dest_prefix.is_empty() {
@@ -119,7 +118,6 @@ pub(crate) async fn run(global: &Global, args: MakeMirrorArgs) -> Result<(), Fai
         copied_count: Rc::default(),
     };
     tokio::task::spawn_local(print_count_periodically(Rc::clone(&mirror.copied_count)));
-    // Without `--rev`, or with 1, copy the current keys first, and then the changes after that copy.
     let start_revision = match args.rev {
         ..=1 => mirror.copy_all().await? + 1,
         revision => revision,
@@ -127,7 +125,6 @@ pub(crate) async fn run(global: &Global, args: MakeMirrorArgs) -> Result<(), Fai
     mirror.copy_changes(start_revision).await
 }
 
-/// Prints the number of changes that `make-mirror` has copied, every `REPORT_INTERVAL`, until standard output fails.
 async fn print_count_periodically(copied_count: Rc<Cell<u64>>) {
     loop {
         tokio::time::sleep(REPORT_INTERVAL).await;
@@ -137,7 +134,6 @@ async fn print_count_periodically(copied_count: Rc<Cell<u64>>) {
     }
 }
 
-/// The TLS settings for the destination of `make-mirror`, from the `--dest-*` flags.
 fn destination_tls(args: &MakeMirrorArgs) -> Result<ClientTls, Failure> {
     let settings = tls::Settings {
         trusted_ca_file: path_flag("dest-cacert", args.dest_cacert.as_deref())?,
@@ -149,7 +145,8 @@ fn destination_tls(args: &MakeMirrorArgs) -> Result<ClientTls, Failure> {
 }
 
 impl Mirror {
-    /// Copies the source's current keys to the destination. Returns the source's revision at which they were read.
+    /// Copies the source's current keys to the destination. Returns the source's revision at which
+    /// they were read.
     async fn copy_all(&self) -> Result<i64, Failure> {
         let all_keys = Span::of_prefix(self.prefix.clone()).range();
         let mut request = pb::RangeRequest { limit: PAGE_KEYS, ..all_keys };
@@ -176,7 +173,8 @@ impl Mirror {
         }
     }
 
-    /// Copies the source's changes from `revision` on to the destination: one transaction per revision, split at `--max-txn-ops`.
+    /// Copies the source's changes from `revision` on to the destination: one transaction per
+    /// revision, split at `--max-txn-ops`.
     async fn copy_changes(&self, revision: i64) -> Result<(), Failure> {
         let request = Span::of_prefix(self.prefix.clone()).watch(revision);
         let mut watch_stream = ResumingWatch::new(Rc::clone(&self.source), request);
@@ -194,7 +192,6 @@ impl Mirror {
         }
     }
 
-    /// The put or deletion that repeats an event of the source at the destination.
     fn destination_operation(&self, event: &Event) -> pb::RequestOp {
         let kv = event.kv.clone().unwrap_or_default();
         let key = self.destination_key(&kv.key);
@@ -208,7 +205,6 @@ impl Mirror {
         })
     }
 
-    /// `key` with the source's prefix replaced by the destination's.
     fn destination_key(&self, key: &[u8]) -> Bytes {
         let rest = key.strip_prefix(&self.prefix[..]).unwrap_or(key);
         [&self.destination_prefix[..], rest].concat().into()

@@ -53,7 +53,8 @@ pub(crate) enum MemberCommand {
     },
     /// List all members
     ///
-    /// Simple output has, separated by commas: id, status, name, peer URLs, client URLs, and whether it is a learner.
+    /// Simple output has, separated by commas: id, status, name, peer URLs, client URLs, and
+    /// whether it is a learner.
     List {
         /// Linearizable (l) or serializable (s) read of the member list
         #[arg(long, default_value = "l")]
@@ -70,7 +71,8 @@ pub(crate) enum MemberCommand {
     },
     /// Add and remove members, one at a time, until the cluster has those of a list
     ///
-    /// Each new member joins as a learner, and must be started. A step that is not possible yet waits, and prints why.
+    /// Each new member joins as a learner, and must be started. A step that is not possible yet
+    /// waits, and prints why.
     Scale(scale::Args),
 }
 
@@ -92,7 +94,6 @@ pub(crate) async fn run(global: &Global, command: MemberCommand) -> Result<(), F
     }
 }
 
-/// Parses the only argument as a member's id, in hexadecimal.
 fn parse_member_id(arguments: &[String]) -> Result<u64, Failure> {
     let member = one_argument(arguments, "member ID is not provided")?;
     go::parse_u64(member, 16).map_err(|error| {
@@ -107,7 +108,6 @@ fn parse_peer_urls(urls: &str) -> Result<Vec<String>, Failure> {
     Ok(urls.split(',').map(str::to_owned).collect())
 }
 
-/// `member add NAME`: adds a member. Simple output also has the environment variables to start it with.
 async fn add(
     global: &Global,
     arguments: &[String],
@@ -183,8 +183,7 @@ async fn promote(global: &Global, arguments: &[String]) -> Result<(), Failure> {
     .await
 }
 
-/// Calls a method that changes the member `id`, and prints the response. Simple output is `Member ID VERB cluster ID`.
-/// `members_of` returns the member list in the response.
+/// Calls a method that changes the member `id`, and prints the response.
 async fn change_and_print<Q, A>(
     global: &Global,
     method: &Method<Q, A>,

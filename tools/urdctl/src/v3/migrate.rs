@@ -1,4 +1,5 @@
-//! `migrate status`, `finish`, `release` and `abort`: the migration of a cluster that was started with `--migrate-from`.
+//! `migrate status`, `finish`, `release` and `abort`: the migration of a cluster that was started
+//! with `--migrate-from`.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use crate::failure::Failure;
 
 /// Timeout of `migrate finish`, whose checks hash the data of both clusters.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long a member waits for an unreachable etcd. `migrate status`, `release` and `abort` add this to `--command-timeout`.
+/// How long a member waits for an unreachable etcd. `migrate status`, `release` and `abort` add
+/// this to `--command-timeout`.
 const UNREACHABLE_ETCD_WAIT: Duration = Duration::from_secs(4);
 /// Maximum number of lease ids that are printed in a line.
 const LEASES_SHOWN: usize = 10;
@@ -21,32 +23,34 @@ const NEXT_STEPS: &str =
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MigrateCommand {
-    /// Print the progress of the migration and, once it has finished, the clients that still use etcd
+    /// Print the progress of the migration and, once it has finished, the clients that still use
+    /// etcd
     Status,
     /// Stop writes at the source, which is etcd or Urd, and allow them at this cluster
     Finish {
         /// Only check whether the migration can finish, and change nothing
         #[arg(long)]
         dry_run: bool,
-        /// The source cluster is lost for good: allow writes at this cluster anyway. The source's last changes may be missing
+        /// The source cluster is lost for good: allow writes at this cluster anyway. The source's
+        /// last changes may be missing
         #[arg(long)]
         source_lost: bool,
-        /// With --source-lost: add this to the cluster's revision. It must exceed the number of revisions that were not copied
+        /// With --source-lost: add this to the cluster's revision. It must exceed the number of
+        /// revisions that were not copied
         #[arg(long, requires = "source_lost", value_name = "N", default_value = "1000000000",
             value_parser = clap::value_parser!(i64).range(1..))]
         bump_revision: i64,
     },
-    /// After `migrate finish`: declare that etcd is stopped, so that the leases copied from it may expire
+    /// After `migrate finish`: declare that etcd is stopped, so that the leases copied from it may
+    /// expire
     Release,
     /// Abort the migration. etcd continues as before
     Abort,
 }
 
-/// `migrate status`, `finish`, `release` and `abort`, for a cluster that copies a running etcd (`--migrate-from`).
 pub(crate) async fn run(global: &Global, command: MigrateCommand) -> Result<(), Failure> {
     let printer = global.printer()?;
     let client = Client::new(global)?;
-    // The member may first wait for an unreachable etcd, so allow for that too.
     let timeout = Some(global.short_timeout().saturating_add(UNREACHABLE_ETCD_WAIT));
     match command {
         MigrateCommand::Status => {
@@ -91,7 +95,7 @@ pub(crate) async fn run(global: &Global, command: MigrateCommand) -> Result<(), 
     }
 }
 
-/// The simple output of `migrate status`. `problem` is why etcd has not responded, and empty if it has.
+/// The response's `problem` is empty if etcd has responded.
 fn describe_status(response: &urdpb::StatusResponse) -> String {
     let urdpb::StatusResponse { revision, etcd_revision, etcd_version, problem, .. } = response;
     let etcd_state = match problem.is_empty() {
@@ -115,7 +119,8 @@ fn describe_status(response: &urdpb::StatusResponse) -> String {
             format!("Following, at revision {revision}{lag}; {etcd_state}\n")
         }
     };
-    // Between `migrate finish` and `migrate release`, the response lists the clients and leases that remain at etcd.
+    // Between `migrate finish` and `migrate release`, the response lists the clients and leases
+    // that remain at etcd.
     if let Some(remains) = &response.remains {
         for line in [etcd_state].into_iter().chain(describe_remains(remains, problem.is_empty())) {
             text += &(line + "\n");
@@ -127,8 +132,8 @@ fn describe_status(response: &urdpb::StatusResponse) -> String {
     text
 }
 
-/// Output lines about the clients and leases that remain at etcd after a migration. A held lease does not expire in this cluster,
-/// because its client may still renew it at etcd.
+/// Output lines about the clients and leases that remain at etcd after a migration. A held lease
+/// does not expire in this cluster, because its client may still renew it at etcd.
 fn describe_remains(remains: &urdpb::Remains, has_etcd_responded: bool) -> Vec<String> {
     let mut lines = Vec::new();
     if remains.takes_writes {
@@ -169,7 +174,6 @@ fn describe_remains(remains: &urdpb::Remains, has_etcd_responded: bool) -> Vec<S
     lines
 }
 
-/// Formats the number of `leases`, followed by up to `LEASES_SHOWN` of their ids.
 fn count_and_ids(leases: &[i64]) -> String {
     let shown: Vec<String> =
         leases.iter().take(LEASES_SHOWN).map(|id| format!("{id:016x}")).collect();
@@ -180,8 +184,6 @@ fn count_and_ids(leases: &[i64]) -> String {
     }
 }
 
-/// The simple output of `migrate finish`: the checks, and the result. A held lease does not expire in this cluster, because its
-/// client may still renew it at etcd.
 fn describe_finish(response: &urdpb::FinishResponse, is_dry_run: bool) -> String {
     let mut text = String::new();
     for urdpb::Check { name, passed, text: finding } in &response.checks {
@@ -212,7 +214,6 @@ fn describe_finish(response: &urdpb::FinishResponse, is_dry_run: bool) -> String
     text
 }
 
-/// The result of `migrate finish --source-lost`, which allows writes at this cluster without the source's last changes.
 fn describe_finish_without_source(response: &urdpb::FinishResponse, is_dry_run: bool) -> String {
     let urdpb::FinishResponse { revision, raised_revision, endless_leases, .. } = response;
     let mut text = format!("The last revision that was copied is {revision}. ");

@@ -1,9 +1,11 @@
-//! The v3 command line: all commands of etcdctl 3.7, and `history`, `revert`, `scrub`, `migrate` and `takeover`.
+//! The v3 command line: all commands of etcdctl 3.7, and `history`, `revert`, `scrub`, `migrate`
+//! and `takeover`.
 //!
-//! Each command or group has a file with its arguments, calls and output. Errors have the words and exit codes of
-//! etcdctl. [`client`] is the connection, [`methods`] has the calls, [`mod@print`] the output formats, [`session`] a
-//! lease that is kept alive (for `lock` and `elect`), [`watching`] a watch that continues after the loss of its
-//! connection (for `watch`, `history`, `elect` and `make-mirror`).
+//! Each command or group has a file with its arguments, calls and output. Errors have the words and
+//! exit codes of etcdctl. [`client`] is the connection, [`methods`] has the calls, [`mod@print`]
+//! the output formats, [`session`] a lease that is kept alive (for `lock` and `elect`),
+//! [`watching`] a watch that continues after the loss of its connection (for `watch`, `history`,
+//! `elect` and `make-mirror`).
 //!
 //! All tasks run in one thread. Blocking work (standard input, other programs) has its own threads.
 
@@ -61,9 +63,10 @@ use crate::output::print;
 
 /// A command-line client for etcd's v3 API, with etcdctl's commands and output.
 ///
-/// Exit codes are those of etcdctl: 0, success; 1, a general error, such as an unreachable cluster; 2, a login, or reading or
-/// renewing a lease, failed; 3, invalid standard input; 4, invalid value of a flag; 5, interrupted; 128, wrong arguments.
-/// `member scale` ends with 6 if a later run has taken over.
+/// Exit codes are those of etcdctl: 0, success; 1, a general error, such as an unreachable cluster;
+/// 2, a login, or reading or renewing a lease, failed; 3, invalid standard input; 4, invalid value
+/// of a flag; 5, interrupted; 128, wrong arguments. `member scale` ends with 6 if a later run has
+/// taken over.
 #[derive(Debug, Parser)]
 #[command(name = "urdctl", disable_version_flag = true, infer_subcommands = true)]
 struct Cli {
@@ -130,12 +133,13 @@ enum Commands {
     Version,
 }
 
-/// Parses a command line of the v3 API, and runs its command on this thread. `arguments` begins with the program's name.
+/// `arguments` begins with the program's name.
 pub(crate) fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
     let variables = options::environment();
     let command = options::with_environment(command(), &variables);
     offline::exec_urdutl_if_needed(&command, &arguments)?;
-    // Move the subcommands' names before all flags: etcdctl accepts a command's flags before its name, and clap does not.
+    // Move the subcommands' names before all flags: etcdctl accepts a command's flags before its
+    // name, and clap does not.
     let mut arguments = commands_first(&command, arguments);
     // `h` means `help`, although `history` begins with it too. clap's `help` takes no alias.
     if let Some(word) = arguments.get_mut(1).filter(|word| *word == "h") {
@@ -198,14 +202,12 @@ async fn dispatch(global: &Global, command: Commands) -> Result<(), Failure> {
     }
 }
 
-/// `options`: prints the help of the global flags.
 fn print_options() -> Result<(), Failure> {
     let globals = Global::augment_args(Command::new("urdctl").disable_help_flag(true));
     let mut command = options::accept_go_flags(globals).help_template("{all-args}\n");
     print(command.render_help().to_string())
 }
 
-/// `version`. If this binary was started under the name `etcdctl`, prints etcd's version in place of Urd's.
 fn print_version() -> Result<(), Failure> {
     let (name, version) = match is_invoked_as("etcdctl") {
         true => ("etcdctl", ETCD_VERSION),

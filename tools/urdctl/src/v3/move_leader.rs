@@ -19,7 +19,6 @@ pub(crate) struct MoveLeaderArgs {
     words: Vec<String>,
 }
 
-/// `move-leader ID`: finds the leader among `--endpoints`, and requests it to transfer its leadership to that member.
 pub(crate) async fn run(global: &Global, args: MoveLeaderArgs) -> Result<(), Failure> {
     let target = one_argument(&args.words, "move-leader command needs 1 argument")?;
     let target_id = go::parse_u64(target, 16).map_err(Failure::bad_arguments)?;

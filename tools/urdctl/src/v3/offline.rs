@@ -1,5 +1,5 @@
-//! Commands for files that etcdctl had up to 3.5: `snapshot status`, `snapshot restore` and `defrag --data-dir`. Runbooks still
-//! have them, so they are passed on to `urdutl`.
+//! Commands for files that etcdctl had up to 3.5: `snapshot status`, `snapshot restore` and
+//! `defrag --data-dir`. Runbooks still have them, so they are passed on to `urdutl`.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -22,8 +22,8 @@ const URDUTL_VALUE_FLAGS: [&str; 7] = [
     "bump-revision",
 ];
 
-/// Replaces this process by `urdutl` if `command_line` has a command that works on files. Prefers the binary in `urdctl`'s
-/// directory to one in `$PATH`. `cli` is `urdctl`'s clap command.
+/// Replaces this process by `urdutl` if `command_line` has a command that works on files. Prefers
+/// the binary in `urdctl`'s directory to one in `$PATH`. `cli` is `urdctl`'s clap command.
 pub(crate) fn exec_urdutl_if_needed(
     cli: &Command,
     command_line: &[OsString],
@@ -35,17 +35,19 @@ pub(crate) fn exec_urdutl_if_needed(
         sibling_paths.into_iter().find(|path| path.is_file()).unwrap_or(PathBuf::from("urdutl"));
     let arg0 = if is_invoked_as("etcdctl") { "etcdutl" } else { "urdutl" };
     let mut command = process::Command::new(&tool);
-    // Pass `ETCDCTL_WRITE_OUT` to `urdutl` as its first flag, so that a `--write-out` of the user overrides it.
+    // Pass `ETCDCTL_WRITE_OUT` to `urdutl` as its first flag, so that a `--write-out` of the user
+    // overrides it.
     let format = std::env::var("ETCDCTL_WRITE_OUT").ok().filter(|format| !format.is_empty());
     command.arg0(arg0).args(format.map(|format| format!("--write-out={format}")));
     let error = command.args(arguments).exec();
     Err(Failure::error(format!("this command needs urdutl: start {}: {error}", tool.display())))
 }
 
-/// The arguments for `urdutl`: those of `command_line` without `urdctl`'s global flags, except `--write-out`. `None` if `urdctl`
-/// runs the command itself. `cli` is `urdctl`'s clap command.
+/// The arguments for `urdutl`: those of `command_line` without `urdctl`'s global flags, except
+/// `--write-out`. `None` if `urdctl` runs the command itself. `cli` is `urdctl`'s clap command.
 fn arguments_for_urdutl(cli: &Command, command_line: &[OsString]) -> Option<Vec<OsString>> {
-    // Declare urdutl's subcommands and flags, so that `commands_first` can tell a flag's value from a command's name.
+    // Declare urdutl's subcommands and flags, so that `commands_first` can tell a flag's value from
+    // a command's name.
     let flags = URDUTL_VALUE_FLAGS.map(|name| Arg::new(name).long(name).action(ArgAction::Set));
     let add_file_commands = |snapshot: Command| {
         snapshot.subcommands([Command::new("status"), Command::new("restore").args(flags)])

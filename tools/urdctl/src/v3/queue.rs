@@ -1,5 +1,5 @@
-//! A queue of keys with a common prefix, one per session. The oldest key is first. etcd's clients lock and elect in the
-//! same way, so they and urdctl can share a lock or an election.
+//! A queue of keys with a common prefix, one per session. The oldest key is first. etcd's clients
+//! lock and elect in the same way, so they and urdctl can share a lock or an election.
 
 use std::rc::Rc;
 
@@ -23,17 +23,19 @@ struct Waiter {
     client: Rc<Client>,
     queue: Span,
     key: Bytes,
-    /// The create revision of the session's key, which is its position in the queue of the lock or election.
+    /// The key's create revision, which is its position in the queue.
     revision: i64,
 }
 
-/// The key range `NAME/`, which has a key for each session that holds or waits for the lock or election `name`.
+/// The key range `NAME/`, which has a key for each session that holds or waits for the lock or
+/// election `name`.
 pub(super) fn keys_of(name: &[u8]) -> Span {
     Span::of_prefix([name, b"/"].concat().into())
 }
 
-/// Queues for the lock or election `name` with a new session of `ttl` seconds, and runs `hold` once the session's key is the
-/// oldest. `hold` gets a range response with that key. Leaves the queue in the end, also after an error or an interruption.
+/// Queues for the lock or election `name` with a new session of `ttl` seconds, and runs `hold` once
+/// the session's key is the oldest. `hold` gets a range response with that key. Leaves the queue in
+/// the end, also after an error or an interruption.
 pub(crate) async fn run_when_first_in_queue(
     client: Rc<Client>,
     ttl: i64,
@@ -51,7 +53,8 @@ pub(crate) async fn run_when_first_in_queue(
         Some(Ok(_)) if session.is_lost() => Err(Failure::error("session expired")),
         Some(Ok(own)) => hold(own, &mut session, &mut interrupts).await,
     };
-    // Report a lost lease at once. Requests to clean up could hang while another client already holds the lock.
+    // Report a lost lease at once. Requests to clean up could hang while another client already
+    // holds the lock.
     if result.is_err() && session.is_lost() {
         return result;
     }
@@ -61,7 +64,7 @@ pub(crate) async fn run_when_first_in_queue(
 }
 
 impl Waiter {
-    /// Queues the new `session` for the lock or election `name`, by creating the key `NAME/LEASE` with `value`.
+    /// Creates the key `NAME/LEASE` with `value`.
     async fn enter(
         client: Rc<Client>,
         session: &Session,
@@ -79,7 +82,8 @@ impl Waiter {
         Ok(Waiter { client, queue, key, revision })
     }
 
-    /// Waits until the session's key is the oldest of the lock or election. Returns a range response with that key.
+    /// Waits until the session's key is the oldest of the lock or election. Returns a range
+    /// response with that key.
     async fn wait(&self) -> Result<pb::RangeResponse, Failure> {
         loop {
             let in_front = pb::RangeRequest {

@@ -159,8 +159,7 @@ fn argument_text(words: &[OsString], at: usize) -> String {
     words.get(at).map(|word| word.to_string_lossy().into_owned()).unwrap_or_default()
 }
 
-/// A permission's key and range end, from the arguments `KEY [END]`, `--prefix` and `--from-key`. An empty range end means only
-/// the key, and `\0` means no upper bound.
+/// Parses the arguments `KEY [END]`.
 fn parse_key_range(
     arguments: impl Iterator<Item = OsString>,
     range_flags: &RangeFlags,
@@ -173,7 +172,8 @@ fn parse_key_range(
         return Err(Failure::bad_arguments("--from-key and --prefix flags are mutually exclusive"));
     }
     match end {
-        // An empty key means `\0`, the first possible key. With `--prefix` or `--from-key` the range has all keys.
+        // An empty key means `\0`, the first possible key. With `--prefix` or `--from-key` the
+        // range has all keys.
         _ if key.is_empty() && (range_flags.prefix || range_flags.from_key) => {
             Ok(Span::of_prefix(key))
         }

@@ -1,6 +1,7 @@
 //! `member scale`: adds and removes members, one at a time, until the cluster has those of a list.
 //!
-//! Each step is chosen from the cluster's current members. So the command may be interrupted and repeated at any moment.
+//! Each step is chosen from the cluster's current members. So the command may be interrupted and
+//! repeated at any moment.
 
 use std::time::Duration;
 
@@ -39,7 +40,6 @@ struct WantedMember {
 }
 
 impl WantedMember {
-    /// Parses one item of the list of `member scale`: `NAME=PEER_URL`.
     fn parse(text: &str) -> Result<Self, String> {
         let (name, url) = text.split_once('=').unwrap_or_default();
         if name.is_empty() {
@@ -62,23 +62,25 @@ enum Step<'a> {
 }
 
 impl Args {
-    /// Chooses the next membership change toward the `wanted` list. Members are added and promoted before voters are removed, so
-    /// that an exchange never lowers the redundancy. The member that this command is connected to leaves last.
+    /// Chooses the next membership change toward the `wanted` list. Members are added and promoted
+    /// before voters are removed, so that an exchange never lowers the redundancy. The member that
+    /// this command is connected to leaves last.
     fn next_step<'a>(&'a self, members: &'a [pb::Member], connected_member_id: u64) -> Step<'a> {
         let is_wanted =
             |member: &pb::Member| self.wanted.iter().any(|wanted| wanted.matches(member));
-        // `--among` protects members whose peer URLs do not contain its text. The default is empty, and protects none.
         let may_be_removed =
             |member: &pb::Member| member.peer_urls.iter().any(|url| url.contains(&self.among));
         let surplus = members.iter().filter(|member| !is_wanted(member) && may_be_removed(member));
-        // Order of removal: the connected member last, learners before voters, and then the highest peer URL first.
+        // Order of removal: the connected member last, learners before voters, and then the highest
+        // peer URL first.
         let next_to_remove = surplus.max_by_key(|member| {
             (member.id != connected_member_id, member.is_learner, &member.peer_urls)
         });
         let to_promote = members.iter().find(|member| member.is_learner && is_wanted(member));
         let to_add =
             self.wanted.iter().find(|wanted| !members.iter().any(|member| wanted.matches(member)));
-        // A surplus learner has no vote, so it can go at once. A surplus voter goes last, unless `--only-remove` is set.
+        // A surplus learner has no vote, so it can go at once. A surplus voter goes last, unless
+        // `--only-remove` is set.
         match (next_to_remove, to_promote, to_add) {
             (Some(member), ..)
                 if member.is_learner && member.id != connected_member_id || self.only_remove =>
@@ -93,7 +95,6 @@ impl Args {
         }
     }
 
-    /// Fails if the wanted members have a name or a peer URL twice.
     fn check_no_duplicates(&self) -> Result<(), Failure> {
         for (index, wanted) in self.wanted.iter().enumerate() {
             for earlier in &self.wanted[..index] {
@@ -114,7 +115,6 @@ impl Args {
         Ok(())
     }
 
-    /// Fails unless at least one of the cluster's current `members` is in the wanted list.
     fn check_overlap(&self, members: &[pb::Member]) -> Result<(), Failure> {
         if members.iter().any(|member| self.wanted.iter().any(|wanted| wanted.matches(member))) {
             return Ok(());
@@ -129,12 +129,10 @@ impl Args {
 enum StepOutcome {
     Changed,
     MustWait(Failure),
-    /// The cluster has the wanted members, and so many in all.
+    /// The cluster has the wanted members. Holds the total member count.
     Done(usize),
 }
 
-/// `member scale`: changes one member at a time until the cluster has the wanted ones. Retries a step that is not possible yet,
-/// and prints why whenever the reason changes.
 pub(crate) async fn run(global: &Global, args: &Args) -> Result<(), Failure> {
     args.check_no_duplicates()?;
     let client = Client::new(global)?;
@@ -161,8 +159,7 @@ pub(crate) async fn run(global: &Global, args: &Args) -> Result<(), Failure> {
     }
 }
 
-/// Lists the members, and tries the next membership change. The first call only takes `lock` from any earlier run of
-/// `member scale`, since two runs would undo each other's steps.
+/// The first call only takes `lock`.
 async fn try_next_step(
     client: &Client,
     args: &Args,
@@ -203,7 +200,8 @@ async fn try_next_step(
     })
 }
 
-/// Requests one membership change, and returns its description. The leader refuses a step that would endanger the majority.
+/// Requests one membership change, and returns its description. The leader refuses a step that
+/// would endanger the majority.
 async fn carry_out(client: &Client, step: &Step<'_>) -> Result<String, Failure> {
     match step {
         Step::Remove(member) => {
@@ -241,7 +239,6 @@ async fn carry_out(client: &Client, step: &Step<'_>) -> Result<String, Failure> 
     }
 }
 
-/// The member's name, or its peer URLs if it has not started yet.
 fn name_or_urls(member: &pb::Member) -> String {
     if member.name.is_empty() { member.peer_urls.join(",") } else { member.name.clone() }
 }

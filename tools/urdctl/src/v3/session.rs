@@ -17,7 +17,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) struct Session {
     client: Rc<Client>,
-    /// The lease's id.
     pub lease: i64,
     /// Renews the lease. It ends when the lease has expired, or may have.
     renewal_task: JoinHandle<()>,
@@ -26,7 +25,8 @@ pub(crate) struct Session {
 impl Session {
     /// Grants a lease of `ttl` seconds, and starts a task that keeps renewing it.
     pub(crate) async fn start(client: Rc<Client>, ttl: i64) -> Result<Session, Failure> {
-        // The lease may begin as soon as its request is sent. The time to connect and to log in does not count.
+        // The lease may begin as soon as its request is sent. The time to connect and to log in
+        // does not count.
         client.connect().await?;
         let requested_at = Instant::now();
         let granted = client.call(&LEASE_GRANT, &pb::LeaseGrantRequest { ttl, id: 0 }).await?;
@@ -38,7 +38,8 @@ impl Session {
         Ok(Session { client, lease, renewal_task })
     }
 
-    /// Waits for a signal. Fails with `expiry_error` if the lease expires first, or may have. Panics if called after that.
+    /// Waits for a signal. Fails with `expiry_error` if the lease expires first, or may have.
+    /// Panics if called after that.
     pub(crate) async fn hold(
         &mut self,
         interrupts: &mut Interrupts,
@@ -63,8 +64,8 @@ impl Session {
     }
 }
 
-/// Renews a lease after each third of its `ttl`. Returns when it has expired, or may have: no renewal has succeeded for `ttl`.
-/// `renewed_at` is when the lease's grant was requested.
+/// Renews a lease after each third of its `ttl`. Returns when it has expired, or may have: no
+/// renewal has succeeded for `ttl`. `renewed_at` is when the lease's grant was requested.
 async fn keep_renewing(client: Rc<Client>, lease: i64, ttl: Duration, mut renewed_at: Instant) {
     loop {
         sleep_until(renewed_at + ttl / 3).await;
@@ -75,8 +76,8 @@ async fn keep_renewing(client: Rc<Client>, lease: i64, ttl: Duration, mut renewe
     }
 }
 
-/// Repeats a lease's renewal until a member responds. Returns the time at which the successful attempt began, or `None` if the
-/// lease has expired.
+/// Repeats a lease's renewal until a member responds. Returns the time at which the successful
+/// attempt began, or `None` if the lease has expired.
 async fn renew_with_retries(client: &Client, lease: i64, ttl: Duration) -> Option<Instant> {
     // A member that hangs must leave time to renew the lease at another endpoint.
     let attempt_timeout = if client.endpoints().len() > 1 { ttl / 3 } else { ttl };
@@ -91,7 +92,8 @@ async fn renew_with_retries(client: &Client, lease: i64, ttl: Duration) -> Optio
     }
 }
 
-/// Renews a lease once, with at most one attempt per endpoint. A TTL of 0 in the response means that the lease does not exist.
+/// Renews a lease once, with at most one attempt per endpoint. A TTL of 0 in the response means
+/// that the lease does not exist.
 pub(crate) async fn renew(client: &Client, id: i64) -> Result<pb::LeaseKeepAliveResponse, Failure> {
     let mut attempts_left = client.endpoints().len();
     loop {
@@ -106,7 +108,6 @@ pub(crate) async fn renew(client: &Client, id: i64) -> Result<pb::LeaseKeepAlive
     }
 }
 
-/// Opens a `LeaseKeepAlive` stream, and renews the lease `id` on it once.
 async fn try_to_renew(
     client: &Client,
     id: i64,
@@ -136,7 +137,8 @@ mod tests {
     use super::*;
     use crate::v3::global::Global;
 
-    /// Grants and renews leases of one second on one connection. The response to a grant is later than that.
+    /// Grants and renews leases of one second on one connection. The response to a grant is later
+    /// than that.
     async fn serve_late_grants(listener: TcpListener) {
         let (stream, _) = listener.accept().await.unwrap();
         let mut connection = h2::server::handshake(stream).await.unwrap();

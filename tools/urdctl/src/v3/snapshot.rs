@@ -1,7 +1,7 @@
 //! `snapshot save`: writes a member's data to one file.
 //!
-//! The data goes to `FILE.part`, in a separate [thread](mod@file). The file gets its final name when it is complete,
-//! its hash is correct, and it is synced. After an error it is removed.
+//! The data goes to `FILE.part`, in a separate [thread](mod@file). The file gets its final name
+//! when it is complete, its hash is correct, and it is synced. After an error it is removed.
 
 mod checker;
 mod file;
@@ -27,7 +27,8 @@ use crate::output::print;
 pub(crate) enum SnapshotCommand {
     /// Save the data of one member, which --endpoints names
     ///
-    /// There is no time limit unless --command-timeout sets one. The file is named FILE.part until it is complete.
+    /// There is no time limit unless --command-timeout sets one. The file is named FILE.part until
+    /// it is complete.
     #[command(override_usage = "urdctl snapshot save <filename>")]
     Save {
         #[arg(value_name = "FILE")]
@@ -35,8 +36,6 @@ pub(crate) enum SnapshotCommand {
     },
 }
 
-/// `snapshot save FILE`: downloads a snapshot to `FILE.part`, and renames it once it is complete. A failed download ends with
-/// exit code 5.
 pub(crate) async fn run(global: &Global, command: SnapshotCommand) -> Result<(), Failure> {
     let SnapshotCommand::Save { words } = command;
     let [path] = &words[..] else {
@@ -53,7 +52,8 @@ pub(crate) async fn run(global: &Global, command: SnapshotCommand) -> Result<(),
     partial_path.push(".part");
     let partial_path = PathBuf::from(partial_path);
     let mut interrupts = Interrupts::new()?;
-    // As in etcdctl, the default timeout does not apply: a snapshot takes longer than other commands.
+    // As in etcdctl, the default timeout does not apply: a snapshot takes longer than other
+    // commands.
     let timeout = global.command_timeout.unwrap_or(Duration::MAX);
     let download = tokio::time::timeout(timeout, save(&client, &partial_path, path));
     let saved = match interrupts.run_until_signal(download).await {
@@ -61,14 +61,15 @@ pub(crate) async fn run(global: &Global, command: SnapshotCommand) -> Result<(),
         Some(Err(_elapsed)) => Err(Failure::error("context deadline exceeded")),
         None => Err(Failure::error("interrupted")),
     };
-    // Remove the partial file of a failed download. After a success it is already renamed, so the error is ignored.
+    // Remove the partial file of a failed download. After a success it is already renamed, so the
+    // error is ignored.
     fs::remove_file(&partial_path).ok();
     let version = saved.map_err(|failure| failure.set_exit_code(5))?;
     print(format!("Snapshot saved at {}\n", path.display()))?;
     if version.is_empty() { Ok(()) } else { print(format!("Server version {version}\n")) }
 }
 
-/// Downloads a snapshot to `partial_path` and renames it to `path`. Returns the server's etcd version, empty if it sends none.
+/// Returns the server's etcd version, which is empty if it sends none.
 async fn save(client: &Client, partial_path: &Path, path: &Path) -> Result<String, Failure> {
     let mut file = SnapshotFileWriter::create(partial_path)?;
     let mut stream = client.stream(&SNAPSHOT, tokio_stream::once(pb::SnapshotRequest {})).await?;

@@ -1,4 +1,5 @@
-//! `takeover`, `takeover status` and `takeover revert`: switch a cluster whose members carry etcd between etcd and Urd.
+//! `takeover`, `takeover status` and `takeover revert`: switch a cluster whose members carry etcd
+//! between etcd and Urd.
 
 use std::fmt::Write;
 use std::time::{Duration, Instant};
@@ -18,7 +19,7 @@ use crate::output::print;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const ROLL_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPTS_MAX: usize = 10;
-/// A switch fails if no member has responded for this long. The way back converts all data meanwhile.
+/// A switch fails if no member has responded for this long. A rollback converts all data meanwhile.
 const SILENCE_MAX: Duration = Duration::from_secs(1800);
 /// A switch fails if the cluster has served for this long without a further member having switched.
 const STANDSTILL_MAX: Duration = Duration::from_secs(90);
@@ -45,8 +46,6 @@ enum Command {
     Revert,
 }
 
-/// `takeover`: switches all members from the etcd that they carry to Urd. `revert` switches back, and `status` prints their
-/// readiness.
 pub(crate) async fn run(global: &Global, args: Args) -> Result<(), Failure> {
     let format = global.printer()?.format;
     let client = Client::new(global)?;
@@ -60,7 +59,6 @@ pub(crate) async fn run(global: &Global, args: Args) -> Result<(), Failure> {
     }
 }
 
-/// `takeover status`: prints whether each member runs etcd or Urd, and its checks. Fails unless all are ready to switch.
 async fn status(client: &Client, format: Format) -> Result<(), Failure> {
     let cluster = Cluster::read(client).await?;
     match format {
@@ -73,15 +71,15 @@ async fn status(client: &Client, format: Format) -> Result<(), Failure> {
     }
 }
 
-/// Makes the members run `target_program`, etcd or Urd: writes it to the order key, which they read, and waits until they have
-/// switched. All members must be ready, or with `force` a majority of the voters.
+/// Writes `target_program` to the order key, which the members read, and waits until they have
+/// switched.
 async fn switch(
     client: &Client,
     target_program: MemberProgram,
     force: bool,
 ) -> Result<(), Failure> {
-    // Check twice. First without a write, so that a cluster that cannot switch stays unchanged. Then after a roll call, which
-    // writes a key and reveals members that have just stopped.
+    // Check twice. First without a write, so that a cluster that cannot switch stays unchanged.
+    // Then after a roll call, which writes a key and reveals members that have just stopped.
     let cluster = retry_transient(async || Cluster::read(client).await).await?;
     switching_members(&cluster, target_program, force)?;
     let cluster = call_the_roll(client, cluster.keys).await?;
@@ -100,8 +98,8 @@ async fn switch(
     print(format!("{switched_count} of {} members run {target_program}\n", cluster.members.len()))
 }
 
-/// The ids of the members that run `target_program` (etcd or Urd) or are ready to switch to it. Fails unless these are all
-/// members, or with `force` a majority of the voters.
+/// The ids of the members that run `target_program` (etcd or Urd) or are ready to switch to it.
+/// Fails unless these are all members, or with `force` a majority of the voters.
 fn switching_members(
     cluster: &Cluster,
     target_program: MemberProgram,
@@ -123,9 +121,10 @@ fn switching_members(
     }))
 }
 
-/// Reads the cluster's state, without the reports of members that have just stopped, which stay until their leases expire. To
-/// find those, it writes the roll call key. Each running member copies that write's revision into its report. Reports that lack
-/// it after `ROLL_CALL_TIMEOUT` are dropped.
+/// Reads the cluster's state, without the reports of members that have just stopped, which stay
+/// until their leases expire. To find those, it writes the roll call key. Each running member
+/// copies that write's revision into its report. Reports that lack it after `ROLL_CALL_TIMEOUT` are
+/// dropped.
 async fn call_the_roll(client: &Client, keys: TakeoverKeys) -> Result<Cluster, Failure> {
     let put_roll_call = pb::PutRequest { key: keys.roll_call().into(), ..Default::default() };
     let response = retry_transient(async || client.call(&PUT, &put_roll_call).await).await?;
@@ -144,7 +143,8 @@ async fn call_the_roll(client: &Client, keys: TakeoverKeys) -> Result<Cluster, F
     }
 }
 
-/// Repeats a step after transient errors, such as those of an election. The step must be safe to repeat.
+/// Repeats a step after transient errors, such as those of an election. The step must be safe to
+/// repeat.
 async fn retry_transient<T>(step: impl AsyncFn() -> Result<T, Failure>) -> Result<T, Failure> {
     for _ in 1..ATTEMPTS_MAX {
         match step().await {
@@ -155,8 +155,6 @@ async fn retry_transient<T>(step: impl AsyncFn() -> Result<T, Failure>) -> Resul
     step().await
 }
 
-/// Waits until the members with `switching_ids` run `target_program`, etcd or Urd. Fails if the order key no longer names it, if
-/// no member responds for `SILENCE_MAX`, or if the cluster responds but no further member switches for `STANDSTILL_MAX`.
 async fn await_switch(
     client: &Client,
     target_program: MemberProgram,
@@ -172,7 +170,8 @@ async fn await_switch(
             Ok(cluster) => cluster,
             Err(failure) if last_response_at.elapsed() >= SILENCE_MAX => return Err(failure),
             Err(_) => {
-                // Connect and log in again: after a switch, the member's new program does not know this connection's token.
+                // Connect and log in again: after a switch, the member's new program does not know
+                // this connection's token.
                 client.switch_endpoint();
                 standstill_since = Instant::now();
                 continue;
@@ -214,7 +213,8 @@ async fn await_switch(
     }
 }
 
-/// The members, and the state of a switch between etcd and Urd as the cluster's takeover keys have it.
+/// The members, and the state of a switch between etcd and Urd as the cluster's takeover keys have
+/// it.
 struct Cluster {
     keys: TakeoverKeys,
     /// The program that all members shall run. `None` if no order was given.
@@ -241,8 +241,6 @@ impl Member {
 }
 
 impl Cluster {
-    /// Reads the member list and the cluster's takeover keys. These have the order, which names the program that all members
-    /// shall run, and each member's report of its program and readiness.
     async fn read(client: &Client) -> Result<Self, Failure> {
         let member_list = client.call(&MEMBER_LIST, &pb::MemberListRequest::default()).await?;
         let keys = TakeoverKeys(ClusterId(member_list.header.unwrap_or_default().cluster_id));
@@ -269,7 +267,6 @@ impl Cluster {
         })
     }
 
-    /// The output of `takeover status`: each member's program (etcd or Urd) and readiness checks, and any order to switch.
     fn describe(&self) -> String {
         let mut text = String::new();
         for Member { name, report, .. } in &self.members {
@@ -290,7 +287,6 @@ impl Cluster {
         text
     }
 
-    /// The output of `takeover status -w json`.
     fn json(&self) -> String {
         let member =
             |it: &Member| serde_json::json!({"id": it.id, "name": it.name, "report": it.report});

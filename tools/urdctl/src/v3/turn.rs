@@ -1,7 +1,8 @@
-//! Lets only the newest run of `member scale` change the members. Two runs with different lists would undo each other's steps.
+//! Lets only the newest run of `member scale` change the members. Two runs with different lists
+//! would undo each other's steps.
 //!
-//! The lock is a lease with a fixed id, so it changes no key and no revision. Each run grants it anew with a random TTL, by which
-//! it recognizes its own.
+//! The lock is a lease with a fixed id, so it changes no key and no revision. Each run grants it
+//! anew with a random TTL, by which it recognizes its own.
 
 use urd_base::random;
 use urd_proto::etcdserverpb as pb;
@@ -23,8 +24,8 @@ pub(super) enum ScaleLock {
 }
 
 impl ScaleLock {
-    /// Takes the lock of `member scale` from any other run: revokes the lease with the fixed id, and grants it again. The TTL is
-    /// random, so that this run can recognize its own grant. If the cluster grants no lease, warns and goes on without the lock.
+    /// Takes the lock from any other run. If the cluster grants no lease, warns and continues
+    /// without the lock.
     ///
     /// # Errors
     /// Only transient ones.
@@ -32,7 +33,8 @@ impl ScaleLock {
         let random_number = random::unpredictable().map_err(Failure::error)?;
         let ttl = TTL_SECONDS_MIN + random_number.cast_signed().rem_euclid(TTL_SECONDS_MIN);
         release(client).await;
-        // "already exists": another run has granted the lease meanwhile, or revoking it has failed. The caller tries again.
+        // "already exists": another run has granted the lease meanwhile, or revoking it has failed.
+        // The caller tries again.
         match client.call(&LEASE_GRANT, &pb::LeaseGrantRequest { id: LOCK_LEASE_ID, ttl }).await {
             Ok(_) => Ok(Self::Held { ttl }),
             Err(failure)
@@ -47,7 +49,7 @@ impl ScaleLock {
         }
     }
 
-    /// Whether a later run of `member scale` has taken the lock. Each run grants the lock's lease again, with a random TTL.
+    /// Whether a later run has taken the lock.
     pub(super) async fn is_lost(&self, client: &Client) -> Result<bool, Failure> {
         let Self::Held { ttl } = self else { return Ok(false) };
         let lease = client
@@ -60,7 +62,7 @@ impl ScaleLock {
     }
 }
 
-/// Releases the lock of `member scale`. An error is ignored: the lease is usually missing, and one that stays does no harm.
+/// Ignores errors: the lease is usually missing, and a leftover one does no harm.
 pub(super) async fn release(client: &Client) {
     client.call(&LEASE_REVOKE, &pb::LeaseRevokeRequest { id: LOCK_LEASE_ID }).await.ok();
 }

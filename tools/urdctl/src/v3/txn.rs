@@ -38,7 +38,6 @@ pub(crate) struct TxnArgs {
     interactive: bool,
 }
 
-/// `txn`: reads comparisons, success requests and failure requests from standard input, and sends them as one transaction.
 pub(crate) async fn run(global: &Global, args: TxnArgs) -> Result<(), Failure> {
     refuse_arguments(&args.no_arguments, "txn command does not accept argument")?;
     let printer = global.printer()?;
@@ -58,7 +57,6 @@ pub(crate) async fn run(global: &Global, args: TxnArgs) -> Result<(), Failure> {
     printer.print_txn(&client.call_within(None, &TXN, &request).await?)
 }
 
-/// Reads the success or failure requests of a transaction from standard input, one per line, up to an empty line.
 async fn read_operations() -> Result<Vec<pb::RequestOp>, Failure> {
     let mut operations = Vec::new();
     for line in read_section()? {
@@ -67,7 +65,8 @@ async fn read_operations() -> Result<Vec<pb::RequestOp>, Failure> {
     Ok(operations)
 }
 
-/// Reads one list of a transaction from standard input: the lines up to an empty one. Fails if the input ends first.
+/// Reads one list of a transaction from standard input: the lines up to an empty one. Fails if the
+/// input ends first.
 fn read_section() -> Result<Vec<Vec<u8>>, Failure> {
     let mut lines = Vec::new();
     let mut input = std::io::stdin().lock();

@@ -1,5 +1,5 @@
-//! The lines that `txn` reads: comparisons, and requests in the form of command lines. `watch -i` splits its lines in
-//! the same way.
+//! The lines that `txn` reads: comparisons, and requests in the form of command lines. `watch -i`
+//! splits its lines in the same way.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -78,14 +78,16 @@ pub(crate) fn parse_compare(line: &[u8]) -> Result<pb::Compare, Failure> {
     })
 }
 
-/// Unquotes the string in double quotes at the start of `text`. Returns it and the rest of `text`, or `None` if it is malformed.
+/// Unquotes the string in double quotes at the start of `text`. Returns it and the rest of `text`,
+/// or `None` if it is malformed.
 fn split_quoted(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let closing_index = closing_quote(text)?;
     let (quoted, rest) = text.split_at(closing_index + 1);
     Some((go::unquote(quoted)?, rest))
 }
 
-/// The index of the closing quote of a string at the start of `text`. `None` if either double quote is missing.
+/// The index of the closing quote of a string at the start of `text`. `None` if either double quote
+/// is missing.
 fn closing_quote(text: &[u8]) -> Option<usize> {
     if !text.starts_with(b"\"") {
         return None;
@@ -102,7 +104,8 @@ fn closing_quote(text: &[u8]) -> Option<usize> {
     None
 }
 
-/// Parses a request of a transaction, such as `put key "a value" --prev-kv`, with the flags of the command of that name.
+/// Parses a request of a transaction, such as `put key "a value" --prev-kv`, with the flags of the
+/// command of that name.
 pub(crate) async fn parse_operation(line: &[u8]) -> Result<pb::RequestOp, Failure> {
     let text = String::from_utf8_lossy(line);
     let words = split_words(line)?;

@@ -129,8 +129,6 @@ pub(crate) async fn run(global: &Global, command: UserCommand) -> Result<(), Fai
     }
 }
 
-/// The request of `user add NAME[:PASSWORD]`. Unless `no_password` is set, the password is the first of: `password` (from
-/// `--new-user-password`), the text after a colon, and a prompt or, without `interactive`, standard input.
 fn add_request(
     arguments: &[String],
     interactive: bool,
@@ -156,7 +154,6 @@ fn add_request(
     Ok(pb::AuthUserAddRequest { name, password, options, ..Default::default() })
 }
 
-/// `user get`: prints a user's roles, and with `detail` the permissions of each.
 async fn get(global: &Global, name: String, detail: bool) -> Result<(), Failure> {
     let printer = global.printer()?;
     let client = Client::new(global)?;

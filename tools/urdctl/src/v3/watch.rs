@@ -23,10 +23,12 @@ const NO_PROGRAM_ERROR: &str = "bad number of arguments (found separator --, but
 
 /// Watch a key or a range of keys
 ///
-/// KEY and RANGE_END may also be ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END. A program after `--` runs for each
-/// event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment.
+/// KEY and RANGE_END may also be ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END. A program after
+/// `--` runs for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and
+/// ETCD_WATCH_VALUE in its environment.
 ///
-/// With -i each line of standard input is a watch (`watch [options] KEY [RANGE_END] [-- PROGRAM...]`) or `progress`.
+/// With -i each line of standard input is a watch
+/// (`watch [options] KEY [RANGE_END] [-- PROGRAM...]`) or `progress`.
 #[derive(Debug, Args)]
 #[command(
     override_usage = "urdctl watch [options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]"
@@ -79,7 +81,6 @@ struct EnvironmentRange {
 }
 
 impl EnvironmentRange {
-    /// Reads the key range of `watch` from the environment. Empty variables count as unset. Fails for an end without a key.
     fn read() -> Result<EnvironmentRange, Failure> {
         let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
         let key = variable("ETCDCTL_WATCH_KEY");
@@ -105,7 +106,6 @@ impl EnvironmentRange {
     }
 }
 
-/// `watch`: prints events, and runs the program after `--` for each, until the server cancels the watch.
 pub(crate) async fn run(global: &Global, args: WatchArgs) -> Result<(), Failure> {
     let environment = EnvironmentRange::read()?;
     let printer = global.printer()?;
@@ -122,7 +122,6 @@ pub(crate) async fn run(global: &Global, args: WatchArgs) -> Result<(), Failure>
     Err(Failure::interrupted("watch is canceled by the server"))
 }
 
-/// Builds the request for a watch from the arguments `KEY [RANGE_END]` and the flags.
 fn create_request(
     arguments: Vec<OsString>,
     flags: &Flags,
@@ -145,7 +144,8 @@ fn create_request(
     })
 }
 
-/// Prints the responses of a watch until the server cancels it. Runs `program` for each event, unless it is empty.
+/// Prints the responses of a watch until the server cancels it. Runs `program` for each event,
+/// unless it is empty.
 async fn print_events(
     mut watch_stream: ResumingWatch,
     printer: Printer,
@@ -170,7 +170,6 @@ async fn print_events(
     }
 }
 
-/// Runs `program` once for each event of `response`, with the event in `ETCD_WATCH_*` variables. Fails as soon as one run fails.
 async fn run_for_events(program: &[OsString], response: &pb::WatchResponse) -> Result<(), Failure> {
     let revision = response.header.unwrap_or_default().revision;
     for event in &response.events {
@@ -200,8 +199,6 @@ enum Input {
     Invalid(String),
 }
 
-/// `watch -i`: reads commands from standard input. `watch` starts another watch in a task, and `progress` requests a progress
-/// notification from all of them. Fails at the end of the input, or if a watch fails.
 async fn run_interactive(
     client: &Rc<Client>,
     printer: Printer,
@@ -245,7 +242,6 @@ async fn run_interactive(
     }
 }
 
-/// Parses one input line of `watch -i`. An unknown command gives `Input::Invalid`, which only warns. An `Err` ends `urdctl`.
 fn parse_input_line(line: &[u8], environment: &EnvironmentRange) -> Result<Input, Failure> {
     let text = String::from_utf8_lossy(line);
     let mut words = txn_text::split_words(line)?;
@@ -275,8 +271,8 @@ fn parse_input_line(line: &[u8], environment: &EnvironmentRange) -> Result<Input
     }
 }
 
-/// Starts a thread that reads standard input, and returns the channel with its lines. They have no line break. A last line
-/// without one is dropped.
+/// Starts a thread that reads standard input, and returns the channel with its lines. They have no
+/// line break. A last line without one is dropped.
 fn lines_of_stdin() -> mpsc::UnboundedReceiver<Vec<u8>> {
     let (sender, receiver) = mpsc::unbounded_channel();
     std::thread::spawn(move || {

@@ -1,4 +1,5 @@
-//! A watch that continues at another endpoint after the loss of its connection. No event is missing or repeated.
+//! A watch that continues at another endpoint after the loss of its connection. No event is missing
+//! or repeated.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -16,12 +17,10 @@ use super::client::{BrokenStream, Client};
 use super::methods::WATCH;
 use crate::failure::Failure;
 
-/// Pause between two attempts to resume a watch.
 const RESUME_PAUSE: Duration = Duration::from_millis(200);
 /// Capacity of a watch's request queue, which holds the create request and progress requests.
 const REQUESTS_QUEUED_MAX: usize = 16;
 
-/// A watch that resumes after its stream breaks.
 pub(crate) struct ResumingWatch {
     client: Rc<Client>,
     /// The request that opens or resumes the watch. Its start revision advances with each event.
@@ -39,7 +38,7 @@ pub(crate) struct ProgressRequester {
 }
 
 impl ProgressRequester {
-    /// Sends a progress request on the watch's stream. Does nothing while no stream is open.
+    /// Does nothing while no stream is open.
     pub(crate) fn request_progress(&self) {
         let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
         if let Some(sender) = self.sender.borrow().as_ref() {
@@ -50,7 +49,7 @@ impl ProgressRequester {
 }
 
 impl ResumingWatch {
-    /// A watch that resumes after its stream breaks. The first call of `next` opens the stream.
+    /// The first call of `next` opens the stream.
     pub(crate) fn new(client: Rc<Client>, request: pb::WatchCreateRequest) -> ResumingWatch {
         ResumingWatch {
             client,
@@ -65,7 +64,8 @@ impl ResumingWatch {
         self.progress_requester.clone()
     }
 
-    /// Waits for a watch response with events, a progress notification or the cancellation. Reopens a broken stream.
+    /// Waits for a watch response with events, a progress notification or the cancellation. Reopens
+    /// a broken stream.
     pub(crate) async fn next(&mut self) -> Result<pb::WatchResponse, Failure> {
         loop {
             let Some(responses) = &mut self.responses else {
@@ -92,7 +92,7 @@ impl ResumingWatch {
         }
     }
 
-    /// Waits for a watch response with events or a progress notification. Fails if the server cancels the watch.
+    /// Like [`Self::next`], but fails if the server cancels the watch.
     pub(crate) async fn next_events(&mut self) -> Result<pb::WatchResponse, Failure> {
         let response = self.next().await?;
         if response.canceled { Err(Failure::error(why_canceled(&response))) } else { Ok(response) }
@@ -108,8 +108,8 @@ impl ResumingWatch {
         }
     }
 
-    /// Makes one attempt to open the watch's stream. After an error that may pass, pauses and returns `Ok` with `responses` still
-    /// `None`, so that the caller tries again.
+    /// Makes one attempt to open the watch's stream. After an error that may pass, pauses and
+    /// returns `Ok` with `responses` still `None`, so that the caller tries again.
     async fn open(&mut self) -> Result<(), Failure> {
         let (sender, receiver) = mpsc::channel(REQUESTS_QUEUED_MAX);
         let request = RequestUnion::CreateRequest(self.request.clone());
@@ -131,21 +131,24 @@ impl ResumingWatch {
         Ok(())
     }
 
-    /// Moves the start revision past the events or progress in `response`, so that a resumed watch continues right after them.
+    /// Moves the start revision past the events or progress in `response`, so that a resumed watch
+    /// continues right after them.
     fn advance_start_revision(&mut self, response: &pb::WatchResponse) {
         let revision = response.header.unwrap_or_default().revision;
         let last_event = response.events.last().and_then(|event| event.kv.as_ref());
         if let Some(kv) = last_event {
             self.request.start_revision = kv.mod_revision + 1;
         } else if response.created && self.request.start_revision == 0 {
-            // A start revision of 0 means "from now on". Pin it, or a resumed watch would miss the events in between.
+            // A start revision of 0 means "from now on". Pin it, or a resumed watch would miss the
+            // events in between.
             self.request.start_revision = revision + 1;
         } else if is_progress(response) {
             self.request.start_revision = self.request.start_revision.max(revision + 1);
         }
     }
 
-    /// Warns of a broken stream and drops it, so that `next` resumes the watch at the next endpoint.
+    /// Warns of a broken stream and drops it, so that `next` resumes the watch at the next
+    /// endpoint.
     fn drop_broken_stream(&mut self, reason: String) {
         eprintln!("warning: watch: {reason}; it continues as soon as an endpoint responds");
         self.responses = None;

@@ -132,7 +132,8 @@ fn all_calls_fail_if_the_server_does_not_return() {
 fn after_a_loss_the_next_server_is_used() {
     run(async {
         let nobody = Dial { address: nobodys_address(), ..server(0, 0) };
-        // The first server ends its connection after one call. The second one serves all further calls.
+        // The first server ends its connection after one call. The second one serves all further
+        // calls.
         let dials = vec![nobody, server(1, 1), server(2, usize::MAX)];
         let channel = Channel::connect_to_any(dials, Duration::from_secs(5)).await.unwrap();
         let mut lost = 0;

@@ -20,8 +20,7 @@ pub(crate) struct EndpointStatus {
 }
 
 impl EndpointStatus {
-    /// A row of `endpoint status`. With `shows_history` it has two more columns, origin and timeline: the random ids that
-    /// identify the cluster's data. They are empty if the cluster has none.
+    /// `shows_history` adds the origin and timeline, which are empty if the cluster has none.
     pub(crate) fn new(
         endpoint: String,
         mut status: pb::StatusResponse,

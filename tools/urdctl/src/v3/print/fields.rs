@@ -20,7 +20,6 @@ fn quoted_lines(name: &str, values: &[impl AsRef<[u8]>]) -> String {
     values.iter().map(|value| quoted_line(name, value.as_ref())).collect()
 }
 
-/// The line of a member's or a cluster's id, in hexadecimal with `--hex`.
 fn id_line(printer: Printer, name: &str, id: u64) -> String {
     if printer.hex { field_line(name, format!("{id:x}")) } else { field_line(name, id) }
 }
@@ -29,7 +28,6 @@ fn lease_id_line(printer: Printer, name: &str, id: i64) -> String {
     if printer.hex { field_line(name, format!("{id:016x}")) } else { field_line(name, id) }
 }
 
-/// The `-w fields` lines of a response header.
 pub(super) fn header_lines(printer: Printer, header: &Header) -> String {
     let header = header.unwrap_or_default();
     let mut text = id_line(printer, "ClusterID", header.cluster_id);
@@ -41,7 +39,6 @@ pub(super) fn header_lines(printer: Printer, header: &Header) -> String {
     text + &field_line("RaftTerm", header.raft_term)
 }
 
-/// The `-w fields` lines of a key-value pair. `name_prefix` begins each field's name, as `Prev` does in `PrevKey`.
 fn key_value_lines(printer: Printer, name_prefix: &str, kv: &KeyValue) -> String {
     let name = |field: &str| format!("{name_prefix}{field}");
     quoted_line(&name("Key"), &kv.key)
@@ -52,7 +49,6 @@ fn key_value_lines(printer: Printer, name_prefix: &str, kv: &KeyValue) -> String
         + &lease_id_line(printer, &name("Lease"), kv.lease)
 }
 
-/// The `-w fields` output of `get`.
 pub(super) fn get(printer: Printer, response: &pb::RangeResponse) -> String {
     let pairs: String = response.kvs.iter().map(|kv| key_value_lines(printer, "", kv)).collect();
     header_lines(printer, &response.header)
@@ -73,7 +69,6 @@ pub(super) fn delete(printer: Printer, response: &pb::DeleteRangeResponse) -> St
     header_lines(printer, &response.header) + &field_line("Deleted", response.deleted) + &previous
 }
 
-/// The `-w fields` output of `txn`, with the response of each operation.
 pub(super) fn txn(printer: Printer, response: &pb::TxnResponse) -> String {
     use pb::response_op::Response;
     let mut text =
@@ -90,7 +85,6 @@ pub(super) fn txn(printer: Printer, response: &pb::TxnResponse) -> String {
     text
 }
 
-/// The `-w fields` output of a watch response.
 pub(super) fn watch(printer: Printer, response: &pb::WatchResponse) -> String {
     let mut text = header_lines(printer, &response.header);
     for event in &response.events {
@@ -111,7 +105,6 @@ pub(super) fn lease_lines(printer: Printer, response_header: &Header, id: i64, t
         + &field_line("TTL", ttl)
 }
 
-/// The `-w fields` output of `lease timetolive`.
 pub(super) fn time_to_live(printer: Printer, response: &pb::LeaseTimeToLiveResponse) -> String {
     lease_lines(printer, &response.header, response.id, response.ttl)
         + &field_line("GrantedTTL", response.granted_ttl)
@@ -123,7 +116,6 @@ pub(super) fn leases(printer: Printer, response: &pb::LeaseLeasesResponse) -> St
     header_lines(printer, &response.header) + &ids.collect::<String>()
 }
 
-/// The `-w fields` output of `member list`.
 pub(super) fn member_list(printer: Printer, response: &pb::MemberListResponse) -> String {
     let mut text = header_lines(printer, &response.header);
     for member in &response.members {
@@ -140,7 +132,6 @@ pub(super) fn member_list(printer: Printer, response: &pb::MemberListResponse) -
     text
 }
 
-/// The `-w fields` output of `endpoint health`.
 pub(super) fn health(endpoints: &[Health]) -> String {
     let lines_of = |health: &Health| {
         quoted_line("Endpoint", health.endpoint.as_bytes())
@@ -152,7 +143,6 @@ pub(super) fn health(endpoints: &[Health]) -> String {
     endpoints.iter().map(lines_of).collect()
 }
 
-/// The `-w fields` output of `endpoint status`.
 pub(super) fn statuses(printer: Printer, endpoints: &[EndpointStatus]) -> String {
     let lines_of = |EndpointStatus { endpoint, status, extra }: &EndpointStatus| {
         let downgrade = status.downgrade_info.clone().unwrap_or_default();
@@ -180,7 +170,6 @@ pub(super) fn statuses(printer: Printer, endpoints: &[EndpointStatus]) -> String
     endpoints.iter().map(lines_of).collect()
 }
 
-/// The `-w fields` output of `endpoint hashkv`.
 pub(super) fn hashes(printer: Printer, endpoints: &[EndpointHash]) -> String {
     let lines_of = |EndpointHash { endpoint, hash }: &EndpointHash| {
         header_lines(printer, &hash.header)
@@ -192,7 +181,6 @@ pub(super) fn hashes(printer: Printer, endpoints: &[EndpointHash]) -> String {
     endpoints.iter().map(lines_of).collect()
 }
 
-/// The `-w fields` output of `alarm list` and `alarm disarm`.
 pub(super) fn alarms(printer: Printer, response: &pb::AlarmResponse) -> String {
     let lines_of = |alarm: &pb::AlarmMember| {
         id_line(printer, "MemberID", alarm.member_id)
@@ -203,7 +191,6 @@ pub(super) fn alarms(printer: Printer, response: &pb::AlarmResponse) -> String {
         + &response.alarms.iter().map(lines_of).collect::<String>()
 }
 
-/// The `-w fields` output of `role get`.
 pub(super) fn role(printer: Printer, response: &pb::AuthRoleGetResponse) -> String {
     let mut text = header_lines(printer, &response.header);
     for permission in &response.perm {
@@ -215,7 +202,6 @@ pub(super) fn role(printer: Printer, response: &pb::AuthRoleGetResponse) -> Stri
     text
 }
 
-/// The `-w fields` output of `role list`.
 pub(super) fn roles(printer: Printer, response: &pb::AuthRoleListResponse) -> String {
     let roles: String =
         response.roles.iter().map(|role| format!(" {}", go::quote(role.as_bytes()))).collect();

@@ -1,8 +1,8 @@
 //! `-w json`: messages in the form of Go's encoder.
 //!
-//! Messages are printed from their descriptors: fields in order, with the names of the `.proto` file, without zero
-//! values; numbers as numbers, bytes in base64. Some responses have other types in etcdctl, with another JSON form.
-//! Each of those has a function.
+//! Messages are printed from their descriptors: fields in order, with the names of the `.proto`
+//! file, without zero values; numbers as numbers, bytes in base64. Some responses have other types
+//! in etcdctl, with another JSON form. Each of those has a function.
 
 use std::sync::LazyLock;
 
@@ -24,7 +24,8 @@ pub(super) fn message<M: NamedResponse>(message: &M) -> String {
     message_json(M::NAME, message)
 }
 
-/// The JSON of `message`, whose full protobuf name is `type_name`. Decodes it again as a dynamic message, to list its fields.
+/// The JSON of `message`, whose full protobuf name is `type_name`. Decodes it again as a dynamic
+/// message, to list its fields.
 fn message_json(type_name: &str, message: &impl Message) -> String {
     let descriptor =
         DESCRIPTORS.get_message_by_name(type_name).expect("our own messages have descriptors");
@@ -32,7 +33,6 @@ fn message_json(type_name: &str, message: &impl Message) -> String {
     json_object(&dynamic.expect("a message can be read back"))
 }
 
-/// A protobuf message as a JSON object, with the field names of the `.proto` file. Fields with zero values are omitted.
 fn json_object(message: &DynamicMessage) -> String {
     let mut json_fields = Vec::new();
     for field in message.descriptor().fields().filter(|field| message.has_field(field)) {
@@ -48,7 +48,6 @@ fn json_object(message: &DynamicMessage) -> String {
     format!("{{{}}}", json_fields.join(","))
 }
 
-/// A protobuf value as JSON. Bytes are in base64, and enums are numbers.
 fn json_value(value: &Value) -> String {
     match value {
         Value::Bool(value) => value.to_string(),
@@ -76,7 +75,8 @@ fn base64(bytes: &[u8]) -> String {
     format!("\"{}\"", BASE64.encode(bytes))
 }
 
-/// A `ResponseHeader`'s JSON fields without braces and with a comma at the end, to begin an object that has further fields.
+/// The header's fields without braces and with a trailing comma. etcdctl prints them at the top
+/// level of lease responses.
 fn inline_header_fields(header: &Header) -> String {
     let Some(header) = header else { return String::new() };
     let fields = message_json("etcdserverpb.ResponseHeader", header);
@@ -84,7 +84,6 @@ fn inline_header_fields(header: &Header) -> String {
     if fields.is_empty() { String::new() } else { format!("{fields},") }
 }
 
-/// The `-w json` output of `lease grant`. The header's fields are at the top level, as in etcdctl.
 pub(super) fn lease_grant(response: &pb::LeaseGrantResponse) -> String {
     let header = inline_header_fields(&response.header);
     let error = json_string(&response.error);
@@ -100,7 +99,6 @@ pub(super) fn keep_alive(response: &pb::LeaseKeepAliveResponse) -> String {
     )
 }
 
-/// The `-w json` output of `lease timetolive`. The header's fields are at the top level, as in etcdctl.
 pub(super) fn time_to_live(response: &pb::LeaseTimeToLiveResponse) -> String {
     let keys = match &response.keys[..] {
         [] => "null".to_owned(),
@@ -120,7 +118,6 @@ pub(super) fn leases(response: &pb::LeaseLeasesResponse) -> String {
     format!("{{{}\"leases\":{leases}}}\n", inline_header_fields(&response.header))
 }
 
-/// The `-w json` output of a watch response, with etcdctl's field names.
 pub(super) fn watch(response: &pb::WatchResponse) -> String {
     let header = response
         .header
@@ -134,8 +131,8 @@ pub(super) fn watch(response: &pb::WatchResponse) -> String {
     )
 }
 
-/// The JSON of a membership response with `--hex`, which prints ids in hexadecimal. Other responses have no such form. `member`
-/// is the added member, if any.
+/// The JSON of a membership response with `--hex`, which prints ids in hexadecimal. Other responses
+/// have no such form. `member` is the added member, if any.
 pub(super) fn hex_members(
     header: &Header,
     member: Option<&pb::Member>,
@@ -158,7 +155,6 @@ pub(super) fn hex_members(
     format!("{{\"header\":{{{header_fields}}},{member}\"members\":{members}}}\n")
 }
 
-/// A member as a JSON object whose `ID` is a hexadecimal string.
 fn hex_member(member: &pb::Member) -> String {
     // An id of 0 is omitted from the JSON, so that the hexadecimal one can take its place.
     let other_fields = message_json("etcdserverpb.Member", &pb::Member { id: 0, ..member.clone() });
@@ -167,7 +163,6 @@ fn hex_member(member: &pb::Member) -> String {
     format!("{{\"ID\":\"{:x}\"{comma}{other_fields}", member.id)
 }
 
-/// The `-w json` output of `endpoint health`.
 pub(super) fn health(endpoints: &[Health]) -> String {
     let object_of = |health: &Health| {
         let error = health
@@ -184,7 +179,6 @@ pub(super) fn health(endpoints: &[Health]) -> String {
     json_array(endpoints.iter().map(object_of)) + "\n"
 }
 
-/// The `-w json` output of `endpoint status`.
 pub(super) fn statuses(endpoints: &[EndpointStatus]) -> String {
     let object_of = |EndpointStatus { endpoint, status, extra }: &EndpointStatus| {
         let status = message_json("etcdserverpb.StatusResponse", status);
@@ -195,7 +189,6 @@ pub(super) fn statuses(endpoints: &[EndpointStatus]) -> String {
     array_or_null_line(endpoints.iter().map(object_of))
 }
 
-/// The `-w json` output of `endpoint hashkv`.
 pub(super) fn hashes(endpoints: &[EndpointHash]) -> String {
     let object_of = |EndpointHash { endpoint, hash }: &EndpointHash| {
         let hash = message_json("etcdserverpb.HashKVResponse", hash);

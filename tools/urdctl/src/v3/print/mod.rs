@@ -1,7 +1,8 @@
 //! Output formats of `-w`.
 //!
-//! [`simple`] and [`fields`] have code for each kind of response. [`json`] and protobuf print any message. [`table`]
-//! supports four responses. An unsupported format is refused with etcdctl's exit code.
+//! [`simple`] and [`fields`] have code for each kind of response. [`json`] and protobuf print any
+//! message. [`table`] supports four responses. An unsupported format is refused with etcdctl's exit
+//! code.
 
 pub(crate) mod endpoints;
 mod fields;
@@ -118,7 +119,6 @@ impl Printer {
         }
     }
 
-    /// Prints the response to a change of the membership. `simple` is the line for simple output.
     pub(crate) fn print_member_change(
         &self,
         simple: String,
@@ -170,7 +170,6 @@ impl Printer {
         }
     }
 
-    /// Prints the response to a change: the text `simple` for simple output, and only the header for `--write-out=fields`.
     pub(crate) fn print_confirmation(
         &self,
         simple: String,
@@ -211,8 +210,8 @@ impl Printer {
         }
     }
 
-    /// Prints a response in the format of `--write-out`. `simple` and `fields` are its texts in those two formats. Fails for
-    /// `table`, and for `fields` if that text is `None`.
+    /// Prints a response in the format of `--write-out`. `simple` and `fields` are its texts in
+    /// those two formats. Fails for `table`, and for `fields` if that text is `None`.
     pub(crate) fn print_response<M: NamedResponse>(
         &self,
         response: &M,
@@ -228,7 +227,8 @@ impl Printer {
         }
     }
 
-    /// Prints a response about leases. For those, etcdctl has a special JSON form, and prints only the header as protobuf.
+    /// Prints a response about leases. For those, etcdctl has a special JSON form, and prints only
+    /// the header as protobuf.
     fn print_lease_response(
         &self,
         header: &Header,

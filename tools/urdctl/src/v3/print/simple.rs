@@ -8,23 +8,19 @@ use urd_proto::mvccpb::KeyValue;
 use super::endpoints::Health;
 use super::format::{Printer, hex_escaped};
 
-/// The `-w simple` output of `get`.
 pub(super) fn get(printer: Printer, response: &pb::RangeResponse) -> Vec<u8> {
     key_value_lines(printer, &response.kvs)
 }
 
-/// The `-w simple` output of `put`: `OK`, and the previous key-value pair if the response has it.
 pub(super) fn put(printer: Printer, response: &pb::PutResponse) -> Vec<u8> {
     [b"OK\n".to_vec(), key_value_lines(printer, response.prev_kv.as_slice())].concat()
 }
 
-/// The `-w simple` output of `del`: the number of deleted keys, and their key-value pairs if the response has them.
 pub(super) fn delete(printer: Printer, response: &pb::DeleteRangeResponse) -> Vec<u8> {
     let count_line = format!("{}\n", response.deleted).into_bytes();
     [count_line, key_value_lines(printer, &response.prev_kvs)].concat()
 }
 
-/// The `-w simple` output of `txn`: whether the comparisons held, and the response of each operation.
 pub(super) fn txn(printer: Printer, response: &pb::TxnResponse) -> Vec<u8> {
     use pb::response_op::Response;
     let mut out = if response.succeeded { b"SUCCESS\n".to_vec() } else { b"FAILURE\n".to_vec() };
@@ -41,7 +37,6 @@ pub(super) fn txn(printer: Printer, response: &pb::TxnResponse) -> Vec<u8> {
     out
 }
 
-/// The `-w simple` output of a watch response. Each event has its type, the previous key-value pair if any, and the new one.
 pub(super) fn watch(printer: Printer, response: &pb::WatchResponse) -> Vec<u8> {
     let mut out = Vec::new();
     for event in &response.events {
@@ -52,7 +47,6 @@ pub(super) fn watch(printer: Printer, response: &pb::WatchResponse) -> Vec<u8> {
     out
 }
 
-/// Each key and each value on a separate line, escaped with `--hex`. `--print-value-only` omits the keys.
 fn key_value_lines(printer: Printer, kvs: &[KeyValue]) -> Vec<u8> {
     let mut out = Vec::new();
     let mut append_line = |bytes: &[u8]| {
@@ -72,7 +66,6 @@ fn key_value_lines(printer: Printer, kvs: &[KeyValue]) -> Vec<u8> {
     out
 }
 
-/// The `-w simple` output of `lease timetolive`.
 pub(super) fn time_to_live(response: &pb::LeaseTimeToLiveResponse, shows_keys: bool) -> Vec<u8> {
     if response.granted_ttl == 0 && response.ttl == -1 {
         return format!("lease {:016x} already expired\n", response.id).into_bytes();
@@ -96,7 +89,6 @@ pub(super) fn leases(response: &pb::LeaseLeasesResponse) -> String {
     format!("found {} leases\n{}", response.leases.len(), ids.collect::<String>())
 }
 
-/// The `-w simple` output of `alarm list` and `alarm disarm`: a line for each alarm.
 pub(super) fn alarms(response: &pb::AlarmResponse) -> String {
     let line = |alarm: &pb::AlarmMember| {
         // Omit fields that are zero, as protobuf's text format does.
@@ -130,7 +122,6 @@ pub(super) fn health(endpoints: &[Health]) -> String {
     out
 }
 
-/// The `-w simple` output of `role get`: the key ranges that the role may read, and those that it may write.
 pub(super) fn role(name: &str, response: &pb::AuthRoleGetResponse) -> Vec<u8> {
     let mut out = format!("Role {name}\n").into_bytes();
     // The role root needs no permissions: it may read and write every key.
@@ -152,7 +143,6 @@ pub(super) fn role(name: &str, response: &pb::AuthRoleGetResponse) -> Vec<u8> {
     out
 }
 
-/// A permission's keys as `role get` prints them: a single key, or `[key, end)`, with a remark if that range is a prefix.
 fn key_range_text(permission: &Permission) -> Vec<u8> {
     let key = &permission.key[..];
     let end = &permission.range_end[..];

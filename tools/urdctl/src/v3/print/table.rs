@@ -17,7 +17,8 @@ impl Table {
         self.rows.iter().map(|row| row.join(", ") + "\n").collect()
     }
 
-    /// Formats the table with ASCII borders, centred headings in capitals, and cells aligned to the right.
+    /// Formats the table with ASCII borders, centred headings in capitals, and cells aligned to the
+    /// right.
     pub(crate) fn with_borders(&self) -> String {
         let mut widths: Vec<usize> =
             self.headings.iter().map(|heading| heading.chars().count()).collect();
@@ -43,7 +44,6 @@ impl Table {
     }
 }
 
-/// The cell "Is Learner": `true` or `false` as in etcdctl, with a remark for a learner that was added with `--auto-promote`.
 fn is_learner_cell(member: &pb::Member) -> String {
     match member.urd_auto_promote {
         true => "true (auto-promote)".to_owned(),
@@ -51,7 +51,6 @@ fn is_learner_cell(member: &pb::Member) -> String {
     }
 }
 
-/// The columns of `member list`.
 pub(super) fn members(response: &pb::MemberListResponse) -> Table {
     let row = |member: &pb::Member| {
         let status = if member.name.is_empty() { "unstarted" } else { "started" };
@@ -70,7 +69,6 @@ pub(super) fn members(response: &pb::MemberListResponse) -> Table {
     }
 }
 
-/// The columns of `endpoint health`.
 pub(super) fn health(endpoints: &[Health]) -> Table {
     let row = |Health { endpoint, took, error }: &Health| {
         let is_healthy = error.is_none().to_string();
@@ -82,7 +80,7 @@ pub(super) fn health(endpoints: &[Health]) -> Table {
     }
 }
 
-/// The columns of `endpoint status`. The `extra` columns come last, and are the same for all endpoints.
+/// All endpoints must have the same `extra` columns.
 pub(super) fn statuses(endpoints: &[EndpointStatus]) -> Table {
     let row = |EndpointStatus { endpoint, status, extra }: &EndpointStatus| {
         let member_id = status.header.unwrap_or_default().member_id;
@@ -137,7 +135,6 @@ pub(super) fn statuses(endpoints: &[EndpointStatus]) -> Table {
     Table { headings, rows: endpoints.iter().map(row).collect() }
 }
 
-/// The columns of `endpoint hashkv`.
 pub(super) fn hashes(endpoints: &[EndpointHash]) -> Table {
     let row = |EndpointHash { endpoint, hash }: &EndpointHash| {
         vec![endpoint.clone(), hash.hash.to_string(), hash.hash_revision.to_string()]

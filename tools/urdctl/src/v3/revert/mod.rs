@@ -1,7 +1,8 @@
 //! `revert`: gives keys the values of an earlier revision, as new writes.
 //!
-//! It reads the [`plan`], prints it, asks, and writes it in transactions. Each write requires that its key still has the revision
-//! that the plan has seen. So a key that another client changes meanwhile keeps that change.
+//! It reads the [`plan`], prints it, asks, and writes it in transactions. Each write requires that
+//! its key still has the revision that the plan has seen. So a key that another client changes
+//! meanwhile keeps that change.
 
 mod plan;
 
@@ -22,14 +23,16 @@ use super::print::{Format, Printer};
 use crate::failure::{Failure, succeed_or_exit};
 use crate::output::print_report;
 
-/// Most changes in one transaction: a server's default `--max-txn-ops`.
+/// Maximum number of changes in one transaction: a server's default `--max-txn-ops`.
 const TXN_CHANGES_MAX: usize = 128;
-/// Most bytes in a transaction of several changes: below a server's default `--max-request-bytes`.
+/// Maximum number of bytes in a transaction of several changes: below a server's default
+/// `--max-request-bytes`.
 const TXN_BYTES_MAX: usize = 1 << 20;
-/// Suffixes of the error texts that a smaller transaction may avoid. After these errors the server has changed nothing.
+/// Suffixes of the error texts that a smaller transaction may avoid. After these errors the server
+/// has changed nothing.
 const SPLITTABLE_ERRORS: [&str; 3] =
     ["too many operations in txn request", "request is too large", "requested lease not found"];
-/// Parts of the error texts that a repetition would meet again, each with its remedy.
+/// Fragments of errors that a retry would hit again, each with its remedy.
 const ADVICE: [(&str, &str); 4] = [
     ("permission denied", "the user needs permission to write these keys"),
     (
@@ -42,8 +45,8 @@ const ADVICE: [(&str, &str); 4] = [
 
 /// Give a key, or all keys with a prefix, the values of an earlier revision
 ///
-/// It prints what it would change, and asks. Keys that were created later are deleted. A key that another client changes
-/// meanwhile is left alone. The exit code is 1 if any key is not reverted.
+/// It prints what it would change, and asks. Keys that were created later are deleted. A key that
+/// another client changes meanwhile is left alone. The exit code is 1 if any key is not reverted.
 #[derive(Debug, Args)]
 pub(crate) struct RevertArgs {
     /// The key to revert, or with --prefix a key prefix
@@ -63,8 +66,6 @@ pub(crate) struct RevertArgs {
     yes: bool,
 }
 
-/// `revert`: gives keys their values of an earlier revision, by new writes. Prints the planned changes, and asks first. Ends with
-/// exit code 1 unless all of them are made and no key is skipped.
 pub(crate) async fn run(global: &Global, args: RevertArgs) -> Result<(), Failure> {
     let printer = global.printer()?;
     if printer.format != Format::Simple {
@@ -97,7 +98,6 @@ pub(crate) async fn run(global: &Global, args: RevertArgs) -> Result<(), Failure
     succeed_or_exit(reverted_count == total_count, 1)
 }
 
-/// Adds to the error of a write what the user can do about it, if that is known.
 fn with_advice(failure: Failure) -> Failure {
     let text = failure.text().unwrap_or_default();
     match ADVICE.into_iter().find(|(cause, _)| text.contains(cause)) {
@@ -107,7 +107,6 @@ fn with_advice(failure: Failure) -> Failure {
     }
 }
 
-/// Asks the user whether to revert. True only if the next line of standard input is `y` or `yes`.
 async fn confirm(key_count: usize, revision: i64) -> bool {
     eprintln!("Revert these {key_count} keys to revision {revision}? [yes/no]");
     let answer = tokio::task::spawn_blocking(|| std::io::stdin().lock().lines().next()?.ok()).await;
@@ -121,7 +120,8 @@ struct RevertWriter {
 }
 
 impl RevertWriter {
-    /// Writes `changes` in transactions that are limited in count and size. A change above the size limit goes alone.
+    /// Writes `changes` in transactions that are limited in count and size. A change above the size
+    /// limit goes alone.
     async fn write(&mut self, mut changes: &[KeyRevert]) -> Result<(), Failure> {
         while !changes.is_empty() {
             let mut txn_bytes = 0;
@@ -137,8 +137,8 @@ impl RevertWriter {
         Ok(())
     }
 
-    /// Writes `changes` in one transaction. If another client has changed a key, or a smaller transaction may avoid the error
-    /// (`SPLITTABLE_ERRORS`), retries each half recursively, and skips single keys that still fail. Returns any other error.
+    /// Writes `changes` in one transaction. After a conflict or one of [`SPLITTABLE_ERRORS`],
+    /// retries each half recursively, and skips single keys that still fail.
     async fn write_together(&mut self, changes: &[KeyRevert]) -> Result<(), Failure> {
         let mut parts = vec![changes];
         while let Some(part) = parts.pop() {
@@ -167,7 +167,8 @@ impl RevertWriter {
     }
 }
 
-/// A transaction that makes `changes` only if none of their keys has changed since the revert was planned.
+/// A transaction that makes `changes` only if none of their keys has changed since the revert was
+/// planned.
 fn guarded_transaction(changes: &[KeyRevert]) -> pb::TxnRequest {
     let compare = changes.iter().map(|change| pb::Compare {
         result: CompareResult::Equal.into(),

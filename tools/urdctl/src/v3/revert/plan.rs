@@ -15,21 +15,24 @@ use crate::v3::client::Client;
 use crate::v3::kv::Span;
 use crate::v3::methods::{LEASE_TIME_TO_LIVE, RANGE};
 
-/// Keys per range request. The response stays within its size limit even if all values have the default maximum size.
+/// Keys per range request. The response stays within its size limit even if all values have the
+/// default maximum size.
 const PAGE_KEYS: i64 = 1000;
 
 #[derive(Default)]
 pub(super) struct RevertPlan {
     /// The puts and deletions that revert the keys, sorted by key.
     pub(super) changes: Vec<KeyRevert>,
-    /// Keys that are not put back, because their lease has ended. They may be locks or registrations of dead clients.
+    /// Keys that are not put back, because their lease has ended. They may be locks or
+    /// registrations of dead clients.
     pub(super) keys_with_ended_lease: Vec<Bytes>,
 }
 
 pub(super) struct KeyRevert {
     /// The put or deletion that returns one key to its state at the target revision.
     pub(super) request: Request,
-    /// The key's mod revision when the revert was planned, 0 if it was absent. A key that has changed since is not reverted.
+    /// The key's mod revision when the revert was planned, 0 if it was absent. A key that has
+    /// changed since is not reverted.
     pub(super) expected_mod_revision: i64,
 }
 
@@ -42,8 +45,6 @@ impl KeyRevert {
         }
     }
 
-    /// One line that tells the user how the revert will change this key. An `expected_mod_revision` of 0 means that the key is
-    /// absent now.
     pub(super) fn describe(&self, quoted_key: &str) -> String {
         let Request::RequestPut(put) = &self.request else {
             return format!(
@@ -62,9 +63,8 @@ impl KeyRevert {
     }
 }
 
-/// Plans the revert of `span` to `revision`: walks its keys at that revision (old) and at the newest one (new) in key order, and
-/// collects a put or a deletion for each difference. With `drops_ended_leases`, keys whose lease has ended are put back without
-/// one.
+/// Merges the keys of `span` at `revision` with the newest ones, and plans a put or deletion for
+/// each difference. With `drops_ended_leases`, keys whose lease has ended are restored without one.
 pub(super) async fn build(
     client: &Client,
     span: &Span,
@@ -127,15 +127,13 @@ pub(super) async fn build(
     }
 }
 
-/// Caches by lease id whether the lease has ended, so that the server is asked once for each.
 #[derive(Default)]
 struct LeaseCache {
     has_ended_by_id: BTreeMap<i64, bool>,
 }
 
 impl LeaseCache {
-    /// Whether the lease `id` has expired or was revoked, which the server reports as a negative TTL. Asks once for each lease.
-    /// An `id` of 0 means no lease, and gives false.
+    /// The server reports an expired or revoked lease with a negative TTL.
     async fn has_ended(&mut self, client: &Client, id: i64) -> Result<bool, Failure> {
         if id != 0 && !self.has_ended_by_id.contains_key(&id) {
             let request = pb::LeaseTimeToLiveRequest { id, keys: false };
@@ -148,7 +146,7 @@ impl LeaseCache {
 
 /// Reads a range of keys as of one revision, in order, a page at a time.
 struct Pages {
-    /// The range request for the next page of keys. `None` once the last page was fetched.
+    /// `None` once the last page was fetched.
     next_request: Option<pb::RangeRequest>,
     page: VecDeque<KeyValue>,
 }
@@ -159,7 +157,8 @@ impl Pages {
         Self { next_request: Some(next_request), page: VecDeque::new() }
     }
 
-    /// The next key, which stays at the front of `page`. Requests the next page if necessary. `None` at the end of the range.
+    /// The next key, which stays at the front of `page`. Requests the next page if necessary.
+    /// `None` at the end of the range.
     async fn peek(&mut self, client: &Client) -> Result<Option<&Bytes>, Failure> {
         if self.page.is_empty()
             && let Some(request) = self.next_request.take()
@@ -179,7 +178,6 @@ impl Pages {
     }
 }
 
-/// Replaces the error of a read at a compacted `revision` by advice for the user of `revert`. Other errors stay.
 fn explain_if_compacted(failure: Failure, revision: i64) -> Failure {
     if !failure.text().is_some_and(|text| text.ends_with("revision has been compacted")) {
         return failure;

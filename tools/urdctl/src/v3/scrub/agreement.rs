@@ -1,4 +1,5 @@
-//! Compares the members after their scrubs: their histories, and `HashKV` at a revision that all of them have.
+//! Compares the members after their scrubs: their histories, and `HashKV` at a revision that all of
+//! them have.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -13,7 +14,8 @@ use crate::output::print_report;
 use crate::v3::client::Client;
 use crate::v3::methods::{HASH_KV, REPAIR_HASH_KV, STATUS};
 
-/// Attempts to get hashes of the same revisions. A compaction between two members' hashes spoils one.
+/// Attempts to get hashes of the same revisions. A compaction between two members' hashes spoils
+/// one.
 const ATTEMPTS_MAX: usize = 8;
 /// Pause before another attempt, and between two status requests to a lagging member.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -33,7 +35,6 @@ impl Scrubbed {
     }
 }
 
-/// A client for the one member at `endpoint`, with `cluster`'s settings. A learner serves no login, so it gets the token.
 pub(super) async fn client_of(
     cluster: &Client,
     endpoint: &str,
@@ -42,8 +43,8 @@ pub(super) async fn client_of(
     if is_learner { cluster.for_learner(endpoint).await } else { cluster.for_endpoint(endpoint) }
 }
 
-/// Prints and returns whether the members agree: their data have the same origin and timeline, and the same `HashKV`. A lagging
-/// member has `catch_up_timeout` to reach the others' revision.
+/// Prints and returns whether the members agree: their data have the same origin and timeline, and
+/// the same `HashKV`. A lagging member has `catch_up_timeout` to reach the others' revision.
 pub(super) async fn compare_members(
     cluster: &Client,
     members: &[Scrubbed],
@@ -78,8 +79,7 @@ pub(super) async fn compare_members(
     Ok(false)
 }
 
-/// A text that lists each member's history, unless all that are known are equal. A history is a pair of random ids, origin and
-/// timeline, which identifies the data of a cluster.
+/// Lists each member's history, unless all known ones are equal.
 fn different_histories(members: &[Scrubbed]) -> Option<String> {
     let mut histories = members.iter().filter_map(Scrubbed::history);
     let first = histories.next()?;
@@ -92,7 +92,8 @@ fn different_histories(members: &[Scrubbed]) -> Option<String> {
     Some(format!("the members belong to different histories:\n{lines}"))
 }
 
-/// Each member's `HashKV`, all with the same hash revision and compact revision. Retries if a write or a compaction intervenes.
+/// Each member's `HashKV`, all with the same hash revision and compact revision. Retries if a write
+/// or a compaction intervenes.
 async fn comparable_hashes(
     cluster: &Client,
     members: &[Scrubbed],
@@ -104,8 +105,9 @@ async fn comparable_hashes(
     }
     for attempt in 0..ATTEMPTS_MAX {
         let shared_revision = await_common_revision(&clients, catch_up_timeout).await?;
-        // For the revision of the last compaction, a member returns the hash that it saved then, or a new one if it has restarted
-        // since. These two are not comparable. So every second attempt uses revision 0: the newest, which is always hashed anew.
+        // For the revision of the last compaction, a member returns the hash that it saved then, or
+        // a new one if it has restarted since. These two are not comparable. So every second
+        // attempt uses revision 0: the newest, which is always hashed anew.
         let revision = if attempt.is_multiple_of(2) { shared_revision } else { 0 };
         if let Some(hashes) = hash_all(members, &clients, revision).await?
             && hashes.iter().all(|hash| have_same_revisions(hash, &hashes[0]))
@@ -163,7 +165,8 @@ async fn hash_all(
     let mut tasks = Vec::new();
     for (member, client) in members.iter().zip(clients) {
         let client = Rc::clone(client);
-        // A learner may refuse etcd's method, and gets Urd's. Voters get etcd's, which earlier releases of Urd have too.
+        // A learner may refuse etcd's method, and gets Urd's. Voters get etcd's, which earlier
+        // releases of Urd have too.
         let method = if member.is_learner { REPAIR_HASH_KV } else { HASH_KV };
         tasks.push(tokio::task::spawn_local(async move {
             client.call_within(None, &method, &HashKvRequest { revision }).await

@@ -1,4 +1,5 @@
-//! `scrub`: has the members read all their files, one after the other. With `--cluster`, also compares them.
+//! `scrub`: has the members read all their files, one after the other. With `--cluster`, also
+//! compares them.
 
 mod agreement;
 
@@ -17,15 +18,16 @@ use crate::failure::{Failure, succeed_or_exit};
 use crate::go;
 use crate::output::print_report;
 
-/// Verify all files of a member now, and wait for the result. A member repairs the damage that it finds
+/// Verify all files of a member now, and wait for the result. A member repairs the damage that it
+/// finds
 #[derive(Debug, Args)]
 pub(crate) struct ScrubArgs {
-    /// Scrub and compare all members, learners too. Fail unless each is reached, is sound, and agrees
+    /// Scrub and compare all members, learners too. Fail unless each is reached, is sound, and
+    /// agrees
     #[arg(long)]
     cluster: bool,
 }
 
-/// `scrub`: has members read all their files to find damage. Ends with exit code 1 unless all are sound.
 pub(crate) async fn run(global: &Global, args: ScrubArgs) -> Result<(), Failure> {
     let client = Client::new(global)?;
     let all_sound = match args.cluster {
@@ -35,13 +37,14 @@ pub(crate) async fn run(global: &Global, args: ScrubArgs) -> Result<(), Failure>
     succeed_or_exit(all_sound, 1)
 }
 
-/// Has each of `--endpoints` read all its files to find damage. Returns whether all are sound.
+/// Returns whether all endpoints are sound.
 async fn scrub_endpoints(client: &Client) -> Result<bool, Failure> {
     let command_started_at = Instant::now();
     let mut all_sound = true;
     for endpoint in client.endpoints() {
         let client = client.for_endpoint(endpoint)?;
-        // Check with a status request that the member responds, because the scrub request has no timeout.
+        // Check with a status request that the member responds, because the scrub request has no
+        // timeout.
         all_sound &= match client.call(&STATUS, &StatusRequest {}).await {
             Ok(_) => scrub_member(&client, endpoint, command_started_at).await?.is_some(),
             Err(failure) => {
@@ -53,8 +56,7 @@ async fn scrub_endpoints(client: &Client) -> Result<bool, Failure> {
     Ok(all_sound)
 }
 
-/// Has each member read all its files to find damage, and compares the data of the sound ones. Returns whether every member was
-/// reached, is sound, and agrees with the others.
+/// Returns whether every member was reached, is sound, and agrees with the others.
 async fn scrub_cluster(global: &Global, cluster: &Client) -> Result<bool, Failure> {
     let command_started_at = Instant::now();
     let member_list = list_members(cluster).await?;
@@ -116,10 +118,11 @@ async fn connect_and_verify(
     Ok(client)
 }
 
-/// Has one member read all its files to find damage, and prints the result. Returns its response if it has been sound since
+/// Prints the result, and returns the response if the member has been sound since
 /// `command_started_at`.
 ///
-/// A scrub has the other members hash their keys. So a member can find and repair its damage before it is scrubbed.
+/// A scrub makes the other members hash their keys, so a member can find and repair its damage
+/// before its own turn.
 async fn scrub_member(
     client: &Client,
     endpoint: &str,

@@ -11,7 +11,6 @@ pub(super) struct Sha256Checker {
     hash: Context,
     /// The last 32 bytes so far. They are not hashed yet, since they may be the snapshot's SHA-256.
     unhashed_tail: Vec<u8>,
-    /// Length of the snapshot so far.
     total_bytes: u64,
 }
 
@@ -22,13 +21,12 @@ impl Default for Sha256Checker {
 }
 
 impl Sha256Checker {
-    /// Hashes the next piece of a snapshot. The last 32 bytes so far stay in `unhashed_tail`, since they may be the SHA-256 that
-    /// ends the snapshot.
     pub(super) fn update(&mut self, piece: &[u8]) {
         self.total_bytes += piece.len() as u64;
         let (piece_head, piece_tail) =
             piece.split_at(piece.len().saturating_sub(SHA256_OUTPUT_LEN));
-        // The bytes that the new piece pushes out of the last 32 are data. Hash them first, to keep the order.
+        // The bytes that the new piece pushes out of the last 32 are data. Hash them first, to keep
+        // the order.
         let displaced_bytes =
             (self.unhashed_tail.len() + piece_tail.len()).saturating_sub(SHA256_OUTPUT_LEN);
         self.hash.update(self.unhashed_tail.get(..displaced_bytes).unwrap_or_default());
@@ -39,7 +37,6 @@ impl Sha256Checker {
 
     /// Fails if the file has no hash at its end, or a wrong one.
     pub(super) fn finish(self) -> Result<(), Failure> {
-        // A snapshot's data fill whole sectors, and the hash follows them.
         let ends_with_hash = self.total_bytes % SECTOR_BYTES == SHA256_OUTPUT_LEN as u64;
         if !ends_with_hash {
             return Err(Failure::error(format!(

@@ -1,7 +1,7 @@
 //! The file of a snapshot.
 //!
-//! One thread hashes and writes the data while more arrives. Another one syncs it meanwhile, so that little is left to
-//! sync at the end.
+//! One thread hashes and writes the data while more arrives. Another one syncs it meanwhile, so
+//! that little is left to sync at the end.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -18,9 +18,9 @@ use super::checker::Sha256Checker;
 
 use crate::failure::Failure;
 
-/// Most pieces of a snapshot that are queued for the disk. Servers send pieces of 32 KiB to 1 MiB.
+/// Maximum number of pieces of a snapshot that are queued for the disk. Servers send pieces of 32
+/// KiB to 1 MiB.
 const PIECES_WAITING_MAX: usize = 16;
-/// The snapshot file is synced in the background after this many new bytes, so that little is left to sync at the end.
 const SYNC_INTERVAL_BYTES: u64 = 32 << 20;
 
 #[derive(Debug)]
@@ -37,7 +37,7 @@ impl SnapshotFileWriter {
         let (result_sender, thread_result) = oneshot::channel();
         let path = path.to_owned();
         let thread = thread::Builder::new().name("write".to_owned()).spawn(move || {
-            // Ignore a closed channel: an interrupted command no longer waits for the snapshot file to be written.
+            // An interrupted command no longer waits for the result.
             result_sender.send(write_pieces(&Arc::new(file), &path, piece_receiver)).ok();
         });
         thread.map_err(|error| Failure::error(format!("cannot start a thread: {error}")))?;
@@ -55,15 +55,14 @@ impl SnapshotFileWriter {
         }
     }
 
-    /// Waits until the whole snapshot is on disk. Fails if the SHA-256 at its end is wrong or missing.
+    /// Waits until the whole snapshot is on disk. Fails if the SHA-256 at its end is wrong or
+    /// missing.
     pub(super) async fn finish(self) -> Result<(), Failure> {
         drop(self.pieces);
         self.thread_result.await.unwrap_or_else(|_| Err(Failure::silent_exit(1)))
     }
 }
 
-/// Writes `pieces` to a snapshot's file until the channel closes. Then syncs the file, and checks the SHA-256 at its end. A
-/// second thread syncs meanwhile, so that little is left to sync at the end.
 fn write_pieces(
     file: &Arc<File>,
     path: &Path,
@@ -80,7 +79,8 @@ fn write_pieces(
         checker.update(&piece);
         (&**file).write_all(&piece).map_err(|error| io_failure("write", path, &error))?;
         unsynced_bytes += piece.len() as u64;
-        // Do not wait for the disk: if a sync request is queued already, try again after the next piece.
+        // Do not wait for the disk: if a sync request is queued already, try again after the next
+        // piece.
         if unsynced_bytes >= SYNC_INTERVAL_BYTES && sync_requester.try_send(()).is_ok() {
             unsynced_bytes = 0;
         }

@@ -28,7 +28,6 @@ impl DownloadProgress {
         }
     }
 
-    /// Counts `bytes` as received, and redraws the progress bar if that is due.
     pub(super) fn add(&mut self, bytes: u64, remaining_bytes: u64) {
         self.received_bytes += bytes;
         self.total_bytes = self.received_bytes + remaining_bytes;
