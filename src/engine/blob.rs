@@ -1,4 +1,7 @@
-//! The bytes of a run or a segment: in the heap, or in a file with a checksum for each page.
+//! The bytes of a run or a segment, either on the heap or in a file.
+//!
+//! A file consists of the *body*, a checksum for each of its pages, zero padding, and a trailer. A
+//! blob on the heap is just a body.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,22 +16,23 @@ use crate::map::{DirectRead, MappedFile};
 pub(crate) const PAGE_BYTES: usize = 4096;
 pub(crate) const PAGE_CHECKSUM_BYTES: usize = 4;
 const MAGIC: [u8; 4] = *b"urdf";
-/// Size of a file's trailer: the length of the body, the checksum of the page checksums, and [`MAGIC`].
+/// Size of a file's trailer: the length of the body, the checksum of the page checksums, and
+/// [`MAGIC`].
 const TRAILER_BYTES: usize = 16;
 /// Sequential readers request this much from the disk at a time.
 const READ_AHEAD_BYTES: usize = 2 << 20;
 
-/// How many more times reads may verify the checksum of an already verified page. `allow_rechecks` refills this budget.
+/// The remaining budget of [`allow_rechecks`]. It is signed because racing threads may take it
+/// below zero.
 static RECHECKS: AtomicI64 = AtomicI64::new(0);
 
-/// Sets how many already verified pages the next reads verify again; call it at intervals. A mapped page can change when the
-/// kernel reloads it from disk, but verifying its checksum at every read would double the cost of a look-up under full load.
+/// Sets how many already verified pages the next reads verify again; call it at intervals. A mapped
+/// page can change when the kernel reloads it from disk, but verifying its checksum at every read
+/// would double the cost of a look-up under full load.
 pub fn allow_rechecks(pages: u32) {
     RECHECKS.store(pages.into(), Relaxed);
 }
 
-/// Whether a read may verify the checksum of an already verified page again. Takes one from the budget that [`allow_rechecks`]
-/// refills. The budget is signed, so it does no harm if racing threads take it below 0.
 #[inline]
 fn may_recheck() -> bool {
     RECHECKS.load(Relaxed) > 0 && RECHECKS.fetch_sub(1, Relaxed) > 0
@@ -66,22 +70,19 @@ pub(crate) struct Blob {
 
 struct BlobFile {
     id: FileId,
-    /// The path of the blob's file, for error messages.
+    /// The path, for error messages.
     name: String,
     /// A bit for each page of the body that has been verified.
     verified_pages: Box<[AtomicU64]>,
-    /// If set, [`Blob::read`] verifies no checksums.
     skips_page_checks: bool,
 }
 
 impl Blob {
-    /// A blob that exists only in the heap, without checksums.
     pub(crate) fn in_memory(body: Vec<u8>) -> Self {
         Self { body_bytes: body.len(), storage: BlobStorage::Heap(body), file: None }
     }
 
-    /// A blob over `storage`, the contents of the file `number`. Checks the file's trailer, but no page yet. `name` is the file's
-    /// path, for error messages.
+    /// Checks the file's trailer, but no page yet.
     pub(crate) fn of_file(name: String, number: u64, storage: BlobStorage) -> Checked<Self> {
         let total_bytes = storage.bytes().len();
         let trailer = parse_trailer(storage.bytes())
@@ -90,7 +91,6 @@ impl Blob {
             let offset = total_bytes.saturating_sub(TRAILER_BYTES);
             return Err(Damage::at(&name, offset, "the file does not end with a valid trailer"));
         };
-        // The bitmap has a bit for each page, so a word covers 64 pages.
         let bitmap_words = (0..body_bytes.div_ceil(64 * PAGE_BYTES)).map(|_| AtomicU64::new(0));
         let id = FileId { number, bytes: total_bytes as u64, fingerprint };
         let file =
@@ -98,12 +98,13 @@ impl Blob {
         Ok(Self { storage, body_bytes, file: Some(Box::new(file)) })
     }
 
-    /// A blob over the contents of a manifest. Only data files have numbers, so its number is 0, and is not used.
+    /// A manifest has no file number.
     pub(crate) fn of_manifest(name: String, storage: BlobStorage) -> Checked<Self> {
         Self::of_file(name, 0, storage)
     }
 
-    /// Turns off the page checksums, so that a reader with its own checksums can read the intact parts of a damaged page.
+    /// Turns off the page checksums, so that a reader with its own checksums can read the intact
+    /// parts of a damaged page.
     pub(crate) fn without_page_checks(mut self) -> Self {
         if let Some(file) = &mut self.file {
             file.skips_page_checks = true;
@@ -111,12 +112,12 @@ impl Blob {
         self
     }
 
-    /// The id of the blob's file. `None` if the blob exists only in memory.
+    /// `None` if the blob exists only in memory.
     pub(crate) fn file_id(&self) -> Option<FileId> {
         self.file.as_ref().map(|file| file.id)
     }
 
-    /// The length of the blob's data, without page checksums and trailer.
+    /// The length of the body.
     pub(crate) fn len(&self) -> usize {
         self.body_bytes
     }
@@ -137,7 +138,7 @@ impl Blob {
         Damage::at(self.file.as_ref().map_or("memory", |file| &file.name), offset, what)
     }
 
-    /// Reads `range` of the blob's data without verifying page checksums, for a caller that has its own checksum.
+    /// Reads from the body without verifying it, for a caller that has its own checksum.
     #[inline]
     pub(crate) fn read_unverified(&self, range: Range<usize>) -> Checked<&[u8]> {
         match self.raw_bytes().get(range.clone()) {
@@ -146,8 +147,8 @@ impl Blob {
         }
     }
 
-    /// Reads `range` of the blob's data. Verifies a page's checksum at its first read, and at as many repeated reads as
-    /// [`allow_rechecks`] allows.
+    /// Reads from the body. A page is verified on its first read, and again as often as
+    /// [`allow_rechecks`] permits.
     #[inline(always)]
     pub(crate) fn read(&self, range: Range<usize>) -> Checked<&[u8]> {
         let bytes = self.read_unverified(range.clone())?;
@@ -157,7 +158,8 @@ impl Blob {
                 let bit = 1 << (page % 64);
                 if (word.load(Relaxed) & bit == 0 || may_recheck()) && !file.skips_page_checks {
                     if let Err(damage) = self.verify_page(page) {
-                        // A prefetch ignores the error, so the next read must verify the page again.
+                        // A prefetch ignores the error, so the next read must verify the page
+                        // again.
                         word.fetch_and(!bit, Relaxed);
                         return Err(damage);
                     }
@@ -168,14 +170,16 @@ impl Blob {
         Ok(bytes)
     }
 
-    /// Whether [`Blob::read`] has already read and verified the page that contains `offset`. Always true without a file.
+    /// Whether [`Blob::read`] has already read and verified the page that contains `offset`. Always
+    /// true without a file.
     pub(crate) fn was_page_read(&self, offset: usize) -> bool {
         let page = offset / PAGE_BYTES;
         let word = self.file.as_ref().and_then(|file| file.verified_pages.get(page / 64));
         word.is_none_or(|word| word.load(Relaxed) >> (page % 64) & 1 != 0)
     }
 
-    /// Reads `range` of the blob's data for copying. Verifies the checksums of all its pages, even those verified before.
+    /// Reads from the body, and verifies even the pages that were verified before. Use it for
+    /// copying: the copy gets new checksums, which would hide damage.
     pub(crate) fn read_reverified(&self, range: Range<usize>) -> Checked<&[u8]> {
         let bytes = self.read_unverified(range.clone())?;
         if self.file.is_some() {
@@ -192,7 +196,6 @@ impl Blob {
             return Ok(());
         }
         let whole_file = self.raw_bytes();
-        // The data are followed by a checksum for each page.
         let padding_start =
             self.body_bytes + PAGE_CHECKSUM_BYTES * self.body_bytes.div_ceil(PAGE_BYTES);
         let padding = &whole_file[padding_start..whole_file.len() - TRAILER_BYTES];
@@ -202,14 +205,13 @@ impl Blob {
         }
     }
 
-    /// Reads the last `bytes` bytes of the blob's data, which end before the file's page checksums and trailer.
+    /// Reads the last `bytes` bytes of the body.
     pub(crate) fn footer(&self, bytes: usize) -> Checked<ByteReader<'_>> {
         let begin = self.len().checked_sub(bytes);
         let begin = begin.ok_or_else(|| self.damage(0, "the file is too short"))?;
         self.read(begin..self.len()).map(|unread| ByteReader { unread })
     }
 
-    /// Compares the page with the number `page` with its checksum, which is stored after the blob's data.
     #[inline(never)]
     fn verify_page(&self, page: usize) -> Checked<()> {
         let page_offset = page * PAGE_BYTES;
@@ -226,8 +228,8 @@ impl Blob {
             .starts_with(&computed.to_le_bytes())
     }
 
-    /// The file and the page-aligned range with which to read `range` by `O_DIRECT`. `None` if the last of these pages is in the
-    /// page cache, or if direct I/O is not available.
+    /// The file and the page-aligned range with which to read `range` by `O_DIRECT`. `None` if the
+    /// last of these pages is in the page cache, or if direct I/O is not available.
     pub(crate) fn direct_read_if_uncached(&self, range: &Range<usize>) -> Option<DirectRead<'_>> {
         let BlobStorage::Mapped(map) = &self.storage else { return None };
         let Range { start: first_page, end: end_page } =
@@ -238,7 +240,8 @@ impl Blob {
         Some((map.direct_file()?, first_page * PAGE_BYTES..end_page * PAGE_BYTES))
     }
 
-    /// Asks the kernel to prefetch `range` of a mapped file into the page cache, without waiting for it.
+    /// Asks the kernel to prefetch `range` of a mapped file into the page cache, without waiting
+    /// for it.
     pub(crate) fn prefetch_from_disk(&self, range: Range<usize>) {
         if let BlobStorage::Mapped(map) = &self.storage {
             // Request 128 KiB at a time: the kernel limits how much it reads for one `madvise`.
@@ -249,8 +252,9 @@ impl Blob {
         }
     }
 
-    /// Prefetches the file in blocks of `READ_AHEAD_BYTES`, ahead of a sequential reader that moves from offset `from` to `to`.
-    /// On entering a block it requests the next one; at the file's start it requests the current one too.
+    /// Prefetches the file in blocks of `READ_AHEAD_BYTES`, ahead of a sequential reader that moves
+    /// from offset `from` to `to`. On entering a block it requests the next one; at the file's
+    /// start it requests the current one too.
     #[inline]
     pub(crate) fn read_ahead(&self, from: usize, to: usize) {
         let from_block = from / READ_AHEAD_BYTES;
@@ -276,15 +280,11 @@ fn page_numbers(range: &Range<usize>) -> Range<usize> {
     range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES)
 }
 
-/// The numbers at the end of a file.
 pub(crate) struct FileTrailer {
-    /// The length of the file's data.
     pub(crate) body_bytes: usize,
-    /// The checksum of the page checksums.
     fingerprint: u32,
 }
 
-/// Parses the trailer at the end of a file. `None` if `file_end` is too short, or does not end with the magic bytes.
 pub(crate) fn parse_trailer(file_end: &[u8]) -> Option<FileTrailer> {
     let trailer = file_end.last_chunk::<TRAILER_BYTES>()?;
     let mut input = ByteReader { unread: trailer.strip_suffix(&MAGIC)? };
@@ -297,19 +297,19 @@ fn file_bytes(body_bytes: usize) -> usize {
         .next_multiple_of(PAGE_BYTES)
 }
 
-/// Checksums the pages of a new file as they are produced, and appends the checksums and the trailer at the end.
+/// Checksums the pages of a new file as they are produced, and appends the checksums and the
+/// trailer at the end.
 #[derive(Default)]
 pub(crate) struct FileChecksummer {
     checksums: Vec<u8>,
-    /// Number of bytes of the new file that were produced so far.
     pub(crate) produced_bytes: u64,
-    /// A checksum over all page checksums of the new file. Valid only after `FileChecksummer::finish`.
+    /// Valid only after `finish`.
     pub(crate) fingerprint: u32,
 }
 
 impl FileChecksummer {
-    /// Takes all whole blocks of `unit_bytes` from the front of `body`, records their page checksums, and returns them for
-    /// writing. `unit_bytes` must be a multiple of the page size.
+    /// Takes all whole blocks of `unit_bytes` from the front of `body`, records their page
+    /// checksums, and returns them for writing. `unit_bytes` must be a multiple of the page size.
     pub(crate) fn take_whole_units(&mut self, body: &mut Vec<u8>, unit_bytes: usize) -> Vec<u8> {
         if body.len() < unit_bytes {
             return Vec::new();
@@ -319,8 +319,7 @@ impl FileChecksummer {
         std::mem::replace(body, remainder)
     }
 
-    /// Completes the file: appends the page checksums, the padding and the trailer to `tail`, the rest of the file's data, and
-    /// returns it for writing. The trailer has the data's length, a checksum of all page checksums (fingerprint), and `MAGIC`.
+    /// Appends the page checksums, the padding and the trailer to `tail`, the rest of the body.
     pub(crate) fn finish(&mut self, mut tail: Vec<u8>) -> Vec<u8> {
         let tail_offset = self.produced_bytes as usize;
         self.add_pages(&tail);
@@ -335,7 +334,7 @@ impl FileChecksummer {
         tail
     }
 
-    /// Records the checksum of each page of `bytes`, the next part of the file's body. Only the last part may end within a page.
+    /// Checksums the next part of the body. Only the last part may end within a page.
     pub(crate) fn add_pages(&mut self, bytes: &[u8]) {
         assert!(
             self.produced_bytes.is_multiple_of(PAGE_BYTES as u64),

@@ -2,7 +2,8 @@
 
 use urd_base::ids::Revision;
 
-/// Identifies a change by its revision and its position within that revision, like etcd's main and sub revision.
+/// Identifies a change by its revision and its position within that revision, like etcd's main and
+/// sub revision.
 ///
 /// No change has a negative revision. Reads accept one, as a bound before all changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -12,26 +13,24 @@ pub struct ChangeId {
 }
 
 impl ChangeId {
-    /// An id that is after all changes.
     pub const MAX: Self = Self::last_of(Revision::MAX);
 
     pub const fn first_of(revision: Revision) -> Self {
         Self { revision, sub: 0 }
     }
 
-    /// The highest possible id within `revision`.
     pub const fn last_of(revision: Revision) -> Self {
         Self { revision, sub: u32::MAX }
     }
 }
 
-/// The number that a run stores for `revision`. The format has `u64::MAX` for the bound [`Revision::MAX`].
+/// Runs store the bound [`Revision::MAX`] as `u64::MAX`.
 #[inline(always)]
 pub(crate) fn encode_revision(revision: Revision) -> u64 {
     if revision == Revision::MAX { u64::MAX } else { revision.0.cast_unsigned() }
 }
 
-/// The revision for a `number` that a run stores. A number beyond all revisions gives [`Revision::MAX`], which keeps the order.
+/// Saturates at [`Revision::MAX`], which preserves the order.
 #[inline(always)]
 pub(crate) fn decode_revision(number: u64) -> Revision {
     i64::try_from(number).map_or(Revision::MAX, Revision)

@@ -1,7 +1,7 @@
-//! Checks all data. Afterwards no read and no job meets anything that it cannot handle.
+//! A full consistency check. Once it has passed, no read or job meets data that it cannot handle.
 //!
-//! Every file is read in its order. The index and the history are compared by the sum of a hash of each change, so neither is
-//! searched.
+//! Every file is read sequentially. The index and the history are compared by summing a hash of
+//! each change, so neither has to be searched.
 
 use std::hash::{Hash, Hasher};
 
@@ -17,22 +17,22 @@ use crate::run::IndexEntry;
 
 const SMALL_TABLES_BYTES: usize = 32 << 20;
 
-/// Hashes a change; the sums of these hashes must be equal in the index and the history. `previous` is the put that `entry`
-/// overwrites or deletes. It is `None` if the key did not exist, or if `entry` itself is at or before the compacted revision.
+/// `previous` is the put that `entry` overwrites or deletes. It is `None` if the key did not exist,
+/// or if `entry` is at or before the compacted revision.
 fn hash_change(entry: &IndexEntry<'_>, previous: Option<ChangeId>) -> u64 {
     let mut hasher = twox_hash::XxHash64::with_seed(0);
     (entry.key, entry.id, entry.is_live, entry.payload, previous).hash(&mut hasher);
     hasher.finish()
 }
 
-/// The error for files that are intact, but disagree with each other or with the manifest's counters. No single byte is at fault,
-/// so it names offset 0 of the manifest, the file `checkpoint`.
+/// The error for files that are intact, but disagree with each other or with the manifest's
+/// counters. No single byte is at fault, so it names offset 0 of the manifest, the file
+/// `checkpoint`.
 fn mismatch(what: &str) -> Box<Damage> {
     Damage::at("checkpoint", 0, what)
 }
 
 impl EngineReader {
-    /// Verifies the page checksums of the engine's data files, and returns up to `count_max` damaged pages.
     pub fn damaged_pages(&self, count_max: usize) -> Vec<Damage> {
         let damage_in = |blob: &'_ Blob| {
             let page_offsets = (0..blob.len()).step_by(PAGE_BYTES);
@@ -46,7 +46,7 @@ impl EngineReader {
         self.blobs().flat_map(damage_in).map(|damage| *damage).take(count_max).collect()
     }
 
-    /// Verifies the files of the tables (leases, users and so on) if they are small, so that `Store::open` can report damage.
+    /// Verifies the table files if they are small, so that `Store::open` can report damage.
     pub fn verify_small_tables(&self) -> Result<(), Box<Damage>> {
         let blobs = self.tables.runs.iter().map(|run| &run.blob);
         if blobs.clone().map(Blob::len).sum::<usize>() > SMALL_TABLES_BYTES {
@@ -59,9 +59,9 @@ impl EngineReader {
         Ok(())
     }
 
-    /// Checks all files, and that the index agrees with the history. Returns the first damage. All changes must be published.
+    /// Checks all files, and that the index agrees with the history. Returns the first damage. All
+    /// changes must be published.
     pub fn check(&self) -> Result<(), Box<Damage>> {
-        // One damaged page is enough to report.
         if let Some(damage) = self.damaged_pages(1).pop() {
             return Err(Box::new(damage));
         }
@@ -72,12 +72,10 @@ impl EngineReader {
         self.check_index_against_history()
     }
 
-    /// Checks the index of the unversioned records, such as leases and users. Each entry must agree with its key's previous one
-    /// on whether the key existed between them, and the sizes of the existing records must add up to `table_bytes`.
     fn check_tables(&self) -> Checked<()> {
         let mut table_bytes = 0;
         check_key_chains(&self.tables, |entry, newer_id, _older_entry| {
-            // Only a key's newest entry, which has no `newer_id`, counts for the size.
+            // Only a key's newest entry counts towards the size.
             if newer_id.is_none() && entry.is_live {
                 table_bytes += table_record_bytes(entry.key, entry.payload.len());
             }
@@ -90,10 +88,10 @@ impl EngineReader {
         Ok(())
     }
 
-    /// Checks that the key index and the history have the same changes, and that these have the counted size.
     fn check_index_against_history(&self) -> Checked<()> {
         let compacted_before = self.history.compacted_before;
-        // Add up a hash of each change in the index. `check_segment` subtracts those of the history, so the sum must end at 0.
+        // Add up a hash of each change in the index. `check_segment` subtracts those of the
+        // history, so the sum must end at 0.
         let mut hash_sum = 0_u64;
         check_key_chains(&self.keys, |entry, newer_id, older| {
             let previous = older.filter(|older| older.is_live).map(|older| older.id);
@@ -102,10 +100,10 @@ impl EngineReader {
             } else if entry.is_live
                 && newer_id.is_none_or(|newer_id| newer_id.revision >= compacted_before)
             {
-                // Of a key's compacted changes, the history keeps only the newest, and only if it is a put.
+                // Of a key's compacted changes, the history keeps only the newest, and only if it
+                // is a put.
                 hash_sum = hash_sum.wrapping_add(hash_change(&entry, None));
             }
-            // The check fails unless each change has a higher id than the previous change of its key.
             older.is_none_or(|older| older.id < entry.id)
         })?;
         if self.keys.runs.iter().any(|run| run.footer.compacted_before > compacted_before) {
@@ -122,8 +120,9 @@ impl EngineReader {
     }
 }
 
-/// Checks that each index entry agrees with its key's previous entry on whether the key existed between them. Also fails if
-/// `accepts(entry, id_of_the_next_change_of_its_key, previous_entry)` returns false.
+/// Checks that each index entry agrees with its key's previous entry on whether the key existed
+/// between them. Also fails if `accepts(entry, id_of_the_next_change_of_its_key, previous_entry)`
+/// returns false.
 fn check_key_chains<'a>(
     index: &'a Index,
     mut accepts: impl FnMut(IndexEntry<'a>, Option<ChangeId>, Option<IndexEntry<'a>>) -> bool,
@@ -144,8 +143,8 @@ fn check_key_chains<'a>(
     Ok(())
 }
 
-/// Checks a history segment. For each record that no compaction has removed (made dead), adds its size to `kept_bytes` and
-/// subtracts its hash from `hash_sum`, the index entries' total. `compacted_before` is the compacted revision plus 1.
+/// For each record that is not dead, adds its size to `kept_bytes` and subtracts its hash from
+/// `hash_sum`.
 fn check_segment(
     part: &HistoryPart,
     compacted_before: Revision,
@@ -171,9 +170,10 @@ fn check_segment(
         }
         *kept_bytes += bytes_in_history_and_index(record.len(), change.key.len());
         let HistoryChange { key, id, is_live, .. } = change;
-        // Do not compare a deletion at the compacted revision with the index: only the history is certain to keep it.
+        // Do not compare a deletion at the compacted revision with the index: only the history is
+        // certain to keep it.
         if is_live || id.revision.0 != compacted_before.0 - 1 {
-            // Build the change's index entry. The hash ignores `was_live`, and up to the compacted revision also `previous`.
+            // The hash ignores `was_live`.
             let entry = IndexEntry { key, id, is_live, was_live: false, payload: change.metadata };
             let previous = if id.revision >= compacted_before { change.previous } else { None };
             *hash_sum = hash_sum.wrapping_sub(hash_change(&entry, previous));

@@ -1,4 +1,5 @@
-//! Chooses the next background job. It only reads the engine's state; [`Engine::next_job`](crate::Engine::next_job) acts.
+//! Chooses the next background job. It only reads the engine's state;
+//! [`Engine::next_job`](crate::Engine::next_job) acts.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,20 +14,20 @@ use crate::plan::{Defragmentation, JobPlan};
 use crate::reader::EngineReader;
 use crate::run::{Run, total_bytes, total_entries};
 
-/// The background jobs that the engine's caller allows now.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AllowedJobs {
     /// A checkpoint is due.
     pub checkpoint: bool,
-    /// The revision up to which a compaction job may remove superseded changes. `None` allows no compaction.
+    /// The revision up to which a compaction job may remove superseded changes. `None` allows no
+    /// compaction.
     pub compact_until: Option<Revision>,
-    /// Whether merges of runs and rewrites of history segments may begin. Both need free disk space.
+    /// Whether merges of runs and rewrites of history segments may begin. Both need free disk
+    /// space.
     pub merges: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NextJob {
-    /// Compact the history up to the revision `until`.
     Compaction {
         until: Revision,
     },
@@ -40,7 +41,8 @@ pub(crate) enum NextJob {
     Rewrite {
         segments: Range<usize>,
     },
-    /// A defragmentation has copied all that it must. Begin the checkpoint that deletes the old files.
+    /// A defragmentation has copied all that it must. Begin the checkpoint that deletes the old
+    /// files.
     CommitDefragmentation,
     /// No job is allowed, or can begin, now.
     Wait,
@@ -48,11 +50,8 @@ pub(crate) enum NextJob {
     NothingWorthCopying,
 }
 
-/// The job to begin now. Checkpoints and compactions go first, then merges of the index's sorted files (runs), then rewrites of
-/// history files without their compacted records. `Wait` and `NothingWorthCopying` both begin no job, but the caller remembers
-/// the latter in `found_no_merge_or_rewrite`, so that the files are not searched again.
+/// Checkpoints and compactions go first, then merges, then rewrites.
 pub(crate) fn choose(plan: &JobPlan, data: &EngineReader, allowed: AllowedJobs) -> NextJob {
-    // Ignore a compaction up to a revision that is compacted already.
     let compact_until =
         allowed.compact_until.filter(|until| *until >= data.history.compacted_before);
     if let Some(next) = checkpoint_or_compaction(plan, allowed.checkpoint, compact_until) {
@@ -61,9 +60,9 @@ pub(crate) fn choose(plan: &JobPlan, data: &EngineReader, allowed: AllowedJobs) 
     if !allowed.merges || plan.found_no_merge_or_rewrite {
         return NextJob::Wait;
     }
-    // Postpone rewrites and merges that free space until the compaction is complete, when they free more.
+    // Postpone rewrites and merges that free space until the compaction is complete, when they free
+    // more.
     let is_compaction_complete = compact_until.is_none() && !plan.is_running(JobKind::Compaction);
-    // There are two indexes: of the clients' keys, and of the unversioned tables (leases, users and so on).
     for role in [FileRole::Keys, FileRole::Tables] {
         if let Some(runs) = runs_to_merge(plan, data, role, is_compaction_complete) {
             return NextJob::Merge { role, runs };
@@ -76,7 +75,8 @@ pub(crate) fn choose(plan: &JobPlan, data: &EngineReader, allowed: AllowedJobs) 
         return NextJob::Rewrite { segments };
     }
     match plan.defragmentation {
-        // A defragmentation copies the old files by merges and rewrites. None is left, so a checkpoint can delete those files.
+        // A defragmentation copies the old files by merges and rewrites. None is left, so a
+        // checkpoint can delete those files.
         Some(Defragmentation::Copy { .. }) if plan.running.is_empty() => {
             NextJob::CommitDefragmentation
         }
@@ -84,9 +84,8 @@ pub(crate) fn choose(plan: &JobPlan, data: &EngineReader, allowed: AllowedJobs) 
     }
 }
 
-/// Chooses between a checkpoint and a compaction up to the revision `compact_until`. They alternate, so that neither starves. A
-/// compaction marks records in any history segment, so it runs beside neither a checkpoint nor a rewrite of segments. A
-/// defragmentation's checkpoints wait until the compaction is complete.
+/// Checkpoints and compactions alternate, so that neither starves. A defragmentation's checkpoints
+/// wait until the compaction is complete.
 fn checkpoint_or_compaction(
     plan: &JobPlan,
     is_checkpoint_due: bool,
@@ -111,8 +110,8 @@ fn checkpoint_or_compaction(
     None
 }
 
-/// The positions of the sorted files (runs) to merge in the index of the clients' keys or of the unversioned tables (`role`).
-/// Prefers a defragmentation, then a merge that drops many compacted entries, then one of the newest runs of a similar size.
+/// Prefers a defragmentation, then a merge that drops many compacted entries, then a merge of the
+/// newest runs of similar size.
 fn runs_to_merge(
     plan: &JobPlan,
     data: &EngineReader,
@@ -124,12 +123,12 @@ fn runs_to_merge(
     // The position of the newest run of this index that a running merge reads.
     let last_claimed =
         plan.running.iter().filter_map(|job| index.position_of_run(job.input_runs.last()?)).max();
-    // A merge that frees space begins at the oldest run, so it waits for the other merges of its index.
+    // A merge that frees space begins at the oldest run, so it waits for the other merges of its
+    // index.
     if last_claimed.is_none() {
         if let Some(runs) = runs_to_defragment(plan, file_runs, compacted_before) {
             return Some(runs);
         }
-        // While an MVCC compaction is due or running, wait: afterwards the same merge drops more.
         if is_compaction_complete && let Some(runs) = runs_with_garbage(data, role, file_runs) {
             return Some(runs);
         }
@@ -141,8 +140,7 @@ fn runs_to_merge(
     }
 }
 
-/// The positions of an index's run files up to the last one that a defragmentation has to copy. `None` if there is no such file,
-/// or if merging them gains nothing.
+/// All runs up to the last one that a defragmentation has to copy, if merging them gains anything.
 fn runs_to_defragment(
     plan: &JobPlan,
     files: &[Arc<Run>],
@@ -156,28 +154,29 @@ fn runs_to_defragment(
     }
 }
 
-/// The positions of an index's oldest run files that are worth merging. `None` if that frees less than about a third of them.
-/// `files` are the index's runs without the newest ones, which are only in memory.
+/// The oldest runs, if merging them frees at least about a third of their size.
 fn runs_with_garbage(
     data: &EngineReader,
     role: FileRole,
     files: &[Arc<Run>],
 ) -> Option<Range<usize>> {
     let (index, compacted_before) = data.index(role);
-    // Only runs with changes before the compacted revision can have obsolete entries. Tables keep no versions, so for them
-    // `compacted_before` is above all revisions, and each run counts as old.
+    // Only runs with changes before the compacted revision can have obsolete entries. For tables,
+    // that is every run.
     let old_runs =
         &files[..files.partition_point(|run| run.footer.oldest_revision < compacted_before)];
     let is_worth_merging = if role == FileRole::Keys {
-        // The index needs an entry for each record that the history keeps. The rest is obsolete, and so lies in `old_runs`.
+        // The index needs an entry for each record that the history keeps. The rest is obsolete,
+        // and so lies in `old_runs`.
         3 * total_entries(&index.runs).saturating_sub(data.history.kept_records)
             >= total_entries(old_runs)
     } else {
-        // For tables (leases, users, v2), measure garbage in bytes rather than entries: their records vary widely in size.
-        // The runs must be half as large again as the live records, plus 2 KiB.
+        // Table records vary widely in size, so measure their garbage in bytes. The runs must be
+        // 1.5 times the size of the live records, plus 2 KiB.
         2 * total_bytes(old_runs) >= 3 * data.table_bytes + 4096
     };
-    // The estimate may also hold for a single run that was merged after the last compaction. Merging it again would gain nothing.
+    // The estimate may also hold for a single run that was merged after the last compaction.
+    // Merging it again would gain nothing.
     if is_worth_merging && can_shrink(old_runs, compacted_before) {
         Some(0..old_runs.len())
     } else {
@@ -185,11 +184,12 @@ fn runs_with_garbage(
     }
 }
 
-/// Whether a merge of `runs` can gain anything: there are several, or the only one has changes that were compacted since.
+/// Whether merging `runs` can gain anything.
 fn can_shrink(runs: &[Arc<Run>], compacted_before: Revision) -> bool {
     match runs {
         [run] => {
-            // A compaction has happened since the run was written, and the run had changes that were not compacted then.
+            // A compaction has happened since the run was written, and the run had changes that
+            // were not compacted then.
             run.footer.compacted_before < compacted_before
                 && run.footer.compacted_before <= run.footer.newest_revision
         }
@@ -197,8 +197,8 @@ fn can_shrink(runs: &[Arc<Run>], compacted_before: Revision) -> bool {
     }
 }
 
-/// The positions of the history files to rewrite as one, without their dead (compacted) records. A file qualifies if at least
-/// half of it is dead, or in a defragmentation if any of it is. Small files are joined, too.
+/// A segment qualifies if at least half of it is dead, or during a defragmentation if any of it is.
+/// Small segments are joined, too.
 fn segments_to_rewrite(plan: &JobPlan, data: &EngineReader) -> Option<Range<usize>> {
     if plan.is_running(JobKind::Rewrite) {
         return None;

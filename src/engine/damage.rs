@@ -1,4 +1,4 @@
-//! Bytes that are not what was written.
+//! The error for corrupt data.
 
 use thiserror::Error;
 
@@ -13,7 +13,8 @@ pub struct Damage {
     pub what: String,
 }
 
-/// The result of a read that may meet damaged bytes. The error is boxed, so that the result of a look-up stays small.
+/// The result of a read that may meet damaged bytes. The error is boxed, so that the result of a
+/// look-up stays small.
 pub type Checked<T> = Result<T, Box<Damage>>;
 
 /// Unwraps a read of data that this process has built in the heap.

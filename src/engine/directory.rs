@@ -32,7 +32,7 @@ pub enum EngineError {
     Io { action: &'static str, file: String, source: io::Error },
     #[error("{0}; {REMEDY}")]
     Damaged(#[from] Box<Damage>),
-    /// The checkpoint file has the format number `found` of a later release, which this binary cannot read.
+    /// A later release has written the checkpoint.
     #[error("{file}: checkpoint format {found}, this binary reads format {FORMAT}: {NEWER}")]
     Newer { file: String, found: u32 },
     /// A received snapshot is damaged or incomplete.
@@ -43,7 +43,8 @@ pub enum EngineError {
 }
 
 impl EngineError {
-    /// Returns a function for `map_err` that adds the failed action and the file's path to an I/O error.
+    /// Returns a function for `map_err` that adds the failed action and the file's path to an I/O
+    /// error.
     pub fn of<D: ReadDisk>(
         disk: &D,
         action: &'static str,
@@ -57,7 +58,6 @@ impl EngineError {
     }
 }
 
-/// Parses the name of a data file into its kind (history, keys or tables) and its number. `None` for any other file.
 pub(crate) fn parse_file_name(name: &str) -> Option<(FileRole, u64)> {
     let number =
         u64::from_str_radix(name.get(..16)?, 16).ok().filter(|number| *number < NUMBER_LIMIT)?;
@@ -68,12 +68,10 @@ pub(crate) fn file_number(name: &str) -> Option<u64> {
     parse_file_name(name).map(|(_, number)| number)
 }
 
-/// Whether `name` is the name of a data file: one with history, keys or tables.
 pub fn is_data_file(name: &str) -> bool {
     file_number(name).is_some()
 }
 
-/// Whether a file that ends with the bytes `file_end` has the trailer of the engine's files.
 pub fn has_trailer(file_end: &[u8]) -> bool {
     parse_trailer(file_end).is_some()
 }
@@ -86,7 +84,8 @@ pub(crate) struct CheckpointFiles {
     pub(crate) blobs: Vec<Checked<Blob>>,
 }
 
-/// Opens the manifest `name` and the files that it lists. `None` if the manifest is missing or empty.
+/// Opens the manifest `name` and the files that it lists. `None` if the manifest is missing or
+/// empty.
 pub(crate) async fn open_manifest_and_files<D: ReadDisk>(
     disk: &D,
     name: &str,
@@ -100,8 +99,8 @@ pub(crate) async fn open_manifest_and_files<D: ReadDisk>(
     let newer_format = manifest::format(manifest_file.bytes()).filter(|found| *found > FORMAT);
     let manifest_file = Blob::of_manifest(disk.path(name), manifest_file);
     let is_first_page_damaged = |blob: &Blob| blob.read_reverified(0..1).is_err();
-    // A higher format number comes from a later release, or from damage to the first page. An unknown trailer proves no damage: a
-    // later release may have changed it.
+    // A higher format number comes from a later release, or from damage to the first page. An
+    // unknown trailer proves no damage: a later release may have changed it.
     if let Some(found) = newer_format
         && !manifest_file.as_ref().is_ok_and(is_first_page_damaged)
     {
@@ -121,8 +120,7 @@ pub(crate) async fn open_manifest_and_files<D: ReadDisk>(
     Ok(Some(CheckpointFiles { manifest_blob, manifest, blobs }))
 }
 
-/// Gives access to the contents of the file `name`, which is `bytes` long: maps a real file, and copies one of a simulated disk
-/// to the heap.
+/// Maps a real file. A file of a simulated disk is copied to the heap.
 async fn open_storage<D: ReadDisk>(
     disk: &D,
     name: &str,
@@ -135,7 +133,6 @@ async fn open_storage<D: ReadDisk>(
     storage.map_err(EngineError::of(disk, "map", name))
 }
 
-/// Removes each file of the directory whose name `should_remove` accepts.
 pub(crate) async fn remove_if<D: Disk>(
     disk: &D,
     should_remove: impl Fn(&str) -> bool,
@@ -155,14 +152,15 @@ pub async fn remove<D: Disk>(disk: &D, name: &str) -> Result<(), EngineError> {
     if_present(disk.remove(name).await).map(drop).map_err(EngineError::of(disk, "remove", name))
 }
 
-/// Removes a data file, if it exists. Its blocks are freed gradually, so that writes to the log do not stall.
+/// Removes a data file, if it exists. Its blocks are freed gradually, so that writes to the log do
+/// not stall.
 pub(crate) async fn remove_gradually<D: Disk>(disk: &D, name: &str) -> Result<(), EngineError> {
     if_present(disk.remove_gradually(name).await)
         .map(drop)
         .map_err(EngineError::of(disk, "remove", name))
 }
 
-/// Writes and syncs the file of `output`, but not its directory. Returns `output` and the opened file. An error removes the file.
+/// Writes and syncs the file of `output`, but not its directory. An error removes the file.
 pub(crate) async fn write<D: Disk>(
     disk: &D,
     output: OutputFile,
@@ -186,8 +184,6 @@ pub(crate) async fn write<D: Disk>(
     opened
 }
 
-/// Produces the contents of `output`, writes them to `file`, and syncs it. Checks `is_canceled` between groups of pieces. Returns
-/// the completed `output`.
 async fn write_contents<D: Disk>(
     disk: &D,
     file: &D::File,
@@ -198,7 +194,8 @@ async fn write_contents<D: Disk>(
 ) -> Result<OutputFile, EngineError> {
     let EngineSizes { write_bytes, steps_per_cancel_check, .. } = *sizes;
     let io_error = EngineError::of(disk, "write", name);
-    // Reserve the space first, so that a file that cannot fit fails before it takes the last free space from the log.
+    // Reserve the space first, so that a file that cannot fit fails before it takes the last free
+    // space from the log.
     let reserved_bytes = output.estimated_bytes / PAGE_BYTES as u64 * PAGE_BYTES as u64;
     if reserved_bytes > write_bytes as u64 {
         file.allocate(reserved_bytes).await.map_err(&io_error)?;
@@ -210,7 +207,8 @@ async fn write_contents<D: Disk>(
             return Err(EngineError::Canceled);
         }
         let shared_output = Arc::clone(&shared_output);
-        // The iterator is lazy, so the file's contents are computed on the I/O thread that writes them.
+        // The iterator is lazy, so the file's contents are computed on the I/O thread that writes
+        // them.
         let pieces = std::iter::from_fn(move || {
             let mut state = shared_output.lock();
             match state.as_mut().ok()?.next_piece(write_bytes) {
@@ -221,11 +219,13 @@ async fn write_contents<D: Disk>(
                 }
             }
         });
-        // Each call of `next_piece` is one short step of work. Its piece is empty until `write_bytes` have accumulated.
+        // Each call of `next_piece` is one short step of work. Its piece is empty until
+        // `write_bytes` have accumulated.
         let pieces =
             pieces.take(steps_per_cancel_check).filter(|(_offset, bytes)| !bytes.is_empty());
-        // Sync whenever half of `write_bytes` is unsynced. Only the last piece can be shorter than that, so a write to the raft
-        // log never queues behind much more than one piece at the disk.
+        // Sync whenever half of `write_bytes` is unsynced. Only the last piece can be shorter than
+        // that, so a write to the raft log never queues behind much more than one piece at the
+        // disk.
         file.write_pieces(pieces, write_bytes / 2).await.map_err(&io_error)?;
     }
     let output = Arc::into_inner(shared_output).expect("invariant: a write drops its pieces");
@@ -238,7 +238,8 @@ async fn write_contents<D: Disk>(
     Ok(output)
 }
 
-/// Writes a manifest under a temporary name, and syncs it. Also syncs the directory, so that the listed files survive a crash.
+/// Writes a manifest under a temporary name, and syncs it. Also syncs the directory, so that the
+/// listed files survive a crash.
 pub(crate) async fn write_temporary_manifest<D: Disk>(
     disk: &D,
     name: &str,
@@ -256,7 +257,7 @@ pub(crate) async fn write_temporary_manifest<D: Disk>(
     disk.sync_directory().await.map_err(&io_error)
 }
 
-/// Durably renames the temporary file `draft` to the manifest `name`. After an error, a start may find the old or new manifest.
+/// Durably renames `draft` to `name`. After an error, the next startup may find either manifest.
 pub(crate) async fn commit_manifest<D: Disk>(
     disk: &D,
     draft: &str,
@@ -267,7 +268,8 @@ pub(crate) async fn commit_manifest<D: Disk>(
     disk.sync_directory().await.map_err(&io_error)
 }
 
-/// Durably makes the file `draft`, a B+tree in the format of earlier releases, the checkpoint. Then removes the engine's files.
+/// Durably makes the file `draft`, a B+tree in the format of earlier releases, the checkpoint. Then
+/// removes the engine's files.
 pub async fn replace<D: Disk>(disk: &D, draft: &str) -> Result<(), EngineError> {
     commit_manifest(disk, draft, CHECKPOINT_FILE).await?;
     remove_files(disk).await
@@ -278,7 +280,6 @@ pub async fn remove_files<D: Disk>(disk: &D) -> Result<(), EngineError> {
     remove_if(disk, is_data_file).await
 }
 
-/// The files in the engine's directory, which is the one with the checkpoint file.
 pub(crate) async fn list<D: Disk>(
     disk: &D,
 ) -> Result<Vec<urd_wal::disk::DirectoryEntry>, EngineError> {

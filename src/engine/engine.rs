@@ -1,4 +1,5 @@
-//! The write side of the storage engine: it changes keys and tables in memory, and publishes snapshots.
+//! The write side of the storage engine: it changes keys and tables in memory, and publishes
+//! snapshots.
 
 use std::fmt;
 use std::ops::Deref;
@@ -16,7 +17,8 @@ use crate::sizes::EngineSizes;
 /// Approximate size of an index entry without its key and payload.
 const INDEX_ENTRY_OVERHEAD_BYTES: usize = 14;
 
-/// The store's only writer. It reads its own changes at once; readers see them after [`Engine::publish`].
+/// The store's only writer. It reads its own changes at once; readers see them after
+/// [`Engine::publish`].
 #[derive(Default)]
 pub struct Engine {
     pub(crate) data: EngineReader,
@@ -26,13 +28,14 @@ pub struct Engine {
     published: EngineSnapshot,
 }
 
-/// The position in the key index for a key's next change. Valid until any key changes, or the engine publishes.
+/// The position in the key index for a key's next change. Valid until any key changes, or the
+/// engine publishes.
 #[derive(Clone, Copy, Debug)]
 pub struct InsertionPoint {
     buffer_position: usize,
     /// The key's newest change. `None` if the key is deleted or has never existed.
     previous: Option<ChangeId>,
-    /// The engine's newest change when this insertion point was computed. Any later change makes the point stale.
+    /// The engine's newest change at the look-up, to assert that the point is not stale.
     last_change_id: Option<ChangeId>,
 }
 
@@ -56,7 +59,8 @@ impl Engine {
         Self::default()
     }
 
-    /// Sets the thresholds for all later changes and jobs. An engine that is made, opened or installed has the default ones.
+    /// Sets the thresholds for all later changes and jobs. An engine that is made, opened or
+    /// installed has the default ones.
     ///
     /// # Panics
     /// If a size is outside the bounds that [`EngineSizes`] documents.
@@ -67,19 +71,16 @@ impl Engine {
         self.plan.found_no_merge_or_rewrite = false;
     }
 
-    /// This engine after [`Engine::set_sizes`].
     #[must_use]
     pub fn with_sizes(mut self, sizes: EngineSizes) -> Self {
         self.set_sizes(sizes);
         self
     }
 
-    /// The thresholds in use, for passing them on to an engine that replaces this one.
     pub fn sizes(&self) -> EngineSizes {
         self.data.sizes
     }
 
-    /// Creates an engine that continues from existing `data`. The files that it writes are numbered from `next_file_number`.
     pub(crate) fn from_data(data: EngineReader, next_file_number: u64) -> Self {
         let mut engine = Self { data, ..Self::default() };
         engine.plan.next_file_number = next_file_number;
@@ -88,13 +89,15 @@ impl Engine {
         engine
     }
 
-    /// Caches key look-ups that were done in advance on a snapshot. The next call, or [`Engine::publish`], drops them. They are
-    /// ignored if a compaction has reached the snapshot's revision: it may have removed the tombstone of a key deleted since.
+    /// Caches key look-ups that were done in advance on a snapshot. The next call, or
+    /// [`Engine::publish`], drops them. They are ignored if a compaction has reached the snapshot's
+    /// revision: it may have removed the tombstone of a key deleted since.
     pub fn cache_look_ups(&mut self, look_ups: CachedLookUps) {
         self.data.keys.cache_look_ups(look_ups, self.data.history.compacted_before);
     }
 
-    /// Looks up `key`: returns where to insert its next change, and its current version if the key exists.
+    /// Looks up `key`: returns where to insert its next change, and its current version if the key
+    /// exists.
     #[inline]
     pub fn look_up_for_write(
         &self,
@@ -103,13 +106,13 @@ impl Engine {
         let (entry, buffer_position) = self.data.keys.find(key, ChangeId::MAX)?;
         let entry = entry.filter(|entry| entry.is_live);
         let previous = entry.map(|entry| entry.id);
-        // With this id, a put or deletion asserts that no other change has made the insertion point stale.
         let last_change_id = self.data.history.last_change_id();
         Ok((InsertionPoint { buffer_position, previous, last_change_id }, entry))
     }
 
-    /// Adds a version of `key`. `point` comes from [`Engine::look_up_for_write`]. `id` must be after all existing changes and the
-    /// compacted revision. The version's `metadata` should be short because it is also copied into the index.
+    /// Adds a version of `key`. `point` comes from [`Engine::look_up_for_write`], and `id` must be
+    /// after all existing changes and the compacted revision. Keep `metadata` short, because it is
+    /// also copied into the index.
     #[inline]
     pub fn put(
         &mut self,
@@ -125,7 +128,8 @@ impl Engine {
         );
     }
 
-    /// Adds a deletion of `key`, which need not exist. `point` comes from [`Engine::look_up_for_write`].
+    /// Adds a deletion of `key`, which need not exist. `point` comes from
+    /// [`Engine::look_up_for_write`].
     pub fn delete(&mut self, point: InsertionPoint, id: ChangeId, key: &[u8]) {
         self.append_change(
             point,
@@ -140,8 +144,6 @@ impl Engine {
         );
     }
 
-    /// Adds a put or a deletion to the history, and its entry to the key index at `point`. A full write buffer of the index
-    /// becomes a sorted run. `change.metadata` is stored in both.
     #[inline]
     fn append_change(&mut self, point: InsertionPoint, change: &HistoryChange<'_>) {
         let EngineReader { keys, history, sizes, .. } = &mut self.data;
@@ -171,17 +173,17 @@ impl Engine {
         self.update_file_totals();
     }
 
-    /// Inserts or replaces a record of the unversioned tables.
+    /// Inserts or replaces a table record.
     pub fn insert(&mut self, key: &[u8], value: &[u8]) -> Checked<()> {
         self.set_table_record(key, Some(value)).map(drop)
     }
 
-    /// Removes a record of the unversioned tables. Returns false if there is none.
+    /// Removes a table record, and returns whether it existed.
     pub fn remove(&mut self, key: &[u8]) -> Checked<bool> {
         self.set_table_record(key, None)
     }
 
-    /// Removes all records with keys in `from..end` from the unversioned tables.
+    /// Removes the table records in `from..end`.
     pub fn remove_range(&mut self, from: &[u8], end: &[u8]) -> Checked<()> {
         let mut keys = Vec::new();
         let mut records = self.cursor_in(from, end.to_vec())?;
@@ -194,21 +196,20 @@ impl Engine {
         Ok(())
     }
 
-    /// Inserts, replaces or (`None`) removes a table record without looking it up first, so it reads no file. The caller must
-    /// know the record's value `before`.
+    /// Inserts, replaces or (`None`) removes a table record without looking it up first, so it
+    /// reads no file. The caller must know the record's value `before`.
     pub fn set_known(&mut self, key: &[u8], before: Option<&[u8]>, value: Option<&[u8]>) {
         debug_assert!(
             self.get(key).map_or(true, |stored| stored == before),
             "invariant: the caller knows the record"
         );
         if before != value {
-            // The write buffer sorts a key's entries newest first, so the highest id gives the position for a new one.
             let position = self.data.tables.buffer_position_of(key, ChangeId::MAX);
             self.write_table_record(position, key, before.map(<[u8]>::len), value);
         }
     }
 
-    /// Inserts, replaces or (`None`) removes a record of the unversioned tables. Returns whether `key` had a record before.
+    /// Returns whether `key` had a record before.
     fn set_table_record(&mut self, key: &[u8], value: Option<&[u8]>) -> Checked<bool> {
         let (entry, buffer_position) = self.data.tables.find(key, ChangeId::MAX)?;
         let old_value = entry.filter(|entry| entry.is_live).map(|entry| entry.payload);
@@ -219,9 +220,7 @@ impl Engine {
         Ok(old_value_bytes.is_some())
     }
 
-    /// Adds a record of the unversioned tables, or (`None`) its removal, to their write buffer, and updates the byte counters.
-    /// `old_value_bytes` is the length of the previous value, if there was one. A full buffer becomes a sorted run.
-    /// `buffer_position` is the place of `key` in that sorted buffer, from [`Index::find`] or [`Index::buffer_position_of`].
+    /// Buffers a table record, or its removal if `value` is `None`.
     fn write_table_record(
         &mut self,
         buffer_position: usize,
@@ -239,7 +238,6 @@ impl Engine {
             *table_bytes -= table_record_bytes(key, value_bytes);
         }
         self.plan.unwritten_bytes += record_bytes;
-        // Tables have no revisions, so all their entries have the same id.
         let entry = IndexEntry {
             key,
             id: ChangeId::default(),
@@ -249,22 +247,20 @@ impl Engine {
         };
         tables.insert(buffer_position, &entry);
         if tables.is_buffer_full(sizes) {
-            // All changes of tables count as compacted, so merges keep only the newest entry of each key.
             tables.seal_buffer(&mut self.table_merges, ALL_COMPACTED, sizes);
         }
     }
 
-    /// Moves all buffered changes into immutable index runs and history segments, in memory. An index that gets a new run also
-    /// takes a step in its unfinished merges of runs.
+    /// Moves all buffered changes into runs and segments in memory.
     pub(crate) fn seal_buffers(&mut self) {
         let EngineReader { keys, tables, history, sizes, .. } = &mut self.data;
         keys.seal_buffer(&mut self.key_merges, history.compacted_before, sizes);
-        // The tables (leases, users and so on) keep no old versions, so all their changes count as compacted.
         tables.seal_buffer(&mut self.table_merges, ALL_COMPACTED, sizes);
         history.seal_buffer(sizes);
     }
 
-    /// Makes all changes, and the results of all finished jobs, visible to readers. Drops the cached key look-ups.
+    /// Makes all changes, and the results of all finished jobs, visible to readers. Drops the
+    /// cached key look-ups.
     pub fn publish(&mut self) -> EngineSnapshot {
         self.seal_buffers();
         self.data.keys.cached_look_ups = None;
@@ -280,38 +276,32 @@ impl Engine {
         self.snapshot()
     }
 
-    /// An immutable view of the engine's data as of the last call of `publish`.
+    /// The snapshot that was published last.
     pub fn snapshot(&self) -> EngineSnapshot {
         self.published.clone()
     }
 
-    /// The engine's sizes, for the status, the metrics and the quota.
     pub fn statistics(&self) -> EngineStatistics {
-        // The job plan counts the files, and the changes that are not in a file yet.
         let Self { data, plan, .. } = self;
         let obsolete_bytes = plan.obsolete_bytes();
         let memory_bytes = plan.unwritten_bytes + plan.flushing_bytes;
         EngineStatistics {
-            // Files and memory together, but at least the size that is computed from the records. The quota's figure
-            // `bytes_in_use` is a part of that computed size, so a status never shows more bytes in use than there are.
+            // The lower bound includes `bytes_in_use`, so a status never shows more bytes in use
+            // than in total.
             bytes: data
                 .bytes_without_garbage()
                 .max(plan.file_bytes + obsolete_bytes + memory_bytes),
             bytes_in_use: data.bytes_in_use(),
-            // The puts and deletions of keys that are not compacted, and the existing records without versions (`tables`), such
-            // as leases and users.
             records: data.history.kept_records + data.tables.live_keys,
             unwritten_bytes: plan.unwritten_bytes,
             flushing_bytes: plan.flushing_bytes,
             obsolete_bytes,
             checkpoint: plan.checkpoint_number,
             files: plan.file_count,
-            // A look-up searches the sorted files (runs) of one index, so the larger index is the worst case.
             runs: data.keys.runs_in_files().max(data.tables.runs_in_files()) as u64,
         }
     }
 
-    /// Recomputes the number of files and their total size.
     pub(crate) fn update_file_totals(&mut self) {
         self.plan.file_count = self.data.file_ids().count() as u64;
         self.plan.file_bytes = self.data.file_ids().map(|file| file.bytes).sum();

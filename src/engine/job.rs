@@ -1,14 +1,15 @@
-//! Background work. A job has all that it reads, so the writer goes on while it runs.
+//! Background work. A job owns everything that it reads, so the writer continues while it runs.
 //!
 //! # A checkpoint
 //!
-//! 1. Write the segments and runs that are in memory as files, and flush them.
-//! 2. Write the manifest under another name, flush it, and sync the directory.
-//! 3. Rename it over the one before, and sync the directory.
+//! 1. Write the segments and runs that are in memory to files, and sync them.
+//! 2. Write the manifest under a temporary name, and sync it and the directory.
+//! 3. Rename it over the previous manifest, and sync the directory.
 //! 4. Delete the files that only earlier manifests list.
 //!
-//! A failure in step 1 or 2 removes the new files. A crash leaves one of the two manifests, with all its files. The results of
-//! all other jobs become durable with the next checkpoint, because they may depend on changes that only the log has until then.
+//! A failure in step 1 or 2 removes the new files. A crash leaves one of the two manifests with all
+//! its files. The results of all other jobs become durable only with the next checkpoint, because
+//! they may depend on changes that only the log has until then.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -32,7 +33,8 @@ pub enum JobKind {
     Compaction,
     /// Merges several index files into one.
     Merge,
-    /// Copies the live records of history files into a new file, to free the space of compacted records.
+    /// Copies the live records of history files into a new file, to free the space of compacted
+    /// records.
     Rewrite,
 }
 
@@ -52,7 +54,8 @@ pub(crate) enum JobWork {
     MergeOrRewrite(OutputFile),
 }
 
-/// Background work of the engine. Run it, and pass the result to [`Engine::finish`](crate::Engine::finish).
+/// Background work of the engine. Run it, and pass the result to
+/// [`Engine::finish`](crate::Engine::finish).
 #[must_use]
 pub struct EngineJob {
     pub(crate) kind: JobKind,
@@ -62,7 +65,6 @@ pub struct EngineJob {
     pub(crate) is_canceled: Arc<AtomicBool>,
 }
 
-/// The result of a background job of the engine, to be passed to `Engine::finish`.
 #[must_use]
 pub struct JobResult {
     pub(crate) kind: JobKind,
@@ -78,8 +80,7 @@ impl EngineJob {
         self.kind
     }
 
-    /// Runs the job in the engine's directory. Long computations run on the disk's threads. The result repeats the job's
-    /// `number`, by which the engine finds it among its running jobs.
+    /// Runs the job in the engine's directory. Long computations run on the disk's threads.
     pub async fn run<D: Disk>(self, disk: &D) -> JobResult {
         let Self { kind, number, work, sizes, is_canceled } = self;
         let mut files = Vec::new();
@@ -115,8 +116,7 @@ impl EngineJob {
 }
 
 impl CheckpointWork {
-    /// Writes the new files, durably replaces the manifest, and deletes the obsolete files. Adds each complete file to `files`. A
-    /// failure before the manifest's rename removes them again.
+    /// Adds each completed file to `files`.
     async fn run<D: Disk>(
         self,
         disk: &D,
@@ -147,8 +147,8 @@ impl CheckpointWork {
     }
 }
 
-/// Removes the files of a checkpoint that has failed before its rename. Otherwise each retry on a full disk would take more of
-/// the space that the next one needs.
+/// Removes the files of a checkpoint that has failed before its rename. Otherwise each retry on a
+/// full disk would take more of the space that the next one needs.
 async fn remove_failed_checkpoint<D: Disk>(
     disk: &D,
     temporary_manifest: &str,
@@ -165,7 +165,6 @@ async fn remove_failed_checkpoint<D: Disk>(
 }
 
 impl JobResult {
-    /// The result of the compaction job `number`, which writes no file.
     fn of_compaction(number: u64, outcome: Checked<CompactionResult>) -> Self {
         let (compaction, result) = match outcome {
             Ok(compaction) => (Some(compaction), Ok(())),

@@ -1,4 +1,5 @@
-//! The storage engine: versioned keys and plain tables, in files that are written once from beginning to end.
+//! The storage engine: versioned keys and plain tables, in files that are written once from
+//! beginning to end.
 //!
 //! ```text
 //!  Engine::put, delete ──> history   segments: every change with its value, in the order of revisions
@@ -6,28 +7,33 @@
 //!  Engine::insert ───────> tables    runs: records without versions
 //! ```
 //!
-//! [`Engine`] is the only writer. [`Engine::publish`] returns an [`EngineSnapshot`], which any thread may read without a lock.
-//! Both are read as an [`EngineReader`].
+//! [`Engine`] is the only writer. [`Engine::publish`] returns an [`EngineSnapshot`], which any
+//! thread may read without a lock. Both are read as an [`EngineReader`].
 //!
-//! New segments and runs are in memory. All other work is an [`EngineJob`], which [`Engine::next_job`] chooses, the owner runs,
-//! and [`Engine::finish`] takes back: a checkpoint, a merge of runs, a compaction, or a rewrite of segments. [`EngineExport`] and
-//! [`EngineImport`] copy a snapshot to another directory. `docs/storage.md` explains the design, and `FORMAT.md` has the bytes.
-//! [`EngineSizes`] has the thresholds of the writer and the jobs.
+//! New segments and runs are in memory. All other work is an [`EngineJob`], which
+//! [`Engine::next_job`] chooses, the owner runs, and [`Engine::finish`] takes back: a checkpoint, a
+//! merge of runs, a compaction, or a rewrite of segments. [`EngineExport`] and [`EngineImport`]
+//! copy a snapshot to another directory. `docs/storage.md` explains the design, and `FORMAT.md` has
+//! the bytes. [`EngineSizes`] has the thresholds of the writer and the jobs.
 //!
 //! # What it may know
 //!
-//! `urd_base`, and `urd_wal::disk`, through which it reaches files. Keys and values are bytes to it: it knows nothing of etcd's
-//! messages, leases or raft. It has no clock, no thread that changes data and no random numbers.
+//! `urd_base`, and `urd_wal::disk`, through which it reaches files. Keys and values are bytes to
+//! it: it knows nothing of etcd's messages, leases or raft. It has no clock, no thread that changes
+//! data and no random numbers.
 //!
 //! # What always holds
 //!
 //! - No read at or after the compacted revision depends on how far a job is.
-//! - Changes are appended in the order of their ids. Runs and segments cover intervals of ids that do not overlap.
+//! - Changes are appended in the order of their ids. Runs and segments cover intervals of ids that
+//!   do not overlap.
 //! - A file never changes. It is deleted only after a checkpoint without it is durable.
-//! - A checksum is verified whenever bytes are copied to another file or stream, and at every read of a value.
+//! - A checksum is verified whenever bytes are copied to another file or stream, and at every read
+//!   of a value.
 //!
-//! A read or a job that meets damaged bytes returns a [`Damage`] with file and offset. A cursor must not be used after that. The
-//! cursors are no iterators, so that no adapter can drop the error. [`StoreSalvage`] builds a damaged directory anew.
+//! A read or a job that meets damaged bytes returns a [`Damage`] with file and offset. A cursor
+//! must not be used after that. The cursors are no iterators, so that no adapter can drop the
+//! error. [`StoreSalvage`] builds a damaged directory anew.
 
 mod blob;
 mod change;

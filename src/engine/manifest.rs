@@ -1,4 +1,4 @@
-//! The manifest: the list of the files that make a checkpoint, with the marks of dead records.
+//! The manifest: the list of a checkpoint's files, with the bitmaps of dead records.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use crate::reader::EngineReader;
 use crate::run::Run;
 use crate::sizes::EngineSizes;
 
-/// A manifest's first bytes. The tree files of 0.1.0 begin the same way, so 0.1.0 recognizes a manifest as a newer format.
+/// A manifest's first bytes. The tree files of 0.1.0 begin the same way, so 0.1.0 recognizes a
+/// manifest as a newer format.
 pub(crate) const MAGIC: [u8; 8] = *b"urd-tree";
 pub(crate) const FORMAT: u32 = 4;
 
@@ -27,7 +28,7 @@ pub(crate) struct ListedFile {
 
 #[derive(Clone, Default)]
 pub(crate) struct Manifest {
-    /// The checkpoint's files, grouped by kind (history, keys, tables), the oldest first in each group.
+    /// Grouped by role, and oldest first within each role.
     pub(crate) files: Vec<ListedFile>,
     /// The checkpoint's sequence number within its directory.
     pub(crate) checkpoint_number: u64,
@@ -42,8 +43,7 @@ pub(crate) fn format(beginning: &[u8]) -> Option<u32> {
 }
 
 impl Manifest {
-    /// A manifest that has the counters of `data` and lists its files. Runs and segments in memory are left out. Only a history
-    /// segment can have `dead`, the bitmap of its records that compactions have removed.
+    /// Runs and segments that are only in memory are left out.
     pub(crate) fn of(data: &EngineReader) -> Self {
         let segments =
             data.history.parts().map(|it| (FileRole::History, &it.segment.blob, &it.dead));
@@ -62,14 +62,12 @@ impl Manifest {
         }
     }
 
-    /// Lists a new file as the newest one of its kind (`role`). It has no bitmap of compacted records (`dead`) yet.
+    /// Lists a file as the newest of its role.
     pub(crate) fn add(&mut self, role: FileRole, id: FileId) {
         let position = self.files.partition_point(|listed| listed.role <= role);
         self.files.insert(position, ListedFile { role, id, dead: None });
     }
 
-    /// The bytes of the manifest's file: the counters, each listed file with the bitmap of its compacted records, and the
-    /// checksums.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut body = [&MAGIC[..], &FORMAT.to_le_bytes()].concat();
         let file_count = self.files.len() as u64;
@@ -102,19 +100,16 @@ impl Manifest {
         FileChecksummer::default().finish(body)
     }
 
-    /// Parses and verifies a manifest's file, which lists the files of a checkpoint.
     pub(crate) fn decode(blob: &Blob) -> Checked<Self> {
         let body = blob.read_reverified(0..blob.len())?;
-        // Encode the manifest again and compare the bytes, to verify the magic bytes, the format and the length, as well as the
-        // padding and the trailer, which no page checksum covers.
+        // Encode the manifest again and compare the bytes, to verify the magic bytes, the format
+        // and the length, as well as the padding and the trailer, which no page checksum covers.
         match Self::decode_body(body) {
             Some(manifest) if manifest.encode() == blob.raw_bytes() => Ok(manifest),
             _ => Err(blob.damage(0, "the list of files is invalid")),
         }
     }
 
-    /// Parses the fields of a manifest that follow its magic bytes and format. `None` if `body` is cut short, a counter is out of
-    /// range, or the files are not in the order of their roles.
     fn decode_body(body: &[u8]) -> Option<Self> {
         let mut input = ByteReader { unread: body.get(MAGIC.len() + size_of_val(&FORMAT)..)? };
         let [checkpoint_number, compacted_before, kept_bytes, table_bytes, file_count] =
@@ -129,8 +124,8 @@ impl Manifest {
         Some(Self { files, checkpoint_number, compacted_before, kept_bytes, table_bytes })
     }
 
-    /// Builds a reader from `blobs`, the files that this manifest lists. `manifest_blob` is the manifest's file, for error
-    /// messages. Skips a damaged file if `on_damage` returns `Ok`.
+    /// Builds a reader from `blobs`, the files that this manifest lists. `manifest_blob` is the
+    /// manifest's file, for error messages. Skips a damaged file if `on_damage` returns `Ok`.
     pub(crate) fn assemble(
         &self,
         manifest_blob: &Blob,
@@ -167,7 +162,6 @@ struct ParsedFiles {
 }
 
 impl ParsedFiles {
-    /// Adds `blob` as the newest segment or run of its role. Fails if it is damaged, or is not the `listed` file.
     fn add(&mut self, listed: &ListedFile, blob: Blob) -> Checked<()> {
         if blob.file_id() != Some(listed.id) {
             return Err(blob.damage(blob.len(), "it is not the file that the checkpoint lists"));
@@ -183,8 +177,6 @@ impl ParsedFiles {
     }
 }
 
-/// Opens a history file, and attaches the manifest's bitmap of its compacted (dead) records. Fails if the bitmap does not fit the
-/// file, or if the file's changes do not follow those of the segment `previous`.
 fn open_history_file(
     listed: &ListedFile,
     blob: Blob,
@@ -206,8 +198,6 @@ fn open_history_file(
     Ok(part)
 }
 
-/// Parses one entry of the manifest's list of files. `None` if it is cut short, or a number is out of range. The entry ends with
-/// a bitmap of the records that compactions have removed (dead records), which may be empty.
 fn decode_file(input: &mut ByteReader<'_>) -> Option<ListedFile> {
     let [role, number, bytes, fingerprint, dead_bytes, bitmap_words] = input.numbers()?;
     if number >= NUMBER_LIMIT {

@@ -14,11 +14,11 @@ pub(crate) const CACHE_LINE_BYTES: usize = 64;
 /// A read request: a file that was opened with `O_DIRECT`, and a page-aligned byte range.
 pub(crate) type DirectRead<'a> = (&'a File, Range<usize>);
 
-/// Channel to a thread that drops mappings. Dropping the last mapping of a deleted file frees its blocks, and so
-/// waits for the disk.
+/// Channel to a thread that drops mappings. Dropping the last mapping of a deleted file frees its
+/// blocks, and so waits for the disk.
 static UNMAPPER: LazyLock<mpsc::Sender<Mmap>> = LazyLock::new(|| {
     let (sender, mappings) = mpsc::channel();
-    // If the background thread for `munmap` cannot start, each thread that drops a mapping unmaps it itself.
+    // If the thread cannot start, each mapping is unmapped by the thread that drops it.
     urd_base::thread::spawn("urd-unmap", move || mappings.into_iter().for_each(drop)).ok();
     sender
 });
@@ -26,19 +26,22 @@ static UNMAPPER: LazyLock<mpsc::Sender<Mmap>> = LazyLock::new(|| {
 pub(crate) struct MappedFile {
     map: Option<Mmap>,
     path: PathBuf,
-    /// The mapped file, opened again with `O_DIRECT` at the first direct read. `None` if that failed.
+    /// The mapped file, opened again with `O_DIRECT` at the first direct read. `None` if that
+    /// failed.
     direct_file: OnceLock<Option<File>>,
 }
 
 impl MappedFile {
-    /// Maps a complete file. Takes a shared lock on it first, so that a removal does not truncate it while it is mapped.
+    /// Maps a complete file. Takes a shared lock on it first, so that a removal does not truncate
+    /// it while it is mapped.
     #[allow(unsafe_code)]
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
         urd_wal::disk::gradual::protect(&file);
-        // SAFETY: the bytes must not change, and the file must not shrink. The engine maps only complete files, never writes them
-        // again, and shortens none that a reader has locked. The server locks the directory. If another process writes
-        // regardless, a checksum fails: the bytes are read as `u8`, which has no invalid values.
+        // SAFETY: the bytes must not change, and the file must not shrink. The engine maps only
+        // complete files, never writes them again, and shortens none that a reader has locked. The
+        // server locks the directory. If another process writes regardless, a checksum fails: the
+        // bytes are read as `u8`, which has no invalid values.
         let mapping = unsafe { Mmap::map(&file) };
         let mapping = mapping.map_err(|error| match error.kind() {
             io::ErrorKind::OutOfMemory => io::Error::other(format!(
@@ -55,21 +58,25 @@ impl MappedFile {
         self.map.as_deref().unwrap_or_default()
     }
 
-    /// The file, opened with `O_DIRECT` at the first call. `None` if that failed: no direct I/O, or the file was deleted.
+    /// The file, opened with `O_DIRECT` at the first call. `None` if that failed: no direct I/O, or
+    /// the file was deleted.
     pub(crate) fn direct_file(&self) -> Option<&File> {
         let open = || File::options().read(true).custom_flags(libc::O_DIRECT).open(&self.path).ok();
         self.direct_file.get_or_init(open).as_ref()
     }
 
-    /// Whether the page that contains `offset` is in the page cache. True if the kernel does not say.
+    /// Whether the page that contains `offset` is in the page cache. True if the kernel does not
+    /// say.
     #[allow(unsafe_code)]
     pub(crate) fn is_cached(&self, offset: usize) -> bool {
         // SAFETY: `sysconf` has no preconditions.
         let kernel_page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
-        // `mincore` needs the start of a page of the kernel, which may be larger than the file's pages of 4 KiB.
+        // `mincore` needs the start of a page of the kernel, which may be larger than the file's
+        // pages of 4 KiB.
         let page = &self.bytes()[offset - offset % kernel_page_bytes..][..1];
         let mut residency = 1_u8;
-        // SAFETY: `page` is mapped. `mincore` is asked about one page, so it writes one byte, to `residency`.
+        // SAFETY: `page` is mapped. `mincore` is asked about one page, so it writes one byte, to
+        // `residency`.
         unsafe { libc::mincore(page.as_ptr().cast_mut().cast(), 1, &raw mut residency) };
         residency & 1 != 0
     }
@@ -85,8 +92,8 @@ impl MappedFile {
 
 impl Drop for MappedFile {
     fn drop(&mut self) {
-        // Close the `O_DIRECT` descriptor before a background thread unmaps the file. Dropping the last reference to a deleted
-        // file frees its blocks, which must not stall this thread.
+        // Close the `O_DIRECT` descriptor before a background thread unmaps the file. Dropping the
+        // last reference to a deleted file frees its blocks, which must not stall this thread.
         self.direct_file.take();
         if let Some(map) = self.map.take() {
             UNMAPPER.send(map).ok();
@@ -94,19 +101,22 @@ impl Drop for MappedFile {
     }
 }
 
-/// Prefetches the first `lines` cache lines of `bytes` into the CPU's cache. A page that is not in memory is skipped.
+/// Prefetches the first `lines` cache lines of `bytes` into the CPU's cache. A page that is not in
+/// memory is skipped.
 #[inline(always)]
 #[allow(unsafe_code)]
 pub(crate) fn prefetch_lines(bytes: &[u8], lines: usize) {
     for byte in bytes.iter().step_by(CACHE_LINE_BYTES).take(lines) {
         let address = std::ptr::from_ref(byte);
-        // SAFETY: every x86-64 CPU has the prefetch instruction. It is a hint that changes nothing, and does not fault.
+        // SAFETY: every x86-64 CPU has the prefetch instruction. It is a hint that changes nothing,
+        // and does not fault.
         #[cfg(target_arch = "x86_64")]
         unsafe {
             use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
             _mm_prefetch::<_MM_HINT_T0>(address.cast());
         }
-        // SAFETY: every AArch64 CPU has the prefetch instruction. It is a hint that changes nothing, and does not fault.
+        // SAFETY: every AArch64 CPU has the prefetch instruction. It is a hint that changes
+        // nothing, and does not fault.
         #[cfg(target_arch = "aarch64")]
         unsafe {
             std::arch::asm!("prfm pldl1keep, [{}]", in(reg) address, options(nostack, readonly));

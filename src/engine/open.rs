@@ -12,19 +12,21 @@ use crate::directory::{
 };
 use crate::engine::Engine;
 
-/// Opens the newest checkpoint for writing, and deletes the files that it does not list. Without a checkpoint, creates an empty
-/// manifest file and returns an empty engine.
+/// Opens the newest checkpoint for writing, and deletes the files that it does not list. Without a
+/// checkpoint, creates an empty manifest file and returns an empty engine.
 pub async fn open<D: Disk>(disk: &D) -> Result<Engine, EngineError> {
     let io_error = EngineError::of(disk, "open", CHECKPOINT_FILE);
     create_if_missing(disk, CHECKPOINT_FILE).await.map_err(&io_error)?;
-    // A killed process may not have synced the rename of its last manifest. Sync before deleting the older manifest's files.
+    // A killed process may not have synced the rename of its last manifest. Sync before deleting
+    // the older manifest's files.
     disk.sync_directory().await.map_err(&io_error)?;
     let mut engine = read(disk).await?;
     if engine.plan.checkpoint_number == 0 {
-        // Data files without a manifest show the caller that the manifest was lost, so keep them until the next checkpoint.
+        // Data files without a manifest show the caller that the manifest was lost, so keep them
+        // until the next checkpoint.
         for file in disk.list().await.map_err(&io_error)? {
             if let Some((role, number)) = parse_file_name(&file.name) {
-                // The file is only deleted, never read, so the checksum of its contents (fingerprint) is not needed.
+                // The file is only deleted, so its fingerprint does not matter.
                 let id = FileId { number, bytes: file.bytes, fingerprint: 0 };
                 engine.plan.obsolete_files.push((role, id));
                 engine.plan.next_file_number = engine.plan.next_file_number.max(number + 1);
@@ -34,7 +36,8 @@ pub async fn open<D: Disk>(disk: &D) -> Result<Engine, EngineError> {
     }
     let obsolete = engine.plan.obsolete_files.iter().map(|(_, file)| *file);
     let listed: BTreeSet<u64> = engine.file_ids().chain(obsolete).map(|file| file.number).collect();
-    // Remove the data files that the manifest does not list, and temporary manifests (`checkpoint.*`).
+    // Remove the data files that the manifest does not list, and temporary manifests
+    // (`checkpoint.*`).
     remove_if(disk, |name| {
         file_number(name).is_some_and(|number| !listed.contains(&number))
             || name.strip_prefix(CHECKPOINT_FILE).is_some_and(|rest| rest.starts_with('.'))
@@ -48,8 +51,7 @@ pub async fn read<D: ReadDisk>(disk: &D) -> Result<Engine, EngineError> {
     read_named(disk, CHECKPOINT_FILE).await
 }
 
-/// Builds an engine from the manifest `name` and the files that it lists, and changes no file. Without that manifest, the engine
-/// is empty.
+/// Like `read`, for the manifest `name`. Without that manifest, the engine is empty.
 pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engine, EngineError> {
     let Some(CheckpointFiles { manifest_blob, manifest, blobs }) =
         open_manifest_and_files(disk, name).await?
@@ -62,7 +64,8 @@ pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engi
     let mut engine =
         Engine::from_data(manifest.assemble(&manifest_blob, blobs, Err)?, next_file_number);
     engine.plan.checkpoint_number = manifest.checkpoint_number;
-    // Leave listed but unused files (empty runs) for the next checkpoint to delete: they must stay while a manifest lists them.
+    // Leave listed but unused files (empty runs) for the next checkpoint to delete: they must stay
+    // while a manifest lists them.
     let used: BTreeSet<u64> = engine.file_ids().map(|it| it.number).collect();
     let unused = manifest.files.iter().filter(|file| !used.contains(&file.id.number));
     engine.plan.obsolete_files = unused.map(|file| (file.role, file.id)).collect();

@@ -58,16 +58,14 @@ pub(crate) struct OutputFile {
     pub(crate) role: FileRole,
     pub(crate) number: u64,
     pub(crate) source: FileSource,
-    /// The estimated length of the file in bytes. The file may turn out longer.
+    /// The file may turn out longer.
     pub(crate) estimated_bytes: u64,
     body: Vec<u8>,
     checksummer: FileChecksummer,
-    /// Whether the file's last piece is made.
     pub(crate) is_complete: bool,
 }
 
 impl OutputFile {
-    /// Plans the data file `number`, whose contents come from `source`. Nothing is read or written yet.
     pub(crate) fn new(
         role: FileRole,
         number: u64,
@@ -85,7 +83,6 @@ impl OutputFile {
         }
     }
 
-    /// Plans the history file `number`, with those records of the segments `parts` that are not compacted.
     pub(crate) fn from_segments(number: u64, parts: &[HistoryPart]) -> Self {
         let estimated_bytes = parts.iter().map(HistoryPart::kept_record_bytes).sum();
         Self::new(
@@ -96,20 +93,20 @@ impl OutputFile {
         )
     }
 
-    /// Produces the next piece of a new data file, with its offset. The length of each piece but the last is a multiple of
-    /// `unit_bytes`, and may be 0, since a call does only a little work. `None` after the last piece.
+    /// Produces the next piece of a new data file, with its offset. The length of each piece but
+    /// the last is a multiple of `unit_bytes`, and may be 0, since a call does only a little work.
+    /// `None` after the last piece.
     pub(crate) fn next_piece(&mut self, unit_bytes: usize) -> Checked<Option<(u64, Vec<u8>)>> {
         if self.is_complete {
             return Ok(None);
         }
-        // Aim beyond `unit_bytes`: a merge may write less than it reads, and would approach the end in ever smaller steps. Keep
-        // the excess small, since it is copied to the next buffer.
+        // Aim beyond `unit_bytes`: a merge may write less than it reads, and would approach the end
+        // in ever smaller steps. Keep the excess small, since it is copied to the next buffer.
         let missing_bytes = unit_bytes - self.body.len() + unit_bytes.min(STEP_BYTES) / 16;
-        // A step ends with a whole record, so it may exceed `missing_bytes`. The margin is a guess that fits most records: a
-        // longer one only reallocates the buffer.
+        // A step ends with a whole record, so it may exceed `missing_bytes`. The margin is a guess
+        // that fits most records: a longer one only reallocates the buffer.
         self.body.reserve(missing_bytes + 2 * PAGE_BYTES + unit_bytes / 8);
         let step_bytes = missing_bytes.min(STEP_BYTES);
-        // Let a shard that shares this CPU run between the steps.
         yield_cpu();
         self.is_complete = match &mut self.source {
             FileSource::Merge(merge) => merge.step(step_bytes, &mut self.body)?,
@@ -119,7 +116,6 @@ impl OutputFile {
                 let begin = *offset;
                 *offset = blob.len().min(begin + step_bytes);
                 blob.read_ahead(begin, *offset);
-                // Verify even the pages that were read before: the copy gets new checksums, which would hide damage.
                 self.body.extend_from_slice(blob.read_reverified(begin..*offset)?);
                 *offset == blob.len()
             }
@@ -132,7 +128,7 @@ impl OutputFile {
         Ok(Some((offset, piece)))
     }
 
-    /// The id of the finished file. `None` until its last piece is made.
+    /// `None` until the file is complete.
     pub(crate) fn file_id(&self) -> Option<FileId> {
         if !self.is_complete {
             return None;

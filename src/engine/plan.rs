@@ -1,7 +1,7 @@
 //! The state of the background work.
 //!
-//! Merges of different runs, one rewrite and one checkpoint may run at the same time. A compaction changes the marks of any
-//! segment, so it runs beside neither a rewrite nor a checkpoint.
+//! Merges of different runs, one rewrite and one checkpoint may run at the same time. A compaction
+//! can change the bitmap of any segment, so it excludes rewrites and checkpoints.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -13,25 +13,27 @@ use crate::reader::EngineReader;
 use crate::run::Run;
 use crate::sizes::EngineSizes;
 
-/// A background job of the engine, such as a merge or a checkpoint, that has begun and not finished.
 pub(crate) struct RunningJob {
     pub(crate) number: u64,
     pub(crate) kind: JobKind,
     /// The input runs, if the job is a merge.
     pub(crate) input_runs: Vec<Arc<Run>>,
     pub(crate) is_canceled: Arc<AtomicBool>,
-    /// Whether `Engine::clear_keys` was called during this job. History or key index files that the job writes are discarded.
+    /// Whether `Engine::clear_keys` was called during this job. History or key index files that the
+    /// job writes are discarded.
     pub(crate) were_keys_cleared: bool,
 }
 
 /// The steps of a defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Defragmentation {
-    /// Step 1: write the data in memory to files. Ends with the first checkpoint whose job number is above `last_earlier_job`.
+    /// Step 1: write the data in memory to files. Ends with the first checkpoint whose job number
+    /// is above `last_earlier_job`.
     Flush { last_earlier_job: u64 },
-    /// Defragmentation, step 2: copy the kept data of the old files, those with numbers below `first_new_file`, to new files.
+    /// Step 2: copy the kept data of the files with numbers below `first_new_file`.
     Copy { first_new_file: u64 },
-    /// Step 3: delete the old files. Ends with the first checkpoint whose job number is above `last_earlier_job`.
+    /// Step 3: delete the old files. Ends with the first checkpoint whose job number is above
+    /// `last_earlier_job`.
     Commit { last_earlier_job: u64 },
 }
 
@@ -39,20 +41,21 @@ pub(crate) enum Defragmentation {
 #[derive(Default)]
 pub(crate) struct JobPlan {
     pub(crate) running: Vec<RunningJob>,
-    /// Count of the background jobs begun so far, which is also the newest job's number.
     pub(crate) last_job_number: u64,
     pub(crate) next_file_number: u64,
     /// The number of the newest durable checkpoint.
     pub(crate) checkpoint_number: u64,
     /// The manifest's file name, if it is not [`CHECKPOINT_FILE`](crate::CHECKPOINT_FILE).
     pub(crate) manifest_name: Option<&'static str>,
-    /// Files that are not used any more. The checkpoint under way deletes the first `deleting_count` of them.
+    /// Files that are not used any more. The checkpoint under way deletes the first
+    /// `deleting_count` of them.
     pub(crate) obsolete_files: Vec<(FileRole, FileId)>,
     pub(crate) deleting_count: usize,
     pub(crate) defragmentation: Option<Defragmentation>,
-    /// Whether the last search for files to merge or rewrite found none, and no job has finished since. Saves a new search.
+    /// Whether the last search for files to merge or rewrite found none, and no job has finished
+    /// since. Saves a new search.
     pub(crate) found_no_merge_or_rewrite: bool,
-    /// Whether a compaction goes before a due checkpoint. The two alternate, so that neither starves.
+    /// Whether a compaction goes before a due checkpoint.
     pub(crate) is_compaction_next: bool,
     pub(crate) unwritten_bytes: u64,
     pub(crate) flushing_bytes: u64,
@@ -69,7 +72,8 @@ impl JobPlan {
         self.running.iter().any(|job| job.kind == kind)
     }
 
-    /// Whether a defragmentation is copying files now, and `blob` is one of the old files that it may have to copy.
+    /// Whether a defragmentation is copying files now, and `blob` is one of the old files that it
+    /// may have to copy.
     pub(crate) fn is_defragmenting_file(&self, blob: &Blob) -> bool {
         let Some(Defragmentation::Copy { first_new_file }) = self.defragmentation else {
             return false;
@@ -77,14 +81,16 @@ impl JobPlan {
         blob.file_id().is_some_and(|file| file.number < first_new_file)
     }
 
-    /// Lets the next checkpoint delete the file of `blob`. Does nothing for a blob that is only in memory.
+    /// Lets the next checkpoint delete the file of `blob`. Does nothing for a blob that is only in
+    /// memory.
     pub(crate) fn schedule_deletion(&mut self, role: FileRole, blob: &Blob) {
         if let Some(file) = blob.file_id() {
             self.obsolete_files.push((role, file));
         }
     }
 
-    /// Schedules the history and key index files of `data` for deletion. Such files from jobs still running are discarded, too.
+    /// Schedules the history and key index files of `data` for deletion. Such files from jobs still
+    /// running are discarded, too.
     pub(crate) fn schedule_deletion_of_key_files(&mut self, data: &EngineReader) {
         for run in &data.keys.runs {
             self.schedule_deletion(FileRole::Keys, &run.blob);
@@ -97,7 +103,7 @@ impl JobPlan {
         }
     }
 
-    /// Registers a background job as running, and returns it for the caller to run. Panics if a job that conflicts with it runs.
+    /// Panics if a conflicting job is running.
     pub(crate) fn register_job(
         &mut self,
         kind: JobKind,
@@ -140,7 +146,6 @@ impl JobPlan {
             kind,
             input_runs,
             is_canceled,
-            // Set if `Engine::clear_keys` drops all keys during the job, whose files of keys are then discarded.
             were_keys_cleared: false,
         });
         job

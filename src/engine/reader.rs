@@ -1,4 +1,4 @@
-//! Reads the data: those of a snapshot, or those of the writer with its unpublished changes.
+//! Reads from a snapshot, or from the writer with its unpublished changes.
 
 use std::fmt;
 use std::ops::Deref;
@@ -17,10 +17,9 @@ use crate::output::FileRole;
 use crate::run::{IndexEntry, Residence, RunQueue, descend};
 use crate::sizes::EngineSizes;
 
-/// Approximate overhead of a record in the unversioned tables (leases, users and so on), beyond its key and value.
+/// Approximate size of a table record beyond its key and value.
 const TABLE_RECORD_OVERHEAD_BYTES: u64 = 12;
 
-/// The approximate size of a record in the unversioned tables.
 pub(crate) fn table_record_bytes(key: &[u8], value_bytes: usize) -> u64 {
     (key.len() + value_bytes) as u64 + TABLE_RECORD_OVERHEAD_BYTES
 }
@@ -33,7 +32,8 @@ pub struct EngineStatistics {
     pub bytes_in_use: u64,
     /// The number of changes and table records that `bytes_in_use` counts.
     pub records: u64,
-    /// Bytes of changes in memory that wait for the next checkpoint. `flushing_bytes` counts those that a checkpoint is writing.
+    /// Bytes of changes in memory that wait for the next checkpoint. `flushing_bytes` counts those
+    /// that a checkpoint is writing.
     pub unwritten_bytes: u64,
     pub flushing_bytes: u64,
     /// Bytes of the files that the next checkpoint deletes.
@@ -41,7 +41,7 @@ pub struct EngineStatistics {
     /// The number of the newest durable checkpoint. 0 if there is none.
     pub checkpoint: u64,
     pub files: u64,
-    /// The most sorted runs on disk that one look-up may have to search, in the key index or in the unversioned tables.
+    /// The most runs on disk that one look-up may have to search.
     pub runs: u64,
 }
 
@@ -50,10 +50,11 @@ pub struct EngineReader {
     pub(crate) keys: Index,
     pub(crate) tables: Index,
     pub(crate) history: History,
-    /// Bytes of the live records in the unversioned tables, such as those of leases and users.
+    /// The size of the live table records.
     pub(crate) table_bytes: u64,
     pub(crate) expects_scattered_reads: Arc<AtomicBool>,
-    /// The writer's thresholds. A snapshot has them only for its export, which makes files of the segments in memory.
+    /// The writer's thresholds. A snapshot has them only for its export, which makes files of the
+    /// segments in memory.
     pub(crate) sizes: EngineSizes,
 }
 
@@ -78,7 +79,8 @@ impl fmt::Debug for EngineReader {
 }
 
 impl EngineReader {
-    /// The index of `role`, and the revision before which a merge of its runs keeps only the newest change of each key.
+    /// The index of `role`, and the revision before which a merge of its runs keeps only the newest
+    /// change of each key.
     pub(crate) fn index(&self, role: FileRole) -> (&Index, Revision) {
         if role == FileRole::Keys {
             (&self.keys, self.history.compacted_before)
@@ -88,20 +90,18 @@ impl EngineReader {
     }
 }
 
-/// Reads of the unversioned tables.
+/// Reads of the unversioned tables, which hold leases, users and the like.
 impl EngineReader {
-    /// The value of `key` in the unversioned tables.
     pub fn get(&self, key: &[u8]) -> Checked<Option<&[u8]>> {
         let (entry, _) = self.tables.find(key, ChangeId::MAX)?;
         Ok(entry.filter(|entry| entry.is_live).map(|entry| entry.payload))
     }
 
-    /// A cursor over the records of the unversioned tables, from `key` on.
     pub fn cursor_at(&self, key: &[u8]) -> Checked<TableCursor<'_>> {
         TableCursor::new(&self.tables, key, None)
     }
 
-    /// A cursor over the unversioned tables in `key..end`. The bound saves it from scanning tombstones beyond `end`.
+    /// The bound saves the cursor from scanning tombstones beyond `end`.
     pub fn cursor_in(&self, key: &[u8], end: Vec<u8>) -> Checked<TableCursor<'_>> {
         TableCursor::new(&self.tables, key, Some(end))
     }
@@ -109,30 +109,34 @@ impl EngineReader {
 
 /// Reads of the versioned keys. A parameter `until` must not be before the compacted revision.
 impl EngineReader {
-    /// The newest change of `key` up to `until`. `None` if there is none, or if it was a deletion that has been compacted away.
+    /// The newest change of `key` up to `until`. `None` if there is none, or if it was a deletion
+    /// that has been compacted away.
     #[inline]
     pub fn find(&self, key: &[u8], until: ChangeId) -> Checked<Option<IndexEntry<'_>>> {
-        // Request the Bloom filters of all runs at once, so that the search's CPU cache misses overlap.
+        // Request the Bloom filters of all runs at once, so that the search's CPU cache misses
+        // overlap.
         self.keys.prefetch_filter_blocks(key);
         self.keys.find(key, until).map(|(entry, _buffer_position)| entry)
     }
 
-    /// Iterates in ascending order over the keys from `from` on, each with its newest index entry up to the change `until`.
+    /// Iterates in ascending order over the keys from `from` on, each with its newest index entry
+    /// up to the change `until`.
     pub fn keys_from(&self, from: &[u8], until: ChangeId) -> Checked<KeyCursor<'_>> {
         KeyCursor::ascending_from(&self.keys, from, until)
     }
 
-    /// Iterates backwards over the keys before `end` (`None`: all), each with its newest index entry up to the change `until`.
+    /// Iterates backwards over the keys before `end` (`None`: all), each with its newest index
+    /// entry up to the change `until`.
     pub fn keys_before(&self, end: Option<&[u8]>, until: ChangeId) -> Checked<KeyCursor<'_>> {
         KeyCursor::descending_before(&self.keys, end, until)
     }
 
-    /// All versions that compactions have kept of the keys from `from` on, sorted by key, each key's newest first. Skips the
-    /// write buffer, so it may miss changes since the last `Engine::publish`.
+    /// All versions that compactions have kept of the keys from `from` on, sorted by key, each
+    /// key's newest first. Skips the write buffer, so it may miss changes since the last
+    /// `Engine::publish`.
     pub fn versions(&self, from: &[u8]) -> Checked<VersionCursor<'_>> {
         let entries = self.keys.entries(from)?;
         let compacted_before = self.history.compacted_before;
-        // `compacted_key` will be the last key seen below `compacted_before`, so that its older versions are skipped.
         Ok(VersionCursor { entries, compacted_before, compacted_key: None })
     }
 
@@ -141,9 +145,10 @@ impl EngineReader {
         self.keys.count(from, to)
     }
 
-    /// Counts the keys in `from..to` that existed just after the change `until`. `None` once `budget_entries` of the index are
-    /// read: call it again with the same `progress`. It adds the key counts that branches store, and reads a leaf only if the
-    /// range begins or ends there, or if it has creations or deletions both before and after `until`.
+    /// Counts the keys in `from..to` that existed just after the change `until`. `None` once
+    /// `budget_entries` of the index are read: call it again with the same `progress`. It adds the
+    /// key counts that branches store, and reads a leaf only if the range begins or ends there, or
+    /// if it has creations or deletions both before and after `until`.
     pub fn count_at(
         &self,
         progress: &mut CountProgress,
@@ -159,14 +164,16 @@ impl EngineReader {
         self.keys.live_keys
     }
 
-    /// Reads the put or deletion `id`, with its value, from the history. `None` if a compaction has removed it.
+    /// Reads the put or deletion `id`, with its value, from the history. `None` if a compaction has
+    /// removed it.
     #[inline]
     pub fn change(&self, id: ChangeId) -> Checked<Option<HistoryChange<'_>>> {
         let Some((records, index)) = self.history.find(id)? else { return Ok(None) };
         Ok(Some(records.read(index)?.0))
     }
 
-    /// The encoded history record `id`, for repairing another member's damaged copy. `None` if it is missing or damaged here too.
+    /// The encoded history record `id`, for repairing another member's damaged copy. `None` if it
+    /// is missing or damaged here too.
     pub fn record(&self, id: ChangeId) -> Option<&[u8]> {
         self.history.record(id)
     }
@@ -176,9 +183,10 @@ impl EngineReader {
         self.history.changes(from)
     }
 
-    /// Scans about `budget_bytes` more of the history for overwritten or deleted key versions, and adds them to `replaced`.
-    /// Returns true once the scan is complete. `visit` gets each scanned change once, in order, and returns what it takes from
-    /// the budget. These are the changes after the last completed compaction, up to the last revision of `replaced`.
+    /// Scans about `budget_bytes` more of the history for overwritten or deleted key versions, and
+    /// adds them to `replaced`. Returns true once the scan is complete. `visit` gets each scanned
+    /// change once, in order, and returns what it takes from the budget. These are the changes
+    /// after the last completed compaction, up to the last revision of `replaced`.
     pub fn collect_replaced(
         &self,
         replaced: &mut ReplacedVersions,
@@ -193,21 +201,24 @@ impl EngineReader {
         self.history.kept_records
     }
 
-    /// The revision up to which compactions have removed changes. `None` before the first compaction.
+    /// The revision up to which compactions have removed changes. `None` before the first
+    /// compaction.
     pub fn compacted(&self) -> Option<Revision> {
         self.history.compacted()
     }
 
-    /// Bytes of the changes that no compaction has removed, plus those of the unversioned tables (leases, users and so on). A key
-    /// counts once per version, as in etcd's file, so that data which fit etcd's quota fit this one. So the index, which repeats
-    /// the keys, does not count.
+    /// The size of the kept changes and of the tables. A key counts once per version, as in etcd's
+    /// file, so that data which fits etcd's quota also fits ours. The index repeats the keys, and
+    /// therefore does not count.
     pub fn bytes_in_use(&self) -> u64 {
-        // The tables repeat the keys that have a lease. That share is not recorded, so subtract the size of all keys.
+        // The tables repeat the keys that have a lease. That share is not recorded, so subtract the
+        // size of all keys.
         self.history.kept_record_bytes + self.table_bytes.saturating_sub(self.history.key_bytes())
     }
 
-    /// About the size of the files without compacted or replaced data. Unlike [`EngineReader::bytes_in_use`], it counts a key's
-    /// bytes wherever they are stored: in the history, in the index, and in the tables if the key has a lease.
+    /// About the size of the files without compacted or replaced data. Unlike
+    /// [`EngineReader::bytes_in_use`], it counts a key's bytes wherever they are stored: in the
+    /// history, in the index, and in the tables if the key has a lease.
     pub(crate) fn bytes_without_garbage(&self) -> u64 {
         self.history.kept_bytes + self.table_bytes
     }
@@ -215,10 +226,10 @@ impl EngineReader {
 
 /// Prefetching and advice to the kernel, which change only the speed of reads.
 impl EngineReader {
-    /// Prefetches the first bytes of the records `ids` into the CPU's cache. If the kernel's read-ahead is turned off, requests
-    /// the records from the disk instead.
+    /// Prefetches the first bytes of the records `ids` into the CPU's cache. If the kernel's
+    /// read-ahead is turned off, requests the records from the disk instead.
     pub fn prefetch_changes(&self, ids: impl Iterator<Item = ChangeId> + Clone) -> Checked<()> {
-        // First prefetch each record's slot (its id and offset), which the searches below read.
+        // The searches below read the slots.
         for id in ids.clone() {
             self.history.prefetch_slot(id);
         }
@@ -235,30 +246,30 @@ impl EngineReader {
         Ok(())
     }
 
-    /// Looks up a few dozen keys in the index as one batch. Pass the result to `Engine::cache_look_ups` to speed up writes of
-    /// these keys. `residence` says whether to expect the index in memory or on the disk.
+    /// Looks up a few dozen keys as one batch. Pass the result to `Engine::cache_look_ups` to speed
+    /// up writes to them.
     pub fn look_up<'a>(
         &self,
         keys: impl Iterator<Item = &'a [u8]>,
         residence: Residence,
     ) -> Checked<CachedLookUps> {
-        // An index shares `identity` with its snapshots. By it, the engine ignores look-ups that were made in another index.
         CachedLookUps::new(&self.keys.runs, &self.keys.identity, keys, residence)
     }
 
-    /// Prefetches from the disk the index leaves that have the newest changes of `keys`, without waiting for them.
+    /// Prefetches from the disk the index leaves that have the newest changes of `keys`, without
+    /// waiting for them.
     pub fn request_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Checked<()> {
         descend(&self.keys.runs, keys, Residence::Disk).map(drop)
     }
 
-    /// Prefetches the Bloom filters of the key index from the disk, without waiting. They are about a thirtieth of the index.
+    /// Prefetches the Bloom filters of the key index from the disk, without waiting. They are about
+    /// a thirtieth of the index.
     pub fn request_filters(&self) {
         for run in &self.keys.runs {
             run.request_filter();
         }
     }
 
-    /// Whether the kernel's read-ahead is turned off for the engine's files.
     pub(crate) fn expects_scattered_reads(&self) -> bool {
         self.expects_scattered_reads.load(Relaxed)
     }
@@ -271,7 +282,6 @@ impl EngineReader {
         }
     }
 
-    /// The ids of the files of all runs and segments.
     pub(crate) fn file_ids(&self) -> impl Iterator<Item = FileId> {
         self.blobs().filter_map(Blob::file_id)
     }
@@ -283,7 +293,7 @@ impl EngineReader {
     }
 }
 
-/// Reads the versions that no compaction has removed: sorted by key, each key's newest first.
+/// See [`EngineReader::versions`].
 pub struct VersionCursor<'a> {
     entries: RunQueue<'a>,
     compacted_before: Revision,
@@ -292,7 +302,6 @@ pub struct VersionCursor<'a> {
 }
 
 impl<'a> VersionCursor<'a> {
-    /// The next version. `None` after the last one.
     pub fn try_next(&mut self) -> Checked<Option<IndexEntry<'a>>> {
         while let Some((entry, _)) = self.entries.try_next()? {
             if entry.id.revision >= self.compacted_before {

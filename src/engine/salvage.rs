@@ -1,7 +1,8 @@
-//! Builds a damaged directory anew from its history and its tables.
+//! Rebuilds a damaged directory from its history and its tables.
 //!
-//! The index follows from the history. A damaged record can come from another directory, since it is the same wherever its id is.
-//! The manifest, the tables and the ids of the records cannot be replaced.
+//! The index is derived from the history. A damaged record can be fetched from another member,
+//! since the same id has the same record everywhere. The manifest, the tables and the record ids
+//! cannot be replaced.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,16 +23,17 @@ use crate::staging::StagedStore;
 /// Intact copies of damaged records from other members, as [`EngineReader::record`] returns them.
 pub type Replacements = BTreeMap<ChangeId, Vec<u8>>;
 
-/// The data from which a damaged store is rebuilt: its history and its tables (leases, users and so on), but not its key index.
+/// The history and the tables of a damaged store.
 #[derive(Clone)]
 pub struct StoreSalvage {
     data: Arc<EngineReader>,
-    /// The error of the first history or table file that could not be opened. `None` if all of them were opened.
+    /// The error of the first history or table file that could not be opened.
     first_damage: Option<Box<Damage>>,
 }
 
 impl StoreSalvage {
-    /// Opens a damaged store read-only: its manifest, and those history and table files that can still be opened.
+    /// Opens a damaged store read-only: its manifest, and those history and table files that can
+    /// still be opened.
     pub async fn open<D: ReadDisk>(disk: &D) -> Result<Self, EngineError> {
         let Some(CheckpointFiles { manifest_blob, mut manifest, blobs }) =
             directory::open_manifest_and_files(disk, CHECKPOINT_FILE).await?
@@ -47,7 +49,8 @@ impl StoreSalvage {
                 // The key index is not needed: it is built anew from the history.
                 _ if file.role == FileRole::Keys => {}
                 Ok(blob) => {
-                    // Skip the page checksums of history files: each record has its own, so intact records stay readable.
+                    // Skip the page checksums of history files: each record has its own, so intact
+                    // records stay readable.
                     opened_blobs.push(if file.role == FileRole::History {
                         blob.without_page_checks()
                     } else {
@@ -65,13 +68,14 @@ impl StoreSalvage {
         Ok(Self { data: Arc::new(data?), first_damage })
     }
 
-    /// The history record of change `id`, to repair another member's store. `None` if it is missing or damaged here.
+    /// The history record of change `id`, to repair another member's store. `None` if it is missing
+    /// or damaged here.
     pub fn record(&self, id: ChangeId) -> Option<&[u8]> {
         self.data.record(id)
     }
 
-    /// The ids of the damaged history records, which must be fetched from other members. Reads all files but the key index. Fails
-    /// on damage that fetched records cannot repair.
+    /// The ids of the damaged history records, which must be fetched from other members. Reads all
+    /// files but the key index. Fails on damage that fetched records cannot repair.
     pub fn missing(&self) -> Checked<Vec<ChangeId>> {
         if let Some(damage) = &self.first_damage {
             return Err(damage.clone());
@@ -91,7 +95,8 @@ impl StoreSalvage {
         Ok(missing)
     }
 
-    /// Builds a repaired store beside the damaged files. `replacements` has the [missing](StoreSalvage::missing) records.
+    /// Builds a repaired store beside the damaged files. `replacements` has the
+    /// [missing](StoreSalvage::missing) records.
     pub async fn rebuild<D: Disk>(
         &self,
         disk: &D,
@@ -104,8 +109,8 @@ impl StoreSalvage {
         .await
     }
 
-    /// Replays the damaged store's history and tables into the empty `engine`, which builds the key index anew, and then repeats
-    /// the store's compaction. Checkpoints on the way bound the memory. `replacements` has copies of the damaged records.
+    /// Replays the history and the tables into the empty `engine`, and then repeats the compaction.
+    /// Checkpoints along the way bound the memory.
     async fn replay_into<D: Disk>(
         &self,
         disk: &D,
@@ -139,8 +144,7 @@ impl StoreSalvage {
     }
 }
 
-/// Replays the changes of a history segment into `engine`, except for the compacted ones. A damaged record is taken from
-/// `replacements`, the copies from other members. Without a valid copy, its damage is the error.
+/// Fails on a damaged record that has no valid replacement.
 fn replay_segment(
     part: &HistoryPart,
     replacements: &Replacements,
@@ -166,7 +170,6 @@ fn replay_segment(
     Ok(())
 }
 
-/// The change in another member's copy of the damaged history record `index`. `None` without a valid copy.
 fn replacement_of<'a>(
     part: &HistoryPart,
     index: usize,
@@ -175,7 +178,8 @@ fn replacement_of<'a>(
     let blob = &part.segment.blob;
     let id = part.records().id(index).ok()?;
     let copy = replacements.get(&id)?;
-    // The copy was fetched by `id`. If that may be damaged too, it can be another record, so a part of the two must match.
+    // The copy was fetched by `id`. If that may be damaged too, it can be another record, so a part
+    // of the two must match.
     if part.segment.byte_ranges_of_id(index).any(|range| blob.read_reverified(range).is_err()) {
         let damaged = blob.read_unverified(part.records().byte_range(index).ok()?).ok()?;
         let (checksum, contents) = damaged.split_at_checked(CHECKSUM_BYTES)?;
@@ -187,8 +191,8 @@ fn replacement_of<'a>(
     HistoryChange::decode(id, copy)
 }
 
-/// Copies the records of leases, users and other tables, from `key` on, until `engine` needs a checkpoint. Returns the key to
-/// continue at, or `None` at the end.
+/// Copies table records from `key` on until `engine` needs a checkpoint. Returns the key to resume
+/// at, or `None` at the end.
 fn copy_tables(data: &EngineReader, key: &[u8], engine: &mut Engine) -> Checked<Option<Vec<u8>>> {
     let mut records = data.cursor_at(key)?;
     while let Some((key, value)) = records.try_next()? {

@@ -1,4 +1,4 @@
-//! Begins the next job, and takes over the results of finished ones.
+//! Starts the next job, and installs the results of finished ones.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -26,8 +26,8 @@ pub struct JobStatistics {
 }
 
 impl EngineReader {
-    /// Plans the files for all history segments and index runs that are only in memory. The segments fill as many files as they
-    /// need, and the runs of each index are merged into one file. Writes nothing yet.
+    /// Plans the files for all data that is only in memory: as many as the segments need, and one
+    /// for each index.
     pub(crate) fn plan_flush(
         &self,
         mut allocate_file_number: impl FnMut() -> u64,
@@ -56,7 +56,6 @@ impl EngineReader {
         outputs
     }
 
-    /// Plans the file `file_number` that merges the runs at `positions` in the index of `role`. Writes nothing yet.
     fn plan_merge(
         &self,
         role: FileRole,
@@ -67,27 +66,25 @@ impl EngineReader {
         let inputs = index.runs[positions.clone()].to_vec();
         let input_bytes = total_bytes(&inputs);
         let input_entries = total_entries(&inputs);
-        // Estimate the merged file's size optimistically: assume that this merge drops every obsolete entry of the whole index.
+        // Estimate the merged file's size optimistically: assume that this merge drops every
+        // obsolete entry of the whole index.
         let obsolete_entries =
             total_entries(&index.runs).saturating_sub(self.entries_after_full_merge(role));
         let estimated_bytes =
             input_bytes / input_entries.max(1) * input_entries.saturating_sub(obsolete_entries);
-        // The oldest run gets no Bloom filter: nearly all look-ups that reach it find their key.
         let has_filter = positions.start > 0;
         let merge = Merge::new(inputs, compacted_before, has_filter);
         OutputFile::new(role, file_number, FileSource::Merge(Box::new(merge)), estimated_bytes)
     }
 
-    /// The number of entries that the index of `role` would have after a merge of all its runs. The key index has one for each
-    /// change that the history keeps. The other index, of the tables (leases, users and so on), keeps no old versions.
     fn entries_after_full_merge(&self, role: FileRole) -> u64 {
         if role == FileRole::Keys { self.history.kept_records } else { self.tables.live_keys }
     }
 }
 
 impl Engine {
-    /// The next job that can begin now. A checkpoint includes all changes so far, so do not call this between changes that must
-    /// become durable together, such as those of one raft entry.
+    /// The next job that can begin now. A checkpoint includes all changes so far, so do not call
+    /// this between changes that must become durable together, such as those of one raft entry.
     pub fn next_job(&mut self, allowed: AllowedJobs) -> Option<EngineJob> {
         match choose(&self.plan, &self.data, allowed) {
             NextJob::Compaction { until } => Some(self.begin_compaction(until)),
@@ -103,7 +100,6 @@ impl Engine {
             }
             NextJob::Rewrite { segments } => {
                 RarePath::Rewrite.mark_test_coverage();
-                // `frozen` lists the history segments that writes no longer change, among them all that are in files.
                 let parts = &self.data.history.frozen[segments];
                 let output = OutputFile::from_segments(self.plan.allocate_file_number(), parts);
                 Some(self.plan.register_job(
@@ -114,8 +110,7 @@ impl Engine {
             }
             NextJob::CommitDefragmentation => {
                 RarePath::DefragmentationCommit.mark_test_coverage();
-                // All old files are copied, so there is nothing to merge or rewrite. The checkpoint that begins here deletes
-                // them, which ends the defragmentation. It is recognized by a job number above `last_earlier_job`.
+                // All old files are copied, so there is nothing left to merge or rewrite.
                 self.plan.found_no_merge_or_rewrite = true;
                 self.plan.defragmentation =
                     Some(Defragmentation::Commit { last_earlier_job: self.plan.last_job_number });
@@ -123,17 +118,14 @@ impl Engine {
             }
             NextJob::Wait => None,
             NextJob::NothingWorthCopying => {
-                // Spare `choose` the search for a merge or a rewrite until a job finishes.
                 self.plan.found_no_merge_or_rewrite = true;
                 None
             }
         }
     }
 
-    /// Begins a job that finds the records which a compaction up to `until_revision` removes.
     fn begin_compaction(&mut self, until_revision: Revision) -> EngineJob {
         self.seal_buffers();
-        // A due checkpoint goes next: checkpoints and compactions alternate, so that neither starves.
         self.plan.is_compaction_next = false;
         let compaction = Compaction::new(&mut self.data.history, until_revision, &self.data.sizes);
         self.plan.register_job(
@@ -159,16 +151,17 @@ impl Engine {
         self.data.keys.debug_check_count();
         self.data.tables.debug_check_count();
         self.data.history.debug_check_count();
-        // The segments and runs that the checkpoint writes must not be merged in memory while it runs.
+        // The segments and runs that the checkpoint writes must not be merged in memory while it
+        // runs.
         self.data.history.freeze();
         self.key_merges.freeze(&self.data.keys);
         self.table_merges.freeze(&self.data.tables);
         let plan = &mut self.plan;
         let outputs = self.data.plan_flush(|| plan.allocate_file_number());
         plan.flushing_bytes = std::mem::take(&mut plan.unwritten_bytes);
-        // This checkpoint deletes the files that are obsolete now. Those that become obsolete later wait for the next one.
+        // This checkpoint deletes the files that are obsolete now. Those that become obsolete later
+        // wait for the next one.
         plan.deleting_count = plan.obsolete_files.len();
-        // A waiting compaction goes next: checkpoints and compactions alternate, so that neither starves.
         plan.is_compaction_next = true;
         let mut manifest = Manifest::of(&self.data);
         let obsolete = plan.obsolete_files.clone();
@@ -181,7 +174,8 @@ impl Engine {
     /// Installs the result of a job. Readers see it after the next [`Engine::publish`].
     ///
     /// # Errors
-    /// After [`EngineError::Full`] and [`EngineError::Canceled`] the engine goes on. After any other error it must not be used.
+    /// After [`EngineError::Full`] and [`EngineError::Canceled`] the engine goes on. After any
+    /// other error it must not be used.
     pub fn finish(&mut self, job_result: JobResult) -> Result<JobStatistics, EngineError> {
         let JobResult { kind, number, files, compaction, result } = job_result;
         let position = self.plan.running.iter().position(|job| job.number == number);
@@ -191,8 +185,7 @@ impl Engine {
         // The job's result may make another merge or rewrite worthwhile.
         self.plan.found_no_merge_or_rewrite = false;
         for (output, blob) in files {
-            // Discard the file if its job has failed, or if `clear_keys` has dropped the clients' keys meanwhile. That leaves the
-            // unversioned tables (leases, users and so on) alone.
+            // `clear_keys` leaves the tables alone.
             if result.is_err() || job.were_keys_cleared && output.role != FileRole::Tables {
                 self.plan.schedule_deletion(output.role, &blob);
             } else {
@@ -203,8 +196,8 @@ impl Engine {
             && !job.were_keys_cleared
         {
             statistics.removed = compaction.removed_records;
-            // Drop the cached key look-ups. Merges may now remove a key's deletion, and a look-up from before that deletion would
-            // then show the key as live.
+            // Drop the cached key look-ups. Merges may now remove a key's deletion, and a look-up
+            // from before that deletion would then show the key as live.
             self.data.keys.cached_look_ups = None;
             for part in compaction.install(&mut self.data.history) {
                 self.plan.schedule_deletion(FileRole::History, &part.segment.blob);
@@ -218,7 +211,6 @@ impl Engine {
         result.map(|()| statistics)
     }
 
-    /// Asserts, in debug builds, that data in files precede data in memory, and that no file number is used again.
     fn debug_check_files(&self) {
         let EngineReader { keys, tables, history, .. } = &self.data;
         debug_assert!(
@@ -237,8 +229,7 @@ impl Engine {
         );
     }
 
-    /// Puts `blob`, the file that a job has written for `output`, in the place of the segments or runs that it was made from.
-    /// Schedules their files for deletion by the next checkpoint, and the new one too if it is an empty run.
+    /// Replaces the inputs of `output` with the new file `blob`, and schedules their deletion.
     fn install_file(&mut self, output: &OutputFile, blob: Blob) -> Checked<()> {
         let Self { data, plan, .. } = self;
         let role = output.role;
@@ -269,10 +260,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Records the end of the checkpoint `job_number`. If it has failed, its data count as unwritten again. If it is durable,
-    /// forgets the files that it has deleted, and advances a defragmentation that has waited for it.
     fn end_checkpoint(&mut self, job_number: u64, is_durable: bool) {
-        // The runs that were reserved for the checkpoint may be merged in memory again.
         self.key_merges.unfreeze();
         self.table_merges.unfreeze();
         let plan = &mut self.plan;
@@ -283,8 +271,6 @@ impl Engine {
         }
         plan.checkpoint_number += 1;
         plan.obsolete_files.drain(..plan.deleting_count);
-        // A defragmentation has three steps: flush the memory, copy the old files, and commit, which deletes them. The first and
-        // the last end with a checkpoint that began after the step did.
         plan.defragmentation = match plan.defragmentation {
             Some(Defragmentation::Flush { last_earlier_job }) if job_number > last_earlier_job => {
                 Some(Defragmentation::Copy { first_new_file: plan.next_file_number })
@@ -296,10 +282,10 @@ impl Engine {
         };
     }
 
-    /// Lets the next jobs free all space that compacted changes and removed records take. `false` cancels that.
+    /// Lets the next jobs free all space that compacted changes and removed records take. `false`
+    /// cancels that.
     pub fn set_defragmenting(&mut self, enabled: bool) {
-        // First, a checkpoint must write the data in memory to files. One that has begun already may lack some, and does not
-        // count.
+        // A checkpoint that is already running may lack some data, so it does not count.
         let first_step = Defragmentation::Flush { last_earlier_job: self.plan.last_job_number };
         self.plan.defragmentation = if enabled { Some(first_step) } else { None };
     }
@@ -308,7 +294,6 @@ impl Engine {
         self.plan.defragmentation.is_some()
     }
 
-    /// Whether a job of this kind is under way.
     pub fn is_job_running(&self, kind: JobKind) -> bool {
         self.plan.is_running(kind)
     }
@@ -317,8 +302,8 @@ impl Engine {
         !self.plan.running.is_empty()
     }
 
-    /// Cancels the running jobs that `should_cancel` selects. Those that still have data to write end with
-    /// [`EngineError::Canceled`].
+    /// Cancels the running jobs that `should_cancel` selects. Those that still have data to write
+    /// end with [`EngineError::Canceled`].
     pub fn cancel(&self, should_cancel: impl Fn(JobKind) -> bool) {
         for job in &self.plan.running {
             if should_cancel(job.kind) {
@@ -327,13 +312,15 @@ impl Engine {
         }
     }
 
-    /// Whether so many changes are in memory that a bulk load should write a checkpoint with [`Engine::checkpoint_if_full`].
+    /// Whether so many changes are in memory that a bulk load should write a checkpoint with
+    /// [`Engine::checkpoint_if_full`].
     pub fn is_write_buffer_full(&self) -> bool {
         self.plan.unwritten_bytes >= self.data.sizes.load_bytes
     }
 
-    /// Writes a checkpoint if many changes are in memory. For bulk loads into a directory that is not used before it is complete.
-    /// After a checkpoint, also runs the merges and rewrites that are due.
+    /// Writes a checkpoint if many changes are in memory. For bulk loads into a directory that is
+    /// not used before it is complete. After a checkpoint, also runs the merges and rewrites that
+    /// are due.
     pub async fn checkpoint_if_full<D: Disk>(&mut self, disk: &D) -> Result<(), EngineError> {
         let is_memory_full = self.is_write_buffer_full();
         self.run_all_jobs(
@@ -343,7 +330,8 @@ impl Engine {
         .await
     }
 
-    /// Runs jobs one after the other until none is left, for callers without background tasks, such as offline tools.
+    /// Runs jobs one after the other until none is left, for callers without background tasks, such
+    /// as offline tools.
     pub async fn run_all_jobs<D: Disk>(
         &mut self,
         disk: &D,

@@ -19,14 +19,14 @@ pub struct StoredFile {
 }
 
 impl StoredFile {
-    /// The manifest, the file that stores the expected checksum (fingerprint) of each data file. No file stores one for the
-    /// manifest, so `verify` ignores the 0.
+    /// No file stores a fingerprint of the manifest, so `verify` ignores it.
     pub fn manifest() -> Self {
         Self { name: CHECKPOINT_FILE.to_owned(), fingerprint: 0 }
     }
 
-    /// Verifies all bytes of the file, and that it is the listed one. `path` names it in the description of its damage.
-    /// `last_page` is the file's last page. `read` appends the file's next bytes to a buffer, and returns 0 at the end.
+    /// Verifies all bytes of the file, and that it is the listed one. `path` names it in the
+    /// description of its damage. `last_page` is the file's last page. `read` appends the file's
+    /// next bytes to a buffer, and returns 0 at the end.
     pub fn verify(
         &self,
         path: &str,
@@ -35,7 +35,6 @@ impl StoredFile {
     ) -> Result<(), String> {
         let fingerprint = verify_file(path, last_page, read);
         RarePath::ScrubFindsDamage.mark_test_coverage_if(fingerprint.is_err());
-        // The fingerprint is a checksum of all page checksums. No file lists the manifest, so any fingerprint of it is accepted.
         match fingerprint.map_err(|damage| damage.to_string())? {
             fingerprint if self.name == CHECKPOINT_FILE || fingerprint == self.fingerprint => {
                 Ok(())
@@ -61,9 +60,8 @@ impl EngineReader {
     }
 }
 
-/// Verifies all bytes of an index, history or manifest file, and returns the checksum of its page checksums. Computes the file's
-/// end (page checksums, padding and trailer) from its data, and compares it with the stored one. `read` appends the file's next
-/// bytes to a buffer, and returns 0 at the end.
+/// Recomputes the page checksums, the padding and the trailer from the body, and compares them with
+/// the stored ones. Returns the fingerprint.
 pub(crate) fn verify_file(
     file: &str,
     last_page: &[u8],
@@ -92,7 +90,8 @@ pub(crate) fn verify_file(
     if expected == unprocessed {
         return Ok(checksummer.fingerprint);
     }
-    // The file's end has a checksum for each page, so the first byte that differs identifies the damaged page.
+    // The file's end has a checksum for each page, so the first byte that differs identifies the
+    // damaged page.
     let equal_bytes =
         expected.iter().zip(&unprocessed).take_while(|(one, other)| one == other).count();
     let page = (equal_bytes - tail_bytes) / PAGE_CHECKSUM_BYTES;

@@ -2,39 +2,47 @@
 
 use crate::blob::PAGE_BYTES;
 
-/// Upper bound of the sizes of segments and writes. Offsets in a segment have 32 bits, and a segment in memory can reach a few
-/// times its threshold.
+/// Upper bound of the sizes of segments and writes. Offsets in a segment have 32 bits, and a
+/// segment in memory can reach a few times its threshold.
 const BYTES_MAX: usize = 256 << 20;
 
-/// The thresholds at which the engine seals, merges, cuts and pauses. Tests make them small, to reach with little data the code
-/// that only large stores reach in production. Pass them to [`Engine::set_sizes`](crate::Engine::set_sizes).
+/// The thresholds at which the engine seals, merges, cuts and pauses. Tests make them small, to
+/// reach with little data the code that only large stores reach in production. Pass them to
+/// [`Engine::set_sizes`](crate::Engine::set_sizes).
 ///
-/// They are not stored, and no read depends on them: any engine reads the files and snapshots of any other.
+/// They are not stored, and no read depends on them: any engine reads the files and snapshots of
+/// any other.
 ///
 /// The sizes of a run's nodes are not among them. `FORMAT.md` fixes those, and
-/// [`EngineReader::check`](crate::EngineReader::check) relies on that. Long keys give a tall run instead: with a common prefix of
-/// 1,000 bytes a branch is full at four children, and 100 entries make three levels of branches.
+/// [`EngineReader::check`](crate::EngineReader::check) relies on that. Long keys give a tall run
+/// instead: with a common prefix of 1,000 bytes a branch is full at four children, and 100 entries
+/// make three levels of branches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EngineSizes {
-    /// An index's write buffer becomes a run at this many entries. It is small because it uses insertion sort. At least 1.
+    /// An index's write buffer becomes a run at this many entries. It is small because it uses
+    /// insertion sort. At least 1.
     pub buffer_entries: usize,
-    /// Runs in memory up to this total size are merged in one step. Larger merges proceed incrementally.
+    /// Runs in memory up to this total size are merged in one step. Larger merges proceed
+    /// incrementally.
     pub merge_at_once_bytes: u64,
     /// A step of an incremental merge reads at least this much.
     pub merge_step_bytes: usize,
-    /// The size of the history's write buffer. Segments in memory are joined until they have half of it. From 1 byte to 256 MiB.
+    /// The size of the history's write buffer. Segments in memory are joined until they have half
+    /// of it. From 1 byte to 256 MiB.
     pub memory_segment_bytes: usize,
     /// Size limit of a history file that is made from several segments. From 1 byte to 256 MiB.
     pub file_segment_bytes: u64,
-    /// A compaction job ends after about this many changes, at the end of a revision, so that it does not delay checkpoints
-    /// long. From 1 to `u32::MAX`.
+    /// A compaction job ends after about this many changes, at the end of a revision, so that it
+    /// does not delay checkpoints long. From 1 to `u32::MAX`.
     pub compaction_changes: usize,
-    /// Bytes of a new file that are written and flushed at a time, so that a raft log write never queues behind more at the
-    /// disk. A multiple of 4096, from 4096 bytes to 256 MiB.
+    /// Bytes of a new file that are written and flushed at a time, so that a raft log write never
+    /// queues behind more at the disk. A multiple of 4096, from 4096 bytes to 256 MiB.
     pub write_bytes: usize,
-    /// Steps of writing a file between two checks whether its job was canceled. A step reads about 64 KiB at most. At least 1.
+    /// Steps of writing a file between two checks whether its job was canceled. A step reads about
+    /// 64 KiB at most. At least 1.
     pub steps_per_cancel_check: usize,
-    /// Bytes of changes in memory at which a bulk load, such as a salvage, writes a checkpoint. At least 1.
+    /// Bytes of changes in memory at which a bulk load, such as a salvage, writes a checkpoint. At
+    /// least 1.
     pub load_bytes: u64,
 }
 
@@ -47,7 +55,8 @@ impl EngineSizes {
         memory_segment_bytes: 128 << 10,
         file_segment_bytes: 64 << 20,
         compaction_changes: 1 << 19,
-        // A huge page: the page cache can keep each write as one, which reduces TLB misses when the file is read.
+        // A huge page: the page cache can keep each write as one, which reduces TLB misses when the
+        // file is read.
         write_bytes: 2 << 20,
         steps_per_cancel_check: 512,
         load_bytes: 96 << 20,

@@ -1,8 +1,10 @@
-//! Builds a new store beside the current one, in the same directory, and then replaces the current one atomically.
+//! Builds a new store beside the current one, in the same directory, and then replaces the current
+//! one atomically.
 //!
-//! The new files have numbers of another *generation*, so they can be written while an engine uses the directory. Their manifest
-//! has another name until [`StagedStore::install`]. [`open`](crate::open()) deletes what a crash leaves. Only one staging may use
-//! a directory at a time.
+//! The new files have numbers of another *generation*, so they can be written while an engine uses
+//! the directory. Their manifest has another name until [`StagedStore::install`].
+//! [`open`](crate::open()) deletes what a crash leaves. Only one staging may use a directory at a
+//! time.
 
 use urd_base::coverage::RarePath;
 use urd_wal::disk::Disk;
@@ -14,23 +16,20 @@ use crate::open::{open, read_named};
 use crate::reader::EngineReader;
 
 pub(crate) const STAGED_MANIFEST: &str = "checkpoint.staged";
-/// The bits of a file number from this one up are its generation. A staged store gets a new generation, so that its file names
-/// cannot collide with those of the running store.
+/// The bits of a file number from this one up are its generation.
 const GENERATION_SHIFT: u32 = 40;
 
 pub(crate) struct Staging<D: Disk> {
     pub(crate) disk: D,
-    /// The first file number of the new store that is being built. It is above those of the current store, so no names collide.
     pub(crate) first_file_number: u64,
 }
 
-/// A complete, durable copy of a store, staged beside the current checkpoint and ready to replace it.
+/// A complete, durable copy of a store, staged beside the current checkpoint and ready to replace
+/// it.
 pub struct StagedStore<D: Disk>(pub(crate) Staging<D>);
 
 impl<D: Disk> Staging<D> {
-    /// Prepares for building a new store in the directory of the current one. Its file numbers get the next generation (their
-    /// bits from `GENERATION_SHIFT` up), so that they cannot collide with those of the running engine. Removes the manifest of an
-    /// earlier staging.
+    /// Picks the next generation, and removes the manifest of an earlier staging.
     pub(crate) async fn begin(disk: D) -> Result<Self, EngineError> {
         let listed = directory::list(&disk).await?;
         let highest_number =
@@ -42,7 +41,6 @@ impl<D: Disk> Staging<D> {
         })
     }
 
-    /// Stages a new store: `fill` puts the data into an empty engine, and a checkpoint then makes them durable.
     async fn fill(
         &self,
         fill: impl AsyncFnOnce(Engine) -> Result<Engine, EngineError>,
@@ -77,8 +75,8 @@ impl<D: Disk> Staging<D> {
 }
 
 impl<D: Disk> StagedStore<D> {
-    /// Builds a new store beside the current one, from the data that `fill` puts into an empty engine. After an error the new
-    /// files are removed.
+    /// Builds a new store beside the current one, from the data that `fill` puts into an empty
+    /// engine. After an error the new files are removed.
     pub async fn build(
         disk: &D,
         fill: impl AsyncFnOnce(Engine) -> Result<Engine, EngineError>,
@@ -95,16 +93,18 @@ impl<D: Disk> StagedStore<D> {
         &self.0.disk
     }
 
-    /// Opens the staged store for reading, so that the caller can check it before it replaces the current checkpoint.
+    /// Opens the staged store for reading, so that the caller can check it before it replaces the
+    /// current checkpoint.
     pub async fn open_staged(&self) -> Result<Engine, EngineError> {
         read_named(&self.0.disk, STAGED_MANIFEST).await
     }
 
-    /// Durably replaces the current checkpoint with the staged store, and opens it. The old engine must have no background job
-    /// running. Snapshots of the old engine stay readable.
+    /// Durably replaces the current checkpoint with the staged store, and opens it. The old engine
+    /// must have no background job running. Snapshots of the old engine stay readable.
     ///
     /// # Errors
-    /// After an error the process must end, because either the old or the new checkpoint may be on disk.
+    /// After an error the process must end, because either the old or the new checkpoint may be on
+    /// disk.
     pub async fn install(self) -> Result<Engine, EngineError> {
         directory::commit_manifest(&self.0.disk, STAGED_MANIFEST, CHECKPOINT_FILE).await?;
         open(&self.0.disk).await

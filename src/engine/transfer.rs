@@ -1,6 +1,7 @@
 //! Copies a snapshot to another directory, as a stream of its files and then its manifest.
 //!
-//! Segments and runs in memory become files on the way. The receiver writes the bytes as they come, and checks them at the end.
+//! Segments and runs in memory become files on the way. The receiver writes the bytes as they come,
+//! and checks them at the end.
 
 use std::collections::VecDeque;
 
@@ -20,11 +21,13 @@ use crate::staging::{STAGED_MANIFEST, StagedStore, Staging};
 /// Size limit of the chunks in which a snapshot is exported.
 pub const CHUNK_BYTES: usize = 512 << 10;
 const MAGIC: [u8; 8] = *b"urd-data";
-/// Size of a chunk's header: [`MAGIC`], the format, the kind of the file, its number in the stream, and the offset in the file.
+/// Size of a chunk's header: [`MAGIC`], the format, the kind of the file, its number in the stream,
+/// and the offset in the file.
 const CHUNK_HEADER_BYTES: usize = 32;
 /// The file kind of the manifest in a chunk's header. Data files have 0 to 2.
 const MANIFEST_ROLE: u32 = 3;
-/// Size limit of a received manifest, which is held in memory. It has one bit per key change, so eight billion changes fit.
+/// Size limit of a received manifest, which is held in memory. It has one bit per key change, so
+/// eight billion changes fit.
 const MANIFEST_BYTES_MAX: usize = 1 << 30;
 
 pub struct EngineExport {
@@ -52,14 +55,13 @@ struct ChunkPosition {
 }
 
 impl ChunkPosition {
-    /// Reads the rest of a chunk's header after its format. `None` if it is cut short. `role` is the number of the file's kind
-    /// (history, keys, tables or manifest), which the caller must validate.
+    /// The caller must validate `role`.
     fn decode(input: &mut ByteReader<'_>) -> Option<Self> {
         Some(Self { role: input.u32()?, file_number: input.u64()?, offset: input.u64()? })
     }
 
-    /// Whether a chunk at this position continues the file of the previous chunk, or begins the next file. `previous_end` is
-    /// `None` for the first chunk.
+    /// Whether a chunk at this position continues the file of the previous chunk, or begins the
+    /// next file. `previous_end` is `None` for the first chunk.
     fn follows(self, previous_end: Option<Self>) -> bool {
         let next_file_number = previous_end.map_or(0, |end| end.file_number + 1);
         previous_end == Some(self) || (self.file_number == next_file_number && self.offset == 0)
@@ -67,7 +69,8 @@ impl ChunkPosition {
 }
 
 impl EngineExport {
-    /// Plans the export of `snapshot`: its files are copied, and its data in memory are encoded as further files.
+    /// Plans the export of `snapshot`: its files are copied, and its data in memory are encoded as
+    /// further files.
     pub fn new(snapshot: &EngineSnapshot) -> Self {
         let plan_copy = |role, owner: BlobOwner| {
             let bytes = owner.blob().file_id()?.bytes;
@@ -90,7 +93,8 @@ impl EngineExport {
             manifest.add(output.role, Default::default());
             outputs.push(output);
         }
-        // The sort is stable, so the files are in the manifest's order: by kind, and the oldest first.
+        // The sort is stable, so the files are in the manifest's order: by kind, and the oldest
+        // first.
         outputs.sort_by_key(|output| output.role);
         let estimated_bytes =
             outputs.iter().map(|output| output.estimated_bytes + PAGE_BYTES as u64).sum();
@@ -106,7 +110,8 @@ impl EngineExport {
         }
     }
 
-    /// Lowers the size limit of each exported chunk's payload to `bytes`, rounded up to one or more whole pages.
+    /// Lowers the size limit of each exported chunk's payload to `bytes`, rounded up to one or more
+    /// whole pages.
     pub fn in_chunks_of(self, bytes: usize) -> Self {
         let chunk_data_bytes =
             bytes.clamp(PAGE_BYTES, self.chunk_data_bytes).next_multiple_of(PAGE_BYTES);
@@ -123,8 +128,8 @@ impl EngineExport {
         self.sent_bytes as f64 / self.estimated_bytes.max(self.sent_bytes).max(1) as f64
     }
 
-    /// The snapshot's next chunk, or `None` after the last one. It may wait for the disk, so do not call it on a thread that
-    /// serves requests.
+    /// The snapshot's next chunk, or `None` after the last one. It may wait for the disk, so do not
+    /// call it on a thread that serves requests.
     ///
     /// # Errors
     /// A file is damaged. The stream cannot go on.
@@ -132,7 +137,6 @@ impl EngineExport {
         if !self.refill()? {
             return Ok(None);
         }
-        // The header says where the data belong. `role` is the kind of their file: history, keys, tables or manifest.
         let ChunkPosition { role, file_number, offset } = self.position;
         let bytes = self.unsent.len().min(self.chunk_data_bytes);
         let mut chunk = Vec::with_capacity(CHUNK_HEADER_BYTES + bytes);
@@ -145,12 +149,14 @@ impl EngineExport {
         Ok(Some(chunk))
     }
 
-    /// Produces the next piece of a file, unless `unsent` still has bytes. Returns false at the end of the stream.
+    /// Produces the next piece of a file, unless `unsent` still has bytes. Returns false at the end
+    /// of the stream.
     fn refill(&mut self) -> Result<bool, Box<Damage>> {
         while self.unsent.is_empty() && self.position.role != MANIFEST_ROLE {
             let file_number = self.position.file_number;
             let Some(output) = self.outputs.front_mut() else {
-                // All data files are sent. The manifest comes last, since it lists their lengths and checksums.
+                // All data files are sent. The manifest comes last, since it lists their lengths
+                // and checksums.
                 self.position = ChunkPosition { role: MANIFEST_ROLE, file_number, offset: 0 };
                 self.unsent = self.manifest.encode().into();
                 break;
@@ -173,7 +179,8 @@ impl EngineExport {
 /// Receives the chunks of an [`EngineExport`].
 pub struct EngineImport<D: Disk> {
     staging: Staging<D>,
-    /// The data file that received chunks are written to, and its name. `None` before the first data file and after the last.
+    /// The data file that received chunks are written to, and its name. `None` before the first
+    /// data file and after the last.
     file: Option<(D::File, String)>,
     /// The end of the last received chunk. `None` before the first one.
     received_end: Option<ChunkPosition>,
@@ -181,7 +188,8 @@ pub struct EngineImport<D: Disk> {
 }
 
 impl<D: Disk> EngineImport<D> {
-    /// Whether a snapshot chunk has the format of [`EngineExport`], rather than the snapshot format of an earlier release.
+    /// Whether a snapshot chunk has the format of [`EngineExport`], rather than the snapshot format
+    /// of an earlier release.
     pub fn accepts(chunk: &[u8]) -> bool {
         chunk.starts_with(&MAGIC)
     }
@@ -191,7 +199,8 @@ impl<D: Disk> EngineImport<D> {
         Ok(Self { staging, file: None, received_end: None, received_manifest: Vec::new() })
     }
 
-    /// Writes the next received chunk of a snapshot, and syncs its file. An error removes all files received so far.
+    /// Writes the next received chunk of a snapshot, and syncs its file. An error removes all files
+    /// received so far.
     pub async fn write(mut self, chunk: &[u8]) -> Result<Self, EngineError> {
         match self.write_chunk(chunk).await {
             Ok(()) => Ok(self),
@@ -202,8 +211,6 @@ impl<D: Disk> EngineImport<D> {
         }
     }
 
-    /// Splits a chunk into its position and its data. Refuses it unless it has this format and whole pages, and follows the last
-    /// received chunk.
     fn parse_chunk<'a>(&self, chunk: &'a [u8]) -> Result<(ChunkPosition, &'a [u8]), String> {
         const NO_HEADER: &str = "a chunk has no head";
         let mut input = ByteReader { unread: chunk.strip_prefix(&MAGIC).unwrap_or_default() };
@@ -214,7 +221,6 @@ impl<D: Disk> EngineImport<D> {
             return Err(format!("their format is {format}, {NEWER}"));
         }
         let data = input.unread;
-        // `role` numbers the kinds of files: history, key index, table index, and last the manifest.
         let is_known_kind = format == FORMAT && position.role <= MANIFEST_ROLE;
         let has_whole_pages = !data.is_empty() && data.len().is_multiple_of(PAGE_BYTES);
         if !is_known_kind || !has_whole_pages || !position.follows(self.received_end) {
@@ -223,7 +229,8 @@ impl<D: Disk> EngineImport<D> {
         Ok((position, data))
     }
 
-    /// Writes a chunk to its data file, and syncs that. Chunks of the manifest, which comes last, are collected in memory.
+    /// Writes a chunk to its data file, and syncs that. Chunks of the manifest, which comes last,
+    /// are collected in memory.
     async fn write_chunk(&mut self, chunk: &[u8]) -> Result<(), EngineError> {
         let (ChunkPosition { role, file_number, offset }, data) =
             self.parse_chunk(chunk).map_err(EngineError::Refused)?;
@@ -256,7 +263,8 @@ impl<D: Disk> EngineImport<D> {
         file.sync().await.map_err(&io_error)
     }
 
-    /// Makes the received snapshot durable, and verifies all of it. After an error its files are removed.
+    /// Makes the received snapshot durable, and verifies all of it. After an error its files are
+    /// removed.
     pub async fn finish(mut self) -> Result<StagedStore<D>, EngineError> {
         match self.stage_and_verify().await {
             Ok(()) => Ok(StagedStore(self.staging)),
@@ -270,10 +278,12 @@ impl<D: Disk> EngineImport<D> {
         }
     }
 
-    /// Checks that the received manifest lists exactly the received files, and writes it with their local numbers under the
-    /// staging name. Then opens the received store, and verifies all its data.
+    /// Checks that the received manifest lists exactly the received files, and writes it with their
+    /// local numbers under the staging name. Then opens the received store, and verifies all its
+    /// data.
     async fn stage_and_verify(&mut self) -> Result<(), EngineError> {
-        // The last chunk must be of the manifest. Its file number is the count of the data files before it.
+        // The last chunk must be of the manifest. Its file number is the count of the data files
+        // before it.
         let Some(ChunkPosition { role: MANIFEST_ROLE, file_number: data_file_count, .. }) =
             self.received_end
         else {

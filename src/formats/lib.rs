@@ -2,8 +2,9 @@
 //!
 //! # What it may know
 //!
-//! This crate uses the store, the engine, the disks of `urd_wal`, etcd's messages in `urd_proto`, and `urd_base`.
-//! It reaches buckets with the HTTP client of `urd_client`. It does not depend on `urd_member` or `urd_runtime`.
+//! This crate uses the store, the engine, the disks of `urd_wal`, etcd's messages in `urd_proto`,
+//! and `urd_base`. It reaches buckets with the HTTP client of `urd_client`. It does not depend on
+//! `urd_member` or `urd_runtime`.
 //!
 //! # What always holds
 //!

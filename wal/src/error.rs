@@ -20,7 +20,8 @@ pub struct LogDamage {
     pub expected: String,
 }
 
-/// The log ends before a position that the member has recorded as durable: acknowledged writes are lost.
+/// The log ends before a position that the member has recorded as durable: acknowledged writes are
+/// lost.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{file} was durable up to offset {}, but the log ends before that, at {found} after entry {last}",
@@ -31,7 +32,7 @@ pub struct LostEnd {
     pub file: String,
     pub known: LogPosition,
     pub found: LogPosition,
-    /// The index of the last entry that remains in the log, which has lost its end.
+    /// The index of the last remaining entry.
     pub last: u64,
 }
 
@@ -58,8 +59,9 @@ pub enum OpenError {
 /// Why an append was not accepted. Nothing has been encoded, written or remembered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
-    /// The disk is full, and the log's remaining space is reserved for hard states and a new leader's first entry. Appends work
-    /// again once a [`PrepareSegment`](crate::PrepareSegment) has created the next segment.
+    /// The disk is full, and the log's remaining space is reserved for hard states and a new
+    /// leader's first entry. Appends work again once a [`PrepareSegment`](crate::PrepareSegment)
+    /// has created the next segment.
     #[error("the log has no space: the disk is full")]
     Full,
     /// The next segment is still being prepared: try again after
@@ -69,7 +71,8 @@ pub enum AppendError {
     /// The write would not fit any segment.
     #[error("a write of {bytes} bytes exceeds the {bytes_max} that fit a segment")]
     TooLarge { bytes: usize, bytes_max: usize },
-    /// The log refuses all appends, because an earlier write failed or was abandoned. See [`WriteError`].
+    /// The log refuses all appends, because an earlier write failed or was abandoned. See
+    /// [`WriteError`].
     #[error("the log has failed and accepts nothing more")]
     Failed,
 }
@@ -77,10 +80,12 @@ pub enum AppendError {
 /// A failed write. How much of it is on the disk is unknown.
 ///
 /// **The process must end.** The write may be durable, in part or not at all, and the kernel may
-/// have dropped the data and report success the next time. Only a new recovery can find out, neither
-/// a retry nor a roll-back. The log refuses every later append with [`AppendError::Failed`].
+/// have dropped the data and report success the next time. Only a new recovery can find out,
+/// neither a retry nor a roll-back. The log refuses every later append with
+/// [`AppendError::Failed`].
 ///
-/// A full disk is the exception: see [`Log::let_writes_wait_for_space`](crate::Log::let_writes_wait_for_space).
+/// A full disk is the exception: see
+/// [`Log::let_writes_wait_for_space`](crate::Log::let_writes_wait_for_space).
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
     #[error("{file}: write of {bytes} bytes at offset {offset}: {source}")]
@@ -90,7 +95,7 @@ pub enum WriteError {
 }
 
 impl WriteError {
-    /// Whether the disk is full. A short write counts as a full disk.
+    /// A short write counts as a full disk.
     pub(crate) fn is_full(&self) -> bool {
         match self {
             WriteError::Io { source, .. } => is_full(source),
@@ -113,7 +118,6 @@ pub enum ReadError {
     /// The index is before the first entry. A follower that needs the entry must get a snapshot.
     #[error("entry {index} has been trimmed, the first is {first}")]
     Trimmed { index: u64, first: u64 },
-    /// The index is after the last entry.
     #[error("entry {index} is not there, the last is {last}")]
     Beyond { index: u64, last: u64 },
     /// The entry's write is still in flight; the caller that appended it has it in memory.
@@ -125,8 +129,8 @@ pub enum ReadError {
     Io(#[from] LogFileError),
 }
 
-/// A failed operation on a file. If the operation was to prepare a segment, appends continue while the current segment has space,
-/// and a later attempt may succeed.
+/// A failed operation on a file. If the operation was to prepare a segment, appends continue while
+/// the current segment has space, and a later attempt may succeed.
 #[derive(Debug, thiserror::Error)]
 #[error("{file}: {action}: {source}")]
 pub struct LogFileError {
@@ -164,7 +168,8 @@ pub enum CheckError {
     Differs { what: &'static str, disk: String, memory: String },
 }
 
-/// Returns a function for `map_err` that adds the failed action and the file's path to an I/O error.
+/// Returns a function for `map_err` that adds the failed action and the file's path to an I/O
+/// error.
 pub(crate) fn file_error<D: ReadDisk>(
     disk: &D,
     action: &'static str,

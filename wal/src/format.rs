@@ -29,7 +29,8 @@ use std::fmt;
 
 use urd_base::numbers::{u32_at, u64_at};
 
-/// Size limit of raft's encoded hard state. Every segment stores it, and reserves space to update it even on a full disk.
+/// Size limit of raft's encoded hard state. Every segment stores it, and reserves space to update
+/// it even on a full disk.
 pub const HARD_STATE_BYTES_MAX: usize = 1024;
 /// The first bytes of every segment.
 pub(crate) const MAGIC: [u8; 8] = *b"urd-wal\n";
@@ -39,7 +40,8 @@ pub(crate) const VERSION: u32 = 1;
 pub(crate) const SEGMENT_HEADER_BYTES: usize = 36;
 /// Bytes reserved for the segment header, unless a block is larger; see [`first_write_offset`].
 pub(crate) const HEADER_AREA_BYTES: u32 = 4096;
-/// The smallest supported block size, that is, alignment of `O_DIRECT` writes. `BLOCK_BYTES_MAX` is the largest.
+/// The smallest supported block size, that is, alignment of `O_DIRECT` writes. `BLOCK_BYTES_MAX` is
+/// the largest.
 pub(crate) const BLOCK_BYTES_MIN: u32 = 512;
 pub(crate) const BLOCK_BYTES_MAX: u32 = 65536;
 /// The block size for writes without `O_DIRECT`: the usual size of a page.
@@ -47,12 +49,10 @@ pub(crate) const PAGE_CACHE_BLOCK_BYTES: u32 = 4096;
 
 /// Bytes of the header before every frame's payload.
 pub(crate) const FRAME_HEADER_BYTES: usize = 32;
-/// Payload size of the frame that begins each write.
 pub(crate) const WRITE_HEAD_BYTES: usize = 16;
-/// Payload size of the frame that links a segment to the previous one.
 pub(crate) const START_BYTES: usize = 16;
 
-/// Offsets of the fields from the start of the segment header.
+/// The offsets of the fields. The next three modules do the same for the other records.
 pub(crate) mod segment_header {
     pub(crate) const MAGIC: usize = 0;
     pub(crate) const VERSION: usize = 8;
@@ -63,7 +63,6 @@ pub(crate) mod segment_header {
     pub(crate) const CRC: usize = 32;
 }
 
-/// Offsets of the fields from the start of a frame.
 pub(crate) mod frame_header {
     pub(crate) const CRC: usize = 0;
     pub(crate) const PREVIOUS: usize = 4;
@@ -74,14 +73,12 @@ pub(crate) mod frame_header {
     pub(crate) const INDEX: usize = 24;
 }
 
-/// Offsets of the fields in the payload of the frame that begins each write.
 pub(crate) mod write_head {
     pub(crate) const DURABLE_SEGMENT: usize = 0;
     pub(crate) const DURABLE_OFFSET: usize = 8;
     pub(crate) const BYTES: usize = 12;
 }
 
-/// Offsets of the fields in the payload of the frame that links a segment to the previous one.
 pub(crate) mod start {
     pub(crate) const AFTER_SEGMENT: usize = 0;
     pub(crate) const AFTER_OFFSET: usize = 8;
@@ -94,13 +91,15 @@ const _: () = {
     assert!(frame_header::INDEX + 8 == FRAME_HEADER_BYTES);
     assert!(write_head::BYTES + 4 == WRITE_HEAD_BYTES);
     assert!(start::ZERO + 4 == START_BYTES);
-    // A write's first frame must fit in one block, so that a torn write has either all of that frame or none of it.
+    // A write's first frame must fit in one block, so that a torn write has either all of that
+    // frame or none of it.
     assert!(FRAME_HEADER_BYTES + WRITE_HEAD_BYTES <= BLOCK_BYTES_MIN as usize);
 };
 
-/// Identifies a log segment. Ids grow, and none is reused while a file that had it exists, even renamed. Each frame stores the
-/// id, which distinguishes it from stale frames in a recycled file. Opening the log always begins a new segment, so writes before
-/// and after a restart have different ids too.
+/// Identifies a log segment. Ids grow, and none is reused while a file that had it exists, even
+/// renamed. Each frame stores the id, which distinguishes it from stale frames in a recycled file.
+/// Opening the log always begins a new segment, so writes before and after a restart have different
+/// ids too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentId(pub u64);
 
@@ -125,10 +124,10 @@ impl fmt::Display for LogPosition {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FrameKind {
-    /// Begins every write: how long the write is, and how far the log was durable when it
-    /// was encoded.
+    /// Begins every write, with a [`WriteHead`]. Its index is that of the last entry before the
+    /// write.
     Write = 1,
-    /// Records where the previous log segment ended. It is the second frame of a segment's first write.
+    /// A [`StartFrame`], the second frame of a segment's first write.
     Start = 2,
     /// raft's hard state, as opaque bytes. Only the latest one counts.
     HardState = 3,
@@ -193,12 +192,11 @@ fn put_field(record: &mut [u8], at: usize, field: &[u8]) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub(crate) id: SegmentId,
-    /// The block size of the segment's writes, in bytes.
     pub(crate) block_bytes: u32,
     /// The size of the segment file, in bytes.
     pub(crate) bytes: u32,
-    /// The initial value of the segment's frame checksums. Clients cannot know it, so they cannot put bytes into a value that
-    /// would pass for a frame.
+    /// The initial value of the segment's frame checksums. Clients cannot know it, so they cannot
+    /// put bytes into a value that would pass for a frame.
     pub(crate) salt: u32,
 }
 
@@ -216,8 +214,8 @@ impl SegmentHeader {
         record
     }
 
-    /// Parses the header at the start of a segment file. Checks magic, version, checksum and then the values, so that a newer
-    /// version is not reported as damage.
+    /// Parses the header at the start of a segment file. Checks magic, version, checksum and then
+    /// the values, so that a newer version is not reported as damage.
     pub(crate) fn decode(bytes: &[u8]) -> Result<SegmentHeader, HeaderFault> {
         let fault = |offset: usize, found: String, expected: String| {
             Err(HeaderFault::Damaged { offset, found, expected })
@@ -233,7 +231,8 @@ impl SegmentHeader {
         }
         let version = u32_at(record, segment_header::VERSION);
         let stored = u32_at(record, segment_header::CRC);
-        // If the header's checksum matches with `VERSION` substituted, a higher version number is damage, not a newer format.
+        // If the header's checksum matches with `VERSION` substituted, a higher version number is
+        // damage, not a newer format.
         let mut with_own_version = *record;
         put_field(&mut with_own_version, segment_header::VERSION, &VERSION.to_le_bytes());
         if version > VERSION && header_checksum(&with_own_version) != stored {
@@ -266,7 +265,6 @@ impl SegmentHeader {
     }
 }
 
-/// The checksum of a segment header: that of all fields before the checksum itself.
 fn header_checksum(record: &[u8; SEGMENT_HEADER_BYTES]) -> u32 {
     let (covered, _) = record.split_at(segment_header::CRC);
     crc32fast::hash(covered)
@@ -304,7 +302,8 @@ pub(crate) struct WriteStamp {
     pub(crate) salt: u32,
 }
 
-/// A frame with a valid checksum. Its segment id, index and link to the previous frame are not checked yet.
+/// A frame with a valid checksum. Its segment id, index and link to the previous frame are not
+/// checked yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Frame<'a> {
     pub(crate) crc: u32,
@@ -316,13 +315,12 @@ pub(crate) struct Frame<'a> {
 }
 
 impl<'a> Frame<'a> {
-    /// Parses and verifies the frame at the start of `bytes`, which may be longer. `salt` is the segment's seed for checksums.
+    /// Parses and verifies the frame at the start of `bytes`, which may be longer.
     pub(crate) fn decode(bytes: &'a [u8], salt: u32) -> Result<Frame<'a>, FrameFault> {
         let have = bytes.len();
         let short = |need| FrameFault::Short { need, have };
         let header = bytes.first_chunk::<FRAME_HEADER_BYTES>().ok_or(short(FRAME_HEADER_BYTES))?;
         let payload_bytes = u32_at(header, frame_header::LENGTH) as usize;
-        // The checksum is the first field, and covers the rest of the frame.
         let covered = bytes
             .get(frame_header::PREVIOUS..FRAME_HEADER_BYTES + payload_bytes)
             .ok_or(short(FRAME_HEADER_BYTES + payload_bytes))?;
@@ -347,7 +345,6 @@ impl<'a> Frame<'a> {
         })
     }
 
-    /// The size of the frame with its header.
     pub(crate) fn bytes(&self) -> usize {
         frame_bytes(self.payload.len())
     }
@@ -360,12 +357,14 @@ fn checksum(salt: u32, covered: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Whether the frame header at the start of `bytes` has the id of `segment`. The checksum is not verified.
+/// Whether the frame header at the start of `bytes` has the id of `segment`. The checksum is not
+/// verified.
 pub(crate) fn has_segment_id(bytes: &[u8], segment: SegmentId) -> bool {
     bytes.get(frame_header::SEGMENT..frame_header::INDEX) == Some(&segment.0.to_le_bytes())
 }
 
-/// Whether `bytes` look like the first frame of a write in `segment`, by segment id and frame kind. Skips the costly checksum.
+/// Whether `bytes` look like the first frame of a write in `segment`, by segment id and frame kind.
+/// Skips the costly checksum.
 pub(crate) fn may_be_write_head(bytes: &[u8], segment: SegmentId) -> bool {
     has_segment_id(bytes, segment)
         && bytes.get(frame_header::KIND) == Some(&(FrameKind::Write as u8))
@@ -373,14 +372,14 @@ pub(crate) fn may_be_write_head(bytes: &[u8], segment: SegmentId) -> bool {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WriteHead {
-    /// The log was durable up to this position when the write was encoded. Recovery uses it to tell damage from a torn tail.
+    /// The *sync marker*: the log was durable up to this position when the write was encoded.
+    /// Recovery uses it to tell damage from a torn tail.
     pub(crate) durable_end: LogPosition,
     /// Length of the whole write in bytes, with its first frame and without its padding.
     pub(crate) bytes: u32,
 }
 
 impl WriteHead {
-    /// The payload of a log write's first frame: how far the log was durable when the write was encoded, and the write's length.
     pub(crate) fn encode(&self) -> [u8; WRITE_HEAD_BYTES] {
         let mut record = [0; WRITE_HEAD_BYTES];
         put_field(
@@ -393,7 +392,6 @@ impl WriteHead {
         record
     }
 
-    /// Parses the first frame of a log write, which has the write's length, and how far the log was durable when it was encoded.
     pub(crate) fn decode(frame: &Frame<'_>) -> Result<WriteHead, FrameFault> {
         if frame.kind != FrameKind::Write {
             return Err(FrameFault::Structure("a frame in the middle of a write"));
@@ -413,8 +411,9 @@ impl WriteHead {
     }
 }
 
-/// The frame that links a log segment to the previous one. Its header has the index of the last raft entry before this segment.
-/// The chain of checksums continues too: a segment's first frame stores the checksum of the previous segment's last frame.
+/// The frame that links a log segment to the previous one. Its header has the index of the last
+/// raft entry before this segment. The chain of checksums continues too: a segment's first frame
+/// stores the checksum of the previous segment's last frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StartFrame {
     /// Where the log before this segment ended; segment 0 when there was none.
@@ -422,7 +421,6 @@ pub(crate) struct StartFrame {
 }
 
 impl StartFrame {
-    /// The payload of the frame that records where the previous segment ended.
     pub(crate) fn encode(&self) -> [u8; START_BYTES] {
         let mut record = [0; START_BYTES];
         put_field(&mut record, start::AFTER_SEGMENT, &self.previous_end.segment.0.to_le_bytes());
@@ -430,7 +428,6 @@ impl StartFrame {
         record
     }
 
-    /// Parses the frame that records where the previous segment ended. Its spare bytes must be zero.
     pub(crate) fn decode(frame: &Frame<'_>) -> Result<StartFrame, FrameFault> {
         let record = match <&[u8; START_BYTES]>::try_from(frame.payload) {
             Ok(record) if u32_at(record, start::ZERO) == 0 => record,
@@ -454,13 +451,13 @@ pub(crate) struct Encoder<'a> {
 }
 
 impl<'a> Encoder<'a> {
-    /// An encoder at the start of `buffer`. `stamp` has the segment's id, which each frame stores, and the salt of the checksums.
     /// `previous_crc` is the checksum of the previous write's last frame.
     pub(crate) fn new(buffer: &'a mut [u8], stamp: WriteStamp, previous_crc: u32) -> Encoder<'a> {
         Encoder { buffer, offset: 0, stamp, previous_crc }
     }
 
-    /// Appends a frame and returns its offset in the buffer. The payload comes in parts, so that callers need not join them.
+    /// Appends a frame and returns its offset in the buffer. The payload comes in parts, so that
+    /// callers need not join them.
     pub(crate) fn push_frame(&mut self, kind: FrameKind, index: u64, payload: [&[u8]; 2]) -> usize {
         let [head, body] = payload;
         let length = head.len() + body.len();
@@ -474,8 +471,6 @@ impl<'a> Encoder<'a> {
         put_field(frame, frame_header::INDEX, &index.to_le_bytes());
         put_field(frame, FRAME_HEADER_BYTES, head);
         put_field(frame, FRAME_HEADER_BYTES + head.len(), body);
-        // The checksum is the first field, and covers the rest of the frame. The next frame stores it too, which chains the
-        // frames.
         let (_, covered) = frame.split_at(frame_header::PREVIOUS);
         self.previous_crc = checksum(self.stamp.salt, covered);
         put_field(frame, frame_header::CRC, &self.previous_crc.to_le_bytes());
@@ -483,12 +478,13 @@ impl<'a> Encoder<'a> {
         start
     }
 
-    /// The size of all frames that have been encoded for this write, without padding.
+    /// The size of the frames so far, without padding.
     pub(crate) fn bytes(&self) -> usize {
         self.offset
     }
 
-    /// Zeroes the write's padding, since the buffer may have old contents, and returns the checksum of the last frame.
+    /// Zeroes the write's padding, since the buffer may have old contents, and returns the checksum
+    /// of the last frame.
     pub(crate) fn finish(self) -> u32 {
         let (_, padding) = self.buffer.split_at_mut(self.offset);
         padding.fill(0);

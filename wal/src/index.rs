@@ -1,14 +1,15 @@
-//! The place of each entry, in memory, with 16 bytes for each.
+//! The location of each entry, kept in memory at 16 bytes per entry.
 //!
-//! Recovery builds it and the running log updates it, through the same three operations. So both
-//! treat an entry whose index is not the next one in the same way.
+//! Recovery builds it and the running log updates it through the same three operations, so both
+//! treat an out-of-sequence index in the same way.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use crate::format::{LogPosition, SegmentId, frame_bytes};
 
-/// Where a log entry is on disk: its segment file, the offset of its frame, and the length of its payload.
+/// Where a log entry is on disk: its segment file, the offset of its frame, and the length of its
+/// payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EntryLocation {
     pub(crate) segment: SegmentId,
@@ -31,7 +32,6 @@ impl EntryLocation {
 /// Maps each log entry's index to its location in the segment files. The indexes are consecutive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EntryLocations {
-    /// The index before the first entry.
     index_before_first: u64,
     entries: VecDeque<EntryLocation>,
 }
@@ -41,7 +41,8 @@ impl EntryLocations {
         self.index_before_first + 1
     }
 
-    /// The index of the last entry; one less than [`first`](EntryLocations::first) when there are none.
+    /// The index of the last entry; one less than [`first`](EntryLocations::first) when there are
+    /// none.
     pub(crate) fn last(&self) -> u64 {
         self.index_before_first + self.entries.len() as u64
     }
@@ -51,9 +52,10 @@ impl EntryLocations {
         self.entries.get(usize::try_from(nth).ok()?).copied()
     }
 
-    /// Records where the log entry `index` is, and forgets all entries from `index` on that were known before. `index` may lie
-    /// before the first known entry, since older ones were trimmed and are not needed. Returns false, and changes nothing, if
-    /// `index` is 0 or would leave a gap after the last entry.
+    /// Records where the log entry `index` is, and forgets all entries from `index` on that were
+    /// known before. `index` may lie before the first known entry, since older ones were trimmed
+    /// and are not needed. Returns false, and changes nothing, if `index` is 0 or would leave a gap
+    /// after the last entry.
     pub(crate) fn put(&mut self, index: u64, location: EntryLocation) -> bool {
         if index == 0 || index > self.last() + 1 {
             return false;

@@ -6,13 +6,13 @@ use crate::format::LogPosition;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KnownEnd {
     pub position: LogPosition,
-    /// Whether the log and this record were copied, file by file, while a process may have appended. Then each of them shows
-    /// another moment, and the log may lack the writes that were made during the copy.
+    /// Whether the log and this record were copied, file by file, while a process may have
+    /// appended. Then each of them shows another moment, and the log may lack the writes that were
+    /// made during the copy.
     pub is_of_live_copy: bool,
 }
 
 impl From<LogPosition> for KnownEnd {
-    /// The known end of a log whose files were not copied while a process was appending to them.
     fn from(position: LogPosition) -> Self {
         Self { position, is_of_live_copy: false }
     }

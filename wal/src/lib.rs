@@ -11,16 +11,17 @@
 //!   filled with zeros beforehand, so a write through `O_DIRECT | O_DSYNC` changes no metadata and
 //!   needs no flush after it.
 //! - **Writes overlap, acknowledgements do not.** Several writes are in flight and complete in any
-//!   order. [`Log::finish_write`] moves the durable boundary up to the first write that is not done.
+//!   order. [`Log::finish_write`] moves the durable boundary up to the first write that is not
+//!   done.
 //! - **Each write's head is a sync marker:** it names the position up to which the log was durable
-//!   when the write was encoded. With it, recovery tells a tail that a power cut tore, which is cut,
-//!   from damage, which is reported with file and offset.
+//!   when the write was encoded. With it, recovery tells a tail that a power cut tore, which is
+//!   cut, from damage, which is reported with file and offset.
 //! - **Each opening begins a new segment, and a process writes only to files that it created.** So
-//!   neither leftovers of an earlier process nor its delayed writes can be taken for data or destroy
-//!   any.
+//!   neither leftovers of an earlier process nor its delayed writes can be taken for data or
+//!   destroy any.
 //! - **Plain functions change the log, futures write.** Futures own what they need and borrow
-//!   nothing. The disk is a trait ([`disk::Disk`]), so the same code runs on io_uring, on threads, and
-//!   on a disk in memory that fails on demand.
+//!   nothing. The disk is a trait ([`disk::Disk`]), so the same code runs on io_uring, on threads,
+//!   and on a disk in memory that fails on demand.
 //!
 //! | file | what it does |
 //! |---|---|
@@ -36,27 +37,31 @@
 //!
 //! # What it may know
 //!
-//! Only `urd_base`. It knows neither raft's types nor the store. Other crates reach their files through its [`disk`], too.
+//! Only `urd_base`. It knows neither raft's types nor the store. Other crates reach their files
+//! through its [`disk`], too.
 //!
 //! # What always holds
 //!
 //! - The entries have consecutive indexes.
-//! - An append becomes durable as a whole or not at all, and is reported as durable only with all appends before it.
+//! - An append becomes durable as a whole or not at all, and is reported as durable only with all
+//!   appends before it.
 //! - [`Log::durable_end`] never decreases, and no sync marker names a position after it.
-//! - A segment is recycled only after all its entries are trimmed, and a later segment has the hard state durably.
+//! - A segment is recycled only after all its entries are trimmed, and a later segment has the hard
+//!   state durably.
 //!
 //! # What it assumes of the disk
 //!
 //! A completed durable write survives a power cut. A write changes nothing outside its blocks. A
-//! rename is atomic, and durable after a sync of the directory. A write that has not completed may be
-//! there, or not, or in part, or arrive after its process has died. `FORMAT.md` has the whole list,
-//! and what happens on a disk that breaks it.
+//! rename is atomic, and durable after a sync of the directory. A write that has not completed may
+//! be there, or not, or in part, or arrive after its process has died. `FORMAT.md` has the whole
+//! list, and what happens on a disk that breaks it.
 //!
 //! # What it does not do
 //!
 //! - It does not interpret payloads or hard states.
 //! - It does not retry or roll back a failed write: the log refuses everything from then on, and
-//!   **the process must end** ([`WriteError`]). Only a write that meets a full disk can be repeated.
+//!   **the process must end** ([`WriteError`]). Only a write that meets a full disk can be
+//!   repeated.
 //! - By itself it does not detect that its last writes are lost. Its owner records
 //!   [`Log::durable_end`] elsewhere, for [`Log::open_reaching`]: see `FORMAT.md`, "The known end".
 //! - It does not lock its directory, batch, compress, encrypt or keep snapshots.

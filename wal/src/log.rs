@@ -40,27 +40,31 @@ use crate::segment::{
 };
 use crate::writer::{CompletedWrite, NewEntry, WriteBatch, WriteContext, WriteNumber, WriteWindow};
 
-/// An append of one entry with at most this many bytes of payload may use the log space that is reserved for hard states. So a
-/// new leader can append its first entry on a full disk. For larger appends, the caller must check [`Log::has_space`] first.
+/// An append of one entry with at most this many bytes of payload may use the log space that is
+/// reserved for hard states. So a new leader can append its first entry on a full disk. For larger
+/// appends, the caller must check [`Log::has_space`] first.
 const TINY_ENTRY_BYTES: usize = 64;
 
-/// The most bytes of a write besides its entries and a start frame: its head, a hard state, and a restart, which has no payload.
+/// The most bytes of a write besides its entries and a start frame: its head, a hard state, and a
+/// restart, which has no payload.
 const OVERHEAD_BYTES_MAX: usize =
     3 * format::FRAME_HEADER_BYTES + format::WRITE_HEAD_BYTES + HARD_STATE_BYTES_MAX;
 
-/// Bytes of zeros that go to the next segment for each byte that is appended. Zeros at the disk's full speed would delay the
-/// appends, on all members at once. At this pace, the next segment is ready when half of the current one is used.
+/// Bytes of zeros that go to the next segment for each byte that is appended. Zeros at the disk's
+/// full speed would delay the appends, on all members at once. At this pace, the next segment is
+/// ready when half of the current one is used.
 const FILL_PACE: u32 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
-    /// The index of the first entry; `last + 1` if there are none. Only the caller, which has the snapshot, can tell whether
-    /// earlier entries were trimmed or lost.
+    /// The index of the first entry; `last + 1` if there are none. Only the caller, which has the
+    /// snapshot, can tell whether earlier entries were trimmed or lost.
     pub first: u64,
     /// The index of the last entry that recovery has found; `first - 1` if the log is empty.
     pub last: u64,
     pub hard_state: Option<Vec<u8>>,
-    /// Warnings for the operator, such as a torn tail that was cut, a disk that is not durable, or an unknown file.
+    /// Warnings for the operator, such as a torn tail that was cut, a disk that is not durable, or
+    /// an unknown file.
     pub warnings: Vec<String>,
 }
 
@@ -69,10 +73,11 @@ struct Segment<F> {
     origin: SegmentOrigin,
     /// The byte offset in the segment's file at which the next write begins.
     end: u32,
-    /// The highest index of any entry in the segment, even of one that was replaced later: until the replacement is durable, a
-    /// crash brings the replaced entry back.
+    /// The highest index of any entry in the segment, even of one that was replaced later: until
+    /// the replacement is durable, a crash brings the replaced entry back.
     highest_index: u64,
-    /// The segment's first write, which has a copy of the hard state. Earlier segments may be recycled once it is durable.
+    /// The segment's first write, which has a copy of the hard state. Earlier segments may be
+    /// recycled once it is durable.
     first_write: WriteNumber,
     /// The segment's file, open while writes to it may be in flight.
     file: Option<Rc<F>>,
@@ -87,8 +92,8 @@ impl<F> Segment<F> {
         (self.header.bytes - self.end) as usize
     }
 
-    /// A segment that recovery has read. It is never written again, so its file is not opened. Writes are numbered anew at each
-    /// start, and the number 0 counts as durable.
+    /// A segment that recovery has read. It is never written again, so its file is not opened.
+    /// Writes are numbered anew at each start, and the number 0 counts as durable.
     fn from_scan(scan: &SegmentScan) -> Segment<F> {
         Segment {
             header: scan.header,
@@ -114,7 +119,7 @@ struct Files<F> {
     to_recycle: Vec<Trimmed>,
     to_close: Vec<Rc<F>>,
     is_preparing: bool,
-    /// Whether the last [`PrepareSegment`], which creates and recycles segments, has failed. Any error counts as a full disk.
+    /// Any failure of [`PrepareSegment`] counts as a full disk.
     has_preparation_failed: bool,
 }
 
@@ -137,12 +142,14 @@ impl<F> Default for Files<F> {
 #[must_use = "nothing is written until `done` is run"]
 pub struct AcceptedWrite<F> {
     pub number: WriteNumber,
-    /// The future that writes the appended bytes to disk. Dropping it early leaves a hole, which the log treats as a write error.
+    /// The future that writes the appended bytes to disk. Dropping it early leaves a hole, which
+    /// the log treats as a write error.
     pub done: F,
 }
 
 /// An open log: appends entries, reports which writes are durable, reads and trims. Invariants:
-/// - `segments` is never empty; the last is the one appended to, and `last_frame_crc` is the checksum of its last frame.
+/// - `segments` is never empty; the last is the one appended to, and `last_frame_crc` is the
+///   checksum of its last frame.
 /// - No new write goes to any other segment; earlier writes to it may still be in flight.
 /// - `locations` covers exactly the entries of the writes accepted so far.
 /// - `files.ready` has a higher id than any segment in `segments`.
@@ -155,25 +162,27 @@ pub struct Log<D: Disk> {
     last_frame_crc: u32,
     /// Whether the last write is nothing but a sync marker: damage to it loses nothing.
     ends_with_marker: bool,
-    /// The last entry's index as of the newest write. It ignores a [`Log::restart`] (dropping all entries) until that is written.
+    /// The last index as of the newest write. It ignores a [`Log::restart`] until that is written.
     last_written_index: u64,
-    /// Whether the next write has to record that [`Log::restart`] has dropped all entries.
+    /// Whether the next write has to record a [`Log::restart`].
     restart_pending: bool,
-    /// The write that recorded the last [`Log::restart`]. Until it is durable, a crash brings the dropped entries back.
+    /// The write that recorded the last [`Log::restart`]. Until it is durable, a crash brings the
+    /// dropped entries back.
     restart_write: WriteNumber,
     writes: WriteWindow,
     files: Files<D::File>,
     next_id: SegmentId,
-    /// Whether a write has failed or was abandoned. Shared with the futures of the writes in flight.
+    /// Whether a write has failed or was abandoned. Shared with the futures of the writes in
+    /// flight.
     has_failed: Rc<Cell<bool>>,
     waiters: Rc<SpaceWaiters>,
 }
 
 impl<D: Disk> Log<D> {
-    /// Opens the log in the disk's directory, or begins one there. On return everything in [`Recovered`] is durable, and so is a
-    /// sync marker for it. No other process may use the directory.
+    /// Opens the log in the disk's directory, or begins one there. On return everything in
+    /// [`Recovered`] is durable, and so is a sync marker for it. No other process may use the
+    /// directory.
     pub async fn open(disk: D, options: LogOptions) -> Result<(Log<D>, Recovered), OpenError> {
-        // Require no minimum length: every log reaches the default position, 0.
         Log::open_reaching(disk, options, LogPosition::default()).await
     }
 
@@ -189,7 +198,8 @@ impl<D: Disk> Log<D> {
         let warnings = [disk.warnings(), warnings].concat();
         let next_id = recover::repair(&disk, &scan).await?;
         let mut log = Log::from_repaired(disk, options, scan, next_id);
-        // Begin a new segment, since a killed process's writes may still reach the old ones. Its first write records their end.
+        // Begin a new segment, since a killed process's writes may still reach the old ones. Its
+        // first write records their end.
         log.write_opening().await?;
         let recovered = Recovered {
             first: log.first_index(),
@@ -201,7 +211,7 @@ impl<D: Disk> Log<D> {
         Ok((log, recovered))
     }
 
-    /// The log's state in memory after recovery has scanned and repaired its files. It has no segment for writes yet.
+    /// The log has no segment for writes yet.
     fn from_repaired(
         disk: D,
         options: LogOptions,
@@ -214,10 +224,9 @@ impl<D: Disk> Log<D> {
             options,
             segments: scan.log_segments.iter().map(Segment::from_scan).collect(),
             last_frame_crc: tail.map_or(0, SegmentScan::last_crc),
-            // Whether the last write only records how far the log is durable. `open` writes next, which sets the real value.
+            // The opening write sets the real value.
             ends_with_marker: true,
             last_written_index: tail.map_or(0, SegmentScan::last_index),
-            // No `Log::restart`, which drops all entries after a snapshot, is waiting to become durable.
             restart_pending: false,
             restart_write: WriteNumber(0),
             writes: WriteWindow::new(scan.end()),
@@ -230,8 +239,9 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Makes the first write after the log is opened, in a new segment, and waits until it is durable. The write records where
-    /// the recovered log ended, carries the hard state, and serves as the sync marker for all earlier writes.
+    /// Makes the first write after the log is opened, in a new segment, and waits until it is
+    /// durable. The write records where the recovered log ended, carries the hard state, and serves
+    /// as the sync marker for all earlier writes.
     async fn write_opening(&mut self) -> Result<(), OpenError> {
         self.files.ready = Some(self.make_opening_segment().await?);
         self.roll();
@@ -248,8 +258,9 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Makes the first segment after the log is opened. It is small, so that zeroing it is quick, and repeated crashes do not
-    /// fill the disk with segments. On a full disk it is smaller still, so that a member can at least start and vote.
+    /// Makes the first segment after the log is opened. It is small, so that zeroing it is quick,
+    /// and repeated crashes do not fill the disk with segments. On a full disk it is smaller still,
+    /// so that a member can at least start and vote.
     async fn make_opening_segment(&mut self) -> Result<ReadySegment<D::File>, OpenError> {
         let bytes = options::OPENING_BYTES.min(self.options.segment_bytes);
         let header = SegmentHeader { bytes, ..self.next_header() };
@@ -287,8 +298,8 @@ impl<D: Disk> Log<D> {
         self.hard_state.as_deref()
     }
 
-    /// The segment and offset before which all writes are durable. It never decreases, even if entries are replaced or dropped. A
-    /// reopened log extends at least this far.
+    /// The segment and offset before which all writes are durable. It never decreases, even if
+    /// entries are replaced or dropped. A reopened log extends at least this far.
     pub fn durable_end(&self) -> LogPosition {
         self.writes.durable_end()
     }
@@ -298,22 +309,24 @@ impl<D: Disk> Log<D> {
         self.writes.in_flight()
     }
 
-    /// Size limit of one append, in which each entry counts with its payload plus [`crate::ENTRY_BYTES`].
+    /// Size limit of one append, in which each entry counts with its payload plus
+    /// [`crate::ENTRY_BYTES`].
     pub fn append_bytes_max(&self) -> usize {
         let block = self.disk.block_bytes();
         let usable = (self.options.segment_bytes - format::first_write_offset(block)) as usize;
-        // A segment's end is reserved for hard states and tiny entries, so that a member with a full disk can vote and lead.
         let reserved = options::reserve_bytes(self.options.segment_bytes, block);
         // Leave space for the frames that the first write of a segment has besides its entries.
         usable - reserved - OVERHEAD_BYTES_MAX - format::frame_bytes(format::START_BYTES)
     }
 
-    /// From now on, a write that finds the disk full does not fail, but waits for [`Log::repeat_writes`].
+    /// From now on, a write that finds the disk full does not fail, but waits for
+    /// [`Log::repeat_writes`].
     pub fn let_writes_wait_for_space(&mut self) {
         self.waiters.may_wait.set(true);
     }
 
-    /// The last I/O error, if writes are waiting because the disk is full. Meanwhile [`Log::has_space`] is false.
+    /// The last I/O error, if writes are waiting because the disk is full. Meanwhile
+    /// [`Log::has_space`] is false.
     pub fn waits_for_space(&self) -> Option<String> {
         self.waiters.last_error()
     }
@@ -323,11 +336,13 @@ impl<D: Disk> Log<D> {
         self.waiters.wake_writes();
     }
 
-    /// Whether there is space now for an append whose entries take `bytes` (see [`append_bytes_max`](Log::append_bytes_max)),
-    /// without the reserve that lets a member vote on a full disk. False while earlier writes wait because the disk is full. Call
-    /// it before raft gets the entries: their append cannot be refused afterwards.
+    /// Whether there is space now for an append whose entries take `bytes` (see
+    /// [`append_bytes_max`](Log::append_bytes_max)), without the reserve that lets a member vote on
+    /// a full disk. False while earlier writes wait because the disk is full. Call it before raft
+    /// gets the entries: their append cannot be refused afterwards.
     pub fn has_space(&self, bytes: usize) -> bool {
-        // Allow for a hard state in the same write. This also keeps accepted entries that far below the limit of `append`.
+        // Allow for a hard state in the same write. This also keeps accepted entries that far below
+        // the limit of `append`.
         let bytes = bytes + OVERHEAD_BYTES_MAX;
         !self.has_failed.get()
             && !self.waiters.has_waiting_writes()
@@ -337,8 +352,9 @@ impl<D: Disk> Log<D> {
 
     /// Encodes one durable batch: a hard state, entries with consecutive indexes, or both.
     ///
-    /// The first entry may replace an existing one; that and all after it are then gone.
-    /// Writes nothing yet: run [`AcceptedWrite::done`]. The batch becomes durable as a whole or not at all.
+    /// The first entry may replace an existing one; that and all after it are then gone. Writes
+    /// nothing yet: run [`AcceptedWrite::done`]. The batch becomes durable as a whole or not at
+    /// all.
     ///
     /// # Panics
     /// If the entries leave a gap, lie before the first entry, or are not consecutive.
@@ -364,11 +380,9 @@ impl<D: Disk> Log<D> {
         if bytes > bytes_max {
             return Err(AppendError::TooLarge { bytes, bytes_max });
         }
-        // Measure the write for the current segment, where it needs no link to the previous one (`start`). If a snapshot has just
-        // replaced all entries, the write also records that (`restart`).
+        // Measure the write for the current segment, where it needs no start frame.
         let batch =
             WriteBatch { start: None, hard_state, restart: self.pending_restart(), entries };
-        // A tiny append may use the reserve at the segment's end, so that a member with a full disk can still vote and lead.
         let is_tiny = bytes <= format::frame_bytes(TINY_ENTRY_BYTES);
         let reserve = if is_tiny { Reserve::MayUse } else { Reserve::Leave };
         if self.pick_segment(batch.bytes(), reserve)? == Target::Next {
@@ -377,9 +391,10 @@ impl<D: Disk> Log<D> {
         Ok(self.encode_write(hard_state, entries))
     }
 
-    /// Appends an empty write to an idle log, as proof that earlier writes were durable. Without it, recovery would take damage
-    /// to the last write for a torn write, and cut it off. `None` if writes are in flight, the last write was a sync marker, a
-    /// `Log::restart` is not written yet, the log has failed, or only the space reserved for hard states is left.
+    /// Appends an empty write to an idle log, as proof that earlier writes were durable. Without
+    /// it, recovery would take damage to the last write for a torn write, and cut it off. `None` if
+    /// writes are in flight, the last write was a sync marker, a `Log::restart` is not written yet,
+    /// the log has failed, or only the space reserved for hard states is left.
     pub fn sync_marker(
         &mut self,
     ) -> Option<AcceptedWrite<impl Future<Output = Result<CompletedWrite, WriteError>> + use<D>>>
@@ -394,21 +409,24 @@ impl<D: Disk> Log<D> {
         Some(self.encode_write(None, &[]))
     }
 
-    /// Records that a write is durable. Returns the number up to which all writes are durable, and so may be acknowledged.
+    /// Records that a write is durable. Returns the number up to which all writes are durable, and
+    /// so may be acknowledged.
     pub fn finish_write(&mut self, completed: CompletedWrite) -> WriteNumber {
         let durable = self.writes.complete(completed.number);
         let durable_id = self.writes.durable_end().segment;
-        // Queue the files of older segments for closing once all their writes are durable. Go from newest to oldest, and stop at
-        // the first segment without an open file: still older ones have none either.
+        // Queue the files of older segments for closing once all their writes are durable. Go from
+        // newest to oldest, and stop at the first segment without an open file: still older ones
+        // have none either.
         let in_use = |older: &&mut Segment<D::File>| older.header.id >= durable_id;
         let older = self.segments.iter_mut().rev().skip_while(in_use);
         self.files.to_close.extend(older.map_while(|older| older.file.take()));
         durable
     }
 
-    /// Drops the entries before `index`. The next [`prepare`](Log::prepare) recycles segments that hold only dropped entries.
-    /// Dropped entries in other segments reappear when the log is reopened. If `index` is above `last_index() + 1`, the log
-    /// [restarts](Log::restart) empty, and its next entry is `index`.
+    /// Drops the entries before `index`. The next [`prepare`](Log::prepare) recycles segments that
+    /// hold only dropped entries. Dropped entries in other segments reappear when the log is
+    /// reopened. If `index` is above `last_index() + 1`, the log [restarts](Log::restart) empty,
+    /// and its next entry is `index`.
     pub fn trim_prefix(&mut self, index: u64) {
         if index > self.locations.last() + 1 {
             self.restart(index - 1);
@@ -416,12 +434,14 @@ impl<D: Disk> Log<D> {
             self.locations.trim(index);
         }
         assert!(self.locations.first() >= index, "invariant: no entry before {index} is left");
-        // After `restart` has dropped all entries, recycle no segment until that is durable. Otherwise a crash would leave the
-        // end of the old log, which recovery could mistake for the new log.
+        // After `restart` has dropped all entries, recycle no segment until that is durable.
+        // Otherwise a crash would leave the end of the old log, which recovery could mistake for
+        // the new log.
         let is_restarting = self.restart_pending || self.writes.last_durable() < self.restart_write;
         while let Some((oldest, next)) = self.segments.front().zip(self.segments.get(1)) {
             let is_needed = is_restarting || oldest.highest_index >= index;
-            // A segment stays while its file is open, and until the next one's first write, with the hard state, is durable.
+            // A segment stays while its file is open, and until the next one's first write, with
+            // the hard state, is durable.
             let is_in_use = self.writes.last_durable() < next.first_write || oldest.file.is_some();
             if is_needed || is_in_use {
                 break;
@@ -433,9 +453,10 @@ impl<D: Disk> Log<D> {
         self.check_invariants();
     }
 
-    /// Drops all entries and continues at `index + 1`, after a snapshot up to `index` was installed. Until the next append (of
-    /// entries or a hard state) is durable, a crash brings the old entries back. So make the snapshot durable first. After
-    /// reopening the log, check that any entries after `index` continue the snapshot, and are not old ones (`FORMAT.md`, scenario
+    /// Drops all entries and continues at `index + 1`, after a snapshot up to `index` was
+    /// installed. Until the next append (of entries or a hard state) is durable, a crash brings the
+    /// old entries back. So make the snapshot durable first. After reopening the log, check that
+    /// any entries after `index` continue the snapshot, and are not old ones (`FORMAT.md`, scenario
     /// 12).
     pub fn restart(&mut self, index: u64) {
         self.locations.restart(index);
@@ -443,10 +464,10 @@ impl<D: Disk> Log<D> {
         self.restart_pending = true;
     }
 
-    /// A background job that recycles trimmed segments and creates the next one; `None` if one runs already or none is needed.
-    /// Run it, and pass its result to [`Log::finish_preparation`]. Cheap: call this after every append, trim and finished job.
+    /// A background job that recycles trimmed segments and creates the next one; `None` if one runs
+    /// already or none is needed. Run it, and pass its result to [`Log::finish_preparation`].
+    /// Cheap: call this after every append, trim and finished job.
     pub fn prepare(&mut self) -> Option<PrepareSegment<D>> {
-        // A new segment file is filled with zeros by several jobs, in step with the appends. This job fills up to this offset.
         let fill_target = self.fill_target();
         let next_needs_work = match &self.files.filling {
             Some(filling) => filling.filled_bytes < fill_target,
@@ -478,8 +499,8 @@ impl<D: Disk> Log<D> {
         })
     }
 
-    /// The offset up to which the next segment should have zeros by now. Filling keeps pace with the appends, so that it does not
-    /// delay them. The target is the whole segment if an append waits for it, or if the current one is smaller than usual.
+    /// The offset up to which the next segment should have zeros by now; see [`FILL_PACE`]. It is
+    /// the whole segment if an append waits for it, or if the current one is smaller than usual.
     fn fill_target(&self) -> u32 {
         let tail = self.tail();
         let full_bytes = self.options.segment_bytes;
@@ -489,33 +510,35 @@ impl<D: Disk> Log<D> {
         tail.end.saturating_mul(FILL_PACE).min(full_bytes)
     }
 
-    /// Takes the result of a [`PrepareSegment`], the job that creates and recycles segments. After an error, appends continue
-    /// while the current segment has space. Retry with [`prepare`](Log::prepare) after a pause, or after entries were trimmed.
+    /// Takes the result of a [`PrepareSegment`]. After an error, appends continue while the current
+    /// segment has space. Retry with [`prepare`](Log::prepare) after a pause, or after entries were
+    /// trimmed.
     pub fn finish_preparation(&mut self, prepared: PreparedSegment<D>) -> Result<(), LogFileError> {
         let PreparedSegment { next, spares, to_recycle, error } = prepared;
         debug_assert!(self.files.is_preparing, "invariant: this log has begun the work");
         self.files.is_preparing = false;
-        // A later job continues a file that is partly zeroed (`Filling`). A `Planned` segment has no file yet to keep.
         match next {
             Some(NextSegment::Ready(ready)) => self.files.ready = Some(ready),
             Some(NextSegment::Filling(filling)) => self.files.filling = Some(filling),
             Some(NextSegment::Planned(_)) | None => {}
         }
         self.files.spares.extend(spares);
-        // Requeue the segments that could not be recycled at the front, since the oldest segment must be recycled first.
+        // Requeue the segments that could not be recycled at the front, since the oldest segment
+        // must be recycled first.
         self.files.to_recycle.splice(0..0, to_recycle);
         self.files.has_preparation_failed = error.is_some();
         self.check_invariants();
         error.map_or(Ok(()), Err)
     }
 
-    /// Closes the log with a sync marker, so that the next opening detects any damage. All writes must
-    /// have completed, unless some wait for space: those are abandoned, as in a crash.
+    /// Closes the log with a sync marker, so that the next opening detects any damage. All writes
+    /// must have completed, unless some wait for space: those are abandoned, as in a crash.
     pub async fn close(self) -> Result<(), CloseError> {
         self.close_with(None).await
     }
 
-    /// Closes the log as [`Log::close`] does, and first writes `hard_state` if there is space for it.
+    /// Closes the log as [`Log::close`] does, and first writes `hard_state` if there is space for
+    /// it.
     pub async fn close_with(mut self, hard_state: Option<&[u8]>) -> Result<(), CloseError> {
         if self.has_failed.get() {
             return Err(CloseError::Failed);
@@ -526,8 +549,8 @@ impl<D: Disk> Log<D> {
         if self.in_flight() > 0 {
             return Err(CloseError::InFlight(self.in_flight()));
         }
-        // A caller that has set `may_wait`, by `let_writes_wait_for_space`, tolerates a full disk, and the last writes are
-        // optional. They must not wait for space, though: nothing would retry them.
+        // A caller that lets writes wait tolerates a full disk, and the last writes are optional.
+        // They must not wait, though, because nothing would retry them.
         let tolerates_full_disk = self.waiters.may_wait.replace(false);
         match self.write_closing(hard_state).await {
             Err(error) if tolerates_full_disk && error.is_full() => {}
@@ -538,16 +561,14 @@ impl<D: Disk> Log<D> {
         for file in ready.into_iter().chain(files).chain(self.files.to_close.drain(..)) {
             segment::close(&self.disk, file).await?;
         }
-        // A next segment that is only partly filled with zeros is of no use, so remove its file.
         if let Some(filling) = self.files.filling.take() {
             filling.discard(&self.disk).await?;
         }
         Ok(())
     }
 
-    /// Writes `hard_state` and then an empty write as a sync marker, if they fit, even in the space reserved for a full disk.
-    /// Without the marker, recovery takes damage to the last write for a torn tail. Like any write, they also record a pending
-    /// [`Log::restart`], which has dropped all entries.
+    /// Writes `hard_state` and then a sync marker if they fit, even in the reserve. Like any write,
+    /// they also record a pending [`Log::restart`].
     async fn write_closing(&mut self, hard_state: Option<&[u8]>) -> Result<(), WriteError> {
         if hard_state.is_some()
             && let Ok(write) = self.append(hard_state, &[])
@@ -563,7 +584,8 @@ impl<D: Disk> Log<D> {
     }
 }
 
-/// Whether a write may use the end of the last segment, which is reserved so that a member with a full disk can vote and lead.
+/// Whether a write may use the end of the last segment, which is reserved so that a member with a
+/// full disk can vote and lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reserve {
     Leave,
@@ -600,13 +622,14 @@ impl<D: Disk> Log<D> {
         assert!(consecutive, "invariant: the entries of an append are consecutive");
     }
 
-    /// The snapshot index at which [`Log::restart`] has dropped all entries, if no write has recorded that yet.
+    /// The index of a [`Log::restart`] that no write has recorded yet.
     fn pending_restart(&self) -> Option<u64> {
         if self.restart_pending { Some(self.locations.last()) } else { None }
     }
 
-    /// Chooses the segment for a write of `bytes`: the current one if it fits, or else the next. Until the next one is ready,
-    /// `reserve` says whether the write may use the space kept for hard states, and a refusal speeds up the preparation.
+    /// Chooses the segment for a write of `bytes`: the current one if it fits, or else the next.
+    /// Until the next one is ready, `reserve` says whether the write may use the space kept for
+    /// hard states, and a refusal speeds up the preparation.
     fn pick_segment(&self, bytes: usize, reserve: Reserve) -> Result<Target, AppendError> {
         let tail = self.tail();
         let padded = format::padded(bytes, tail.header.block_bytes);
@@ -623,7 +646,6 @@ impl<D: Disk> Log<D> {
         }
         self.files.is_next_awaited.set(true);
         if self.files.has_preparation_failed {
-            // Any failure to prepare a segment leaves the log without space, whatever its cause.
             RarePath::LogFull.mark_test_coverage();
             return Err(AppendError::Full);
         }
@@ -635,7 +657,6 @@ impl<D: Disk> Log<D> {
     fn roll(&mut self) {
         let ReadySegment { header, file } =
             self.files.ready.take().expect("invariant: called only if there is one");
-        // No append waits for a new segment any more, so the following one need not be zeroed at full speed.
         self.files.is_next_awaited.set(false);
         assert!(
             self.segments.back().is_none_or(|tail| tail.header.id < header.id),
@@ -651,7 +672,8 @@ impl<D: Disk> Log<D> {
         });
     }
 
-    /// The frame that links the current segment to the end of the previous one. `None` after the segment's first write.
+    /// The frame that links the current segment to the end of the previous one. `None` after the
+    /// segment's first write.
     fn start_frame(&self) -> Option<StartFrame> {
         let tail = self.tail();
         if tail.end > format::first_write_offset(tail.header.block_bytes) {
@@ -663,9 +685,8 @@ impl<D: Disk> Log<D> {
         })
     }
 
-    /// Encodes a write for the current segment, and records where its entries are. The caller has checked that it fits. If
-    /// [`Log::restart`] has just dropped all entries for a snapshot, the write records the snapshot's index. It then becomes
-    /// `restart_write`, which must be durable before any segment is recycled.
+    /// Encodes a write for the current segment, and records where its entries are. The caller has
+    /// checked that it fits.
     fn encode_write(
         &mut self,
         hard_state: Option<&[u8]>,
@@ -674,12 +695,12 @@ impl<D: Disk> Log<D> {
         assert!(!self.has_failed.get(), "invariant: nothing is written after a failed write");
         let start = self.start_frame();
         let restart = self.pending_restart();
-        // Each write records how far the log was durable (a sync marker). After an empty write, an idle log needs no further one.
         self.ends_with_marker = hard_state.is_none() && restart.is_none() && entries.is_empty();
         if let Some(state) = hard_state {
             self.hard_state = Some(state.to_vec());
         }
-        // The first write of a segment carries the hard state, so that earlier segments can be recycled.
+        // The first write of a segment carries the hard state, so that earlier segments can be
+        // recycled.
         let hard_state = if start.is_some() { self.hard_state.as_deref() } else { hard_state };
         let batch = WriteBatch { start, hard_state, restart, entries };
         let tail = self.tail();
@@ -727,7 +748,6 @@ impl<D: Disk> Log<D> {
         AcceptedWrite { number, done: self.write_future(number, context.position.offset, buffer) }
     }
 
-    /// Accounts for a write of `bytes` to the current segment. `last_index` is that of its last entry, if it has one.
     fn advance_tail(&mut self, bytes: usize, last_index: Option<u64>) {
         let tail = self.tail_mut();
         tail.end += format::to_u32(bytes);
@@ -735,8 +755,8 @@ impl<D: Disk> Log<D> {
         self.check_invariants();
     }
 
-    /// The future that writes `buffer` to the current segment. If it fails or is dropped early, the log accepts no more writes.
-    /// If `may_wait` is set, a full disk is no failure: the write joins `waiters` until [`Log::repeat_writes`] retries it.
+    /// Writes `buffer` to the current segment. If the future fails or is dropped early, the log
+    /// accepts no more writes.
     fn write_future(
         &self,
         number: WriteNumber,

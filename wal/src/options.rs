@@ -7,28 +7,32 @@ use crate::format::{self, SegmentHeader, SegmentId};
 
 const SEGMENT_BYTES_MIN: u32 = 16 << 10;
 const SEGMENT_BYTES_MAX: u32 = 1 << 30;
-/// Fewest disk blocks in a log segment, so that an entry of half the segment's size fits despite headers and reserved space.
+/// Fewest disk blocks in a log segment, so that an entry of half the segment's size fits despite
+/// headers and reserved space.
 const SEGMENT_BLOCKS_MIN: u32 = 16;
-/// Size of the segment that is created when the log is opened, unless the configured size is smaller.
+/// Size of the segment that is created when the log is opened, unless the configured size is
+/// smaller.
 pub(crate) const OPENING_BYTES: u32 = 4 << 20;
 
 #[derive(Clone, Copy, Debug)]
 pub struct LogOptions {
     /// Size of new segments. Existing ones keep their size.
     pub segment_bytes: u32,
-    /// A secret random seed for the log's checksums, so that a client cannot craft a value that recovery takes for a log record.
-    /// It must be new each time the log is opened. A simulator derives it from its own seed.
+    /// A secret random seed for the log's checksums, so that a client cannot craft a value that
+    /// recovery takes for a log record. It must be new each time the log is opened. A simulator
+    /// derives it from its own seed.
     pub salt: u64,
 }
 
 impl LogOptions {
-    /// Options with segments of the default size, 64 MiB: at 40 MB/s a new segment every second and a half. `salt` seeds the
-    /// checksums, so that no client can craft a value that looks like a log record. It must be random, and new at each start.
+    /// Uses the default segment size of 64 MiB, which at 40 MB/s means a new segment every second
+    /// and a half. See [`LogOptions::salt`] for the argument.
     pub fn new(salt: u64) -> LogOptions {
         LogOptions { segment_bytes: urd_base::limits::SEGMENT_BYTES, salt }
     }
 
-    /// Fails if the segment size is out of bounds, or is not a multiple of the disk's `block_bytes`.
+    /// Fails if the segment size is out of bounds, or is not a multiple of the disk's
+    /// `block_bytes`.
     pub(crate) fn check(&self, block_bytes: u32) -> Result<(), OpenError> {
         let least = segment_bytes_min(block_bytes);
         if (least..=SEGMENT_BYTES_MAX).contains(&self.segment_bytes)
@@ -56,7 +60,8 @@ fn mix(salt: u64, id: u64) -> u32 {
     SplitMix64::mix(salt ^ id.wrapping_mul(SplitMix64::INCREMENT)) as u32
 }
 
-/// Bytes of a log segment reserved for raft's hard states: a sixteenth of it up to 256 KiB, but at least four blocks.
+/// Bytes of a log segment reserved for raft's hard states: a sixteenth of it up to 256 KiB, but at
+/// least four blocks.
 pub(crate) fn reserve_bytes(segment_bytes: u32, block_bytes: u32) -> usize {
     let least = 4 * block_bytes as usize;
     format::padded((segment_bytes as usize / 16).min(256 << 10), block_bytes).max(least)

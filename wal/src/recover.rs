@@ -6,10 +6,10 @@
 //!
 //! The log is the longest sequence of sound writes, each chained to its predecessor. Where it stops
 //! there is either the end of the log or damage, and the bytes at that place cannot tell: a write
-//! torn by a power cut looks like one damaged afterwards. A *later* write can tell, because its sync
-//! marker names the position up to which the log was durable. If any later write has a sync marker
-//! beyond the place, then the log was durable there and something is lost: **damage**, and the log
-//! does not open. If none has, the place counts as a torn write: the log is **cut** there.
+//! torn by a power cut looks like one damaged afterwards. A *later* write can tell, because its
+//! sync marker names the position up to which the log was durable. If any later write has a sync
+//! marker beyond the place, then the log was durable there and something is lost: **damage**, and
+//! the log does not open. If none has, the place counts as a torn write: the log is **cut** there.
 //!
 //! *What this cannot detect*: damage to writes without a later sync marker, that is, those
 //! acknowledged after the last surviving write was encoded: one write, or as many as were in flight
@@ -44,7 +44,8 @@ pub(crate) struct DirectoryScan {
     /// Spare, incomplete and empty segment files, which recovery removes.
     unused_files: Vec<String>,
     unknown_files: Vec<String>,
-    /// The highest id in the names of segment files, spare ones included. New segments get higher ids.
+    /// The highest id in the names of segment files, spare ones included. New segments get higher
+    /// ids.
     id_max: SegmentId,
 }
 
@@ -54,19 +55,19 @@ impl DirectoryScan {
         self.log_segments.last().map_or(LogPosition::default(), SegmentScan::end_position)
     }
 
-    /// The kind of bytes after the log's last valid write, such as a torn write. Without segments it is `Blank`, as for zeros.
     fn trailing(&self) -> TrailingBytes {
         self.log_segments.last().map_or(TrailingBytes::Blank, |tail| tail.trailing.kind)
     }
 
-    /// Whether the unbroken part of the log ends with a whole write, and the next file continues from a later place in the same
-    /// segment. A copy has such a gap if it read that segment before the writer had filled it.
+    /// Whether the unbroken part of the log ends with a whole write, and the next file continues
+    /// from a later place in the same segment. A copy has such a gap if it read that segment before
+    /// the writer had filled it.
     fn was_copied_before_segment_switch(&self) -> bool {
         let link = self.segments_after_gap.first().and_then(|next| next.link);
         let Some((tail, link)) = self.log_segments.last().zip(link) else { return false };
-        // Only zeros or a recycled file's old contents may follow the last write.
         matches!(tail.trailing.kind, TrailingBytes::Blank | TrailingBytes::Leftover)
-            // A sync marker after the valid writes would show a hole in the segment, not just a missing end.
+            // A sync marker after the valid writes would show a hole in the segment, not just a
+            // missing end.
             && tail.marker_after_end.is_none()
             && link.previous_end.segment == tail.id()
             && link.previous_end.offset > tail.end()
@@ -77,15 +78,15 @@ impl DirectoryScan {
             || self.unused_files.contains(&segment::segment_name(id))
     }
 
-    /// Classifies the next scanned segment for good: it continues the log, comes after a gap or damage, or is unused. A segment's
-    /// first write links to the place that it continues from; the scan of the previous segment is cut there.
+    /// Decides for good whether the next segment continues the log, comes after a gap, or is
+    /// unused.
     fn add_segment(&mut self, mut segment: SegmentScan) {
         let next_link = self.link_and_cut_predecessor(&segment);
         let findings = TailFindings {
-            // The kind of bytes after the last valid write so far, such as zeros or a torn write.
             trailing: self.trailing(),
             next_link,
-            // Any value will do: the verdict `Continue`, the only one tested here, does not depend on this field.
+            // Any value will do: the verdict `Continue`, the only one tested here, does not depend
+            // on this field.
             later_writes: LaterWrites::Nothing,
         };
         if next_link == NextSegmentLink::Absent {
@@ -102,18 +103,20 @@ impl DirectoryScan {
                 // The first link that fails later helps to tell a torn tail from damage.
                 self.next_link = next_link;
             }
-            // A segment after a gap is never replayed. Only its link and its sync markers are needed.
+            // A segment after a gap is never replayed. Only its link and its sync markers are
+            // needed.
             segment.events = Vec::new();
             self.segments_after_gap.push(segment);
         }
     }
 
-    /// Whether `segment` continues the log read so far. Its link has the end position and checksum of the write that it follows.
-    /// Later writes in the predecessor are dropped from the scan: they are a killed process's, and were never acknowledged. The
-    /// oldest segment's predecessor was trimmed, so any link will do. A segment without any write counts as absent.
+    /// Compares the link of `segment` with the log so far; see [`SegmentScan::cut_at_link`]. The
+    /// oldest segment's predecessor was trimmed, so any link will do for it. A segment without
+    /// writes counts as absent.
     fn link_and_cut_predecessor(&mut self, segment: &SegmentScan) -> NextSegmentLink {
         let Some(link) = segment.link else {
-            // The first write, which has the link, is not valid. A later write's sync marker shows that the segment was used.
+            // The first write, which has the link, is not valid. A later write's sync marker shows
+            // that the segment was used.
             return if segment.marker_after_end.is_some() {
                 NextSegmentLink::FirstWriteLost
             } else {
@@ -124,14 +127,15 @@ impl DirectoryScan {
         if follows { NextSegmentLink::Follows } else { NextSegmentLink::Astray }
     }
 
-    /// Records the entry locations and the hard state of the last segment so far. Call it once that segment's end is certain:
-    /// scanning the next segment can still drop its last writes.
+    /// Records the entry locations and the hard state of the last segment so far. Call it once that
+    /// segment's end is certain: scanning the next segment can still drop its last writes.
     fn replay_last_segment(&mut self) {
         let is_oldest = self.log_segments.len() == 1;
         let Some(segment) = self.log_segments.last_mut() else {
             return;
         };
-        // Earlier segments were trimmed, so the oldest one's link says at which index the log begins.
+        // Earlier segments were trimmed, so the oldest one's link says at which index the log
+        // begins.
         if is_oldest && let Some(link) = segment.link {
             self.locations.restart(link.last_index);
         }
@@ -140,7 +144,8 @@ impl DirectoryScan {
                 ReplayEvent::Entry { index, offset, bytes } => {
                     segment.highest_index = segment.highest_index.max(index);
                     let location = EntryLocation { segment: segment.header.id, offset, bytes };
-                    // `put` fails only for a gap in the entry indexes, which recovery's scan has already ruled out.
+                    // `put` fails only for a gap in the entry indexes, which recovery's scan has
+                    // already ruled out.
                     assert!(self.locations.put(index, location), "invariant: a run has no gap");
                 }
                 ReplayEvent::Restart { base } => self.locations.restart(base),
@@ -157,18 +162,21 @@ pub(crate) enum NextSegmentLink {
     Absent,
     /// The segment has writes, but its first write is missing or damaged.
     FirstWriteLost,
-    /// The segment's first write links exactly to the end of the last valid write before the segment.
+    /// The segment's first write links exactly to the end of the last valid write before the
+    /// segment.
     Follows,
     /// The segment's first write does not link to the last valid write before the segment.
     Astray,
 }
 
-/// Whether writes after the first invalid position in the log prove that the position was once durable.
+/// Whether writes after the first invalid position in the log prove that the position was once
+/// durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LaterWrites {
     /// No write follows the end of the valid log.
     Nothing,
-    /// Writes follow the end of the valid log, but none records that the log was durable beyond that end.
+    /// Writes follow the end of the valid log, but none records that the log was durable beyond
+    /// that end.
     NoProofOfLoss,
     /// A later write records that the log was durable beyond the end of its valid part.
     ProofOfLoss,
@@ -193,7 +201,6 @@ pub(crate) enum RecoveryVerdict {
 
 type Set<T> = &'static [T];
 
-/// A rule for whether the log continues, ends or is damaged after a segment's last valid write, with the reason for the rule.
 pub(crate) struct DecisionRow {
     pub(crate) trailing: Set<TrailingBytes>,
     pub(crate) next_link: Set<NextSegmentLink>,
@@ -205,8 +212,8 @@ pub(crate) struct DecisionRow {
 /// The kinds of bytes that a crash can leave after the last valid write.
 const LEFT_BY_A_CRASH: Set<TrailingBytes> =
     &[TrailingBytes::Blank, TrailingBytes::Leftover, TrailingBytes::Torn];
-/// Decides whether the log continues, ends or is damaged after a segment's last valid write. A test checks that exactly one row
-/// covers each `TailFindings`.
+/// Decides whether the log continues, ends or is damaged after a segment's last valid write. A test
+/// checks that exactly one row covers each `TailFindings`.
 pub(crate) const DECISION_TABLE: &[DecisionRow] = &[
     DecisionRow {
         trailing: &[TrailingBytes::Contradiction],
@@ -275,7 +282,7 @@ pub(crate) const DECISION_TABLE: &[DecisionRow] = &[
     },
 ];
 
-/// Recovery's findings after a segment's last valid write, from which `DECISION_TABLE` decides whether the log continues there.
+/// What follows a segment's last valid write: the input of [`DECISION_TABLE`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TailFindings {
     pub(crate) trailing: TrailingBytes,
@@ -284,7 +291,6 @@ pub(crate) struct TailFindings {
 }
 
 impl DecisionRow {
-    /// Whether this row of the decision table applies to `findings`, which describe what follows the last valid write.
     pub(crate) fn covers(&self, findings: TailFindings) -> bool {
         self.trailing.contains(&findings.trailing)
             && self.next_link.contains(&findings.next_link)
@@ -293,7 +299,6 @@ impl DecisionRow {
 }
 
 impl TailFindings {
-    /// The rule that decides from these findings whether the log continues, ends, is cut or is damaged after a valid write.
     pub(crate) fn recovery_rule(self) -> &'static DecisionRow {
         DECISION_TABLE
             .iter()
@@ -302,8 +307,7 @@ impl TailFindings {
     }
 }
 
-/// Collects the findings after the log's last valid write, from which `DECISION_TABLE` tells a torn tail from damage. Also
-/// returns the furthest sync marker there: a later write's record of how far the log was durable.
+/// The findings after the log's last valid write, and the furthest sync marker there.
 pub(crate) fn findings_at_end(scan: &DirectoryScan) -> (TailFindings, Option<SyncMarker>) {
     let marker_in_tail = scan.log_segments.last().and_then(|tail| tail.marker_after_end);
     let markers_after_gap = scan
@@ -312,7 +316,6 @@ pub(crate) fn findings_at_end(scan: &DirectoryScan) -> (TailFindings, Option<Syn
         .flat_map(|segment| [segment.marker_in_valid_writes, segment.marker_after_end]);
     let marker = markers_after_gap.flatten().chain(marker_in_tail).max();
     let findings = TailFindings {
-        // The kind of bytes after that write, and whether the next segment links to it.
         trailing: scan.trailing(),
         next_link: scan.next_link,
         later_writes: match marker {
@@ -324,8 +327,9 @@ pub(crate) fn findings_at_end(scan: &DirectoryScan) -> (TailFindings, Option<Syn
     (findings, marker)
 }
 
-/// Reads all files in the log's directory. Fails at once on damage that no crash explains: an unreadable file, or a segment
-/// without a valid header, which is made durable before the segment's first frame.
+/// Reads all files in the log's directory. Fails at once on damage that no crash explains: an
+/// unreadable file, or a segment without a valid header, which is made durable before the segment's
+/// first frame.
 pub(crate) async fn scan<D: ReadDisk>(disk: &D) -> Result<DirectoryScan, OpenError> {
     let mut scan = DirectoryScan::default();
     for file in segment::list_in_order(disk).await? {
@@ -342,12 +346,14 @@ pub(crate) async fn scan<D: ReadDisk>(disk: &D) -> Result<DirectoryScan, OpenErr
             LogFileName::Unknown => scan.unknown_files.push(file.name),
         }
     }
-    // `add_segment` replays a segment only when it adds the next one, which fixes its end. So the last one is still left.
+    // `add_segment` replays a segment only when it adds the next one, which fixes its end. So the
+    // last one is still left.
     scan.replay_last_segment();
     Ok(scan)
 }
 
-/// Reads one segment file for recovery. Fails if its header is invalid, or disagrees with the file's name or length.
+/// Reads one segment file for recovery. Fails if its header is invalid, or disagrees with the
+/// file's name or length.
 fn scan_segment<D: ReadDisk>(
     disk: &D,
     file: &DirectoryEntry,
@@ -381,18 +387,16 @@ fn scan_segment<D: ReadDisk>(
     Ok(scan::scan(map.as_ref(), header))
 }
 
-/// Scans the files, and decides whether the log can be opened and reaches `known_end`, a durable position that the caller has
-/// recorded outside the log. Returns the scan, and warnings.
+/// Scans the files, and decides whether the log can be opened and reaches `known_end`. Returns the
+/// scan and any warnings.
 pub(crate) async fn examine<D: ReadDisk>(
     disk: &D,
     known_end: KnownEnd,
 ) -> Result<(DirectoryScan, Vec<String>), OpenError> {
     let scan = scan(disk).await?;
-    // `marker` is the furthest position that a write after the end of the valid log records as durable.
     let (findings, marker) = findings_at_end(&scan);
     let mut warnings = Vec::new();
     match findings.recovery_rule().verdict {
-        // The last valid write is followed by the next segment, or by nothing.
         RecoveryVerdict::Continue | RecoveryVerdict::End => {}
         RecoveryVerdict::Cut => {
             let LogDamage { file, offset, found, .. } = damage_at_end(disk, &scan, None);
@@ -402,18 +406,17 @@ pub(crate) async fn examine<D: ReadDisk>(
             let why = findings.recovery_rule().why;
             warnings.push(format!("{file}: cut at offset {offset}: found {found}: {why}"));
         }
-        // A copy of a running member may lack the end of a segment that was still being written. That is no damage.
+        // A copy of a running member may lack the end of a segment that was still being written.
+        // That is no damage.
         RecoveryVerdict::Damaged
             if known_end.is_of_live_copy && scan.was_copied_before_segment_switch() =>
         {
             warnings.push(live_copy_warning(disk, &scan));
         }
-        // A write that was durable is lost, as `marker` proves.
         RecoveryVerdict::Damaged => {
             RarePath::DamagedLog.mark_test_coverage();
             return Err(damage_at_end(disk, &scan, marker).into());
         }
-        // A write has valid checksums but cannot belong here, or (`Impossible`) recovery has a bug.
         RecoveryVerdict::Contradiction | RecoveryVerdict::Impossible => {
             return Err(damage_at_end(disk, &scan, None).into());
         }
@@ -426,7 +429,8 @@ pub(crate) async fn examine<D: ReadDisk>(
         // The same warning may have been added above.
         warnings.dedup();
     }
-    // Do not warn about hidden files, `lost+found`, and the file with which the server marks the directory as its own.
+    // Do not warn about hidden files, `lost+found`, and the file with which the server marks the
+    // directory as its own.
     let deserves_warning = |name: &&String| {
         !name.starts_with('.') && **name != "lost+found" && !segment::is_owner_file(name)
     };
@@ -436,9 +440,9 @@ pub(crate) async fn examine<D: ReadDisk>(
     Ok((scan, warnings))
 }
 
-/// Whether a log that ends before `known_end` is explained by a copy of a running member, in which the record of the known end
-/// was copied later than the segments. The copy must have the segment that the record names, end there or in the segment before,
-/// and end with a whole write.
+/// Whether a log that ends before `known_end` is explained by a copy of a running member, in which
+/// the record of the known end was copied later than the segments. The copy must have the segment
+/// that the record names, end there or in the segment before, and end with a whole write.
 fn is_end_of_live_copy(scan: &DirectoryScan, known_end: KnownEnd) -> bool {
     let known_segment = known_end.position.segment;
     known_end.is_of_live_copy
@@ -448,7 +452,6 @@ fn is_end_of_live_copy(scan: &DirectoryScan, known_end: KnownEnd) -> bool {
         && scan.end().segment.0.saturating_add(1) >= known_segment.0
 }
 
-/// The warning for a log that was copied from a running member, and so lacks its last writes.
 fn live_copy_warning<D: ReadDisk>(disk: &D, scan: &DirectoryScan) -> String {
     let file = disk.path(&segment::segment_name(scan.end().segment));
     let last = scan.locations.last();
@@ -469,7 +472,8 @@ pub(crate) fn check_end<D: ReadDisk>(
     Err(LostEnd { file, known: known_end, found: scan.end(), last: scan.locations.last() })
 }
 
-/// Describes the bytes after the last valid write of `tail`, and the link of the next segment that does not continue it.
+/// Describes the bytes after the last valid write of `tail`, and the link of the next segment that
+/// does not continue it.
 fn describe_end(scan: &DirectoryScan, tail: &SegmentScan) -> String {
     let mut found = format!("{} ({})", tail.trailing.kind, tail.trailing.description);
     // If no segment is part of the valid log, there is no end to compare a link with.
@@ -488,7 +492,8 @@ fn describe_end(scan: &DirectoryScan, tail: &SegmentScan) -> String {
     found
 }
 
-/// Builds the damage report for the place where the valid log ends. `marker` proves that the log was durable beyond it.
+/// Builds the damage report for the place where the valid log ends. `marker` proves that the log
+/// was durable beyond it.
 fn damage_at_end<D: ReadDisk>(
     disk: &D,
     scan: &DirectoryScan,
@@ -501,7 +506,8 @@ fn damage_at_end<D: ReadDisk>(
         ),
         None => "a write that continues the log".to_owned(),
     };
-    // Name the segment in which the valid log ends, or the next one if that has lost its first write.
+    // Name the segment in which the valid log ends, or the next one if that has lost its first
+    // write.
     let segment = match scan.next_link {
         NextSegmentLink::FirstWriteLost => scan.segments_after_gap.first(),
         _ => scan.log_segments.last().or(scan.segments_after_gap.first()),
@@ -511,20 +517,24 @@ fn damage_at_end<D: ReadDisk>(
     LogDamage { file, offset: segment.end().into(), found: describe_end(scan, segment), expected }
 }
 
-/// Syncs the recovered log and removes the segment files outside it. Call it before appending. Writes to no file, since a killed
-/// process's writes may still reach the disk. Those do no harm in the log's segments, and all other segment files are removed.
+/// Syncs the recovered log and removes the segment files outside it. Call it before appending.
+/// Writes to no file, since a killed process's writes may still reach the disk. Those do no harm in
+/// the log's segments, and all other segment files are removed.
 ///
-/// 1. Syncs the segments from the furthest position that a sync marker records as durable. After a crash of the process alone,
-///    recovery also reads writes that only reached the device's cache, and a power cut may still lose them.
-/// 2. Removes the segments after the end of the log, durably, and unused files. Only then may a new segment be created, or two
-///    segments could have the same predecessor. Creating it syncs the directory, which makes the recovered files' names durable.
+/// 1. Syncs the segments from the furthest position that a sync marker records as durable. After a
+///    crash of the process alone, recovery also reads writes that only reached the device's cache,
+///    and a power cut may still lose them.
+/// 2. Removes the segments after the end of the log, durably, and unused files. Only then may a new
+///    segment be created, or two segments could have the same predecessor. Creating it syncs the
+///    directory, which makes the recovered files' names durable.
 ///
 /// Returns the id of the next segment.
 pub(crate) async fn repair<D: Disk>(
     disk: &D,
     scan: &DirectoryScan,
 ) -> Result<SegmentId, OpenError> {
-    // Segment ids come from file names, which can be anything: reject an id so high that later ids could overflow.
+    // Segment ids come from file names, which can be anything: reject an id so high that later ids
+    // could overflow.
     if scan.id_max.0 > NUMBER_MAX {
         return Err(OpenError::Unusable(format!("segment {}: id out of range", scan.id_max)));
     }
@@ -543,7 +553,6 @@ pub(crate) async fn repair<D: Disk>(
     Ok(SegmentId(scan.id_max.0 + 1))
 }
 
-/// Syncs a file.
 async fn sync_file<D: Disk>(disk: &D, name: &str) -> Result<(), LogFileError> {
     let file = disk.open(name).await.map_err(file_error(disk, "open", name))?;
     let synced = file.sync().await;

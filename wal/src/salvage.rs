@@ -14,35 +14,33 @@ use crate::scan::{decode_frames, decode_write_head};
 pub use crate::segment::segment_name as file_name;
 use crate::segment::{LogFileName, list_in_order};
 
-/// The entries from an unbroken sequence of valid writes in a damaged log. The log once had these entries, in this order.
+/// The entries from an unbroken sequence of valid writes in a damaged log. The log once had these
+/// entries, in this order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fragment {
-    /// The log index just before the first of these recovered entries.
+    /// The index before the first entry.
     pub base: u64,
     pub entries: Vec<Vec<u8>>,
-    /// The last raft hard state in this unbroken sequence of recovered log writes.
+    /// The last hard state in these writes.
     pub hard_state: Option<Vec<u8>>,
 }
 
 impl Fragment {
-    /// The index of the last entry. Without entries it is `base`, the index before the first one.
+    /// The index of the last entry, or `base` if there is none.
     pub fn last(&self) -> u64 {
         self.base + self.entries.len() as u64
     }
 
-    /// The payload of the entry `index`, if the fragment has it. Its first entry has the index `base + 1`.
     pub fn get(&self, index: u64) -> Option<&[u8]> {
         self.entries.get(usize::try_from(index.checked_sub(self.base + 1)?).ok()?).map(|it| &it[..])
     }
 
-    /// Replays one frame of a damaged log. An entry replaces those from its index on. If it does not adjoin the entries so far,
-    /// they are all dropped. `base` is the index before the first entry.
+    /// An entry replaces those from its index on. If it does not adjoin the entries so far, they
+    /// are all dropped.
     fn apply(&mut self, frame: &Frame<'_>) {
         match frame.kind {
-            // A write's header and a segment's link to the previous one hold no raft data.
             FrameKind::Write | FrameKind::Start => {}
             FrameKind::HardState => self.hard_state = Some(frame.payload.to_vec()),
-            // A snapshot up to this index has replaced all entries.
             FrameKind::Restart => self.restart(frame.index),
             FrameKind::Entry => {
                 let previous_index = frame.index.saturating_sub(1);
@@ -55,7 +53,6 @@ impl Fragment {
         }
     }
 
-    /// Drops all entries. The next one has the index `base + 1`.
     fn restart(&mut self, base: u64) {
         self.base = base;
         self.entries = Vec::new();
@@ -65,13 +62,15 @@ impl Fragment {
 /// The readable parts of a damaged log.
 #[derive(Debug, Default)]
 pub struct Salvage {
-    /// The unbroken sequences of entries that were recovered, in the order in which they were written.
+    /// In the order in which they were written.
     pub fragments: Vec<Fragment>,
-    /// Whether the recovered writes reach the furthest position that may have been durable. If not, later writes count as lost.
+    /// Whether the recovered writes reach the furthest position that may have been durable. If not,
+    /// later writes count as lost.
     pub has_end: bool,
 }
 
-/// Reads all valid writes of a damaged log, and changes no file. The log is known to have been durable up to `known_end`.
+/// Reads all valid writes of a damaged log, and changes no file. The log is known to have been
+/// durable up to `known_end`.
 pub async fn salvage<D: ReadDisk>(
     disk: &D,
     known_end: LogPosition,
@@ -88,8 +87,9 @@ pub async fn salvage<D: ReadDisk>(
                 .chunks(format::BLOCK_BYTES_MIN as usize)
                 .any(|it| format::may_be_write_head(it, id))
         {
-            // The segment is unreadable, or has a damaged header and some sector that looks like a write. Without the header's
-            // salt no write can be verified, so count them as lost: offset 1 is after all earlier segments.
+            // The segment is unreadable, or has a damaged header and some sector that looks like a
+            // write. Without the header's salt no write can be verified, so count them as lost:
+            // offset 1 is after all earlier segments.
             scan.durable_end = scan.durable_end.max(LogPosition { segment: id, offset: 1 });
         }
     }
@@ -99,16 +99,18 @@ pub async fn salvage<D: ReadDisk>(
 #[derive(Default)]
 struct SalvageScan {
     fragments: Vec<Fragment>,
-    /// The position after the last valid write that was read so far. `last_crc` is the checksum of that write's last frame.
+    /// The position after the last valid write that was read so far. `last_crc` is the checksum of
+    /// that write's last frame.
     valid_end: LogPosition,
     last_crc: u32,
-    /// The furthest position up to which the log may have been durable. If the valid writes end before it, data count as lost.
+    /// The furthest position up to which the log may have been durable. If the valid writes end
+    /// before it, data count as lost.
     durable_end: LogPosition,
 }
 
 impl SalvageScan {
-    /// Collects all valid writes of one segment, and skips damage block by block. Even a damaged write shows how far the log was
-    /// durable, if its first frame is valid.
+    /// Collects all valid writes of one segment, and skips damage block by block. Even a damaged
+    /// write shows how far the log was durable, if its first frame is valid.
     fn read_segment(&mut self, bytes: &[u8], header: &SegmentHeader) {
         let mut offset = format::first_write_offset(header.block_bytes) as usize;
         while let Some(rest) = bytes.get(offset..).filter(|rest| !rest.is_empty()) {
@@ -130,10 +132,10 @@ impl SalvageScan {
         }
     }
 
-    /// Replays a frame of a valid write. A write that does not continue the last fragment begins a new one.
+    /// Replays a frame of a valid write. A write that does not continue the last fragment begins a
+    /// new one.
     fn add_frame(&mut self, frame: &Frame<'_>) {
         let last_index = self.fragments.last().map(Fragment::last);
-        // A write's first frame, of the kind `Write`, has the index of the log's last entry before that write.
         let continues_fragment =
             frame.previous_crc == self.last_crc && last_index == Some(frame.index);
         if frame.kind == FrameKind::Write && !continues_fragment {
@@ -153,7 +155,8 @@ fn valid_frames<'a>(
     head: WriteHead,
 ) -> Option<Vec<(usize, Frame<'a>)>> {
     let decoded = decode_frames(bytes.get(..head.bytes as usize)?, header).ok()?;
-    // Reject huge indexes even if their checksum is valid, so that adding to an index cannot overflow.
+    // Reject huge indexes even if their checksum is valid, so that adding to an index cannot
+    // overflow.
     if decoded.iter().any(|(_, frame)| frame.index > NUMBER_MAX) {
         return None;
     }
@@ -170,8 +173,9 @@ pub async fn remove<D: Disk>(disk: &D) -> Result<(), LogFileError> {
     disk.sync_directory().await.map_err(file_error(disk, "sync", ""))
 }
 
-/// Verifies a log segment up to `end`, one of [`Log::durable_parts`](crate::Log::durable_parts). `read` must append the segment's
-/// next bytes to its argument and return their number, 0 at the end. `file` names the segment in errors.
+/// Verifies a log segment up to `end`, one of [`Log::durable_parts`](crate::Log::durable_parts).
+/// `read` must append the segment's next bytes to its argument and return their number, 0 at the
+/// end. `file` names the segment in errors.
 pub fn verify(
     file: &str,
     end: LogPosition,
@@ -210,7 +214,8 @@ struct ForwardReader<R> {
 }
 
 impl<R: FnMut(&mut Vec<u8>) -> io::Result<usize>> ForwardReader<R> {
-    /// Copies `bytes` bytes at `offset`, or describes what was found instead. Drops earlier bytes, so offsets must not decrease.
+    /// Copies `bytes` bytes at `offset`, or describes what was found instead. Drops earlier bytes,
+    /// so offsets must not decrease.
     fn read_at(&mut self, offset: usize, bytes: usize) -> Result<Vec<u8>, String> {
         loop {
             let start = offset - self.buffer_offset;

@@ -2,10 +2,10 @@
 //! changes nothing.
 //!
 //! A segment is read in two passes over disjoint parts. The *run* is the sequence of sound writes
-//! from the segment's start. It stops at the first place without such a write ([`TrailingBytes`]). After it, every block is
-//! searched for heads of writes of this segment. Each head is a sync marker: it names the position up
-//! to which the log was durable when the write was encoded. With the furthest of them `recover` tells
-//! damage from a torn tail.
+//! from the segment's start. It stops at the first place without such a write ([`TrailingBytes`]).
+//! After it, every block is searched for heads of writes of this segment. Each head is a sync
+//! marker: it names the position up to which the log was durable when the write was encoded. With
+//! the furthest of them `recover` tells damage from a torn tail.
 //!
 //! The bytes are untrusted: no slice is indexed here.
 #![deny(clippy::indexing_slicing)]
@@ -28,7 +28,8 @@ pub(crate) enum TrailingBytes {
     Leftover,
     /// An incomplete or damaged write: it has the segment's id, but fails verification.
     Torn,
-    /// A write with correct checksums that is not chained to the segment's previous write, or has impossible contents.
+    /// A write with correct checksums that is not chained to the segment's previous write, or has
+    /// impossible contents.
     Contradiction,
 }
 
@@ -43,7 +44,6 @@ impl fmt::Display for TrailingBytes {
     }
 }
 
-/// A WAL record that recovery replays in order: an entry, a reset of the log after a snapshot, or a hard state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ReplayEvent {
     Entry { index: u64, offset: u32, bytes: u32 },
@@ -61,7 +61,7 @@ pub(crate) struct Link {
     pub(crate) last_index: u64,
 }
 
-/// Each write's record of how far the WAL was durable when the write was encoded. Markers sort by that durable position.
+/// Markers sort by their durable position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SyncMarker {
     pub(crate) durable_end: LogPosition,
@@ -72,31 +72,32 @@ pub(crate) struct SyncMarker {
 /// The state of a segment's scan after one valid write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ValidWrite {
-    /// The offset in the segment at which this write ends, with its padding, and the next one begins.
+    /// The offset in the segment at which this write ends, with its padding, and the next one
+    /// begins.
     end: u32,
     /// The checksum of the write's last frame.
     crc: u32,
     /// The index of the log's last entry after this write.
     last_index: u64,
-    /// The number of records, such as entries and hard states, in the segment up to and including this write.
+    /// The number of events in the segment up to and including this write.
     event_count: usize,
 }
 
 #[derive(Debug)]
 pub(crate) struct SegmentScan {
     pub(crate) header: SegmentHeader,
-    /// The end of the previous segment, according to this segment's first write. `None` unless that write is valid.
+    /// `None` unless the segment's first write is valid.
     pub(crate) link: Option<Link>,
     pub(crate) events: Vec<ReplayEvent>,
     /// The valid writes from the segment's start, each chained to the one before it.
     valid_writes: Vec<ValidWrite>,
-    /// The bytes after the segment's last valid write, such as zeros or a torn write.
     pub(crate) trailing: SegmentFlaw,
-    /// The highest sync marker (the position up to which the WAL was durable) before the segment's first invalid write.
+    /// The furthest sync marker in `valid_writes`.
     pub(crate) marker_in_valid_writes: Option<SyncMarker>,
-    /// The highest sync marker that was found after the segment's last valid write.
+    /// The furthest one after them.
     pub(crate) marker_after_end: Option<SyncMarker>,
-    /// The highest index of any entry in the segment, replaced later or not. Set when recovery replays the segment.
+    /// The highest index of any entry in the segment, replaced later or not. Set when recovery
+    /// replays the segment.
     pub(crate) highest_index: u64,
 }
 
@@ -120,7 +121,8 @@ impl SegmentScan {
         LogPosition { segment: self.id(), offset: self.end() }
     }
 
-    /// The checksum of the last frame in the segment's valid writes, to which the next write is chained. 0 without writes.
+    /// The checksum of the last frame in the segment's valid writes, to which the next write is
+    /// chained. 0 without writes.
     pub(crate) fn last_crc(&self) -> u32 {
         self.valid_writes.last().map_or(0, |write| write.crc)
     }
@@ -130,9 +132,9 @@ impl SegmentScan {
         self.valid_writes.last().map_or(0, |write| write.last_index)
     }
 
-    /// Cuts the scanned segment at `link`, its end as the next segment records it. Returns false if no write ends there. Valid
-    /// writes after `link` were never acknowledged: they are from a killed process, and reached the disk only after the next
-    /// process had recovered the log.
+    /// Cuts the scanned segment at `link`, its end as the next segment records it. Returns false if
+    /// no write ends there. Valid writes after `link` were never acknowledged: they are from a
+    /// killed process, and reached the disk only after the next process had recovered the log.
     pub(crate) fn cut_at_link(&mut self, link: Link) -> bool {
         let ends_at_link = |write: &ValidWrite| {
             let end = LogPosition { segment: self.id(), offset: write.end };
@@ -155,8 +157,7 @@ impl SegmentScan {
     }
 }
 
-/// Reads a whole segment file whose header has been verified: its valid writes up to the first flaw, the kind of bytes that
-/// follow them, and the sync markers among those bytes.
+/// Reads a whole segment whose header has been verified.
 pub(crate) fn scan(bytes: &[u8], header: SegmentHeader) -> SegmentScan {
     let mut scan = SegmentScan {
         header,
@@ -189,11 +190,8 @@ struct DecodedWrite {
 }
 
 impl SegmentScan {
-    /// Adds a valid write to the scan: the `events` to replay, such as entries and hard states, its end, and its sync marker (how
-    /// far the log was durable when it was encoded).
     fn add_write(&mut self, write: DecodedWrite) {
         let written_at = self.end_position();
-        // Only a segment's first write has a link, which says where the previous segment ends.
         self.link = self.link.or(write.link);
         self.marker_in_valid_writes = self
             .marker_in_valid_writes
@@ -208,8 +206,7 @@ impl SegmentScan {
         });
     }
 
-    /// Searches the segment after its last valid write for sync markers, with which recovery tells damage from a torn tail. A
-    /// write begins at a block, and its first frame records how far the log was durable. Keeps the furthest such marker.
+    /// Searches every block after the last valid write for a sync marker, and keeps the furthest.
     fn find_later_marker(&mut self, bytes: &[u8]) {
         for offset in (self.end()..self.header.bytes).step_by(self.header.block_bytes as usize) {
             let block = bytes.get(offset as usize..).unwrap_or_default();
@@ -222,7 +219,8 @@ impl SegmentScan {
     }
 }
 
-/// Decodes the frame that begins a write. `None` unless `bytes` begins with a valid one of the segment with `header`.
+/// Decodes the frame that begins a write. `None` unless `bytes` begins with a valid one of the
+/// segment with `header`.
 pub(crate) fn decode_write_head(bytes: &[u8], header: &SegmentHeader) -> Option<WriteHead> {
     if !format::may_be_write_head(bytes, header.id) {
         return None;
@@ -240,7 +238,6 @@ pub(crate) struct SegmentFlaw {
 }
 
 impl SegmentFlaw {
-    /// Describes why a segment's valid writes end. `kind` says what follows them, such as zeros or a torn write.
     fn new(kind: TrailingBytes, description: impl fmt::Display) -> Self {
         Self { kind, description: description.to_string() }
     }
@@ -248,18 +245,16 @@ impl SegmentFlaw {
 
 type ScanResult<T> = Result<T, SegmentFlaw>;
 
-/// The flaw of a write that is incomplete or fails verification, as a crash can leave it.
 fn torn(fault: FrameFault) -> SegmentFlaw {
     SegmentFlaw::new(TrailingBytes::Torn, fault)
 }
 
-/// The flaw of a write that has valid checksums, but does not continue the earlier writes or has impossible contents. No crash
-/// explains that, so recovery refuses the log.
 fn contradiction(fault: FrameFault) -> SegmentFlaw {
     SegmentFlaw::new(TrailingBytes::Contradiction, fault)
 }
 
-/// Decodes the write at the start of `rest`, if it is valid and continues the writes scanned so far.
+/// Decodes the write at the start of `rest`, if it is valid and continues the writes scanned so
+/// far.
 fn next_write(rest: &[u8], scanned: &SegmentScan) -> ScanResult<DecodedWrite> {
     let header = &scanned.header;
     let frame = first_frame(rest, header)?;
@@ -279,14 +274,14 @@ fn next_write(rest: &[u8], scanned: &SegmentScan) -> ScanResult<DecodedWrite> {
         .get(..head.bytes as usize)
         .ok_or_else(|| torn(FrameFault::Short { need: head.bytes as usize, have: rest.len() }))?;
     let frames = decode_frames(encoded_write, header).map_err(torn)?;
-    // Each write records how far the log was durable when it was encoded (its sync marker). That cannot be after its own start.
     if head.durable_end > scanned.end_position() {
         return Err(contradiction(FrameFault::Structure("a write whose sync marker is after it")));
     }
     interpret_frames(scanned, &frame, head, &frames).map_err(contradiction)
 }
 
-/// Decodes the first frame of a write. The error says whether `rest` has zeros, old data or a torn write instead.
+/// Decodes the first frame of a write. The error says whether `rest` has zeros, old data or a torn
+/// write instead.
 fn first_frame<'a>(rest: &'a [u8], header: &SegmentHeader) -> ScanResult<Frame<'a>> {
     let block = rest.get(..header.block_bytes as usize).unwrap_or_default();
     if block.iter().all(|byte| *byte == 0) {
@@ -296,12 +291,12 @@ fn first_frame<'a>(rest: &'a [u8], header: &SegmentHeader) -> ScanResult<Frame<'
         if format::has_segment_id(rest, header.id) {
             return torn(fault);
         }
-        // Bytes without this segment's id are no torn write: they are left from an earlier use of the recycled file.
         SegmentFlaw::new(TrailingBytes::Leftover, "bytes that are not of this segment")
     })
 }
 
-/// Decodes all frames of one write, its head first, with their offsets. Fails if their checksum chain is broken.
+/// Decodes all frames of one write, its head first, with their offsets. Fails if their checksum
+/// chain is broken.
 pub(crate) fn decode_frames<'a>(
     encoded_write: &'a [u8],
     header: &SegmentHeader,
@@ -325,8 +320,8 @@ pub(crate) fn decode_frames<'a>(
     Ok(frames)
 }
 
-/// Decodes the verified `frames` of a write, which begin with `head_frame`. Checks that their kinds and indexes continue the
-/// writes scanned so far. Returns the records to replay and, for a segment's first write, its link to the previous segment.
+/// Checks that the kinds and indexes of a write's verified `frames`, which begin with `head_frame`,
+/// continue the writes scanned so far.
 fn interpret_frames(
     scanned: &SegmentScan,
     head_frame: &Frame<'_>,
@@ -334,11 +329,11 @@ fn interpret_frames(
     frames: &[(usize, Frame<'_>)],
 ) -> Result<DecodedWrite, FrameFault> {
     let is_first_write = scanned.valid_writes.is_empty();
-    // Reject huge indexes even if their checksum is valid, so that adding to an index cannot overflow.
+    // Reject huge indexes even if their checksum is valid, so that adding to an index cannot
+    // overflow.
     if frames.iter().any(|(_, frame)| frame.index > NUMBER_MAX) {
         return Err(FrameFault::Structure("an index out of range"));
     }
-    // A write's first frame has the index of the log's last entry before that write.
     if !is_first_write && head_frame.index != scanned.last_index() {
         return Err(FrameFault::Index { found: head_frame.index, last: scanned.last_index() });
     }

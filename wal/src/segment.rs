@@ -13,17 +13,17 @@
 //!
 //! Each step is durable before the next begins:
 //!
-//! 1. `ID.fill`: its space is reserved, then come zeros, in chunks, and one sync. From here on no write
-//!    to the file changes its metadata.
+//! 1. `ID.fill`: its space is reserved, then come zeros, in chunks, and one sync. From here on no
+//!    write to the file changes its metadata.
 //! 2. The header, with the new id. The file is not a segment yet, so a torn header does no harm.
 //! 3. Renamed to `ID.segment`, directory synced. Only now may a frame be written.
 //!
 //! A spare skips step 1. Segments that are no longer needed are renamed to spares, the oldest first
 //! and each synced before the next, so that a crash leaves no hole in the log.
 //!
-//! Only the process that created a file writes to it. Writes of an earlier, killed process may arrive
-//! long after the next one has started. They land after the end of a segment, where nothing is read
-//! any more, or in a file without a name.
+//! Only the process that created a file writes to it. Writes of an earlier, killed process may
+//! arrive long after the next one has started. They land after the end of a segment, where nothing
+//! is read any more, or in a file without a name.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -39,21 +39,25 @@ const SEGMENT_SUFFIX: &str = ".segment";
 const SPARE_SUFFIX: &str = ".spare";
 const FILL_SUFFIX: &str = ".fill";
 
-/// The beginning of the name of a file in which the log's owner marks the directory as its own. The log ignores that file.
+/// The beginning of the name of a file in which the log's owner marks the directory as its own. The
+/// log ignores that file.
 pub const OWNER_PREFIX: &str = "urd-";
 /// The end of the name that begins with [`OWNER_PREFIX`].
 pub const OWNER_SUFFIX: &str = ".wal";
 
-/// Whether `name` is that of the file, `urd-TOKEN.wal`, by which a member marks the log's directory as belonging to its data.
+/// Whether `name` is that of the file, `urd-TOKEN.wal`, by which a member marks the log's directory
+/// as belonging to its data.
 pub fn is_owner_file(name: &str) -> bool {
     name.starts_with(OWNER_PREFIX) && name.ends_with(OWNER_SUFFIX)
 }
 
-/// Size of each write that fills a new segment with zeros. It is small, to delay a concurrent log write by under a millisecond.
+/// Size of each write that fills a new segment with zeros. It is small, to delay a concurrent log
+/// write by under a millisecond.
 const FILL_CHUNK_BYTES: u32 = 256 << 10;
 
-/// Bounds of the number of segment files kept for reuse. Within the bounds, the log keeps as many as the last trim freed: it will
-/// probably need as many again, and a new file must first be filled with zeros.
+/// Bounds of the number of segment files kept for reuse. Within the bounds, the log keeps as many
+/// as the last trim freed: it will probably need as many again, and a new file must first be filled
+/// with zeros.
 const SPARE_COUNT_BOUNDS: RangeInclusive<usize> = 2..=10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,8 +69,6 @@ pub(crate) enum LogFileName {
 }
 
 impl LogFileName {
-    /// Classifies a file of the log's directory by its name: a segment, a spare file that is kept for reuse, or a new file that
-    /// is being filled with zeros.
     pub(crate) fn parse(name: &str) -> LogFileName {
         let (stem, suffix) = name.split_at(name.rfind('.').unwrap_or(name.len()));
         match (parse_id(stem), suffix) {
@@ -78,7 +80,8 @@ impl LogFileName {
     }
 }
 
-/// Parses a segment id exactly as [`SegmentId`] prints it: no sign, no upper case, so that no two names mean one id.
+/// Parses a segment id exactly as [`SegmentId`] prints it: no sign, no upper case, so that no two
+/// names mean one id.
 fn parse_id(digits: &str) -> Option<SegmentId> {
     let id = SegmentId(u64::from_str_radix(digits, 16).ok()?);
     // Id 0 means "before every segment", so no file has it.
@@ -130,7 +133,7 @@ fn filling_name(id: SegmentId) -> String {
     format!("{id}{FILL_SUFFIX}")
 }
 
-/// Creates the log segment that `header` describes, in a new file of `header.bytes` bytes.
+/// Creates a segment in a new file.
 pub(crate) async fn make<D: Disk>(
     disk: &D,
     header: SegmentHeader,
@@ -143,8 +146,9 @@ pub(crate) async fn make<D: Disk>(
     remove_files_on_error(disk, header.id, &filling_name(header.id), steps).await
 }
 
-/// Runs `step` of making segment `id` from the file `name`. After an error, removes that file under both names, since retries
-/// with new ids would otherwise fill the disk. `Log::open` removes any that stay.
+/// Runs `step` of making segment `id` from the file `name`. After an error, removes that file under
+/// both names, since retries with new ids would otherwise fill the disk. `Log::open` removes any
+/// that stay.
 async fn remove_files_on_error<T>(
     disk: &impl Disk,
     id: SegmentId,
@@ -161,7 +165,8 @@ async fn remove_files_on_error<T>(
 }
 
 impl<F: File> FillingFile<F> {
-    /// Creates the file of a new segment under its temporary name, and reserves its space. It has no zeros written yet.
+    /// Creates the file of a new segment under its temporary name, and reserves its space. It has
+    /// no zeros written yet.
     async fn create(disk: &impl Disk<File = F>, header: SegmentHeader) -> FileResult<Self> {
         let name = &filling_name(header.id);
         let file = disk.create(name).await.map_err(file_error(disk, "create", name))?;
@@ -215,7 +220,6 @@ impl<F: File> FillingFile<F> {
         self.finish(disk).await.map(NextSegment::Ready)
     }
 
-    /// Closes and removes the partly filled file of the next segment, when the log is closed.
     pub(crate) async fn discard(self, disk: &impl Disk<File = F>) -> FileResult<()> {
         let name = &filling_name(self.header.id);
         self.file.close().await.map_err(file_error(disk, "close", name))?;
@@ -223,7 +227,8 @@ impl<F: File> FillingFile<F> {
     }
 }
 
-/// Turns the zero-filled or recycled file `name` into an empty log segment: writes `header`, and durably renames it.
+/// Turns the zero-filled or recycled file `name` into an empty log segment: writes `header`, and
+/// durably renames it.
 async fn make_segment_of<D: Disk>(
     disk: &D,
     name: &str,
@@ -260,8 +265,9 @@ async fn write_all<D: Disk>(
     Err(file_error(disk, "write", name)(source))
 }
 
-/// Takes a segment out of the log, durably: keeps its file for reuse or removes it, according to `disposal`. Returns which of the
-/// two has happened. A missing file counts as removed: an earlier attempt may have failed half-way.
+/// Takes a segment out of the log, durably: keeps its file for reuse or removes it, according to
+/// `disposal`. Returns which of the two has happened. A missing file counts as removed: an earlier
+/// attempt may have failed half-way.
 pub(crate) async fn retire<D: Disk>(
     disk: &D,
     id: SegmentId,
@@ -294,16 +300,18 @@ pub(crate) struct Trimmed {
     pub(crate) origin: SegmentOrigin,
 }
 
-/// Whether this process or an earlier one wrote a log segment. Only the files of this process may be reused.
+/// Whether this process or an earlier one wrote a log segment. Only the files of this process may
+/// be reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SegmentOrigin {
-    /// This process created the segment, so no delayed write of another process can reach its file.
     ThisProcess,
-    /// An earlier process wrote the segment. Its delayed writes may still reach the file, so this process never writes to it.
+    /// An earlier process wrote the segment. Its delayed writes may still reach the file, so this
+    /// process never writes to it.
     EarlierProcess,
 }
 
-/// A background job that recycles trimmed log segments and creates the next one. See [`Log::prepare`](crate::Log::prepare).
+/// A background job that recycles trimmed log segments and creates the next one. See
+/// [`Log::prepare`](crate::Log::prepare).
 #[must_use = "does nothing until it is run"]
 pub struct PrepareSegment<D: Disk> {
     pub(crate) disk: D,
@@ -311,7 +319,8 @@ pub struct PrepareSegment<D: Disk> {
     pub(crate) to_close: Vec<Rc<D::File>>,
     /// Trimmed segments to recycle or remove, oldest first.
     pub(crate) to_recycle: Vec<Trimmed>,
-    /// Files outside the log that are kept for reuse as segments. This process created them all, with `segment_bytes` each.
+    /// Files outside the log that are kept for reuse as segments. This process created them all,
+    /// with `segment_bytes` each.
     pub(crate) spares: Vec<SegmentId>,
     pub(crate) next: Option<NextSegment<D::File>>,
     /// The offset up to which this job fills a new file with zeros.
@@ -319,7 +328,7 @@ pub struct PrepareSegment<D: Disk> {
     pub(crate) segment_bytes: u32,
 }
 
-/// The result of the job that recycles trimmed segments and creates the next one, for
+/// The result of a [`PrepareSegment`], for
 /// [`Log::finish_preparation`](crate::Log::finish_preparation).
 #[must_use = "the log waits for it"]
 pub struct PreparedSegment<D: Disk> {
@@ -331,14 +340,12 @@ pub struct PreparedSegment<D: Disk> {
 }
 
 impl<D: Disk> PrepareSegment<D> {
-    /// Recycles trimmed log segments and creates the next one. Run it on a background task queue. It fills a new file with zeros
-    /// one small write at a time, so that appends to the log are not held up.
+    /// Run this on a background task queue.
     pub async fn run(mut self) -> PreparedSegment<D> {
         let error = self.run_steps().await.err();
         PreparedSegment { next: self.next, spares: self.spares, to_recycle: self.to_recycle, error }
     }
 
-    /// Closes the files of finished segments, recycles trimmed ones, and then works on the next segment, which may reuse one.
     async fn run_steps(&mut self) -> FileResult<()> {
         for file in self.to_close.drain(..) {
             close(&self.disk, file).await?;
@@ -352,8 +359,8 @@ impl<D: Disk> PrepareSegment<D> {
         Ok(())
     }
 
-    /// Brings the next segment closer to being ready. A spare (the file of a trimmed segment) only needs a new header. A new file
-    /// is filled with zeros up to `fill_target`, so it may take several jobs.
+    /// A spare only needs a new header. A new file is filled up to `fill_target`, so it may take
+    /// several jobs.
     async fn advance_next_segment(
         &mut self,
         next: NextSegment<D::File>,
@@ -380,9 +387,8 @@ impl<D: Disk> PrepareSegment<D> {
             .await
     }
 
-    /// Keeps the files of trimmed segments for reuse as new segments, and removes the files that are not needed.
+    /// Turns trimmed segments into spares, and removes the surplus.
     async fn recycle(&mut self) -> FileResult<()> {
-        // Keep as many spares as this trim has freed, within bounds: the log will probably need as many again.
         let spares_max =
             self.to_recycle.len().clamp(*SPARE_COUNT_BOUNDS.start(), *SPARE_COUNT_BOUNDS.end());
         for spare in self.spares.split_off(spares_max.min(self.spares.len())) {
@@ -390,7 +396,6 @@ impl<D: Disk> PrepareSegment<D> {
             self.disk.remove(&spare_name(spare)).await.ok();
         }
         while let Some(trimmed) = self.to_recycle.first().copied() {
-            // A file of an earlier process is not reused: that process's delayed writes may still reach it.
             let is_reusable =
                 trimmed.bytes == self.segment_bytes && trimmed.origin == SegmentOrigin::ThisProcess;
             let is_needed = self.spares.len() < spares_max;
@@ -406,7 +411,8 @@ impl<D: Disk> PrepareSegment<D> {
     }
 }
 
-/// Closes a file. If the finished future of its last write still holds the file, dropping that future closes it.
+/// Closes a file. If the finished future of its last write still holds the file, dropping that
+/// future closes it.
 pub(crate) async fn close<D: Disk>(disk: &D, file: Rc<D::File>) -> FileResult<()> {
     match Rc::try_unwrap(file) {
         Ok(file) => file.close().await.map_err(file_error(disk, "close", "a segment")),

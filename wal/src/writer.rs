@@ -2,8 +2,8 @@
 //!
 //! A write is atomic: its frames stand in one buffer, go to the disk in one request, and recovery
 //! takes all of them or none. Several writes may be in flight and complete in any order, but the
-//! durable boundary covers only a prefix: write 2 counts once write 1 is done, because recovery stops
-//! at the first hole.
+//! durable boundary covers only a prefix: write 2 counts once write 1 is done, because recovery
+//! stops at the first hole.
 
 use std::collections::VecDeque;
 
@@ -12,15 +12,16 @@ use crate::format::{
 };
 use crate::index::EntryLocation;
 
-/// Numbers the writes since the log was opened. 0 is the write that opening makes, durable before any other starts.
+/// Numbers the writes since the log was opened. 0 is the write that opening makes, durable before
+/// any other starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteNumber(pub u64);
 
 /// Bytes that an entry takes in the log besides its payload.
 pub const ENTRY_BYTES: usize = format::FRAME_HEADER_BYTES;
 
-/// An entry to append. The payload has two parts, either of which may be empty, so that callers need
-/// not join a header and a body.
+/// An entry to append. The payload has two parts, either of which may be empty, so that callers
+/// need not join a header and a body.
 #[derive(Clone, Copy, Debug)]
 pub struct NewEntry<'a> {
     pub index: u64,
@@ -44,12 +45,14 @@ pub(crate) struct WriteBatch<'a> {
     /// Where the log ended before this segment. Only the first write of a segment has it.
     pub(crate) start: Option<StartFrame>,
     pub(crate) hard_state: Option<&'a [u8]>,
-    /// If set, the write records that all entries are dropped, and that the log continues after this index.
+    /// If set, the write records that all entries are dropped, and that the log continues after
+    /// this index.
     pub(crate) restart: Option<u64>,
     pub(crate) entries: &'a [NewEntry<'a>],
 }
 
-/// The position of a new write, and the state of the log before it, which the write's frames record.
+/// The position of a new write, and the state of the log before it, which the write's frames
+/// record.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WriteContext {
     pub(crate) position: LogPosition,
@@ -63,9 +66,7 @@ pub(crate) struct WriteContext {
 }
 
 impl WriteBatch<'_> {
-    /// Total size of this log write's frames, without the padding. A start frame links a new segment to the previous one. A
-    /// restart frame records that a snapshot has replaced all entries; the snapshot's index is in its header, so it has no
-    /// payload.
+    /// The size of all frames, without padding.
     pub(crate) fn bytes(&self) -> usize {
         let head = format::frame_bytes(format::WRITE_HEAD_BYTES);
         let start = self.start.map_or(0, |_| format::frame_bytes(format::START_BYTES));
@@ -75,9 +76,8 @@ impl WriteBatch<'_> {
         head + start + hard_state + restart + entries.sum::<usize>()
     }
 
-    /// Encodes this log write's frames at the start of `buffer`, which may be longer than needed. Calls `on_entry` with each
-    /// entry's location in the log. Returns the last frame's checksum. A start frame links a new segment to the previous one. A
-    /// restart frame records that a snapshot has replaced all entries.
+    /// Encodes the frames at the start of `buffer`, which may be longer. Calls `on_entry` with each
+    /// entry's location, and returns the last frame's checksum.
     pub(crate) fn encode(
         &self,
         buffer: &mut [u8],
@@ -88,8 +88,6 @@ impl WriteBatch<'_> {
         let bytes = to_u32(self.bytes());
         let head = WriteHead { durable_end: context.durable_end, bytes };
         let mut encoder = Encoder::new(buffer, stamp, context.previous_crc);
-        // The head, start and hard state frames carry the index of the log's last entry before this write. A payload is given as
-        // two slices to concatenate, but only entries need the second.
         encoder.push_frame(FrameKind::Write, context.last_index, [&head.encode(), &[]]);
         if let Some(start) = self.start {
             encoder.push_frame(FrameKind::Start, context.last_index, [&start.encode(), &[]]);
@@ -126,13 +124,15 @@ pub struct CompletedWrite {
     pub(crate) number: WriteNumber,
 }
 
-/// Tracks the log writes in flight, which may complete out of order, and the position up to which the log is durable.
+/// Tracks the log writes in flight, which may complete out of order, and the position up to which
+/// the log is durable.
 #[derive(Debug)]
 pub(crate) struct WriteWindow {
     /// The last write that is durable together with all writes before it.
     last_durable: WriteNumber,
     durable_end: LogPosition,
-    /// The submitted writes after the log's durable prefix, oldest first. Some may have completed out of order.
+    /// The submitted writes after the log's durable prefix, oldest first. Some may have completed
+    /// out of order.
     in_flight: VecDeque<InFlight>,
 }
 
@@ -143,12 +143,11 @@ struct InFlight {
 }
 
 impl WriteWindow {
-    /// Starts with no write in flight, for a log that is durable up to `durable_end`.
     pub(crate) fn new(durable_end: LogPosition) -> WriteWindow {
         WriteWindow { last_durable: WriteNumber(0), durable_end, in_flight: VecDeque::new() }
     }
 
-    /// Registers a write in flight that ends at the log position `end`, and returns its sequence number.
+    /// Registers a write that ends at `end`.
     pub(crate) fn submit(&mut self, end: LogPosition) -> WriteNumber {
         assert!(end > self.end(), "invariant: writes are laid out in order");
         self.in_flight.push_back(InFlight { end, is_done: false });
@@ -163,9 +162,9 @@ impl WriteWindow {
         self.in_flight.back().map_or(self.durable_end, |write| write.end)
     }
 
-    /// Records that a write is durable, and extends the log's durable prefix if possible. Returns the last write of that prefix.
+    /// Records that a write is durable, and extends the log's durable prefix if possible. Returns
+    /// the last write of that prefix.
     pub(crate) fn complete(&mut self, number: WriteNumber) -> WriteNumber {
-        // `in_flight` begins with the write after the last durable one.
         let position =
             number.0.checked_sub(self.last_durable.0 + 1).and_then(|nth| usize::try_from(nth).ok());
         let write = position.and_then(|position| self.in_flight.get_mut(position));

@@ -249,8 +249,8 @@ fn a_file_system_without_o_direct_works_with_a_warning() {
     });
 }
 
-/// When the disk becomes full, entries are refused before they are accepted, but hard states are not.
-/// A member can start on the full disk, and uses space that becomes free.
+/// When the disk becomes full, entries are refused before they are accepted, but hard states are
+/// not. A member can start on the full disk, and uses space that becomes free.
 #[test]
 fn a_disk_becomes_full() {
     let Some(mount) = Mount::new(16, "defaults") else {

@@ -1,8 +1,9 @@
 //! Marks the records that a compaction makes dead.
 //!
-//! The job reads the changes from the last compaction to the new one. Each marks the version that it replaces. A deletion before
-//! the compacted revision also marks itself; one at that revision stays, because a watcher may begin there. So the work grows
-//! with the changes, and not with the keys.
+//! The job reads the changes from the last compaction to the new one. Each marks the version that
+//! it replaces. A deletion before the compacted revision also marks itself; one at that revision
+//! stays, because a watcher may begin there. So the work grows with the changes, and not with the
+//! keys.
 
 use std::sync::Arc;
 
@@ -16,35 +17,33 @@ use crate::cpu::yield_cpu;
 use crate::damage::Checked;
 use crate::sizes::EngineSizes;
 
-/// While old key versions are marked as dead, the one that is this many further on is prefetched into the CPU's cache.
+/// How many versions ahead `mark_all_dead` prefetches.
 const PREFETCH_DISTANCE: usize = 8;
-/// Number of changes after which a compaction yields the CPU.
 const CHANGES_PER_YIELD: usize = 4096;
 
-/// Yields the CPU at one in `CHANGES_PER_YIELD` positions of a loop.
 fn yield_at_intervals(position: usize) {
     if is_yield_due(position) {
         yield_cpu();
     }
 }
 
-/// Whether the change at `position`, counted from 0, is the last of a group of `CHANGES_PER_YIELD`. So a short loop never yields.
+/// True at the end of each group of changes, so that a short loop never yields.
 fn is_yield_due(position: usize) -> bool {
     position % CHANGES_PER_YIELD == CHANGES_PER_YIELD - 1
 }
 
 pub(crate) struct Compaction {
-    /// The history to compact. None of its segments is changed by later writes.
+    /// A copy of the history in which all segments are frozen.
     history: History,
-    /// The revision up to which the caller has requested the compaction.
     target_revision: Revision,
-    /// The job ends after about this many changes, at the end of a revision.
+    /// The job stops at the end of a revision after about this many changes, and leaves the rest to
+    /// the next job.
     changes_max: usize,
 }
 
 #[derive(Default)]
 pub(crate) struct CompactionResult {
-    /// For each segment, its new bitmap of dead records. `None` if the compaction has not changed the segment.
+    /// The new bitmap of each segment, or `None` if it is unchanged.
     dead_by_segment: Vec<Option<DeadRecords>>,
     pub(crate) removed_records: u64,
     /// The size of the removed records in the history and the index.
@@ -55,11 +54,8 @@ pub(crate) struct CompactionResult {
 }
 
 impl Compaction {
-    /// Prepares a compaction up to `target_revision`. The job reads a copy of `history`, whose segments are frozen first: later
-    /// writes do not join them, so the job's result still fits them. Call [`History::seal_buffer`] first.
-    ///
-    /// The job goes through the revisions from `compacted_before` up to and including the target. It ends early after about
-    /// `sizes.compaction_changes` changes, and leaves the rest to the next job.
+    /// Prepares a compaction up to and including `target_revision`. It freezes the segments, so
+    /// that the result still fits them after later writes. Call [`History::seal_buffer`] first.
     pub(crate) fn new(
         history: &mut History,
         target_revision: Revision,
@@ -77,20 +73,18 @@ impl Compaction {
         }
     }
 
-    /// Finds the records that the compaction removes (makes dead): the versions that changes up to the target revision have
-    /// replaced, and the deletions before that revision. The history changes only when the result is installed.
+    /// Finds the dead records. The history changes only when the result is installed.
     pub(crate) fn run(&self) -> Checked<CompactionResult> {
         let history = &self.history;
-        // One job handles only about `changes_max` changes, so it may end before the target. A later job continues there.
         let end_revision = self.end_revision()?;
         RarePath::CompactionCutShort.mark_test_coverage_if(end_revision < self.target_revision);
-        // `frozen` lists the segments that writes no longer change. In the job's copy of the history, these are all segments.
         let mut result = CompactionResult {
             dead_by_segment: vec![None; history.frozen.len()],
             compacted_before: end_revision.next(),
             ..CompactionResult::default()
         };
-        // Begin at the previously compacted revision: its deletions were kept for watchers that start there, and can go now.
+        // Begin at the previously compacted revision: its deletions were kept for watchers that
+        // start there, and can go now.
         let first = history.changes(ChangeId::first_of(history.compacted().unwrap_or_default()))?;
         let mut replaced = Vec::new();
         'changes: for (segment_number, part) in
@@ -107,7 +101,8 @@ impl Compaction {
                 if !change.is_live && change.id.revision < end_revision {
                     result.mark_dead(history, segment_number, record_index, change.key.len())?;
                 }
-                // Changes at the previously compacted revision have had their replaced versions removed already.
+                // Changes at the previously compacted revision have had their replaced versions
+                // removed already.
                 if let Some(previous) = change.previous
                     && change.id.revision >= history.compacted_before
                 {
@@ -124,10 +119,9 @@ impl Compaction {
         Ok(result)
     }
 
-    /// The revision up to which this job compacts: the requested one, or an earlier one after about `changes_max` changes.
+    /// The target revision, or an earlier one if `changes_max` is reached first.
     fn end_revision(&self) -> Checked<Revision> {
         let first = self.history.changes(ChangeId::first_of(self.history.compacted_before))?;
-        // Find the record that is `changes_max` records after the first uncompacted one. It may be in a later segment.
         let mut index = first.record_index + self.changes_max;
         for part in &self.history.frozen[first.segment_number..] {
             let records = part.records();
@@ -141,8 +135,8 @@ impl Compaction {
 }
 
 impl CompactionResult {
-    /// Marks `versions` as dead, and empties the list. Each comes with the length of its key. They are sorted by revision first,
-    /// which saves cache misses and disk seeks.
+    /// Marks `versions` as dead, and empties the list. Each comes with the length of its key. They
+    /// are sorted by revision first, which saves cache misses and disk seeks.
     fn mark_all_dead(
         &mut self,
         history: &History,
@@ -162,8 +156,6 @@ impl CompactionResult {
         Ok(())
     }
 
-    /// Marks record `index` of segment `segment_number` as dead (compacted) in a copy of the segment's bitmap, and adds its size
-    /// to the totals that this compaction frees.
     fn mark_dead(
         &mut self,
         history: &History,
@@ -188,8 +180,8 @@ impl CompactionResult {
         Ok(())
     }
 
-    /// Applies the compaction's result to `history`, whose first segments must be those that the job has read. Returns the
-    /// segments that are dropped because compactions have removed all their records (marked them as dead).
+    /// Applies the result to `history`, whose first segments must be those that the job has read.
+    /// Removes and returns the segments that are entirely dead.
     pub(crate) fn install(self, history: &mut History) -> Vec<HistoryPart> {
         let parts = Arc::make_mut(&mut history.frozen);
         assert!(
@@ -202,7 +194,6 @@ impl CompactionResult {
             }
         }
         history.kept_records -= self.removed_records;
-        // `kept_bytes` includes the records' index entries; `kept_record_bytes` does not.
         history.kept_bytes -= self.removed_bytes;
         history.kept_record_bytes -= self.removed_record_bytes;
         history.compacted_before = self.compacted_before;

@@ -1,6 +1,8 @@
 //! The history: all changes with their values, in the order of their ids.
 //!
-//! The segments in files come first. Each has marks for the records that a compaction has made *dead*.
+//! Segments are numbered from the oldest: first the frozen ones, beginning with those in files,
+//! then the recent ones, and finally the write buffer. A compaction only marks records as *dead* in
+//! a bitmap beside their segment. All other records are *kept*.
 
 mod compaction;
 mod replaced;
@@ -24,81 +26,78 @@ use crate::change::ChangeId;
 use crate::damage::{Checked, unwrap_heap_read};
 use crate::sizes::EngineSizes;
 
-/// Number of recent segments at which they are frozen together. Each freezing copies the list of all frozen segments.
+/// Number of recent segments at which they are frozen together. Each freezing copies the list of
+/// all frozen segments.
 const RECENT_SEGMENTS_MAX: usize = 24;
-/// A segment up to this size is cheap to copy, so it is joined with new records however few they are.
+/// A segment up to this size is cheap to copy, so it is joined with new records however few they
+/// are.
 const TINY_SEGMENT_BYTES: usize = 256;
 
-/// A history segment, with the bitmap of its records that compactions have removed.
+/// A segment with the bitmap of its dead records.
 #[derive(Clone)]
 pub(crate) struct HistoryPart {
-    /// A copy of the segment's first change id, so that a binary search over the segments follows no pointer.
+    /// A copy of the segment's first change id, so that a binary search over the segments follows
+    /// no pointer.
     first_id: ChangeId,
     pub(crate) segment: Arc<Segment>,
     pub(crate) dead: Option<Arc<DeadRecords>>,
 }
 
 impl HistoryPart {
-    /// Wraps a new segment, which has no bitmap of records removed by compactions (`dead`) yet.
     pub(crate) fn new(segment: Segment) -> Self {
         Self { first_id: segment.first_id, segment: Arc::new(segment), dead: None }
     }
 
-    /// A reader of all the segment's records. It includes those that compactions have removed, which the bitmap `dead` marks.
+    /// All records, including the dead ones.
     #[inline]
     pub(crate) fn records(&self) -> Records<'_> {
         self.segment.records(self.dead.as_deref())
     }
 
-    /// The bytes in the segment that belong to records which compactions have removed.
     pub(crate) fn dead_bytes(&self) -> u64 {
         self.dead.as_ref().map_or(0, |dead| dead.bytes)
     }
 
-    /// The segment's size without the records that compactions have removed (dead records).
     pub(crate) fn bytes_without_dead(&self) -> u64 {
         self.segment.blob.len() as u64 - self.dead_bytes()
     }
 
-    /// The size of the records that no compaction has removed, with their entries in the segment's table of ids and offsets.
+    /// The size of the kept records and their slots.
     pub(crate) fn kept_record_bytes(&self) -> u64 {
         self.bytes_without_dead().saturating_sub(FOOTER_BYTES as u64)
     }
 
-    /// The number of records that no compaction has removed.
     pub(crate) fn kept_records(&self) -> u64 {
         self.segment.record_count as u64 - self.dead.as_ref().map_or(0, |dead| dead.count)
     }
 }
 
-/// Where a record is in the history.
 struct RecordLocation<'a> {
-    /// The number of the record's segment.
     segment_number: usize,
     records: Records<'a>,
-    /// The record's position in `records`.
     record_index: usize,
 }
 
 #[derive(Default)]
 pub(crate) struct History {
-    /// The older segments, which new writes no longer change. Snapshots share this list, so each change copies it.
+    /// The older segments, which new writes no longer change. Snapshots share this list, so each
+    /// change copies it.
     pub(crate) frozen: Arc<Vec<HistoryPart>>,
-    /// The newest segments. Each snapshot copies this list. Its small segments are joined as more come.
+    /// The newest segments, of which small ones are still joined. Each snapshot copies this list,
+    /// so it is kept short.
     recent: Vec<HistoryPart>,
     buffer: RecordBuffer,
-    /// The number of records that no compaction has removed. `kept_bytes` is their size in the history and the index.
+    /// The number of kept records. `kept_bytes` is their size in the history and the index.
     pub(crate) kept_records: u64,
     pub(crate) kept_bytes: u64,
     /// The size of those records in the history alone, with their slots.
     pub(crate) kept_record_bytes: u64,
-    /// One more than the revision up to which the history is compacted. 0 before the first compaction.
+    /// One more than the revision up to which the history is compacted. 0 before the first
+    /// compaction.
     pub(crate) compacted_before: Revision,
 }
 
 impl History {
-    /// The history of a checkpoint, from its segments `parts`. Computes the counters that the checkpoint's manifest does not
-    /// store. `kept_bytes` is the size of the uncompacted records in the history and the index together.
     pub(crate) fn from_segments(
         parts: Vec<HistoryPart>,
         kept_bytes: u64,
@@ -122,14 +121,14 @@ impl History {
         }
     }
 
-    /// The total length of the keys of all records that no compaction has removed. `kept_bytes` counts these records
-    /// (`kept_record_bytes`) plus their index entries, each of which is a key and a fixed overhead.
+    /// The total key length of the kept records. It follows from the counters, because an index
+    /// entry counts as its key plus a fixed overhead.
     pub(crate) fn key_bytes(&self) -> u64 {
         self.kept_bytes
             .saturating_sub(self.kept_record_bytes + self.kept_records * INDEX_ENTRY_OVERHEAD_BYTES)
     }
 
-    /// A copy of the history for readers, which shares the segments' memory. Call [`History::seal_buffer`] first.
+    /// Shares the segments. Call [`History::seal_buffer`] first.
     pub(crate) fn clone_for_readers(&self) -> Self {
         assert!(self.buffer.data.is_empty(), "invariant: pending records are sealed first");
         Self {
@@ -140,7 +139,7 @@ impl History {
         }
     }
 
-    /// Asserts, in debug builds, that the counter `kept_records` agrees with the segments. Call [`History::seal_buffer`] first.
+    /// Call [`History::seal_buffer`] first.
     pub(crate) fn debug_check_count(&self) {
         debug_assert_eq!(
             self.parts().map(HistoryPart::kept_records).sum::<u64>(),
@@ -149,18 +148,15 @@ impl History {
         );
     }
 
-    /// All segments, the oldest first: those that writes no longer change (`frozen`), then those that may still be joined with
-    /// new records (`recent`). The write buffer is not included.
+    /// All segments from the oldest, without the write buffer.
     pub(crate) fn parts(&self) -> impl DoubleEndedIterator<Item = &HistoryPart> {
         self.frozen.iter().chain(&self.recent)
     }
 
-    /// The number of segments that are in files.
     pub(crate) fn segments_in_files(&self) -> usize {
         self.frozen.partition_point(|part| part.segment.blob.file_id().is_some())
     }
 
-    /// The id of the newest change, which may be in the write buffer. `None` if the history is empty.
     #[inline]
     pub(crate) fn last_change_id(&self) -> Option<ChangeId> {
         if !self.buffer.data.is_empty() {
@@ -169,7 +165,7 @@ impl History {
         self.parts().next_back().map(|part| part.segment.last_id)
     }
 
-    /// Appends a put or a deletion to the history, and returns the bytes that its record takes in memory.
+    /// Appends a change, and returns the bytes that it takes in memory.
     #[inline]
     pub(crate) fn push(&mut self, change: &HistoryChange<'_>, sizes: &EngineSizes) -> u64 {
         let id = change.id;
@@ -179,7 +175,6 @@ impl History {
             self.last_change_id()
         );
         assert!(id.revision >= self.compacted_before, "invariant: {id:?} is after the compaction");
-        // A segment stores revisions as 32-bit distances from its first one, so a revision beyond that needs a new segment.
         let exceeds_revision_span =
             id.revision.0 - self.buffer.slot_table.first_id.revision.0 > REVISION_SPAN_MAX;
         if exceeds_revision_span || !self.buffer.has_space_for(change) {
@@ -187,16 +182,14 @@ impl History {
             self.buffer.allocate(sizes.memory_segment_bytes, change);
         }
         let record_bytes = self.buffer.push(change);
-        // The counters cover the records that no compaction has removed. Each record also takes `SLOT_BYTES` in its segment's
-        // table of ids and offsets.
         self.kept_records += 1;
         self.kept_bytes += bytes_in_history_and_index(record_bytes, change.key.len());
         self.kept_record_bytes += (record_bytes + SLOT_BYTES) as u64;
         (record_bytes + SLOT_BYTES) as u64
     }
 
-    /// Moves the buffered records into a new segment in memory. A small one is joined with the newest segments, so that many
-    /// small writes leave few segments.
+    /// Moves the buffered records into a new segment in memory. A small one is joined with the
+    /// newest segments, so that many small writes leave few segments.
     pub(crate) fn seal_buffer(&mut self, sizes: &EngineSizes) {
         if self.buffer.data.is_empty() {
             return;
@@ -221,14 +214,14 @@ impl History {
         self.recent.push(HistoryPart::new(segment));
         self.buffer.data.clear();
         self.buffer.slot_table.slots.clear();
-        // Each snapshot copies the list `recent`. Keep it short: move its segments to the shared list, where none is joined.
         if self.recent.len() >= RECENT_SEGMENTS_MAX {
             self.freeze();
         }
     }
 
-    /// The position of the first recent segment that is to be joined with the buffer. A segment is joined if it is small, and at
-    /// most about twice as large as all that follows it. So a record is copied only a few times.
+    /// The position of the first recent segment that is to be joined with the buffer. A segment is
+    /// joined if it is small, and at most about twice as large as all that follows it. So a record
+    /// is copied only a few times.
     fn first_segment_to_join(&self, sizes: &EngineSizes) -> usize {
         let small_bytes = sizes.memory_segment_bytes / 2;
         let last_revision = self.buffer.slot_table.last_id.revision;
@@ -237,7 +230,6 @@ impl History {
         while let Some(part) = self.recent[..first_joined].last()
             && joined_bytes.max(part.segment.blob.len()) < small_bytes
             && part.segment.blob.len() <= 2 * joined_bytes + TINY_SEGMENT_BYTES
-            // A segment stores revisions as 32-bit distances from its first one.
             && last_revision.0 - part.first_id.revision.0 <= REVISION_SPAN_MAX
         {
             joined_bytes += part.segment.blob.len();
@@ -246,14 +238,15 @@ impl History {
         first_joined
     }
 
-    /// Stops merging the existing in-memory segments with newer ones, so that they stay the same while a background job runs.
+    /// Stops joining the recent segments with newer ones, so that they stay the same while a job
+    /// runs.
     pub(crate) fn freeze(&mut self) {
         if !self.recent.is_empty() {
             Arc::make_mut(&mut self.frozen).append(&mut self.recent);
         }
     }
 
-    /// Replaces the adjacent segments `inputs` by `new`, which must have all their records that are not compacted.
+    /// Replaces the adjacent segments `inputs` with `new`, which must have all their kept records.
     pub(crate) fn replace_segments(&mut self, inputs: &[HistoryPart], new: Segment) {
         let first_position = self.frozen.partition_point(|part| part.first_id < inputs[0].first_id);
         let new = HistoryPart::new(new);
@@ -270,8 +263,6 @@ impl History {
         );
     }
 
-    /// The records of segment `number`, counted from the oldest: the segments that writes no longer change (`frozen`), those that
-    /// may still be joined with new records (`recent`), and the write buffer unless it is empty. `None` after these.
     #[inline(always)]
     fn segment_at(&self, number: usize) -> Option<Records<'_>> {
         let buffer_number = self.frozen.len() + self.recent.len();
@@ -284,8 +275,7 @@ impl History {
         }
     }
 
-    /// The number of the segment that would have change `id`: the last one that begins at or before `id`, or else 0. The write
-    /// buffer counts as the last segment.
+    /// The last segment that begins at or before `id`, or else 0.
     #[inline]
     fn segment_number_of(&self, id: ChangeId) -> usize {
         let count_begun = |parts: &[HistoryPart]| parts.partition_point(|part| part.first_id <= id);
@@ -296,7 +286,7 @@ impl History {
         begun_segments.saturating_sub(1)
     }
 
-    /// Speeds up a later search for change `id`: prefetches its likely place in a segment's table of ids into the CPU's cache.
+    /// Speeds up a later search for `id`.
     #[inline]
     pub(crate) fn prefetch_slot(&self, id: ChangeId) {
         if let Some(records) = self.segment_at(self.segment_number_of(id)) {
@@ -304,7 +294,7 @@ impl History {
         }
     }
 
-    /// The location of the record `id`, even if a compaction has marked it as removed. `None` if no segment has it.
+    /// Also finds dead records.
     #[inline(always)]
     fn location_of(&self, id: ChangeId) -> Checked<Option<RecordLocation<'_>>> {
         let segment_number = self.segment_number_of(id);
@@ -316,7 +306,8 @@ impl History {
         Ok(Some(RecordLocation { segment_number, records, record_index }))
     }
 
-    /// The location of the version `id`, which a change that is not compacted names as its previous one.
+    /// The location of the version `id`, which a change that is not compacted names as its previous
+    /// one.
     #[inline]
     fn replaced_version(&self, id: ChangeId) -> Checked<RecordLocation<'_>> {
         match self.location_of(id)? {
@@ -325,7 +316,7 @@ impl History {
         }
     }
 
-    /// The segment and the index of the record `id`, unless it is missing or compacted.
+    /// The segment and the index of the record `id`, unless it is missing or dead.
     #[inline]
     pub(crate) fn find(&self, id: ChangeId) -> Checked<Option<(Records<'_>, usize)>> {
         Ok(match self.location_of(id)? {
@@ -338,7 +329,7 @@ impl History {
         })
     }
 
-    /// The bytes of a record, even a compacted one that is still in its segment. `None` if it is missing or damaged.
+    /// The bytes of a record, even a dead one. `None` if it is missing or damaged.
     pub(crate) fn record(&self, id: ChangeId) -> Option<&[u8]> {
         let RecordLocation { records, record_index, .. } = self.location_of(id).ok().flatten()?;
         let (_, record) = records.read(record_index).ok()?;
@@ -364,7 +355,7 @@ pub struct HistoryCursor<'a> {
 }
 
 impl<'a> HistoryCursor<'a> {
-    /// Skips compacted records, and returns the records of the segment that has the next change. `None` at the history's end.
+    /// Returns the segment that has the next change, or `None` at the end of the history.
     #[inline]
     fn skip_dead_records(&mut self) -> Option<Records<'a>> {
         loop {
@@ -380,13 +371,12 @@ impl<'a> HistoryCursor<'a> {
         }
     }
 
-    /// The id of the next change, without reading its record. `None` at the end of the history.
+    /// The id of the next change, without reading its record.
     #[inline]
     pub fn peek(&mut self) -> Checked<Option<ChangeId>> {
         self.skip_dead_records().map(|records| records.id(self.record_index)).transpose()
     }
 
-    /// The next change. `None` at the end of the history.
     #[inline]
     pub fn try_next(&mut self) -> Checked<Option<HistoryChange<'a>>> {
         let Some(records) = self.skip_dead_records() else { return Ok(None) };

@@ -1,4 +1,5 @@
-//! Finds the old versions that later changes have replaced, without the index: each change names the version before it.
+//! Finds the old versions that later changes have replaced, without the index: each change names
+//! the version before it.
 
 use urd_base::ids::Revision;
 
@@ -6,24 +7,25 @@ use super::{History, HistoryChange, HistoryCursor, RecordLocation};
 use crate::change::ChangeId;
 use crate::damage::Checked;
 
-/// Number of old key versions that are looked up in the history together, so that their CPU cache misses overlap.
+/// Versions are prefetched and looked up in batches, so that their cache misses overlap.
 const VERSIONS_PER_BATCH: usize = 32;
 
-/// The set of key versions that were written up to revision `written_until`, and overwritten or deleted up to revision
-/// `replaced_until`. It takes a bit for each record of the history, and is valid for one snapshot only.
+/// The set of key versions that were written up to revision `written_until`, and overwritten or
+/// deleted up to revision `replaced_until`. It takes a bit for each record of the history, and is
+/// valid for one snapshot only.
 #[derive(Debug)]
 pub struct ReplacedVersions {
     written_until: Revision,
     replaced_until: Revision,
-    /// The change at which `collect` resumes its scan of the history. `None` once the scan is complete.
+    /// The change at which `collect` resumes its scan of the history. `None` once the scan is
+    /// complete.
     resume_at: Option<ChangeId>,
-    /// For each history segment, a bitmap of the records that later changes have replaced. Empty until one of its bits is set.
+    /// A bitmap for each segment, which stays empty until one of its bits is set.
     bitmaps: Vec<Vec<u64>>,
 }
 
 impl ReplacedVersions {
-    /// An empty set. `collect` fills it with the key versions that were written at or before `written_until`, and overwritten or
-    /// deleted at or before `replaced_until`. The latter must not be before the compacted revision.
+    /// An empty set. `replaced_until` must not be before the compacted revision.
     pub fn new(written_until: Revision, replaced_until: Revision) -> Self {
         Self {
             written_until,
@@ -33,9 +35,7 @@ impl ReplacedVersions {
         }
     }
 
-    /// Scans `history` for the key versions that were written up to `written_until`, and overwritten or deleted up to
-    /// `replaced_until`. Pauses when `budget_bytes` are spent, and returns true at the scan's end. `visit` gets each scanned
-    /// change, and returns what it takes from the budget.
+    /// Fills the set; see `EngineReader::collect_replaced`.
     pub(crate) fn collect(
         &mut self,
         history: &History,
@@ -43,7 +43,8 @@ impl ReplacedVersions {
         mut visit: impl FnMut(&HistoryChange<'_>) -> usize,
     ) -> Checked<bool> {
         let Some(resume_at) = self.resume_at else { return Ok(true) };
-        // Skip the compacted revisions: the versions that their changes replaced are already removed.
+        // Skip the compacted revisions: the versions that their changes replaced are already
+        // removed.
         let mut changes =
             history.changes(resume_at.max(ChangeId::first_of(history.compacted_before)))?;
         let mut paused_at = None;
@@ -56,7 +57,6 @@ impl ReplacedVersions {
             let change = changes.try_next()?.expect("invariant: it was peeked");
             *budget_bytes = budget_bytes.saturating_sub(visit(&change));
             if let Some(id) = change.previous.filter(|id| id.revision <= self.written_until) {
-                // The replaced versions are looked up in batches, after this prefetch, so that their CPU cache misses overlap.
                 history.prefetch_slot(id);
                 batch.push(id);
             }
@@ -69,7 +69,6 @@ impl ReplacedVersions {
         Ok(paused_at.is_none())
     }
 
-    /// Moves the key versions of `batch` into the set: sets the bit of each in the bitmap of its history segment.
     fn add_all(&mut self, history: &History, batch: &mut Vec<ChangeId>) -> Checked<()> {
         for id in batch.drain(..) {
             let RecordLocation { segment_number, records, record_index, .. } =
@@ -82,8 +81,8 @@ impl ReplacedVersions {
         Ok(())
     }
 
-    /// Skips the next of `changes` only if its version was replaced later, and then returns true. Call [`HistoryCursor::peek`]
-    /// first.
+    /// Skips the next of `changes` only if its version was replaced later, and then returns true.
+    /// Call [`HistoryCursor::peek`] first.
     #[inline]
     pub fn skip(&self, changes: &mut HistoryCursor<'_>) -> bool {
         assert!(self.resume_at.is_none(), "invariant: all versions are collected");

@@ -1,4 +1,5 @@
-//! Copies the records of adjacent segments that are not dead into one segment. They keep their ids, so the index does not change.
+//! Copies the kept records of adjacent segments into one segment. Their ids stay the same, so the
+//! index does not change.
 
 use std::ops::Range;
 
@@ -13,11 +14,10 @@ const JOINED_SEGMENTS_MIN: usize = 4;
 #[derive(Default)]
 pub(crate) struct Rewrite {
     pub(crate) inputs: Vec<HistoryPart>,
-    /// The position in `inputs` of the segment that is being copied.
     input_index: usize,
-    /// The index in that segment of the next record to copy.
     next_record_index: usize,
-    /// The end offset of the last record copied from the current input segment. Read-ahead continues from there.
+    /// The end offset of the last record copied from the current input segment. Read-ahead
+    /// continues from there.
     read_ahead_offset: usize,
     slot_table: SlotTable,
 }
@@ -27,8 +27,8 @@ impl Rewrite {
         Self { inputs: inputs.to_vec(), ..Self::default() }
     }
 
-    /// How many leading segments of `parts` fit into one history file. At least one, unless `parts` is empty. A file is limited
-    /// in its size, and in the distance between its first and last revision.
+    /// How many leading segments of `parts` fit into one file. At least one, unless `parts` is
+    /// empty.
     pub(crate) fn count_fitting_one_file(parts: &[HistoryPart], sizes: &EngineSizes) -> usize {
         let mut total_bytes = 0;
         let fitting = parts.iter().take_while(|part| {
@@ -40,7 +40,7 @@ impl Rewrite {
         fitting.count().max(1).min(parts.len())
     }
 
-    /// Appends about `bytes` more bytes of the rewritten history segment to `out`. True once that segment is complete.
+    /// Appends about `bytes` of the new segment to `out`, and returns whether it is complete.
     pub(crate) fn step(&mut self, bytes: usize, out: &mut Vec<u8>) -> Checked<bool> {
         let out_bytes_max = out.len().saturating_add(bytes);
         while let Some(part) = self.inputs.get(self.input_index) {
@@ -52,7 +52,8 @@ impl Rewrite {
                     self.next_record_index = index;
                     return Ok(false);
                 }
-                // Read ahead even across dead records, which are not copied: a sequential read is faster than a seek.
+                // Read ahead even across dead records, which are not copied: a sequential read is
+                // faster than a seek.
                 let record_end = records.byte_range(index)?.end;
                 part.segment.blob.read_ahead(self.read_ahead_offset, record_end);
                 self.read_ahead_offset = record_end;
@@ -69,9 +70,10 @@ impl Rewrite {
     }
 }
 
-/// Finds the first range of history segments that is worth rewriting as one: segments with many compacted records (`is_sparse`)
-/// and the small ones between them, or at least four small ones of a similar size. So each rewrite either frees space or doubles
-/// a segment's size, which bounds write amplification.
+/// Finds the first range of history segments that is worth rewriting as one: segments with many
+/// compacted records (`is_sparse`) and the small ones between them, or at least four small ones of
+/// a similar size. So each rewrite either frees space or doubles a segment's size, which bounds
+/// write amplification.
 pub(crate) fn range_worth_rewriting(
     parts: &[HistoryPart],
     sizes: &EngineSizes,

@@ -1,4 +1,7 @@
-//! A segment: the records of consecutive changes, and a directory by which they are found.
+//! A segment: the records of consecutive changes, followed by a table of slots and a footer.
+//!
+//! A *slot* has the id and the end offset of one record. The footer has the record count and the
+//! first revision.
 
 use std::ops::Range;
 
@@ -10,11 +13,10 @@ use crate::change::ChangeId;
 use crate::damage::{Checked, Damage};
 use crate::map::prefetch_lines;
 
-/// Size of a slot in a segment's table of records: the revision relative to the segment's first, the change's `sub`, and the
-/// record's end offset.
 pub(crate) const SLOT_BYTES: usize = 12;
 pub(super) const FOOTER_BYTES: usize = 16;
-/// Limit of a segment's last revision minus its first: revisions are stored as 32-bit offsets from the first.
+/// Limit of a segment's last revision minus its first: revisions are stored as 32-bit offsets from
+/// the first.
 pub(crate) const REVISION_SPAN_MAX: i64 = u32::MAX as i64;
 /// Approximate size of an index entry without its key.
 pub(super) const INDEX_ENTRY_OVERHEAD_BYTES: u64 = 20;
@@ -42,26 +44,26 @@ pub struct HistoryChange<'a> {
     pub key: &'a [u8],
     /// False for a deletion, whose `metadata` and `value` are empty.
     pub is_live: bool,
-    /// The version that this change replaces or deletes. A compaction may have removed that version.
+    /// The version that this change replaces or deletes. A compaction may have removed that
+    /// version.
     pub previous: Option<ChangeId>,
-    /// The short metadata of this version of the key. Unlike the value, it is stored in the index as well as in the history.
+    /// The short metadata of this version of the key. Unlike the value, it is stored in the index
+    /// as well as in the history.
     pub metadata: &'a [u8],
     pub value: &'a [u8],
 }
 
 impl<'a> HistoryChange<'a> {
-    /// The most bytes that the change adds to a segment: its record, and its entry (slot) in the table of ids and offsets.
+    /// An upper bound for the size of the change's record and slot.
     #[inline]
     fn segment_bytes_max(&self) -> usize {
         RECORD_HEAD_BYTES_MAX + self.key.len() + self.metadata.len() + self.value.len() + SLOT_BYTES
     }
 
-    /// Appends the change's record to `out`: a checksum, the length of `metadata` above two bits of flags,
-    /// the key's length, the previous version's id, and then the data. The change's own id is not in the record, but in the
-    /// segment's table of records.
+    /// A record has a checksum, the length of `metadata` above two flag bits, the key's length, the
+    /// previous version's id, and then the data.
     fn encode(&self, out: &mut Vec<u8>) {
         let begin = out.len();
-        // A placeholder for the checksum, which is filled in below.
         out.extend_from_slice(&[0; CHECKSUM_BYTES]);
         let flags = u64::from(self.is_live) + u64::from(self.previous.is_some()) * HAS_PREVIOUS;
         put_varint(out, (self.metadata.len() as u64) << 2 | flags);
@@ -77,8 +79,7 @@ impl<'a> HistoryChange<'a> {
         checksum.copy_from_slice(&record_checksum(self.id, rest).to_le_bytes());
     }
 
-    /// Parses the record of the change `id`. `None` if its checksum is wrong or it is malformed. The checksum covers the rest of
-    /// the record.
+    /// `None` if the record is malformed or its checksum is wrong.
     #[inline]
     pub(crate) fn decode(id: ChangeId, record: &'a [u8]) -> Option<Self> {
         let mut input = ByteReader { unread: record };
@@ -109,8 +110,7 @@ impl<'a> HistoryChange<'a> {
     }
 }
 
-/// The checksum of a record. It covers the change's id too, so that a damaged slot in the segment's table of records does not
-/// lead to another valid record.
+/// The checksum also covers the id, so that a damaged slot cannot lead to another valid record.
 #[inline]
 fn record_checksum(id: ChangeId, bytes: &[u8]) -> u32 {
     let id = (id.revision.0.cast_unsigned() ^ u64::from(id.sub) << 32)
@@ -118,18 +118,16 @@ fn record_checksum(id: ChangeId, bytes: &[u8]) -> u32 {
     (twox_hash::XxHash3_64::oneshot(bytes) ^ id >> 32) as u32
 }
 
-/// The bytes that a change takes in the history and in the index.
 pub(crate) fn bytes_in_history_and_index(record_bytes: usize, key_bytes: usize) -> u64 {
     (record_bytes + SLOT_BYTES + key_bytes) as u64 + INDEX_ENTRY_OVERHEAD_BYTES
 }
 
-/// The records of a segment that compactions have removed (dead records). They take space until the segment is rewritten.
+/// A bitmap of a segment's dead records. They take space until the segment is rewritten.
 #[derive(Clone, Default)]
 pub(crate) struct DeadRecords {
-    /// A bit for each record of the segment, set if a compaction has removed the record.
     pub(crate) bits: Vec<u64>,
     pub(crate) count: u64,
-    /// Bytes that the compacted records take in the segment, including their entries in its table of record ids and offsets.
+    /// The size of the dead records and their slots.
     pub(crate) bytes: u64,
 }
 
@@ -140,9 +138,7 @@ impl DeadRecords {
     }
 }
 
-/// A decoded entry of a segment's table of records.
 struct RecordSlot {
-    /// The record's revision minus the segment's first.
     revisions_after_first: u32,
     sub: u32,
     record_end: u32,
@@ -157,7 +153,6 @@ pub(crate) struct Records<'a> {
     slots: &'a [[u8; SLOT_BYTES]],
     /// The file that has the records. `None` if they are in the heap.
     file: Option<&'a Blob>,
-    /// The records that compactions have removed. `None` if there are none.
     dead: Option<&'a DeadRecords>,
 }
 
@@ -166,20 +161,16 @@ impl<'a> Records<'a> {
         self.slots.len()
     }
 
-    /// Whether a compaction has removed record `index`.
     #[inline]
     pub(crate) fn is_dead(&self, index: usize) -> bool {
         self.dead.is_some_and(|dead| dead.has(index))
     }
 
-    /// The error for damage at byte `offset` of the segment. Records in memory have no `file`, so an empty blob supplies the
-    /// name.
     #[cold]
     fn damage(&self, offset: usize, what: &str) -> Box<Damage> {
         self.file.unwrap_or(&Blob::in_memory(Vec::new())).damage(offset, what)
     }
 
-    /// Reads entry `index` of the segment's table of records. `self.file` is `None` for a segment in memory.
     #[inline(always)]
     fn slot(&self, index: usize) -> Checked<RecordSlot> {
         if let Some(file) = self.file {
@@ -195,7 +186,7 @@ impl<'a> Records<'a> {
         })
     }
 
-    /// The change id of record `index`. Only a damaged file has a revision that saturates.
+    /// The revision saturates only in a damaged file.
     #[inline(always)]
     pub(crate) fn id(&self, index: usize) -> Checked<ChangeId> {
         let RecordSlot { revisions_after_first, sub, .. } = self.slot(index)?;
@@ -205,14 +196,14 @@ impl<'a> Records<'a> {
         })
     }
 
-    /// The byte range of record `index` in the segment.
     #[inline]
     pub(crate) fn byte_range(&self, index: usize) -> Checked<Range<usize>> {
         let begin = if index == 0 { 0 } else { self.slot(index - 1)?.record_end };
         Ok(begin as usize..self.slot(index)?.record_end as usize)
     }
 
-    /// Verifies the checksum of record `index`, and returns the decoded change and the record's bytes.
+    /// Verifies the checksum of record `index`, and returns the decoded change and the record's
+    /// bytes.
     #[inline]
     pub(crate) fn read(&self, index: usize) -> Checked<(HistoryChange<'a>, &'a [u8])> {
         let id = self.id(index)?;
@@ -222,14 +213,14 @@ impl<'a> Records<'a> {
         change.ok_or_else(|| self.damage(range.start, "the checksum of the record is wrong"))
     }
 
-    /// Verifies and decodes record `index`, and starts read-ahead of the following records.
+    /// Like `read`, but with read-ahead.
     #[inline]
     pub(crate) fn read_sequentially(&self, index: usize) -> Checked<HistoryChange<'a>> {
         if let Some(file) = self.file {
             let record_range = self.byte_range(index)?;
             let slot_offset = self.data.len() + index * SLOT_BYTES;
             file.read_ahead(record_range.start, record_range.end);
-            // The table of ids and offsets follows all records, so read it ahead separately, two batches at a time.
+            // The slots follow all records, so they need their own read-ahead.
             if index.is_multiple_of(SLOTS_PER_READ_AHEAD) {
                 file.prefetch_from_disk(
                     slot_offset..slot_offset + 2 * SLOTS_PER_READ_AHEAD * SLOT_BYTES,
@@ -245,7 +236,7 @@ impl<'a> Records<'a> {
         prefetch_lines(self.data.get(range).unwrap_or_default(), RECORD_LINES);
     }
 
-    /// Prefetches into the CPU's cache the part of the segment's table of record offsets where change `id` probably is.
+    /// Prefetches the slot where `id` probably is into the CPU's cache.
     #[inline]
     pub(crate) fn prefetch_slot(&self, id: ChangeId) {
         let estimated_index = id.revision.0.saturating_sub(self.first_revision.0) as f64
@@ -255,21 +246,19 @@ impl<'a> Records<'a> {
         prefetch_lines(slots.as_flattened(), SLOT_LINES);
     }
 
-    /// The segment's average number of records per revision.
     #[inline]
     fn records_per_revision(&self) -> f64 {
         self.len() as f64 / (self.last_id.revision.0 - self.first_revision.0 + 1) as f64
     }
 
-    /// Asks the kernel to read the bytes `range` of the segment into the page cache. Does nothing for records in the heap.
     pub(crate) fn prefetch_from_disk(&self, range: Range<usize>) {
         if let Some(file) = self.file {
             file.prefetch_from_disk(range);
         }
     }
 
-    /// Counts the segment's records before change `id`. The first probes interpolate, since revisions are mostly spread evenly.
-    /// Later ones bisect.
+    /// Counts the segment's records before change `id`. The first probes interpolate, since
+    /// revisions are mostly spread evenly. Later ones bisect.
     #[inline]
     pub(crate) fn count_before(&self, id: ChangeId) -> Checked<usize> {
         if id > self.last_id {
@@ -299,7 +288,8 @@ impl<'a> Records<'a> {
             } else {
                 high = middle;
             }
-            // Estimate the next probe from the signed distance to `id`: in revisions, or within one revision in sub revisions.
+            // Estimate the next probe from the signed distance to `id`: in revisions, or within one
+            // revision in sub revisions.
             let distance = match id.revision.0 - probed_id.revision.0 {
                 0 => f64::from(id.sub) - f64::from(probed_id.sub),
                 revisions => revisions as f64 * records_per_revision,
@@ -320,7 +310,6 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
-    /// Opens a history segment: reads its footer (record count and first revision), and the ids of its first and last change.
     pub(crate) fn open(blob: Blob) -> Checked<Self> {
         let footer = blob.footer(FOOTER_BYTES)?.numbers().filter(|&[count, first_revision]| {
             (1..=((blob.len() - FOOTER_BYTES) / SLOT_BYTES) as u64).contains(&count)
@@ -333,7 +322,6 @@ impl Segment {
         let first = ChangeId::first_of(first_revision);
         let mut segment =
             Self { blob, record_count: count as usize, first_id: first, last_id: first };
-        // Pass no bitmap of compacted records: the first and the last id count even if they are compacted.
         let records = segment.records(None);
         let first = records.id(0)?;
         let last = records.id(records.len() - 1)?;
@@ -345,15 +333,14 @@ impl Segment {
         Ok(segment)
     }
 
-    /// The byte ranges that encode the change id of record `index`: its slot in the table of records, and the segment's footer.
+    /// The bytes from which the id of record `index` is decoded: its slot and the footer.
     pub(crate) fn byte_ranges_of_id(&self, index: usize) -> impl Iterator<Item = Range<usize>> {
         let footer_offset = self.blob.len() - FOOTER_BYTES;
         let slot_offset = footer_offset - (self.record_count - index) * SLOT_BYTES;
         [slot_offset..slot_offset + SLOT_BYTES, footer_offset..self.blob.len()].into_iter()
     }
 
-    /// Splits the segment into its records and the table of their ids and offsets. Checksums are verified when these are read.
-    /// `dead` has the records that compactions have removed, if any.
+    /// Checksums are verified only when a record or slot is read.
     #[inline]
     pub(super) fn records<'a>(&'a self, dead: Option<&'a DeadRecords>) -> Records<'a> {
         let footer_offset = self.blob.len() - FOOTER_BYTES;
@@ -371,19 +358,16 @@ impl Segment {
     }
 }
 
-/// The directory of a segment under construction: the id and the end offset of each record.
+/// The slots of a segment under construction.
 #[derive(Default)]
 pub(crate) struct SlotTable {
     pub(crate) slots: Vec<[u8; SLOT_BYTES]>,
     pub(crate) first_id: ChangeId,
     pub(crate) last_id: ChangeId,
-    /// The end offset of the last record.
     records_end: usize,
 }
 
 impl SlotTable {
-    /// Adds the table entry of the next record, which is `record_bytes` long. The first entry begins a new segment. An entry has
-    /// the revision's distance from the segment's first, the sub revision, and the record's end offset.
     #[inline]
     pub(crate) fn push(&mut self, id: ChangeId, record_bytes: usize) {
         if self.slots.is_empty() {
@@ -405,7 +389,8 @@ impl SlotTable {
         self.slots.push(slot);
     }
 
-    /// Completes the segment in `out` by appending its table of record offsets and its footer. Clears the table for reuse.
+    /// Completes the segment in `out` with the slots and the footer, and clears the table for
+    /// reuse.
     pub(crate) fn finish(&mut self, out: &mut Vec<u8>) {
         out.reserve_exact(self.slots.len() * SLOT_BYTES + FOOTER_BYTES);
         out.extend_from_slice(self.slots.as_flattened());
@@ -422,13 +407,15 @@ pub(crate) struct RecordBuffer {
 }
 
 impl RecordBuffer {
-    /// Whether the buffer can take `change`, and then become a segment, without moving its records to a larger allocation.
+    /// Whether the buffer can take `change`, and then become a segment, without moving its records
+    /// to a larger allocation.
     #[inline]
     pub(crate) fn has_space_for(&self, change: &HistoryChange<'_>) -> bool {
         self.segment_bytes() + change.segment_bytes_max() <= self.data.capacity()
     }
 
-    /// Whether the buffer would waste at most an eighth of its memory as a segment. Limits on memory count only the records.
+    /// Whether the buffer would waste at most an eighth of its memory as a segment. Limits on
+    /// memory count only the records.
     pub(crate) fn is_nearly_full(&self) -> bool {
         self.segment_bytes() >= self.data.capacity() / 8 * 7
     }
@@ -439,14 +426,15 @@ impl RecordBuffer {
         self.data.len() + self.slot_table.slots.len() * SLOT_BYTES + FOOTER_BYTES
     }
 
-    /// Gives the empty buffer space for at least `bytes`, and for a whole number of changes like `change`.
+    /// Gives the empty buffer space for at least `bytes`, and for a whole number of changes like
+    /// `change`.
     pub(crate) fn allocate(&mut self, bytes: usize, change: &HistoryChange<'_>) {
         debug_assert!(self.data.is_empty(), "invariant: the records are sealed first");
         let capacity = bytes.next_multiple_of(change.segment_bytes_max()) + FOOTER_BYTES;
         self.data = Vec::with_capacity(capacity);
     }
 
-    /// Encodes a change into the history's write buffer, and returns the encoded length in bytes.
+    /// Returns the length of the record.
     #[inline]
     pub(crate) fn push(&mut self, change: &HistoryChange<'_>) -> usize {
         let begin = self.data.len();
@@ -455,14 +443,12 @@ impl RecordBuffer {
         self.data.len() - begin
     }
 
-    /// Turns the buffered records into a segment's bytes by appending the table of their offsets. The result takes the buffer's
-    /// allocation, so nothing is copied.
+    /// Turns the buffer into a segment without copying the records.
     pub(crate) fn take_as_segment(&mut self) -> Vec<u8> {
         self.slot_table.finish(&mut self.data);
         std::mem::take(&mut self.data)
     }
 
-    /// A reader of the buffered records. They are in no file, and have no bitmap of compacted records (`dead`).
     pub(crate) fn records(&self) -> Records<'_> {
         let SlotTable { slots, first_id, last_id, .. } = &self.slot_table;
         Records {

@@ -1,4 +1,5 @@
-//! Counts the live keys of a range as of any change: the creations minus the deletions in all index runs.
+//! Counts the live keys of a range as of any change: the creations minus the deletions in all index
+//! runs.
 
 use super::Index;
 use crate::change::ChangeId;
@@ -8,16 +9,14 @@ use crate::run::{IndexEntry, KeyBounds, LiveKeyCounter, Run};
 /// The progress of a resumable count of keys. All its steps must read the same snapshot.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CountProgress {
-    /// Number of index runs whose keys are completely counted. The next call of `continue_count` skips them.
     counted_runs: usize,
-    /// The offset in a partly counted index run at which the next call of `continue_count` continues.
+    /// Where to resume in the first run that is not completely counted.
     resume_offset: u64,
     live_keys: i64,
 }
 
 impl Index {
-    /// Continues a count of the keys in `from..to` that exist just after the change `until`: creations minus deletions, in all
-    /// runs and in the write buffer. If it pauses after reading `budget_entries`, it updates `progress` and returns `None`.
+    /// See `EngineReader::count_at`.
     pub(crate) fn continue_count(
         &self,
         progress: &mut CountProgress,
@@ -57,7 +56,6 @@ impl Index {
         ))
     }
 
-    /// The number of keys in `from..to` that exist after the newest change. A `to` of `None` means no upper bound.
     pub(crate) fn count(&self, from: &[u8], to: Option<&[u8]>) -> Checked<u64> {
         let mut budget_entries = usize::MAX;
         let count = self.continue_count(
@@ -70,7 +68,8 @@ impl Index {
         Ok(count.expect("invariant: the budget is unbounded"))
     }
 
-    /// The last key `k` of `run` for which `from..k` has no live key in the whole index. `None` if `run` has no such key.
+    /// The last key `k` of `run` for which `from..k` has no live key in the whole index. `None` if
+    /// `run` has no such key.
     pub(super) fn end_of_deleted_keys<'a>(
         &self,
         run: &'a Run,

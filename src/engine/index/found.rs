@@ -1,6 +1,7 @@
-//! Look-ups that were made ahead, perhaps in a snapshot on another thread.
+//! Look-ups that were done in advance, possibly in a snapshot on another thread.
 //!
-//! With them, the writer asks only the runs that have newer changes. These are small, and in the CPU's cache.
+//! With them, the writer searches only the runs that have newer changes, which are small and in the
+//! CPU's cache.
 
 use std::fmt;
 use std::ops::Range;
@@ -12,13 +13,12 @@ use crate::damage::Checked;
 use crate::run::filter::KeyHash;
 use crate::run::{IndexEntry, Residence, Run, descend, newest_entries};
 
-/// Space that is reserved for the payload of each looked-up entry.
 const ESTIMATED_PAYLOAD_BYTES: usize = 16;
 
-/// The newest index entries of some keys, looked up in advance. A later write of such a key searches only the changes since then.
+/// The newest index entries of a few dozen keys, looked up in advance.
 pub struct CachedLookUps {
     pub(super) index_identity: Arc<()>,
-    /// These cached look-ups may lack the changes from this revision on, so the index must still be searched for those.
+    /// Changes from this revision on may be missing, so the index must still be searched for them.
     pub(super) stale_from: Revision,
     hashes: Vec<KeyHash>,
     keys: Vec<CachedKey>,
@@ -33,7 +33,8 @@ struct CachedKey {
     entry: Option<IndexEntry<'static>>,
 }
 
-/// The cached look-up of one key. The default says nothing about the key, so all runs must be searched.
+/// The cached look-up of one key. The default says nothing about the key, so all runs must be
+/// searched.
 #[derive(Default)]
 pub(super) struct CachedEntry<'a> {
     /// Runs with changes from this revision on may have a newer entry.
@@ -51,8 +52,7 @@ impl fmt::Debug for CachedLookUps {
 }
 
 impl CachedLookUps {
-    /// The cached result of looking up `key`. `None` if it was not looked up. The result may lack the changes from the revision
-    /// `stale_from` on.
+    /// `None` if `key` was not looked up.
     #[inline]
     pub(super) fn get(&self, key: &[u8], hash: KeyHash) -> Option<CachedEntry<'_>> {
         let cached = &self.keys[self.hashes.iter().position(|other| *other == hash)?];
@@ -66,17 +66,14 @@ impl CachedLookUps {
         Some(CachedEntry { stale_from: self.stale_from, entry })
     }
 
-    /// Looks up a few dozen keys in an index's `runs`, to speed up later writes of them. `index_identity` identifies that index.
-    /// `residence` says whether to expect the runs in memory or on the disk.
     pub(crate) fn new<'a>(
         runs: &[Arc<Run>],
         index_identity: &Arc<()>,
         keys: impl Iterator<Item = &'a [u8]>,
         residence: Residence,
     ) -> Checked<Self> {
-        // Each descent has a key, its hash, and the B-tree leaf in which the search for it begins.
         let descents = descend(runs, keys, residence)?;
-        // The result outlives `runs`, so it copies each key and its entry's payload, the metadata of the key's version.
+        // The result outlives `runs`, so it needs copies.
         let mut keys_and_payloads = Vec::with_capacity(
             descents.iter().map(|it| it.key.len() + ESTIMATED_PAYLOAD_BYTES).sum(),
         );
@@ -97,7 +94,6 @@ impl CachedLookUps {
         })?;
         Ok(Self {
             index_identity: Arc::clone(index_identity),
-            // A later write still searches the runs that have changes from this revision on.
             stale_from: runs.last().map_or(Revision(0), |run| run.footer.newest_revision),
             hashes: descents.iter().map(|it| it.hash).collect(),
             keys,

@@ -5,23 +5,25 @@ use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::run::{Direction, IndexEntry, Run, RunCursor, RunQueue};
 
-/// After this many deleted keys in a row, `next_live` skips further ones by binary search, which is then faster than iterating.
+/// After this many deleted keys in a row, `next_live` skips further ones by binary search, which is
+/// then faster than iterating.
 const DELETED_KEYS_BEFORE_JUMP: usize = 512;
 
-/// Iterates over the keys of all index runs in order, each with its newest entry as of the change `until`. Keys that were deleted
-/// or not yet created then are yielded too, so that the work of each `try_next` is bounded.
+/// Iterates over the keys of all index runs in order, each with its newest entry as of the change
+/// `until`. Keys that were deleted or not yet created then are yielded too, so that the work of
+/// each `try_next` is bounded.
 pub struct KeyCursor<'a> {
     index: &'a Index,
     until: ChangeId,
     direction: Direction,
     /// The cursors of the runs. Each is at the newest entry of a key.
     queue: RunQueue<'a>,
-    /// The index run in which this iterator found the key that it yielded last.
+    /// Where `next_live` searches for the end of a stretch of deleted keys.
     run_of_last_key: Option<&'a Run>,
 }
 
 impl<'a> KeyCursor<'a> {
-    /// A cursor over the write buffer, and over the runs that can have changes up to `until`. It yields nothing before a seek.
+    /// The cursor yields nothing before a seek.
     fn new(index: &'a Index, until: ChangeId, direction: Direction) -> Self {
         let runs = index.runs.iter().filter(|run| run.footer.oldest_revision <= until.revision);
         let mut cursors = Vec::with_capacity(index.runs.len() + 1);
@@ -30,15 +32,12 @@ impl<'a> KeyCursor<'a> {
         Self { index, until, direction, queue: RunQueue::new(cursors), run_of_last_key: None }
     }
 
-    /// Iterates over the keys from `from` on in ascending order, each with its newest entry up to the change `until`.
     pub(crate) fn ascending_from(index: &'a Index, from: &[u8], until: ChangeId) -> Checked<Self> {
         let mut keys = Self::new(index, until, Direction::Ascending);
         keys.queue.seek(from)?;
         Ok(keys)
     }
 
-    /// Iterates over the keys below `end` in descending order, or over all keys if `end` is `None`. Each key comes with its
-    /// newest entry up to the change `until`.
     pub(crate) fn descending_before(
         index: &'a Index,
         end: Option<&[u8]>,
@@ -52,13 +51,14 @@ impl<'a> KeyCursor<'a> {
         Ok(keys)
     }
 
-    /// The key that the next call of `try_next` yields. `None` after the last key.
+    /// The key that `try_next` yields next.
     #[inline]
     pub fn peek(&self) -> Option<&'a [u8]> {
         self.queue.peek()
     }
 
-    /// The next key before `end` that exists now. Long stretches of deleted keys are skipped by a binary search.
+    /// The next key before `end` that exists now. Long stretches of deleted keys are skipped by a
+    /// binary search.
     pub fn next_live(&mut self, end: Option<&[u8]>) -> Checked<Option<IndexEntry<'a>>> {
         assert!(
             self.until == ChangeId::MAX && self.direction == Direction::Ascending,
@@ -66,14 +66,14 @@ impl<'a> KeyCursor<'a> {
         );
         let mut deleted_keys = 0;
         while self.peek().is_some_and(|key| end.is_none_or(|end| key < end)) {
-            // `entry` is the key's newest put or deletion. Only a read of the past can find none.
+            // `entry` can be `None` only in a read of the past.
             let Some((key, entry)) = self.try_next()? else { break };
             if let Some(live) = entry.filter(|entry| entry.is_live) {
                 return Ok(Some(live));
             }
             deleted_keys += 1;
-            // After many deleted keys, search the sorted part of the index (run) in which `key` was found. Jump to its furthest
-            // key that can be reached without passing a live key of any run.
+            // Jump to the furthest key of this run that can be reached without passing a live key
+            // of any run.
             if deleted_keys % DELETED_KEYS_BEFORE_JUMP == 0
                 && let Some(run) = self.run_of_last_key
                 && let Some(jump_target) = self.index.end_of_deleted_keys(run, key)?
@@ -85,13 +85,13 @@ impl<'a> KeyCursor<'a> {
         Ok(None)
     }
 
-    /// The next key, with its newest entry up to `until` if it has one. `None` after the last key.
+    /// The next key, with its newest entry up to `until` if it has one.
     #[inline]
     pub fn try_next(&mut self) -> Checked<Option<(&'a [u8], Option<IndexEntry<'a>>)>> {
         let Some((key, mut cursor_index)) = self.queue.sorted.pop() else { return Ok(None) };
-        // `next_live` searches this run for the end of a long stretch of deleted keys.
         self.run_of_last_key = self.queue.cursors[cursor_index].run;
-        // Several runs may have the key, and come newest first. Take the first entry up to `until`, and move all past the key.
+        // Several runs may have the key, and come newest first. Take the first entry up to `until`,
+        // and move all past the key.
         let mut visible_entry = None;
         loop {
             let cursor = &mut self.queue.cursors[cursor_index];
@@ -120,14 +120,13 @@ impl<'a> KeyCursor<'a> {
     }
 }
 
-/// Iterates in ascending key order over the records of the engine's tables, which hold data such as leases and users.
+/// Iterates over table records in ascending key order.
 pub struct TableCursor<'a> {
     keys: KeyCursor<'a>,
     end: Option<Vec<u8>>,
 }
 
 impl<'a> TableCursor<'a> {
-    /// A cursor over the newest version (`ChangeId::MAX`) of each key in `from..end`. Without `end`, it goes on to the last key.
     pub(crate) fn new(index: &'a Index, from: &[u8], end: Option<Vec<u8>>) -> Checked<Self> {
         Ok(Self { keys: KeyCursor::ascending_from(index, from, ChangeId::MAX)?, end })
     }
@@ -137,7 +136,7 @@ impl<'a> TableCursor<'a> {
         self.keys.queue.seek(key)
     }
 
-    /// The next record's key and value. `None` after the last record.
+    /// The next key and value.
     #[inline]
     pub fn try_next(&mut self) -> Checked<Option<(&'a [u8], &'a [u8])>> {
         Ok(self.keys.next_live(self.end.as_deref())?.map(|entry| (entry.key, entry.payload)))

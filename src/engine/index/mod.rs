@@ -1,4 +1,5 @@
-//! An index: runs from the oldest to the newest, and the entries that are in no run yet.
+//! An index: runs from the oldest to the newest, and a write buffer for the entries that are in no
+//! run yet.
 //!
 //! The runs in files come first. The newest entry of a key hides the older ones.
 
@@ -21,27 +22,28 @@ use crate::damage::{Checked, unwrap_heap_read};
 use crate::run::filter::KeyHash;
 use crate::run::{IndexEntry, Run, RunCursor, RunNode, RunQueue, find_newest};
 
-/// The compacted revision for merging tables without history, such as leases: each key keeps only its newest entry.
+/// The compacted revision of the tables. They have no history, so all their entries have the
+/// default id, and a merge keeps only the newest of each key.
 pub(crate) const ALL_COMPACTED: Revision = Revision::MAX;
 
 #[derive(Default)]
 pub(crate) struct Index {
     pub(crate) runs: Vec<Arc<Run>>,
-    /// The offsets in `buffer_cells` of the buffered entries, sorted by key, the newest change first.
+    /// The offsets in `buffer_cells` of the buffered entries, sorted by key, the newest change
+    /// first.
     buffer_slots: Vec<[u8; 4]>,
     buffer_cells: Vec<u8>,
-    /// The number of live keys.
     pub(crate) live_keys: u64,
-    /// Identifies this index and its snapshots by pointer equality, so that key look-ups made in another index are not reused.
+    /// Identifies this index and its snapshots by pointer equality, so that key look-ups made in
+    /// another index are not reused.
     pub(crate) identity: Arc<()>,
     pub(crate) cached_look_ups: Option<CachedLookUps>,
 }
 
 impl Index {
-    /// Caches `look_ups`, key look-ups that were done in advance. Discards them if they are from another index, or older than the
-    /// revision `compacted_before`: a key may have been deleted since, and a merge may have dropped its tombstone.
+    /// Discards `look_ups` if they are from another index, or older than `compacted_before`: a key
+    /// may have been deleted since, and a merge may have dropped its tombstone.
     pub(crate) fn cache_look_ups(&mut self, look_ups: CachedLookUps, compacted_before: Revision) {
-        // `stale_from` is the first revision whose changes the look-ups may lack, so it must not be compacted.
         let is_valid = Arc::ptr_eq(&look_ups.index_identity, &self.identity)
             && compacted_before <= look_ups.stale_from;
         self.cached_look_ups = if is_valid { Some(look_ups) } else { None };
@@ -62,13 +64,12 @@ impl Index {
             buffer_slots: Vec::new(),
             buffer_cells: Vec::new(),
             live_keys: self.live_keys,
-            // By this shared pointer, the original recognizes look-ups that were made in the copy, and may reuse them.
             identity: Arc::clone(&self.identity),
             cached_look_ups: None,
         }
     }
 
-    /// Asserts, in debug builds, that the counter of live keys agrees with the runs. Call [`Index::seal_buffer`] first.
+    /// Call [`Index::seal_buffer`] first.
     pub(crate) fn debug_check_count(&self) {
         debug_assert_eq!(
             self.runs
@@ -79,17 +80,17 @@ impl Index {
         );
     }
 
-    /// The write buffer, whose entries are in no run yet, as a B-tree leaf. So the same code searches and merges both.
+    /// Presents the write buffer as a leaf, so that it is searched and merged like a run.
     fn buffer_as_leaf(&self) -> RunNode<'_> {
         RunNode::leaf_over(&self.buffer_slots, &self.buffer_cells)
     }
 
-    /// The number of the index's sorted runs that are in files, and not only in memory.
     pub(crate) fn runs_in_files(&self) -> usize {
         self.runs.partition_point(|run| run.blob.file_id().is_some())
     }
 
-    /// Reads the entries of all runs from the key `from` on: sorted by key, each key's newest entry first.
+    /// Reads the entries of all runs from the key `from` on: sorted by key, each key's newest entry
+    /// first.
     pub(crate) fn entries(&self, from: &[u8]) -> Checked<RunQueue<'_>> {
         let mut entries = RunQueue::new(self.runs.iter().map(|run| RunCursor::new(run)).collect());
         entries.seek(from)?;
@@ -102,8 +103,8 @@ impl Index {
         unwrap_heap_read(self.buffer_as_leaf().count_before(key, id))
     }
 
-    /// Returns the newest entry of `key` at or before the change `until`, if any, and the position of `(key, until)` in
-    /// the write buffer, which sorts by key and then newest first. That is on the heap, so only the runs can be damaged.
+    /// Returns the newest entry of `key` up to `until`, and the position of `(key, until)` in the
+    /// write buffer.
     #[inline]
     pub(crate) fn find(
         &self,
@@ -118,9 +119,7 @@ impl Index {
         Ok((entry, position))
     }
 
-    /// The newest entry of `key` in the runs, at or before the change `until`. A cached look-up has only the key's newest entry,
-    /// so it serves no read of the past. With one, only the runs that have changes from its revision `stale_from` on are
-    /// searched.
+    /// A cached look-up has only the newest entry, so it cannot serve a read of the past.
     #[inline]
     fn find_in_runs(&self, key: &[u8], until: ChangeId) -> Checked<Option<IndexEntry<'_>>> {
         let hash = KeyHash::of(key);
@@ -137,8 +136,7 @@ impl Index {
         Ok(find_newest(runs, key, hash, until)?.or(cached.entry))
     }
 
-    /// Prefetches the Bloom filter blocks of `key` in all runs into the CPU's cache. Does nothing if the keys of the next writes
-    /// were already looked up in a snapshot (`cached_look_ups`): then only the few small runs with later changes are searched.
+    /// Does nothing if there are cached look-ups, because then only a few small runs are searched.
     #[inline]
     pub(crate) fn prefetch_filter_blocks(&self, key: &[u8]) {
         if self.cached_look_ups.is_none() {

@@ -1,7 +1,7 @@
 //! Adds entries to an index, and merges its runs in memory.
 //!
-//! The writer merges small runs at once, and larger ones in steps that are proportional to the new entries. So no write waits
-//! long, and the number of runs grows with the logarithm of the entries.
+//! The writer merges small runs at once, and larger ones in steps that are proportional to the new
+//! entries. So no write waits long, and the number of runs grows with the logarithm of the entries.
 
 use std::sync::Arc;
 
@@ -15,17 +15,18 @@ use crate::damage::unwrap_heap_read;
 use crate::run::{IndexEntry, Merge, Run, total_bytes};
 use crate::sizes::EngineSizes;
 
-/// The write buffer becomes a run at this size, even with fewer than [`EngineSizes::buffer_entries`] entries.
+/// The write buffer becomes a run at this size, even with fewer than
+/// [`EngineSizes::buffer_entries`] entries.
 const BUFFER_BYTES_MAX: usize = 1 << 20;
 /// Bytes that each incremental merge of index runs reads per byte added to the index.
 const MERGE_BYTES_PER_NEW_BYTE: usize = 4;
 /// Approximate size of a small run without its entries and their offsets.
 const RUN_OVERHEAD_BYTES: usize = 128;
-/// Minimum number of sorted runs of the index that are merged into one.
 const MERGED_RUNS_MIN: usize = 4;
 
-/// How many of the newest runs to merge, or 0. `sizes` lists the oldest run first. Takes as many runs as possible, at least
-/// `MERGED_RUNS_MIN`, such that the oldest has at most 3/8 of the others' total size. So a merge about quadruples a run's size.
+/// How many of the newest runs to merge, or 0. `sizes` lists the oldest run first. Takes as many
+/// runs as possible, at least `MERGED_RUNS_MIN`, such that the oldest has at most 3/8 of the
+/// others' total size. So a merge about quadruples a run's size.
 pub(crate) fn run_count_to_merge(sizes: impl DoubleEndedIterator<Item = u64>) -> usize {
     let mut newer_bytes = 0;
     let mut count = 0;
@@ -43,19 +44,20 @@ pub(crate) fn run_count_to_merge(sizes: impl DoubleEndedIterator<Item = u64>) ->
 pub(crate) struct MemoryMerges {
     /// The unfinished merges, oldest first, each with its output so far.
     unfinished: Vec<(Merge, Vec<u8>)>,
-    /// The newest index run that a checkpoint in progress writes to disk. Only newer runs may be merged in memory meanwhile.
+    /// The newest run that the current checkpoint writes. Only newer runs may be merged meanwhile.
     last_frozen_run: Option<Arc<Run>>,
 }
 
 impl MemoryMerges {
-    /// Reserves the current runs of `index` for a checkpoint: drops their unfinished merges, and starts no new ones.
+    /// Reserves the current runs of `index` for a checkpoint: drops their unfinished merges, and
+    /// starts no new ones.
     pub(crate) fn freeze(&mut self, index: &Index) {
         debug_assert!(index.buffer_slots.is_empty(), "invariant: a checkpoint leaves out no entry");
         RarePath::MergeDropped.mark_test_coverage_if(!self.unfinished.is_empty());
         *self = Self { unfinished: Vec::new(), last_frozen_run: index.runs.last().cloned() };
     }
 
-    /// Lets merges in memory take the runs again that were reserved (frozen) for a checkpoint. Call it when that has ended.
+    /// Releases the runs when the checkpoint has ended.
     pub(crate) fn unfreeze(&mut self) {
         self.last_frozen_run = None;
     }
@@ -72,7 +74,6 @@ impl Index {
         );
         let offset =
             u32::try_from(self.buffer_cells.len()).expect("invariant: few entries are pending");
-        // The encoded entries (cells) are appended as they come. Only their offsets (slots) are kept sorted.
         self.buffer_slots.insert(position, offset.to_le_bytes());
         entry.encode(&mut self.buffer_cells);
         let live_keys = self.live_keys.checked_add_signed(entry.live_key_delta());
@@ -85,8 +86,7 @@ impl Index {
             || self.buffer_cells.len() >= BUFFER_BYTES_MAX
     }
 
-    /// Turns the index's write buffer into a sorted run, and advances the unfinished merges of runs. Of a key's changes before
-    /// the revision `compacted_before`, a merge keeps at most the newest.
+    /// Turns the write buffer into a run, and advances the unfinished merges.
     pub(crate) fn seal_buffer(
         &mut self,
         merges: &mut MemoryMerges,
@@ -97,7 +97,7 @@ impl Index {
             return;
         }
         self.advance_merges(merges, sizes);
-        // Estimate the size of the buffer as a run, and let it count as the newest run in the choice of the runs to merge.
+        // The buffer counts as the newest run when we choose what to merge.
         let buffer_run_bytes = (self.buffer_cells.len()
             + self.buffer_slots.as_flattened().len()
             + RUN_OVERHEAD_BYTES) as u64;
@@ -105,8 +105,7 @@ impl Index {
         let first_to_merge = self.runs.len()
             - run_count_to_merge(run_bytes.chain([buffer_run_bytes])).saturating_sub(1);
         let bytes_to_merge = total_bytes(&self.runs[first_to_merge..]);
-        // Merge the buffer with the runs from `first_to_merge` on at once if they are small. Otherwise begin a merge in steps
-        // below.
+        // Small runs are merged with the buffer at once, and larger ones in steps.
         let first_merged_now = if bytes_to_merge <= sizes.merge_at_once_bytes {
             first_to_merge
         } else {
@@ -132,7 +131,8 @@ impl Index {
         }
     }
 
-    /// Takes a step in each unfinished merge, in proportion to the write buffer's size. A complete merge replaces its inputs.
+    /// Takes a step in each unfinished merge, in proportion to the write buffer's size. A complete
+    /// merge replaces its inputs.
     fn advance_merges(&mut self, merges: &mut MemoryMerges, sizes: &EngineSizes) {
         let step_bytes =
             (self.buffer_cells.len() * MERGE_BYTES_PER_NEW_BYTE).max(sizes.merge_step_bytes);
@@ -146,7 +146,8 @@ impl Index {
         });
     }
 
-    /// The newest runs, which a merge in memory may take. Earlier ones are in files, or are taken by a merge or a checkpoint.
+    /// The newest runs, which a merge in memory may take. Earlier ones are in files, or are taken
+    /// by a merge or a checkpoint.
     fn runs_free_to_merge(&self, merges: &MemoryMerges) -> &[Arc<Run>] {
         let last_merged = merges.unfinished.last().and_then(|(merge, _)| merge.inputs.last());
         let last_claimed = last_merged
@@ -177,7 +178,6 @@ impl Index {
     }
 }
 
-/// Opens the run that a merge has built in `body`. Frees the spare capacity if it exceeds the run's size.
 fn open_run_in_memory(mut body: Vec<u8>) -> Run {
     if body.capacity() > 2 * body.len() {
         body.shrink_to_fit();

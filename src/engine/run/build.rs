@@ -16,20 +16,20 @@ const PADDING_BYTES_MAX: usize = 256;
 /// A leaf's next entry is expected to be at most this much larger than the previous one.
 const ENTRY_MARGIN_BYTES: usize = 16;
 
-/// Where a leaf that begins at `offset` should end: at the first page boundary that gives it at least half a page. Most leaves
-/// are one page, so a look-up reads one page from the disk.
+/// Where a leaf that begins at `offset` should end: at the first page boundary that gives it at
+/// least half a page. Most leaves are one page, so a look-up reads one page from the disk.
 #[inline]
 pub(super) fn leaf_end(offset: usize) -> usize {
     (offset + PAGE_BYTES / 2).next_multiple_of(PAGE_BYTES)
 }
 
-/// Shortens a leaf's `first` entry for the parent node, to the shortest prefix of its key that sorts after `previous_key`, the
-/// last key of the previous leaf (`None` for the first leaf). If both keys are equal, the whole key and the change id are needed.
+/// Shortens a leaf's `first` entry for the parent node, to the shortest prefix of its key that
+/// sorts after `previous_key`, the last key of the previous leaf (`None` for the first leaf). If
+/// both keys are equal, the whole key and the change id are needed.
 fn shortest_separator<'a>(previous_key: Option<&[u8]>, first: IndexEntry<'a>) -> IndexEntry<'a> {
     let key_bytes =
         previous_key.map_or(0, |previous| common_prefix_length(previous, first.key) + 1);
     match first.key.get(..key_bytes) {
-        // A key's entries are sorted newest first, so the highest id sorts before all of them.
         Some(key) => IndexEntry { key, id: ChangeId::MAX, ..first },
         None => first,
     }
@@ -38,12 +38,11 @@ fn shortest_separator<'a>(previous_key: Option<&[u8]>, first: IndexEntry<'a>) ->
 /// The unfinished, rightmost node of one level of the B-tree.
 struct Level {
     node: NodeBuilder,
-    /// The subtree's summary for the parent node: keys created minus keys deleted, and the revision range of those changes.
+    /// The totals of this subtree alone. `end_node` adds the earlier siblings to the sum.
     totals: ChildPointer,
 }
 
 impl Default for Level {
-    /// An empty B-tree node. `totals` will sum up the creations and deletions of keys below it, for its parent's pointer to it.
     fn default() -> Self {
         Self { node: NodeBuilder::default(), totals: ChildPointer::EMPTY }
     }
@@ -55,17 +54,17 @@ pub(super) struct RunBuilder {
     /// The last key of the previous leaf. `None` while the first leaf is built.
     previous_leaf_last_key: Option<Vec<u8>>,
     filter: Vec<u8>,
-    /// Hashes of the current leaf's keys. They are added to the Bloom filter only when the leaf is complete, which gives the CPU
-    /// time to prefetch the filter's cache lines.
+    /// Hashes of the current leaf's keys. They are added to the Bloom filter only when the leaf is
+    /// complete, which gives the CPU time to prefetch the filter's cache lines.
     pending_hashes: Vec<KeyHash>,
     footer: Footer,
 }
 
 impl RunBuilder {
-    /// Begins a run with a Bloom filter of `filter_bytes` (0: none). `compacted_before` is only recorded in the run's footer.
+    /// Begins a run with a Bloom filter of `filter_bytes` (0: none). `compacted_before` is only
+    /// recorded in the run's footer.
     pub(super) fn new(filter_bytes: usize, compacted_before: Revision) -> Self {
         let footer = Footer {
-            // Each added entry lowers this to its revision.
             oldest_revision: Revision::MAX,
             compacted_before,
             filter_bytes: filter_bytes as u64,
@@ -80,7 +79,8 @@ impl RunBuilder {
         }
     }
 
-    /// Adds the next entry, and appends complete nodes to `out`. `cell` is the encoded entry, if the caller already has it.
+    /// Adds the next entry, and appends complete nodes to `out`. `cell` is the encoded entry, if
+    /// the caller already has it.
     #[inline(always)]
     pub(super) fn push(&mut self, entry: &IndexEntry<'_>, cell: Option<&[u8]>, out: &mut Vec<u8>) {
         let Level { node, totals } = &mut self.levels[0];
@@ -91,8 +91,6 @@ impl RunBuilder {
         footer.entry_count += 1;
         footer.oldest_revision = footer.oldest_revision.min(revision);
         footer.newest_revision = footer.newest_revision.max(revision);
-        // `totals` lets a count of keys skip this leaf. It has the leaf's creations minus deletions (`prefix_sum`; `end_node`
-        // adds the earlier siblings), and their span of revisions: only a count as of a revision within it must read the leaf.
         if entry.live_key_delta() != 0 {
             footer.creations_and_deletions += 1;
             footer.live_key_delta += entry.live_key_delta();
@@ -101,14 +99,14 @@ impl RunBuilder {
             totals.newest_revision = totals.newest_revision.max(revision);
         }
         if !self.filter.is_empty() {
-            // `end_node` adds the hash to the Bloom filter. Until then, the CPU can prefetch the filter's block.
             let hash = KeyHash::of(entry.key);
             prefetch_lines(&self.filter[hash.block_offset(self.filter.len())..], 1);
             self.pending_hashes.push(hash);
         }
         let leaf_target_bytes = leaf_end(footer.nodes_end as usize) - footer.nodes_end as usize;
-        // Estimate the next entry's size from the entry just added, to end the leaf before it overflows its page. The rest of the
-        // page becomes padding, so the cap bounds the wasted space.
+        // Estimate the next entry's size from the entry just added, to end the leaf before it
+        // overflows its page. The rest of the page becomes padding, so the cap bounds the wasted
+        // space.
         let next_entry_bytes =
             (node.bytes() - node_bytes_before + ENTRY_MARGIN_BYTES).min(PADDING_BYTES_MAX);
         if node.bytes() + next_entry_bytes > leaf_target_bytes {
@@ -117,8 +115,8 @@ impl RunBuilder {
         }
     }
 
-    /// Appends the unfinished B-tree node of `level` (0: the leaf) to `out`, and adds a cell for it to its parent. The cell has a
-    /// separator key, the node's offset, and the totals by which keys are counted without reading the node.
+    /// Appends the unfinished node of `level` (0 is the leaf) to `out`, and adds a cell for it to
+    /// its parent.
     #[inline(never)]
     fn end_node(&mut self, level: usize, out: &mut Vec<u8>) {
         if self.levels.len() == level + 1 {
@@ -139,9 +137,6 @@ impl RunBuilder {
         parent_totals.prefix_sum += totals.prefix_sum;
         parent_totals.oldest_revision = parent_totals.oldest_revision.min(totals.oldest_revision);
         parent_totals.newest_revision = parent_totals.newest_revision.max(totals.newest_revision);
-        // The cell has the keys created minus the keys deleted in this node and its earlier siblings (`prefix_sum`), so one
-        // subtraction counts a range of siblings. Its revisions are those of this node alone: they tell whether a count at an old
-        // revision must read the node.
         let mut payload = Vec::with_capacity(size_of::<ChildPointer>());
         put_numbers(
             &mut payload,
@@ -154,7 +149,6 @@ impl RunBuilder {
         );
         let separator =
             IndexEntry { is_live: false, was_live: false, payload: &payload, ..first_entry };
-        // `None`: there is no encoded cell to copy, so `push` encodes the entry.
         parent.node.push(&separator, None);
         self.footer.nodes_end += current.node.bytes() as u64;
         current.node.finish(level > 0, out);
@@ -164,9 +158,9 @@ impl RunBuilder {
         }
     }
 
-    /// Completes the run: appends the unfinished B-tree nodes, the Bloom filter and the footer to `out`.
     pub(super) fn finish(&mut self, out: &mut Vec<u8>) {
-        // End the unfinished nodes from the leaf upwards, until the root is found. A run without entries has no nodes.
+        // End the unfinished nodes from the leaf upwards, until the root is found. A run without
+        // entries has no nodes.
         let mut level = 0;
         while self.footer.entry_count > 0 {
             let node = &self.levels[level].node;
@@ -177,7 +171,8 @@ impl RunBuilder {
                     .u64()
                     .expect("it was encoded here");
                 self.footer.height = level as u64 - 1;
-                // The height has no limit, but the simulator must reach a tree with three levels of branches.
+                // The height has no limit, but the simulator must reach a tree with three levels of
+                // branches.
                 RarePath::TallRun.mark_test_coverage_if(self.footer.height >= 3);
                 break;
             }
@@ -198,7 +193,8 @@ impl RunBuilder {
 mod tests {
     use super::*;
 
-    /// `Run::check` builds a run again and compares the bytes. So any other encoding reports existing files as damaged.
+    /// `Run::check` builds a run again and compares the bytes. So any other encoding reports
+    /// existing files as damaged.
     #[test]
     fn the_bytes_of_a_run_never_change() {
         let mut builder = RunBuilder::new(1024, Revision(0));

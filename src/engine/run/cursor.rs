@@ -8,7 +8,8 @@ use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::Checked;
 
-/// The cursor steps over at most this many entries of one key. For more, a seek from the root is cheaper.
+/// The cursor steps over at most this many entries of one key. For more, a seek from the root is
+/// cheaper.
 const STEPS_BEFORE_SEEK: usize = 8;
 
 /// The entry at which a scan of a whole run continues. The default is the run's first entry.
@@ -21,36 +22,32 @@ pub(super) struct RunPosition {
 
 #[derive(Default)]
 pub(crate) struct RunCursor<'a> {
-    /// The run that the cursor reads. `None` if it reads a single leaf outside any run, such as the index's write buffer.
+    /// `None` if the cursor reads only `leaf`, such as the write buffer.
     pub(crate) run: Option<&'a Run>,
     /// Whether the cursor reads ahead, and verifies even the pages that were verified before.
     is_full_scan: bool,
     leaf: RunNode<'a>,
     entry_index: usize,
-    /// The byte offset of `leaf` in the run.
     pub(super) leaf_offset: usize,
-    /// The byte offset, in the run, of the node that follows the cursor's current leaf.
     next_node_offset: usize,
-    /// The index entry at the cursor. `None` before the first seek, and at the end of the run.
+    /// `None` before the first seek, and at the end of the run.
     pub(crate) entry: Option<IndexEntry<'a>>,
     /// The encoded bytes of `entry`.
     pub(super) cell: &'a [u8],
 }
 
 impl<'a> RunCursor<'a> {
-    /// A cursor over the index entries of `run`. Its leaf is empty, so it is at no entry until a seek loads one.
     #[inline]
     pub(crate) fn new(run: &'a Run) -> Self {
         Self { run: Some(run), ..Self::default() }
     }
 
-    /// A cursor over a single leaf outside any run, such as the index's write buffer. It is at no entry before a seek or a load.
     #[inline]
     pub(crate) fn of_leaf(leaf: RunNode<'a>) -> Self {
         Self { leaf, ..Self::default() }
     }
 
-    /// A cursor for a merge or a check, which read all of a run: it reads ahead, and verifies every page again.
+    /// A cursor for a merge or a check.
     pub(super) fn for_full_scan(run: &'a Run, from: RunPosition) -> Checked<Self> {
         let mut cursor =
             Self { is_full_scan: true, next_node_offset: from.node_offset, ..Self::new(run) };
@@ -68,10 +65,9 @@ impl<'a> RunCursor<'a> {
         }
     }
 
-    /// Moves to the first entry that is not before `(key, id)`. Entries are sorted by key, each key's newest change first.
+    /// Moves to the first entry that is not before `(key, id)`.
     #[inline]
     pub(crate) fn seek(&mut self, key: &[u8], id: ChangeId) -> Checked<()> {
-        // A cursor without a run reads the index's write buffer, all of which is in `self.leaf`.
         if let Some(run) = self.run {
             self.leaf_offset = run.leaf_offset_of(key, id)?;
             let (leaf, next_node_offset) = run.node(self.leaf_offset)?;
@@ -82,13 +78,12 @@ impl<'a> RunCursor<'a> {
         self.load_entry()
     }
 
-    /// Moves to the newest index entry of the greatest key below `key`. If `key` is `None`, of the run's greatest key.
+    /// Moves to the newest index entry of the greatest key below `key`. If `key` is `None`, of the
+    /// run's greatest key.
     pub(crate) fn seek_before(&mut self, key: Option<&[u8]>) -> Checked<()> {
-        // A key's entries are sorted newest first, so the highest id gives the position before all of them.
         let count_before = |node: &RunNode<'_>| {
             key.map_or(Ok(node.len()), |it| node.count_before(it, ChangeId::MAX))
         };
-        // A cursor without a run reads the index's write buffer, all of which is in `self.leaf`.
         self.entry = match self.run {
             Some(run) => run.last_entry_before(count_before)?,
             None => count_before(&self.leaf)?
@@ -109,7 +104,8 @@ impl<'a> RunCursor<'a> {
         self.load_entry()
     }
 
-    /// Decodes the entry at the cursor's position, which moves to the next leaf if it is past the current one.
+    /// Decodes the entry at the cursor's position, which moves to the next leaf if it is past the
+    /// current one.
     #[inline(always)]
     pub(super) fn load_entry(&mut self) -> Checked<()> {
         if self.entry_index >= self.leaf.len() && !self.next_leaf()? {
@@ -122,14 +118,13 @@ impl<'a> RunCursor<'a> {
         Ok(())
     }
 
-    /// Moves to the beginning of the next leaf. Returns false at the end of the run. Skips the branch nodes, which are stored
-    /// between the leaves.
+    /// Moves to the beginning of the next leaf. Returns false at the end of the run. Skips the
+    /// branch nodes, which are stored between the leaves.
     fn next_leaf(&mut self) -> Checked<bool> {
         let Some(run) = self.run else { return Ok(false) };
         while self.next_node_offset < run.nodes_end() {
             self.leaf_offset = self.next_node_offset;
             let (node, next_node_offset) = match self.is_full_scan {
-                // Verify even the checksums of pages that were read before: a merge writes new ones, which would hide damage.
                 true => run.read_node_with(self.leaf_offset, Blob::read_reverified)?,
                 false => run.node(self.leaf_offset)?,
             };
@@ -146,8 +141,8 @@ impl<'a> RunCursor<'a> {
         Ok(false)
     }
 
-    /// Skips the entries of `key` that are newer than the change `id`. The cursor must be at an entry of `key`. Steps over a few
-    /// entries, and then seeks from the root, which is cheaper for many.
+    /// Skips the entries of `key` that are newer than `id`. The cursor must be at an entry of
+    /// `key`.
     #[inline]
     pub(crate) fn skip_newer_than(&mut self, key: &[u8], id: ChangeId) -> Checked<()> {
         for _ in 0..STEPS_BEFORE_SEEK {
@@ -159,8 +154,7 @@ impl<'a> RunCursor<'a> {
         self.seek(key, id)
     }
 
-    /// Moves from an entry of `key` to the next key. Steps over a few entries, and then seeks from the root, which is cheaper for
-    /// many.
+    /// Moves from an entry of `key` to the next key.
     #[inline]
     pub(crate) fn skip_key(&mut self, key: &[u8]) -> Checked<()> {
         for _ in 0..STEPS_BEFORE_SEEK {
@@ -169,12 +163,12 @@ impl<'a> RunCursor<'a> {
                 return Ok(());
             }
         }
-        // `key` followed by a zero byte is the smallest key after it. Within a key, the highest change id sorts first.
+        // Appending a zero byte gives the smallest greater key.
         self.seek(&[key, &[0]].concat(), ChangeId::MAX)
     }
 }
 
-/// The newest entry of `key` at or before the change `until`. `runs` begins with the newest run, and `hash` is that of `key`.
+/// The newest entry of `key` up to `until`. `runs` must begin with the newest run.
 #[inline(always)]
 pub(crate) fn find_newest<'a>(
     runs: impl Iterator<Item = &'a Arc<Run>>,

@@ -1,9 +1,11 @@
-//! A split block Bloom filter: a key sets one bit in each of the eight words of one block, so a look-up has one cache miss.
+//! A split block Bloom filter: a key sets one bit in each of the eight words of one block, so a
+//! look-up has one cache miss.
 
 pub(super) const BLOCK_BYTES: usize = 32;
 /// Filter bits for each key. At this size, one look-up in 200 of a missing key passes the filter.
 const BITS_PER_KEY: u64 = 12;
-/// Odd multipliers that derive a bit position from a key's hash, one for each word of a Bloom filter block.
+/// Odd multipliers that derive a bit position from a key's hash, one for each word of a Bloom
+/// filter block.
 const MULTIPLIERS: [u32; 8] = [
     0x9e37_79b1,
     0x85eb_ca77,
@@ -31,21 +33,18 @@ impl KeyHash {
         (((self.0 >> 32) * (bytes / BLOCK_BYTES) as u64) >> 32) as usize * BLOCK_BYTES
     }
 
-    /// The key's mask for each of the eight 32-bit words of a Bloom filter block. A mask has one bit set, whose position is the
-    /// top 5 bits of a product of the hash.
+    /// The key's bit in each word of its block.
     #[inline]
     fn word_masks(self) -> [u32; 8] {
         MULTIPLIERS.map(|multiplier| 1 << ((self.0 as u32).wrapping_mul(multiplier) >> 27))
     }
 
-    /// Whether the Bloom filter's `block` has the key's bit set in each of its words. If not, the key was never added.
     #[inline]
     pub(super) fn may_be_in(self, block: &[u8]) -> bool {
         let words = block.as_chunks().0.iter().zip(self.word_masks());
         words.fold(0, |missing, (word, bit)| missing | bit & !u32::from_le_bytes(*word)) == 0
     }
 
-    /// Adds the key to a Bloom filter: sets one bit in each word of the key's block.
     #[inline]
     pub(super) fn add_to(self, filter: &mut [u8]) {
         let block_offset = self.block_offset(filter.len());
@@ -56,7 +55,6 @@ impl KeyHash {
     }
 }
 
-/// The size in bytes of a Bloom filter for `keys` keys.
 pub(crate) fn bytes_for(keys: u64) -> usize {
     ((keys * BITS_PER_KEY).div_ceil(8) as usize).next_multiple_of(BLOCK_BYTES)
 }

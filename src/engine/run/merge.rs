@@ -1,7 +1,8 @@
 //! Merges adjacent runs into one, in steps.
 //!
-//! Of a key's changes below the revision `compacted_before`, only the newest can still be read. It replaces all of them, and
-//! takes over their effect on the number of live keys. If the key was live neither before nor after them, nothing stays.
+//! Of a key's changes below the revision `compacted_before`, only the newest can still be read. It
+//! replaces all of them, and takes over their effect on the number of live keys. If the key was
+//! live neither before nor after them, nothing stays.
 
 use std::sync::Arc;
 
@@ -22,8 +23,7 @@ pub(crate) struct Merge {
 }
 
 impl Merge {
-    /// Begins a merge of `inputs`. Of each key's entries below the revision `compacted_before`, it keeps at most the newest.
-    /// `has_filter` gives the new run a Bloom filter. The index's oldest run needs none, since nearly all look-ups that reach it
+    /// The oldest run of an index needs no Bloom filter, since nearly all look-ups that reach it
     /// find their key.
     pub(crate) fn new(inputs: Vec<Arc<Run>>, compacted_before: Revision, has_filter: bool) -> Self {
         let filter_bytes = if has_filter { filter::bytes_for(total_entries(&inputs)) } else { 0 };
@@ -35,7 +35,8 @@ impl Merge {
         }
     }
 
-    /// Merges about `bytes` of input entries, and appends the new run's next bytes to `out`. True once the merge is complete.
+    /// Merges about `bytes` of input entries, and appends the new run's next bytes to `out`. True
+    /// once the merge is complete.
     pub(crate) fn step(&mut self, bytes: usize, out: &mut Vec<u8>) -> Checked<bool> {
         let inputs = self.inputs.iter().zip(&self.resume_positions);
         let cursors = inputs.map(|(run, from)| RunCursor::for_full_scan(run, *from));
@@ -45,8 +46,7 @@ impl Merge {
         Ok(is_complete)
     }
 
-    /// Merges `runs` and the newer entries of `leaf` in one step, and returns the bytes of the new run. Of each key's entries
-    /// below the revision `compacted_before`, it keeps at most the newest.
+    /// Merges `runs` and the newer entries of `leaf` in one step, and returns the new run.
     pub(crate) fn at_once(
         runs: &[Arc<Run>],
         leaf: RunNode<'_>,
@@ -63,14 +63,13 @@ impl Merge {
         let mut builder = RunBuilder::new(filter::bytes_for(entry_count), compacted_before);
         // The capacity is only an estimate.
         let mut out = Vec::with_capacity(total_bytes(runs) as usize + 64 * leaf.len() + 256);
-        // With no limit on the bytes to read, one call completes the merge.
         merge(&mut RunQueue::new(cursors), compacted_before, usize::MAX, &mut builder, &mut out)?;
         Ok(out)
     }
 }
 
-/// Passes about `budget_bytes` of entries from `queue` to `builder`. Returns true if these were the last, and the new run is
-/// complete.
+/// Passes about `budget_bytes` of entries from `queue` to `builder`. Returns true if these were the
+/// last, and the new run is complete.
 fn merge(
     queue: &mut RunQueue<'_>,
     compacted_before: Revision,
@@ -83,8 +82,6 @@ fn merge(
     {
         let encoded_was_live = entry.was_live;
         budget_bytes = budget_bytes.saturating_sub(cell.len());
-        // Of a key's compacted changes, keep only the newest, which takes over whether the key existed before the oldest. Drop it
-        // too if the key existed neither before nor after them.
         if entry.id.revision < compacted_before {
             while queue.peek() == Some(entry.key)
                 && let Some((older, cell)) = queue.try_next()?
@@ -96,7 +93,7 @@ fn merge(
                 continue;
             }
         }
-        // `cell` is the encoded entry. It is out of date if the entry has taken over `was_live` from an older one.
+        // The encoded entry is out of date if `was_live` has changed.
         let cell = if entry.was_live == encoded_was_live { Some(cell) } else { None };
         builder.push(&entry, cell, out);
     }
@@ -107,7 +104,8 @@ fn merge(
 }
 
 impl Run {
-    /// Verifies the whole run: its entries must be sorted, and encoding them again must give the same bytes.
+    /// Verifies the whole run: its entries must be sorted, and encoding them again must give the
+    /// same bytes.
     pub(crate) fn check(&self) -> Checked<()> {
         let mut builder =
             RunBuilder::new(self.footer.filter_bytes as usize, self.footer.compacted_before);
@@ -118,7 +116,8 @@ impl Run {
         while let Some(entry) = cursor.entry {
             let is_in_order =
                 previous.is_none_or(|previous| previous.compare_with(entry.key, entry.id).is_lt());
-            // A stored revision that is out of range is decoded as `Revision::MAX`, which no change has.
+            // A stored revision that is out of range is decoded as `Revision::MAX`, which no change
+            // has.
             if !is_in_order || entry.id.revision == Revision::MAX {
                 return Err(self.blob.damage(cursor.leaf_offset, "an entry is out of order"));
             }

@@ -1,4 +1,8 @@
-//! A run: an immutable B-tree of entries with full nodes, written from left to right. A node follows all nodes below it.
+//! A run: an immutable B-tree of index entries, followed by a Bloom filter and a footer.
+//!
+//! The nodes are full and written from left to right, each after all nodes below it. Entries are
+//! sorted by key and then newest first, so `(key, ChangeId::MAX)` sorts before all entries of
+//! `key`.
 
 mod build;
 mod cursor;
@@ -30,20 +34,19 @@ use crate::damage::Checked;
 use crate::map::prefetch_lines;
 
 const FOOTER_BYTES: usize = 10 * 8;
-/// Cache lines to prefetch at the start of a node: enough for the header and the slot array of a typical node.
+/// Cache lines to prefetch at the start of a node: enough for the header and the slot array of a
+/// typical node.
 const SLOT_LINES: usize = 6;
 
-/// The metadata stored at the end of a run, which is an immutable B-tree of index entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Footer {
     pub(crate) entry_count: u64,
-    /// The net change in the number of live keys that this run's entries make: creations minus deletions. `FORMAT.md` calls it
-    /// the weight.
+    /// Creations minus deletions of keys. `FORMAT.md` calls it the weight.
     pub(crate) live_key_delta: i64,
-    /// The lowest revision in the run. `newest_revision` is the highest.
     pub(crate) oldest_revision: Revision,
     pub(crate) newest_revision: Revision,
-    /// The revision below which this run is compacted: of the earlier changes, it keeps only the newest of each key.
+    /// The revision below which this run is compacted: of the earlier changes, it keeps only the
+    /// newest of each key.
     pub(crate) compacted_before: Revision,
     pub(crate) root_offset: u64,
     /// The number of B-tree levels above the leaves.
@@ -51,12 +54,11 @@ pub(crate) struct Footer {
     /// The offset at which the last B-tree node ends.
     nodes_end: u64,
     filter_bytes: u64,
-    /// The number of this run's index entries that create or delete a key, rather than update one.
+    /// The number of entries that are not updates.
     creations_and_deletions: u64,
 }
 
 impl Footer {
-    /// Appends the footer of a run to `out`, as ten numbers of 8 bytes.
     fn encode(&self, out: &mut Vec<u8>) {
         let numbers = [
             self.entry_count,
@@ -73,7 +75,6 @@ impl Footer {
         put_numbers(out, &numbers);
     }
 
-    /// Parses the footer of a run: ten numbers of 8 bytes. `None` if `input` is too short.
     fn decode(mut input: ByteReader<'_>) -> Option<Self> {
         Some(Self {
             entry_count: input.u64()?,
@@ -89,12 +90,13 @@ impl Footer {
         })
     }
 
-    /// Whether a run's footer is plausible. The B-tree nodes and a Bloom filter of whole blocks must fit `bytes_before_footer`.
+    /// Whether the footer is plausible for a run of this size.
     fn fits(&self, bytes_before_footer: u64) -> bool {
         self.nodes_end <= bytes_before_footer
             && self.filter_bytes <= bytes_before_footer - self.nodes_end
             && self.filter_bytes.is_multiple_of(filter::BLOCK_BYTES as u64)
-            // Each entry takes at least one byte, and changes the number of existing keys by at most one.
+            // Each entry takes at least one byte, and changes the number of existing keys by at
+            // most one.
             && self.entry_count <= self.nodes_end
             && self.live_key_delta.unsigned_abs() <= self.entry_count
     }
@@ -104,10 +106,11 @@ impl Footer {
 #[derive(Clone, Copy)]
 struct ChildPointer {
     offset: u64,
-    /// Prefix sum for counting keys: creations minus deletions in this child's subtree and in those of its earlier siblings.
+    /// Creations minus deletions in this subtree and its earlier siblings, so that one subtraction
+    /// counts a range of siblings.
     prefix_sum: i64,
-    /// The lowest revision at which an index entry in this child's subtree creates or deletes a key. `newest_revision` is the
-    /// highest.
+    /// With `newest_revision`, the span of the creations and deletions in this subtree alone. Only
+    /// a count at a revision within that span has to read the subtree.
     oldest_revision: Revision,
     newest_revision: Revision,
 }
@@ -120,8 +123,6 @@ impl ChildPointer {
         newest_revision: Revision(0),
     };
 
-    /// Decodes the pointer to child `index` of a B-tree branch: the child's offset, and the totals for counting keys. The prefix
-    /// sum is the creations minus the deletions of keys in this child and in its earlier siblings.
     #[inline(always)]
     fn decode(branch: &RunNode<'_>, index: usize) -> Checked<Self> {
         let numbers = ByteReader { unread: branch.entry(index)?.payload }.numbers();
@@ -151,7 +152,6 @@ pub(crate) fn total_entries(runs: &[Arc<Run>]) -> u64 {
 }
 
 impl Run {
-    /// Opens a run (an immutable B-tree of index entries): reads its footer, and checks that the sizes there fit `blob`.
     pub(crate) fn open(blob: Blob) -> Checked<Self> {
         match Footer::decode(blob.footer(FOOTER_BYTES)?) {
             Some(footer) if footer.fits((blob.len() - FOOTER_BYTES) as u64) => {
@@ -170,20 +170,19 @@ impl Run {
         self.footer.entry_count == 0
     }
 
-    /// The byte offset in the run at which its last B-tree node ends. The Bloom filter and the footer come after it.
     fn nodes_end(&self) -> usize {
         self.footer.nodes_end as usize
     }
 
-    /// Parses the B-tree node at `offset`, and returns it with the next node's offset. `read_range` reads a range of the run's
-    /// bytes.
+    /// Returns the node at `offset`, and the offset of the next one.
     #[inline(always)]
     fn read_node_with<'a>(
         &'a self,
         offset: usize,
         read_range: impl Fn(&'a Blob, std::ops::Range<usize>) -> Checked<&'a [u8]>,
     ) -> Checked<(RunNode<'a>, usize)> {
-        // Read the node's length without verifying the checksum: the whole node, with its header, is verified next.
+        // Read the node's length without verifying the checksum: the whole node, with its header,
+        // is verified next.
         let length =
             RunNode::length(self.blob.read_unverified(offset..offset + node::HEADER_BYTES)?);
         let node =
@@ -191,20 +190,21 @@ impl Run {
         Ok((node.ok_or_else(|| self.blob.damage(offset, "an invalid node"))?, offset + length))
     }
 
-    /// The B-tree node at `offset`, and the next node's offset.
     #[inline]
     fn node(&self, offset: usize) -> Checked<(RunNode<'_>, usize)> {
         self.read_node_with(offset, Blob::read)
     }
 
-    /// The byte offset of the child in which a search for `(key, id)` continues after the branch at `branch_offset`.
+    /// The byte offset of the child in which a search for `(key, id)` continues after the branch at
+    /// `branch_offset`.
     #[inline(always)]
     fn child_offset(&self, branch_offset: usize, key: &[u8], id: ChangeId) -> Checked<usize> {
         let (branch, _) = self.node(branch_offset)?;
         Ok(ChildPointer::decode(&branch, branch.child_index_for(key, id)?)?.offset as usize)
     }
 
-    /// The byte offset of the B-tree leaf in which the entry `(key, id)` belongs. The leaf itself is not read.
+    /// The byte offset of the B-tree leaf in which the entry `(key, id)` belongs. The leaf itself
+    /// is not read.
     #[inline]
     fn leaf_offset_of(&self, key: &[u8], id: ChangeId) -> Checked<usize> {
         let mut offset = self.footer.root_offset as usize;
@@ -215,21 +215,18 @@ impl Run {
         Ok(offset)
     }
 
-    /// Prefetches the header and the entry offsets of the node at `node_offset` into the CPU's cache.
     #[inline]
     fn prefetch_slots(&self, node_offset: usize) {
         prefetch_lines(self.blob.raw_bytes().get(node_offset..).unwrap_or_default(), SLOT_LINES);
     }
 
-    /// The byte offset in this run of the Bloom filter block for the key with `hash`.
     #[inline]
     fn filter_block_offset(&self, hash: KeyHash) -> usize {
         let bytes = self.footer.filter_bytes as usize;
         self.blob.len() - FOOTER_BYTES - bytes + hash.block_offset(bytes)
     }
 
-    /// Tests a key's hash against the run's Bloom filter. If false, the run certainly has no entry of that key. Always true for a
-    /// run without a filter.
+    /// Tests the Bloom filter. Always true for a run without one.
     #[inline]
     pub(crate) fn may_have(&self, hash: KeyHash) -> Checked<bool> {
         let block_offset = self.filter_block_offset(hash);
@@ -237,8 +234,8 @@ impl Run {
             || hash.may_be_in(self.blob.read(block_offset..block_offset + filter::BLOCK_BYTES)?))
     }
 
-    /// The run's last entry before a search bound. `count_before_bound` returns how many of a B-tree node's cells are before that
-    /// bound.
+    /// The run's last entry before a search bound. `count_before_bound` returns how many of a
+    /// B-tree node's cells are before that bound.
     pub(crate) fn last_entry_before(
         &self,
         mut count_before_bound: impl FnMut(&RunNode<'_>) -> Checked<usize>,
@@ -246,8 +243,6 @@ impl Run {
         self.last_entry_in_subtree(self.footer.root_offset as usize, &mut count_before_bound)
     }
 
-    /// The last entry before a search bound in the subtree at `offset`. `count_before_bound` returns how many of a node's cells
-    /// are before it.
     fn last_entry_in_subtree(
         &self,
         offset: usize,
@@ -258,7 +253,8 @@ impl Run {
         if !node.is_branch() {
             return indexes_before_bound.next().map(|index| node.entry(index)).transpose();
         }
-        // Try the children from right to left: a child's separator key may be below the search bound, but none of its entries.
+        // Try the children from right to left: a child's separator key may be below the search
+        // bound, but none of its entries.
         for index in indexes_before_bound {
             if let Some(entry) = self.last_entry_in_subtree(
                 ChildPointer::decode(&node, index)?.offset as usize,

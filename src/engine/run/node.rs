@@ -1,4 +1,9 @@
-//! The nodes of a run, and their cells.
+//! The nodes of a run.
+//!
+//! A node has a header, slots and cells. A *cell* is an encoded entry. The *slots* are sorted, and
+//! each has a cell's 16-bit offset and a *hint*: the two key bytes after the node's common prefix,
+//! which narrow a search without touching the cells. If the offsets need more bits, the slots have
+//! no hints.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -18,7 +23,6 @@ const SLOT_BYTES: usize = 4;
 const PREFETCHED_CELL_LINES: usize = 4;
 
 const IS_BRANCH: u8 = 1;
-/// Node flag: each slot is a 32-bit offset, instead of a 16-bit offset and two bytes of the key.
 const HAS_32_BIT_OFFSETS: u8 = 2;
 
 const IS_LIVE: u64 = 1;
@@ -38,18 +42,18 @@ pub struct IndexEntry<'a> {
 }
 
 impl<'a> IndexEntry<'a> {
-    /// How much this entry changes the number of live keys.
     pub(crate) fn live_key_delta(&self) -> i64 {
         i64::from(self.is_live) - i64::from(self.was_live)
     }
 
-    /// Compares this entry with `(key, id)` in the index's order: by key, then the newest change first.
+    /// Compares this entry with `(key, id)` in the index's order: by key, then the newest change
+    /// first.
     #[inline]
     pub(crate) fn compare_with(&self, key: &[u8], id: ChangeId) -> Ordering {
         self.key.cmp(key).then(id.cmp(&self.id))
     }
 
-    /// Appends the entry to `out` as a cell of a B-tree node. The first varint has the payload's length above two bits of flags.
+    /// The first varint has the payload's length above two flag bits.
     #[inline]
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let flags = u64::from(self.is_live) * IS_LIVE + u64::from(self.was_live) * WAS_LIVE;
@@ -61,8 +65,6 @@ impl<'a> IndexEntry<'a> {
         out.extend_from_slice(self.payload);
     }
 
-    /// Parses one cell (an encoded entry) of a B-tree node. `None` if it is malformed. The first varint has the payload's length
-    /// above two flags: whether the key exists just after this change (`is_live`), and just before it (`was_live`).
     #[inline(always)]
     fn decode(input: &mut ByteReader<'a>) -> Option<Self> {
         let payload_bytes_and_flags = input.varint()?;
@@ -84,7 +86,6 @@ impl<'a> IndexEntry<'a> {
     }
 }
 
-/// A leaf or branch of the B-tree: encoded entries (cells), and their offsets in sorted order (slots).
 #[derive(Clone, Copy, Default)]
 pub(crate) struct RunNode<'a> {
     slots: &'a [[u8; SLOT_BYTES]],
@@ -92,7 +93,8 @@ pub(crate) struct RunNode<'a> {
     flags: u8,
     /// Length of the prefix that all keys have in common.
     prefix_bytes: u8,
-    /// The run's data that contains the node, for damage reports. `None` for a node in the write buffer or in a verified copy.
+    /// The run's data that contains the node, for damage reports. `None` for a node in the write
+    /// buffer or in a verified copy.
     blob: Option<&'a Blob>,
 }
 
@@ -103,9 +105,7 @@ impl<'a> RunNode<'a> {
         ByteReader { unread: header }.u32().unwrap_or(0) as usize
     }
 
-    /// Parses a B-tree node. Its header has its length (4 bytes), the number of entries (2), flags, and the length of the keys'
-    /// common prefix. `None` if it is empty or cut short. `blob` is for reports of damage. After the header come the slots, which
-    /// are the sorted offsets of the entries, and then the cells, the encoded entries.
+    /// `None` if the node is empty or truncated.
     #[inline]
     pub(super) fn parse(blob: Option<&'a Blob>, bytes: &'a [u8]) -> Option<Self> {
         let (&[_, _, _, _, count_low, count_high, flags, prefix_bytes], rest) =
@@ -118,8 +118,6 @@ impl<'a> RunNode<'a> {
         Some(Self { slots: slots.as_chunks().0, cells, flags, prefix_bytes, blob })
     }
 
-    /// A leaf over the encoded entries in `cells`. `slots` has their offsets in sorted order. It has no file (`blob`) to name in
-    /// a report of damage.
     pub(crate) fn leaf_over(slots: &'a [[u8; SLOT_BYTES]], cells: &'a [u8]) -> Self {
         Self { slots, cells, flags: HAS_32_BIT_OFFSETS, prefix_bytes: 0, blob: None }
     }
@@ -133,8 +131,6 @@ impl<'a> RunNode<'a> {
         self.slots.len()
     }
 
-    /// The offset of the encoded entry `index` in `cells`. Unless the slots are wide, their upper 16 bits have two bytes of the
-    /// key, which speed up searches.
     #[inline(always)]
     fn cell_offset(&self, index: usize) -> usize {
         let slot = u32::from_le_bytes(self.slots[index]);
@@ -147,7 +143,6 @@ impl<'a> RunNode<'a> {
         let bytes = self.cells.get(self.cell_offset(index)..).unwrap_or_default();
         let mut input = ByteReader { unread: bytes };
         match IndexEntry::decode(&mut input) {
-            // The bytes that were read are the entry.
             Some(entry) => Ok((entry, &bytes[..bytes.len() - input.unread.len()])),
             None => Err(self.damage()),
         }
@@ -158,24 +153,24 @@ impl<'a> RunNode<'a> {
         Ok(self.cell(index)?.0)
     }
 
-    /// The node's entry `index`. `None` after its last entry.
     #[inline(always)]
     pub(crate) fn get(&self, index: usize) -> Checked<Option<IndexEntry<'a>>> {
         if index < self.len() { self.entry(index).map(Some) } else { Ok(None) }
     }
 
-    /// The error for an undecodable entry. This can happen even after the page's checksum was verified, since the kernel may
-    /// evict the page and read it from the disk again.
+    /// The error for an undecodable entry. This can happen even after the page's checksum was
+    /// verified, since the kernel may evict the page and read it from the disk again.
     #[cold]
     #[inline(never)]
     pub(super) fn damage(&self) -> Box<Damage> {
         let blob = self.blob.expect("invariant: a node in the heap is valid");
-        // The node's offset in the file. Its slots point into the blob, directly after the node's header.
+        // The node's offset in the file. Its slots point into the blob, directly after the node's
+        // header.
         let offset = self.slots.as_ptr().addr() - HEADER_BYTES - blob.raw_bytes().as_ptr().addr();
         blob.damage(offset, "an invalid cell")
     }
 
-    /// 1 if entry `index` creates a key, -1 if it deletes one, else 0. Reads only the entry's first byte.
+    /// Reads only the first byte of the cell.
     #[inline]
     pub(super) fn live_key_delta(&self, index: usize) -> Checked<i64> {
         let tag = u64::from(*self.cells.get(self.cell_offset(index)).ok_or_else(|| self.damage())?);
@@ -194,18 +189,17 @@ impl<'a> RunNode<'a> {
         Ok(self.search(key, id, Ordering::is_le)?.saturating_sub(1))
     }
 
-    /// Prefetches the encoded entries (cells) at which a search for `key` probably ends. To avoid cache misses, it compares only
-    /// the two bytes of each key (hint) that the slot array has.
+    /// Prefetches the cells at which a search for `key` probably ends, judging by the hints alone.
     #[inline]
     pub(super) fn prefetch_near(&self, key: &[u8]) {
-        // Begin one entry earlier: in a branch, a search follows the last entry that is not after `key`.
+        // Begin one entry earlier: in a branch, a search follows the last entry that is not after
+        // `key`.
         let offset = self.cell_offset(self.positions_with_hint_of(key).start.saturating_sub(1));
         prefetch_lines(self.cells.get(offset..).unwrap_or_default(), PREFETCHED_CELL_LINES);
     }
 
-    /// Narrows a search to the positions whose hint matches that of `key`. A hint is the two bytes of a key after the node's
-    /// common prefix, and is stored in the last two bytes of the entry's slot. Assumes that `key` has that prefix. Returns all
-    /// positions if the slots are wide, and so have no hints.
+    /// Assumes that `key` has the node's common prefix. Returns all positions if the node has no
+    /// hints.
     #[inline(always)]
     fn positions_with_hint_of(&self, key: &[u8]) -> Range<usize> {
         if self.flags & HAS_32_BIT_OFFSETS != 0 {
@@ -217,7 +211,8 @@ impl<'a> RunNode<'a> {
         first..first + self.slots[first..].iter().take_while(|slot| hint_in(slot) == wanted).count()
     }
 
-    /// Searches `positions` for the first entry that is not `is_before`. Returns their end if there is none.
+    /// Searches `positions` for the first entry that is not `is_before`. Returns their end if there
+    /// is none.
     #[inline(always)]
     pub(crate) fn partition_point(
         &self,
@@ -236,7 +231,8 @@ impl<'a> RunNode<'a> {
         Ok(low)
     }
 
-    /// Counts the node's leading entries whose order relative to `(key, id)` satisfies `is_before`, by binary search.
+    /// Counts the node's leading entries whose order relative to `(key, id)` satisfies `is_before`,
+    /// by binary search.
     #[inline(always)]
     fn search(
         &self,
@@ -245,15 +241,15 @@ impl<'a> RunNode<'a> {
         is_before: impl Fn(Ordering) -> bool,
     ) -> Checked<usize> {
         let prefix_bytes = usize::from(self.prefix_bytes);
-        // Search only the entries that match `key` in the two bytes after the node's common prefix (the hint).
         let count = self.partition_point(self.positions_with_hint_of(key), |entry| {
             Ok(is_before(entry.compare_with(key, id)))
         })?;
         if prefix_bytes == 0 {
             return Ok(count);
         }
-        // The hints ignore the prefix that all keys of the node share, so compare it with `key` now. Any entry has it. To save a
-        // cache miss, take the one that the caller reads next: the last counted child of a branch, or a leaf's next entry.
+        // The hints ignore the prefix that all keys of the node share, so compare it with `key`
+        // now. Any entry has it. To save a cache miss, take the one that the caller reads next: the
+        // last counted child of a branch, or a leaf's next entry.
         let nearby_index = if self.is_branch() { count.saturating_sub(1) } else { count };
         let nearby_index = nearby_index.min(self.len() - 1);
         let common_prefix =
@@ -266,7 +262,6 @@ impl<'a> RunNode<'a> {
     }
 }
 
-/// The two bytes of `key` after its first `prefix` bytes, padded with zeros, as a number for fast comparisons in a search.
 #[inline]
 fn key_hint(key: &[u8], prefix: usize) -> u16 {
     let byte = |at| key.get(at).copied().unwrap_or(0);
@@ -277,7 +272,6 @@ pub(super) fn common_prefix_length(one: &[u8], other: &[u8]) -> usize {
     one.iter().zip(other).take_while(|(one, other)| one == other).count()
 }
 
-/// A node that is being filled.
 #[derive(Default)]
 pub(super) struct NodeBuilder {
     cells: Vec<u8>,
@@ -316,21 +310,21 @@ impl NodeBuilder {
         cell.expect("invariant: the cell was encoded here")
     }
 
-    /// The key of the encoded entry that begins at `offset` in `cells`.
     #[inline]
     fn key(&self, offset: u32) -> &[u8] {
         let mut input = ByteReader { unread: &self.cells[offset as usize..] };
-        // Skip the first varint, which has the payload's length and the flags. The second is the key's length.
+        // Skip the first varint, which has the payload's length and the flags. The second is the
+        // key's length.
         let key = input.varint().and(input.varint()).and_then(|bytes| input.bytes(bytes));
         key.expect("invariant: the cell was encoded here")
     }
 
-    /// Appends the node to `out`, and begins the next one. A slot has a cell's 16-bit offset, and a hint: the two key bytes after
-    /// the node's common prefix, which speed up searches. If the offsets need more bits, the slots are wide: offsets only.
+    /// Appends the node to `out`, and begins the next one.
     pub(super) fn finish(&mut self, is_branch: bool, out: &mut Vec<u8>) {
         let last_offset = *self.offsets.last().expect("invariant: a node has a cell");
         let is_wide = last_offset > 0xffff;
-        // The keys are sorted, so all share the common prefix of the first and the last. Its length must fit one byte.
+        // The keys are sorted, so all share the common prefix of the first and the last. Its length
+        // must fit one byte.
         let prefix_bytes = if is_wide {
             0
         } else {

@@ -1,7 +1,7 @@
 //! Looks up many keys at the same time.
 //!
-//! One look-up misses the cache at a filter, and twice at each of the lower nodes, and each miss waits for the one before. Here
-//! all keys take each step together, so their misses overlap.
+//! One look-up misses the cache at a filter, and twice at each of the lower nodes, and each miss
+//! waits for the one before. Here all keys take each step together, so their misses overlap.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -19,25 +19,30 @@ use crate::map::{CACHE_LINE_BYTES, DirectRead, prefetch_lines};
 
 /// Bloom filters of runs below this size are not prefetched: they are in the CPU's cache anyway.
 const PREFETCHED_RUN_BYTES_MIN: usize = 256 << 10;
-/// One in this many uncached leaves is read through the page cache, so that frequently used leaves become cached.
+/// One in this many uncached leaves is read through the page cache, so that frequently used leaves
+/// become cached.
 const CACHE_ONE_LEAF_IN: u32 = 32;
 
 thread_local! {
     static UNCACHED_LEAF_COUNT: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Whether a batch of look-ups expects the index nodes in memory or on the disk, which decides how it prefetches them.
+/// Whether a batch of look-ups expects the index nodes in memory or on the disk, which decides how
+/// it prefetches them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Residence {
     Memory,
-    /// The index may be on disk: a batch of look-ups prefetches the leaves of all its keys before it reads the first leaf.
+    /// The index may be on disk: a batch of look-ups prefetches the leaves of all its keys before
+    /// it reads the first leaf.
     Disk,
-    /// Reads most uncached index leaves with `O_DIRECT`, past the page cache. For keys that are not read again soon.
+    /// Reads most uncached index leaves with `O_DIRECT`, past the page cache. For keys that are not
+    /// read again soon.
     DiskUncached,
 }
 
 impl Residence {
-    /// [`Residence::DiskUncached`] if the calling thread has a ring for direct reads, or else [`Residence::Disk`].
+    /// [`Residence::DiskUncached`] if the calling thread has a ring for direct reads, or else
+    /// [`Residence::Disk`].
     pub fn uncached_if_possible() -> Self {
         if ring::is_available() { Self::DiskUncached } else { Self::Disk }
     }
@@ -47,20 +52,20 @@ impl Residence {
 pub(crate) struct Descent<'r, 'k> {
     pub(crate) key: &'k [u8],
     pub(crate) hash: KeyHash,
-    /// The index runs, oldest first, up to the newest one that may have the key by its Bloom filter. That one is searched first.
+    /// The index runs, oldest first, up to the newest one that may have the key by its Bloom
+    /// filter. That one is searched first.
     candidate_runs: &'r [Arc<Run>],
     node_offset: usize,
     levels_left: u64,
 }
 
 impl<'r> Descent<'r, '_> {
-    /// The run that `node_offset` points into: the newest one whose Bloom filter matches the key. `None` if no filter does.
+    /// The run that `node_offset` points into. `None` if no Bloom filter matches the key.
     #[inline]
     fn current_run(&self) -> Option<&'r Arc<Run>> {
         self.candidate_runs.last()
     }
 
-    /// Prefetches into the CPU's cache the entries of the current B-tree node at which the search for the key probably ends.
     #[inline]
     fn prefetch_cells(&self) -> Checked<()> {
         if let Some(run) = self.current_run() {
@@ -70,7 +75,7 @@ impl<'r> Descent<'r, '_> {
         Ok(())
     }
 
-    /// Moves the look-up one level down the B-tree, and prefetches the child from memory or from the disk, as `residence` says.
+    /// Moves one level down, and prefetches the child.
     #[inline]
     fn step_down(&mut self, residence: Residence) -> Checked<()> {
         let run = self.current_run().expect("invariant: a descent with levels left is in a run");
@@ -83,7 +88,8 @@ impl<'r> Descent<'r, '_> {
             }
             // `newest_entries` reads such a leaf later, with `O_DIRECT`.
             Residence::DiskUncached if self.levels_left == 0 => {}
-            // Prefetch a B-tree branch node from disk only before its first read: frequent reads then keep it in memory.
+            // Prefetch a B-tree branch node from disk only before its first read: frequent reads
+            // then keep it in memory.
             Residence::Disk | Residence::DiskUncached if !run.blob.was_page_read(offset) => {
                 run.blob.prefetch_from_disk(offset..offset + BRANCH_BYTES);
             }
@@ -92,9 +98,9 @@ impl<'r> Descent<'r, '_> {
         Ok(())
     }
 
-    /// Prepares an `O_DIRECT` read of the key's index leaf. `None` if the leaf is in the page cache. Also `None` for one in
-    /// `CACHE_ONE_LEAF_IN` uncached leaves, which is read into the page cache instead, so that frequently used leaves become
-    /// cached.
+    /// Prepares an `O_DIRECT` read of the key's index leaf. `None` if the leaf is in the page
+    /// cache. Also `None` for one in `CACHE_ONE_LEAF_IN` uncached leaves, which is read into the
+    /// page cache instead, so that frequently used leaves become cached.
     fn direct_read_if_uncached(&self) -> Option<DirectRead<'r>> {
         let blob = &self.current_run()?.blob;
         let leaf_range = self.node_offset..leaf_end(self.node_offset);
@@ -107,7 +113,8 @@ impl<'r> Descent<'r, '_> {
         Some(read)
     }
 
-    /// Parses an index leaf from a copy of its pages. `None` if that is short or damaged: then the mapped file is read.
+    /// Parses an index leaf from a copy of its pages. `None` if that is short or damaged: then the
+    /// mapped file is read.
     fn parse_leaf_copy<'c>(&self, copy: &'c [u8]) -> Option<RunNode<'c>> {
         let blob = &self.current_run()?.blob;
         let offset_in_page = self.node_offset % PAGE_BYTES;
@@ -121,13 +128,13 @@ impl<'r> Descent<'r, '_> {
         RunNode::parse(None, leaf.get(..RunNode::length(leaf))?)
     }
 
-    /// The looked-up key's newest index entry, if it has one. `copy` has the pages of its leaf, if `O_DIRECT` has read them.
+    /// The looked-up key's newest index entry, if it has one. `copy` has the pages of its leaf, if
+    /// `O_DIRECT` has read them.
     #[inline]
     fn newest_entry<'c>(&self, copy: Option<&'c [u8]>) -> Checked<Option<IndexEntry<'c>>>
     where
         'r: 'c,
     {
-        // The current run is the last candidate: the newest whose Bloom filter matches the key.
         let Some(run) = self.current_run() else { return Ok(None) };
         let leaf = match copy.and_then(|it| self.parse_leaf_copy(it)) {
             Some(leaf) => leaf,
@@ -145,8 +152,8 @@ impl<'r> Descent<'r, '_> {
     }
 }
 
-/// For each key, finds its B-tree leaf in the newest run that may have the key. `runs` lists the oldest run first. `residence`
-/// says whether to prefetch the nodes from memory or from the disk.
+/// Finds each key's leaf in the newest run that may have the key. `runs` lists the oldest run
+/// first.
 pub(crate) fn descend<'r, 'k>(
     runs: &'r [Arc<Run>],
     keys: impl Iterator<Item = &'k [u8]>,
@@ -162,9 +169,9 @@ pub(crate) fn descend<'r, 'k>(
     let mut descents = Vec::with_capacity(32);
     descents.extend(keys.map(new_descent));
     let mut unmatched: Vec<&mut Descent<'r, 'k>> = descents.iter_mut().collect();
-    // Test the Bloom filters from the newest run to the oldest, and stop for each key at its first match.
+    // Test the Bloom filters from the newest run to the oldest, and stop for each key at its first
+    // match.
     for (run_index, run) in runs.iter().enumerate().rev() {
-        // The filter of a smaller run is in the CPU's cache anyway.
         if run.blob.len() >= PREFETCHED_RUN_BYTES_MIN {
             for descent in &unmatched {
                 run.prefetch_filter_block(descent.hash);
@@ -188,7 +195,8 @@ pub(crate) fn descend<'r, 'k>(
             descent.step_down(residence)?;
         }
     }
-    // Prefetch within the leaves only if they are in memory: this reads each leaf, and so could wait for the disk.
+    // Prefetch within the leaves only if they are in memory: this reads each leaf, and so could
+    // wait for the disk.
     if residence == Residence::Memory {
         for descent in &descents {
             descent.prefetch_cells()?;
@@ -197,7 +205,8 @@ pub(crate) fn descend<'r, 'k>(
     Ok(descents)
 }
 
-/// Finishes a batch of look-ups: calls `on_entry` with each key and its newest index entry, if it has one.
+/// Finishes a batch of look-ups: calls `on_entry` with each key and its newest index entry, if it
+/// has one.
 #[inline]
 pub(crate) fn newest_entries(
     descents: &[Descent<'_, '_>],
@@ -210,7 +219,8 @@ pub(crate) fn newest_entries(
         }
         return Ok(());
     }
-    // Read the leaves that are not in the page cache with `O_DIRECT`, all at once. The others are read from the mapping.
+    // Read the leaves that are not in the page cache with `O_DIRECT`, all at once. The others are
+    // read from the mapping.
     let reads: Vec<_> = descents.iter().map(Descent::direct_read_if_uncached).collect();
     ring::read_all(&reads, |leaf_copies| {
         for (descent, leaf_copy) in descents.iter().zip(leaf_copies) {
@@ -226,7 +236,6 @@ impl Run {
         self.blob.prefetch_from_disk(self.nodes_end()..self.blob.raw_bytes().len());
     }
 
-    /// Prefetches into the CPU's cache the block of the run's Bloom filter that [`Run::may_have`] reads for `hash`.
     #[inline]
     pub(crate) fn prefetch_filter_block(&self, hash: KeyHash) {
         let from_block =
@@ -266,7 +275,8 @@ mod tests {
 
     #[test]
     fn a_descent_for_direct_reads_keeps_its_leaf_out_of_the_page_cache() {
-        // A hole replaces the first leaves. It is not cached, and a prefetch would cache it without waiting for the disk.
+        // A hole replaces the first leaves. It is not cached, and a prefetch would cache it without
+        // waiting for the disk.
         let hole_bytes = 64 << 10;
         let file = tempfile::NamedTempFile::new().unwrap();
         file.as_file().write_all_at(&run_file()[hole_bytes..], hole_bytes as u64).unwrap();

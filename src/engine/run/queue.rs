@@ -14,8 +14,9 @@ pub enum Direction {
 pub(crate) struct RunQueue<'a> {
     /// A cursor for each run, the oldest run first.
     pub(crate) cursors: Vec<RunCursor<'a>>,
-    /// The next key and the position in `cursors` of each cursor that is not at its end. The last element is read next: it has
-    /// the first key in the direction of reading, and among equal keys the newest run.
+    /// The next key and the position in `cursors` of each cursor that is not at its end. The last
+    /// element is read next: it has the first key in the direction of reading, and among equal keys
+    /// the newest run.
     pub(crate) sorted: Vec<(&'a [u8], usize)>,
 }
 
@@ -34,16 +35,14 @@ impl<'a> RunQueue<'a> {
     pub(crate) fn seek(&mut self, from: &[u8]) -> Checked<()> {
         self.sorted.clear();
         for cursor_index in 0..self.cursors.len() {
-            // A key's entries are sorted newest first, so the highest id leads to the first of them.
             self.cursors[cursor_index].seek(from, ChangeId::MAX)?;
             self.enqueue(cursor_index, Direction::Ascending);
         }
         Ok(())
     }
 
-    /// Puts a cursor into `sorted`, unless it is at its end. The last element is read next: it has the first key in `direction`,
-    /// and among equal keys the newest run, which has the highest index. Insertion sort is fast here: a large run often supplies
-    /// the next key many times in a row, and then each insertion takes one comparison.
+    /// Queues a cursor unless it is at its end. Insertion sort is fast here: a large run often
+    /// supplies many keys in a row, and then each insertion takes one comparison.
     #[inline(always)]
     pub(crate) fn enqueue(&mut self, cursor_index: usize, direction: Direction) {
         let Some(IndexEntry { key, .. }) = self.cursors[cursor_index].entry else { return };
@@ -63,13 +62,12 @@ impl<'a> RunQueue<'a> {
         }
     }
 
-    /// The key that is read next. `None` once all runs are read.
     #[inline(always)]
     pub(crate) fn peek(&self) -> Option<&'a [u8]> {
         self.sorted.last().map(|(key, _)| *key)
     }
 
-    /// The next entry and its encoded bytes: ascending by key, each key's newest entry first. `None` once all runs are read.
+    /// The next entry in ascending order, with its cell.
     #[inline(always)]
     pub(crate) fn try_next(&mut self) -> Checked<Option<(IndexEntry<'a>, &'a [u8])>> {
         let Some((_, cursor_index)) = self.sorted.pop() else { return Ok(None) };

@@ -1,7 +1,8 @@
 //! Counts the creations minus the deletions of keys in a range of one index run, up to a change.
 //!
-//! A branch has the sum below each cell, and the revisions of the entries that make it up. So only those subtrees are read in
-//! which the range ends, or which have creations or deletions from both before and after the change.
+//! A branch has the sum below each cell, and the revisions of the entries that make it up. So only
+//! those subtrees are read in which the range ends, or which have creations or deletions from both
+//! before and after the change.
 
 use super::{ChildPointer, Run, RunNode};
 use crate::change::ChangeId;
@@ -10,14 +11,16 @@ use crate::damage::Checked;
 /// A resumable sum of the creations minus the deletions of keys in one run.
 pub(crate) struct LiveKeyCounter<'a> {
     pub(crate) until: ChangeId,
-    /// How many more index entries this call may read to count keys. At 0 it returns, and a later call resumes the counting.
+    /// How many more entries may be read before the count pauses.
     pub(crate) budget_entries: &'a mut usize,
-    /// Where a paused count of keys resumes: the run's B-tree nodes before this byte offset are already included in `live_keys`.
+    /// The nodes before this offset are already counted. That covers whole subtrees, because a node
+    /// is stored after all nodes below it. Reset it for each run.
     pub(crate) resume_offset: u64,
     pub(crate) live_keys: i64,
 }
 
-/// Start and end of the key range to count. A bound is `None` if it excludes no key of the B-tree node that is being visited.
+/// Start and end of the key range to count. A bound is `None` if it excludes no key of the B-tree
+/// node that is being visited.
 #[derive(Clone, Copy)]
 pub(crate) struct KeyBounds<'a> {
     pub(crate) from: Option<&'a [u8]>,
@@ -25,11 +28,9 @@ pub(crate) struct KeyBounds<'a> {
 }
 
 impl LiveKeyCounter<'_> {
-    /// Adds the keys that `run` creates within `bounds` up to the change `until` to `live_keys`, minus those that it deletes.
-    /// False if `budget_entries` ran out first.
+    /// Returns false if the budget ran out first.
     pub(crate) fn add_run(&mut self, run: &Run, bounds: KeyBounds<'_>) -> Checked<bool> {
         let footer = &run.footer;
-        // `resume_offset` is how far earlier calls got in this run; the caller resets it for each run. The root is stored last.
         let is_counted = self.resume_offset > footer.root_offset;
         if is_counted
             || footer.creations_and_deletions == 0
@@ -40,10 +41,7 @@ impl LiveKeyCounter<'_> {
         self.add_node(run, footer.root_offset, bounds)
     }
 
-    /// Adds to `live_keys` the keys that `leaf` creates within `bounds` up to the change `until`, minus those that it deletes.
-    /// Charges all of the leaf's entries to `budget_entries`.
     pub(crate) fn add_leaf(&mut self, leaf: &RunNode<'_>, bounds: KeyBounds<'_>) -> Checked<()> {
-        // A key's entries are sorted newest first, so the highest id gives the position before all of them.
         let first = bounds.from.map_or(Ok(0), |from| leaf.count_before(from, ChangeId::MAX))?;
         let end = bounds.to.map_or(Ok(leaf.len()), |to| leaf.count_before(to, ChangeId::MAX))?;
         for index in first..end {
@@ -57,10 +55,8 @@ impl LiveKeyCounter<'_> {
         Ok(())
     }
 
-    /// Adds to `live_keys` the keys that the subtree at `offset` creates within `bounds` up to the change `until`, minus those
-    /// that it deletes. Uses a branch's prefix sums for the children that count as a whole, and descends into the others. Returns
-    /// false if `budget_entries` has run out. A later call then skips the nodes before `resume_offset`: a node is stored after
-    /// all nodes below it.
+    /// Uses the prefix sums for the children that count as a whole, and descends into the others.
+    /// Returns false if the budget has run out.
     fn add_node(&mut self, run: &Run, offset: u64, bounds: KeyBounds<'_>) -> Checked<bool> {
         let (node, _) = run.node(offset as usize)?;
         if !node.is_branch() {
@@ -69,7 +65,6 @@ impl LiveKeyCounter<'_> {
             return Ok(*self.budget_entries > 0);
         }
         let KeyBounds { from, to } = bounds;
-        // A key's entries are sorted newest first, so the highest id gives the position before all of them.
         let first_child = from.map_or(Ok(0), |from| node.child_index_for(from, ChangeId::MAX))?;
         let last_child =
             to.map_or(Ok(node.len() - 1), |to| node.child_index_for(to, ChangeId::MAX))?;
@@ -88,7 +83,8 @@ impl LiveKeyCounter<'_> {
             let first_added = index;
             let mut child = ChildPointer::decode(&node, index)?;
             if child.offset < self.resume_offset || child.oldest_revision > self.until.revision {
-                // Skip this subtree: an earlier call has counted it, or all its creations and deletions are later than `until`.
+                // Skip this subtree: an earlier call has counted it, or all its creations and
+                // deletions are later than `until`.
             } else if is_within_bounds && ChangeId::last_of(child.newest_revision) <= self.until {
                 if is_whole_run_visible {
                     // Add all children up to the one in which the range ends, in one step.

@@ -63,7 +63,8 @@ fn check(data: &EngineReader, table: &[(&[Given], NextJob)]) {
     }
 }
 
-/// An engine with a run and a segment on the disk for each of `files`, which has a put of each of its letters.
+/// An engine with a run and a segment on the disk for each of `files`, which has a put of each of
+/// its letters.
 fn engine_with(files: &[&str], compacted: Option<i64>) -> Engine {
     let disk = MemoryDisk::new(512);
     let mut engine = small_engine();

@@ -18,7 +18,8 @@ use crate::{
 
 const KEYS: usize = 30;
 
-/// Changes data and runs jobs until the power is cut. Returns the data of the last durable checkpoint and of the one under way.
+/// Changes data and runs jobs until the power is cut. Returns the data of the last durable
+/// checkpoint and of the one under way.
 fn until_crash(disk: &MemoryDisk, rounds: usize) -> ([Model; 2], Vec<JobKind>) {
     let mut engine = small_engine();
     let mut model = Model::default();

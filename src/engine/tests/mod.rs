@@ -18,7 +18,7 @@ fn open_small(disk: &impl Disk) -> Result<Engine, EngineError> {
     Ok(block_on(crate::open(disk))?.with_sizes(EngineSizes::SMALL))
 }
 
-/// Tests read sound files.
+/// Cursors can be iterators here, because these tests read undamaged files.
 impl<'a> Iterator for crate::KeyCursor<'a> {
     type Item = (&'a [u8], Option<crate::IndexEntry<'a>>);
 
@@ -27,7 +27,6 @@ impl<'a> Iterator for crate::KeyCursor<'a> {
     }
 }
 
-/// Tests read sound files.
 impl<'a> Iterator for crate::TableCursor<'a> {
     type Item = (&'a [u8], &'a [u8]);
 
@@ -36,7 +35,6 @@ impl<'a> Iterator for crate::TableCursor<'a> {
     }
 }
 
-/// Tests read sound files.
 impl<'a> Iterator for crate::HistoryCursor<'a> {
     type Item = crate::HistoryChange<'a>;
 

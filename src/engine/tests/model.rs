@@ -203,7 +203,8 @@ fn finish_all(engine: &mut Engine, jobs: &mut Vec<EngineJob>, disk: &impl Disk) 
     }
 }
 
-/// The first engine has the first of `sizes`. Each restart goes on to the next, and so reads what other sizes have written.
+/// The first engine has the first of `sizes`. Each restart goes on to the next, and so reads what
+/// other sizes have written.
 fn run(seed: u64, sizes: &[EngineSizes]) {
     let mut sizes = sizes.iter().copied().cycle();
     let mut random = Rng::with_seed(seed);
@@ -288,7 +289,8 @@ fn check_defragmentation(engine: &mut Engine, model: &Model, disk: &MemoryDisk) 
             <= engine.publish().bytes_without_garbage() * 11 / 10 + 4096 * statistics.files,
         "{statistics:?}"
     );
-    // A start computes the size of the records from the segments. It must find what the writes and compactions have counted.
+    // A start computes the size of the records from the segments. It must find what the writes and
+    // compactions have counted.
     let view = engine.publish();
     let opened = crate::history::History::from_segments(
         view.history.parts().cloned().collect(),

@@ -1,4 +1,5 @@
-//! The archiver's thread. It gives the uploader the entries of the queue, the clock and a storage, and keeps its progress.
+//! The archiver's thread. It gives the uploader the entries of the queue, the clock and a storage,
+//! and keeps its progress.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,7 +25,6 @@ use super::uploader::{
 
 /// How long a shutdown waits until the last entries are archived.
 const ARCHIVE_END_TIMEOUT: Duration = Duration::from_secs(3);
-/// The archiver's longest pause between two steps.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// How long a shutdown lets the archiver go on writing an unfinished base snapshot.
 const LAST_BASE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,11 +37,11 @@ pub enum ArchiveDestination {
     Bucket(BucketAddress, Recipients),
 }
 
-/// How a member archives.
 #[derive(Clone, Debug)]
 pub struct ArchiveOptions {
     pub owner: ArchiveOwner,
-    /// `--archive-interval`: how often the archiver completes a file of raft entries. A crash loses at most one interval of them.
+    /// `--archive-interval`: how often the archiver completes a file of raft entries. A crash loses
+    /// at most one interval of them.
     pub interval: Duration,
     /// `--archive-retention`: how far back restores must reach. Zero keeps all files.
     pub retention: Duration,
@@ -56,7 +56,6 @@ pub struct Archiver {
     thread_ended: Receiver<()>,
 }
 
-/// The state of the archiver's thread.
 struct ArchiverThread {
     options: ArchiveOptions,
     settings: UploaderSettings,
@@ -66,8 +65,8 @@ struct ArchiverThread {
 }
 
 impl Archiver {
-    /// Starts the archiver's thread. `on_thread_start` runs first on that thread. `view_and_role` returns the newest published
-    /// view, and the member's role as of that view.
+    /// Starts the archiver's thread. `on_thread_start` runs first on that thread. `view_and_role`
+    /// returns the newest published view, and the member's role as of that view.
     pub fn start(
         destination: ArchiveDestination,
         options: ArchiveOptions,
@@ -75,7 +74,6 @@ impl Archiver {
         on_thread_start: impl FnOnce() + Send + 'static,
         view_and_role: impl Fn() -> (View, UploaderRole) + Send + 'static,
     ) -> io::Result<(Self, ArchiveQueue)> {
-        // The progress is the newest archive file that is known to have this member's entries. A first start has none.
         let progress_name = fs::read_to_string(&options.progress).unwrap_or_default();
         let settings = UploaderSettings {
             interval: options.interval,
@@ -87,8 +85,7 @@ impl Archiver {
             seed: random::unpredictable()?,
             sizes: UploaderSizes::default(),
         };
-        // The first entry that the raft log must keep for the archive. Set it before that log is opened, so that the start queues
-        // the entries from there on.
+        // Set this before the raft log is opened, so that startup queues the entries from there on.
         let first_needed_index =
             Arc::new(AtomicU64::new(Uploader::needed_at_start(settings.progress.as_ref()).0));
         status.start(UtcTime::now());
@@ -96,7 +93,6 @@ impl Archiver {
         let shared_needed_index = Arc::clone(&first_needed_index);
         let records =
             queue::WriterQueue::start("urd-archive", ARCHIVE_QUEUE_BYTES_MAX, move |records| {
-                // The thread drops this sender when it ends, which wakes `Archiver::end`.
                 let _end_sender: mpsc::Sender<()> = end_sender;
                 on_thread_start();
                 let queue = ArchiveQueue { records, first_needed_index: shared_needed_index };
@@ -125,15 +121,14 @@ impl Archiver {
 }
 
 impl ArchiverThread {
-    /// The loop of the archiver's thread: gives the queued entries to the uploader, and saves how far the archive has got. Ends
-    /// when the member stops, after at most `LAST_BASE_TIMEOUT` more for an unfinished base (a snapshot).
+    /// Runs until the member stops.
     fn run(mut self, destination: ArchiveDestination) {
         let mut saved_progress = self.settings.progress;
         let storage: Box<dyn ArchiveStorage> = match destination {
             ArchiveDestination::Bucket(address, recipients) => bucket::storage(address, recipients),
             ArchiveDestination::Directory(path, first_attempt) => {
                 let Some(directory) = self.open_with_retries(&path, first_attempt) else { return };
-                // Without a saved progress, use the newest file that this member wrote there with a release up to 0.2.0.
+                // Without saved progress, continue from this member's legacy files.
                 self.settings.progress = saved_progress.or(directory.newest_own_legacy);
                 Box::new(directory)
             }
@@ -143,7 +138,8 @@ impl ArchiverThread {
         let mut ending_since: Option<Instant> = None;
         loop {
             let is_ending = self.queue.records.is_ending();
-            // Get the view before emptying the queue, so that no entry up to the view's applied index is left in it.
+            // Get the view before emptying the queue, so that no entry up to the view's applied
+            // index is left in it.
             let (view, role) = (self.view_and_role)();
             let input = UploaderInput {
                 view,
@@ -155,8 +151,8 @@ impl ArchiverThread {
             let entries = self.queue.take();
             let has_new_entries = !entries.is_empty();
             let has_unfinished_base = uploader.step(&input, entries);
-            // The progress is the newest archived file with this member's entries. The raft log must keep the entries from its
-            // end on. Until the member has data, the uploader has not adopted the saved progress: do not overwrite it.
+            // Until the member has data, the uploader has not adopted the saved progress, so do not
+            // overwrite it.
             if input.view.applied().0 > 0 {
                 let progress = uploader.progress().copied();
                 self.queue
@@ -182,9 +178,8 @@ impl ArchiverThread {
         }
     }
 
-    /// Saves the name of `progress`, the newest archive file that matches this member's raft log, unless it is `saved_progress`
-    /// already. `None` means that no file is known to match. A failure is ignored: at worst, the member begins a new chain of
-    /// files after a restart.
+    /// Saves `progress` if it has changed. A failure is ignored: at worst, the member begins a new
+    /// series after a restart.
     fn save_progress(
         &self,
         progress: Option<ArchiveFile>,
@@ -193,16 +188,18 @@ impl ArchiverThread {
         match progress {
             _ if progress == *saved_progress => return,
             Some(progress) => fs::write(&self.options.progress, progress.name() + "\n").ok(),
-            // Files of releases up to 0.2.0 cannot be matched. Only the saved name records that this member has written them.
+            // Legacy files have no hashes, so only the saved name shows that this member wrote
+            // them.
             None if saved_progress.is_some_and(|file| file.is_legacy()) => return,
-            // The saved name belongs to data that were replaced. It must not be trusted once the new data have passed its index.
+            // The saved name belongs to data that were replaced. It must not be trusted once the
+            // new data have passed its index.
             None => fs::remove_file(&self.options.progress).ok(),
         };
         *saved_progress = progress;
     }
 
-    /// Retries opening the archive's directory: a full or missing disk must not keep the member from starting. Returns `None` if
-    /// the archiver is stopped first.
+    /// Retries opening the archive's directory: a full or missing disk must not keep the member
+    /// from starting. Returns `None` if the archiver is stopped first.
     fn open_with_retries(
         &self,
         path: &Path,

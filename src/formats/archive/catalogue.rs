@@ -34,7 +34,6 @@ impl Catalogue {
         }
     }
 
-    /// Removes the files of the series `id` for which `is_gone` is true.
     pub(super) fn remove_files_of(&mut self, id: SeriesId, is_gone: impl Fn(&ArchiveFile) -> bool) {
         let Some(series) = self.0.get_mut(&id) else { return };
         series.files.retain(|file| !is_gone(file));
@@ -47,7 +46,7 @@ impl Catalogue {
         self.0.get(&id)
     }
 
-    /// All chains of files that continue each other (series), in the order in which they began.
+    /// All series, in the order in which they began.
     pub fn series(&self) -> Vec<&Series> {
         let mut all: Vec<&Series> = self.0.values().collect();
         all.sort_by_cached_key(|series| series.began_at());
@@ -58,7 +57,7 @@ impl Catalogue {
         self.0.values().flat_map(Series::files)
     }
 
-    /// The ranges of history that can be restored, from each chain of archive files (series), the oldest chain first.
+    /// The spans of all series, beginning with the oldest series.
     pub fn spans(&self) -> Vec<RestorableSpan> {
         self.series().into_iter().flat_map(Series::spans).collect()
     }

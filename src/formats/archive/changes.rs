@@ -1,7 +1,7 @@
 //! Lists the changes of keys in an archive, with their times.
 //!
-//! An entry has requests, and not their effects: a compare may fail, and a deletion names a range. So the entries are applied to
-//! the last base before the first wanted moment, as in a restore.
+//! An entry has requests, and not their effects: a compare may fail, and a deletion names a range.
+//! So the entries are applied to the last base before the first wanted moment, as in a restore.
 
 use std::ops::{ControlFlow, RangeInclusive};
 
@@ -22,7 +22,7 @@ pub struct ChangeWindow {
 }
 
 impl ChangeWindow {
-    /// Whether `span`, a gapless part of the archive, may have changes within the revisions and times that are to be listed.
+    /// Whether `span` may have changes within this window.
     pub fn overlaps(&self, span: &RestorableSpan) -> bool {
         let begin = span.begin();
         let end = span.end();
@@ -31,13 +31,14 @@ impl ChangeWindow {
             && !self.begins_after(end)
     }
 
-    /// Whether `moment` is before the start of this window's range of revisions, or of its range of times.
+    /// Whether `moment` is before the start of this window's range of revisions, or of its range of
+    /// times.
     pub fn begins_after(&self, moment: Moment) -> bool {
         moment.revision < *self.revisions.start() || moment.time < *self.times.start()
     }
 }
 
-/// Replays `span`, a gapless range of the archive, and calls `each` for every key change in `window`. If `each` returns `Break`,
+/// Replays `span`, and calls `each` for every key change in `window`. If `each` returns `Break`,
 /// stops and returns that value. `scratch` is an empty directory with space for the restored store.
 pub async fn for_each_change<D: Disk, B>(
     archive: &ArchiveSource,
@@ -50,7 +51,8 @@ pub async fn for_each_change<D: Disk, B>(
     let mut restored = Restored::from_base(archive, &base, scratch).await?;
     let mut previous_revision = restored.store.revision();
     let mut break_value = None;
-    // Reports the changes of the entry that was just applied, and returns whether the replay continues.
+    // Reports the changes of the entry that was just applied, and returns whether the replay
+    // continues.
     let after_entry = |store: &Store, time: UtcTime| {
         let first_revision = Revision(previous_revision.0 + 1).max(*window.revisions.start());
         previous_revision = store.revision();

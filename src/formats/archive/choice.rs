@@ -1,12 +1,13 @@
 //! Chooses the series that a restore takes.
 //!
-//! 1. Only the series with the highest [`RestorePriority`] are candidates. So a cluster that is empty, or that no client has
-//!    written to since it came into the archive, hides nothing. The exception is one that has later entries of its parent.
+//! 1. Only the series with the highest [`RestorePriority`] are candidates. So a cluster that is
+//!    empty, or that no client has written to since it came into the archive, hides nothing. The
+//!    exception is one that has later entries of its parent.
 //! 2. A candidate replaces its ancestors, except for those that went on after it began.
 //! 3. If more than one candidate is left, the user must name one.
 //!
-//! A user knows a series as a timeline. Its name is `TIMELINE-NUMBER`, or only `TIMELINE`. `TIMELINE-NUMBER-HASH` names the
-//! part of it that ends with the file of that hash.
+//! A user knows a series as a timeline. Its name is `TIMELINE-NUMBER`, or only `TIMELINE`.
+//! `TIMELINE-NUMBER-HASH` names the part of it that ends with the file of that hash.
 
 use std::collections::BTreeSet;
 
@@ -25,9 +26,8 @@ pub struct SeriesChoice<'a> {
     pub skipped: Vec<String>,
 }
 
-/// Chooses the series (chain of archive files) that a restore takes. `name` is the user's `TIMELINE`, `TIMELINE-NUMBER`, or
-/// `TIMELINE-NUMBER-HASH`, which ends the series at the file with that hash; `None` matches all. Among the matches, one that
-/// clients have written to wins, and a restored cluster wins over its stopped source. Fails unless exactly one is left.
+/// Chooses among the series that match `name`, or among all if it is `None`. Fails unless exactly
+/// one candidate is left.
 pub fn choose<'a>(
     catalogue: &'a Catalogue,
     name: Option<&str>,
@@ -66,7 +66,7 @@ pub fn choose<'a>(
     Ok(SeriesChoice { series, ancestors, skipped })
 }
 
-/// Splits a timeline's name `TIMELINE-NUMBER-HASH` before HASH, the hash of a file's last entry. Other names have no hash.
+/// Splits the hash off `TIMELINE-NUMBER-HASH`.
 fn split_hash(name: &str) -> (&str, Option<EntryHash>) {
     if let Some((series, hash)) = name.rsplit_once('-')
         && series.contains('-')
@@ -77,15 +77,14 @@ fn split_hash(name: &str) -> (&str, Option<EntryHash>) {
     (name, None)
 }
 
-/// Whether a restore without `--timeline` gives the data of the series (chain of archive files) `id`. The priority `Used` marks a
-/// series that clients have written to.
+/// Whether a restore without `--timeline` gives the data of the series `id`.
 pub(super) fn is_default(catalogue: &Catalogue, id: SeriesId) -> bool {
     let all_series = catalogue.series();
     let Some(series) = catalogue.get(id) else { return false };
-    // The series among which a restore chooses. The second argument has those that match `--timeline`: here all.
     match candidates(&all_series, &all_series)[..] {
         [default_series] if default_series.id() == id => true,
-        // Until its first write, a cluster that was restored from the newest state has the data of its parent.
+        // Until its first write, a cluster that was restored from the newest state has the data of
+        // its parent.
         [default_series] => {
             series.newest().restore_priority != RestorePriority::Used
                 && begins_at_end_of(series, default_series)
@@ -94,20 +93,17 @@ pub(super) fn is_default(catalogue: &Catalogue, id: SeriesId) -> bool {
     }
 }
 
-/// Whether the chain of archive files `series` has branched off `parent` at or after that one's last entry, and so has all its
-/// data.
+/// Whether `series` branched off `parent` at or after its last entry, and so has all its data.
 fn begins_at_end_of(series: &Series, parent: &Series) -> bool {
-    // `is_parent` also holds if a cluster has merely begun a new chain. Only a branch, as by a restore, sets `descent.parent`,
-    // and `descent.branch_index`, the last raft index that both have.
+    // `is_parent` also holds if a cluster has merely begun a new series. Only a branch sets
+    // `descent.parent`.
     is_parent(parent, series)
         && series.descent().is_some_and(|descent| {
             descent.parent.is_some() && descent.branch_index >= parent.newest().end.index
         })
 }
 
-/// The series (chains of archive files) that a restore may take, among those `matching` the user's `--timeline`. Only the highest
-/// priority counts: `Used` (clients have written), then `Unused` (data, but no new writes), then `Empty`. `all` has the whole
-/// archive, oldest first.
+/// Applies rules 1 and 2 to the `matching` series. `all` is the whole archive, oldest first.
 fn candidates<'a>(all: &[&'a Series], matching: &[&'a Series]) -> Vec<&'a Series> {
     let effective_priority = |series: &Series| match series.newest().restore_priority {
         // A series that alone has the last entries of its parent counts as used.
@@ -124,8 +120,6 @@ fn candidates<'a>(all: &[&'a Series], matching: &[&'a Series]) -> Vec<&'a Series
     if highest_priority == Some(RestorePriority::Empty) {
         return top_ranked.last().copied().into_iter().collect();
     }
-    // A series replaces an ancestor (a source of its data) that ended before it began. But in a rolling upgrade both archive the
-    // same raft log, and the one that reaches further replaces the other.
     let mut replaced = Vec::new();
     for series in &top_ranked {
         replaced.extend(
@@ -134,13 +128,12 @@ fn candidates<'a>(all: &[&'a Series], matching: &[&'a Series]) -> Vec<&'a Series
     }
     let not_replaced: Vec<&Series> =
         top_ranked.iter().copied().filter(|series| !replaced.contains(&series.id())).collect();
-    // None is left if such an ancestor replaces them all, and is not in `matching` itself.
+    // None is left if an ancestor that is not in `matching` replaces them all.
     if not_replaced.is_empty() { top_ranked } else { not_replaced }
 }
 
-/// Which of two chains of archive files is obsolete, if `descendant` began with data of `ancestor`: the ancestor, or `None` if it
-/// went on afterwards. But during an upgrade, old and new leaders archive one raft log to two chains: then the one that ends
-/// earlier is obsolete.
+/// The ancestor is obsolete unless it went on after `descendant` began. However, if both archive
+/// the same raft log, the one that ends earlier is obsolete.
 fn obsolete_of_pair(ancestor: &Series, descendant: &Series) -> Option<SeriesId> {
     let ancestor_end = ancestor.newest().end;
     match share_raft_log(ancestor, descendant) {
@@ -150,12 +143,11 @@ fn obsolete_of_pair(ancestor: &Series, descendant: &Series) -> Option<SeriesId> 
     }
 }
 
-/// Whether the chain of archive files `series` was restored from data that are newer than the last file of their source cluster.
-/// Then only the snapshots of `series` have the changes in between.
+/// Whether `series` was restored from data newer than its parent's last file. If so, only its bases
+/// have the changes in between.
 fn has_entries_beyond_parent(all_series: &[&Series], series: &Series) -> bool {
     let Some(descent) = series.descent() else { return false };
-    // The source cluster, whose timeline id is `descent.parent`, may have written several chains. `is_parent` checks that one is
-    // older than `series`. `branch_index` is the last raft index in the restored data.
+    // The parent timeline may have several series.
     let is_branched_from = |parent: &&&Series| {
         descent.parent == Some(parent.id().timeline) && is_parent(parent, series)
     };
@@ -164,26 +156,23 @@ fn has_entries_beyond_parent(all_series: &[&Series], series: &Series) -> bool {
     parent_ends.max().is_some_and(|end| end < descent.branch_index)
 }
 
-/// Whether the chain of archive files `series` has the same raft log as `ancestor`, from which its data came. That happens in a
-/// rolling upgrade: leaders of releases up to 0.2.0 add to the chain `LEGACY`, and newer leaders to a chain whose history id
-/// (timeline) is still the placeholder `UNNAMED`.
+/// During a rolling upgrade, one raft log goes to two series: leaders up to 0.2.0 write legacy
+/// files, and newer ones write to the timeline `UNNAMED`.
 fn share_raft_log(ancestor: &Series, series: &Series) -> bool {
     ancestor.id() == SeriesId::LEGACY && series.id().timeline == UNNAMED
 }
 
-/// Whether the chain of archive files `child` began with data of the older chain `parent`: it branched off the parent's timeline,
-/// has the same one, or was begun by a member that had applied the parent's last entry. A cluster's data get a new timeline id at
-/// each restore, and keep their origin id.
+/// Whether `child` began with data of the older series `parent`: it branched off the parent's
+/// timeline, has the same timeline, or was begun by a member that had applied the parent's last
+/// entry.
 fn is_parent(parent: &Series, child: &Series) -> bool {
     let parent_id = parent.id();
     let descent = child.descent().unwrap_or_default();
     let has_branched_off = match descent.parent {
-        // Data of etcd or of an earlier release have the placeholder timeline `UNNAMED`, or legacy names.
         Some(UNNAMED) => parent_id == SeriesId::LEGACY || parent_id.timeline == UNNAMED,
         Some(timeline) => parent_id.timeline == timeline && parent_id.origin == child.id().origin,
         None => false,
     };
-    // The legacy files of releases up to 0.2.0 count as older than any other series.
     let is_older = parent_id == SeriesId::LEGACY || parent.began_at() < child.began_at();
     parent_id != child.id()
         && is_older
@@ -207,8 +196,8 @@ fn ancestors<'a>(all: &[&'a Series], series: &'a Series) -> Vec<&'a Series> {
     all.iter().copied().filter(|series| ancestor_ids.contains(&series.id())).collect()
 }
 
-/// Tells the user why a restore of `chosen` leaves out `other`. Both are chains of archive files, which users know as timelines.
-/// `None` for `chosen` itself and for the `ancestors` of its data, except for a parent with entries after the branch.
+/// Tells the user why a restore of `chosen` leaves out `other`. Ancestors are not mentioned, except
+/// for a parent with entries after the branch.
 fn why_skipped(other: &Series, chosen: &Series, ancestors: &[&Series]) -> Option<String> {
     let reason = match other.newest().restore_priority {
         _ if other.id() == chosen.id() => return None,
@@ -222,7 +211,7 @@ fn why_skipped(other: &Series, chosen: &Series, ancestors: &[&Series]) -> Option
         }
         RestorePriority::Empty => "it is empty",
         RestorePriority::Unused => "no client has written to it since it came into this archive",
-        // With the highest priority, it can only have lost to a chain that carries on its data.
+        // With the highest priority, it can only have lost to a descendant.
         RestorePriority::Used => "another timeline has replaced it",
     };
     Some(format!("skipped the timeline {}: {reason}", describe(other)))
@@ -233,15 +222,12 @@ fn describe(series: &Series) -> String {
     format!("{} (up to revision {} of {})", series.id(), end.revision, end.time)
 }
 
-/// The error that asks the user to choose one of `series` with `--timeline`.
 pub(super) fn ask_for_timeline_error(reason: String, series: &[&Series]) -> NotArchived {
     NotArchived::NeedsName { reason, timelines: series.iter().map(|it| describe(it)).collect() }
 }
 
 impl SeriesChoice<'_> {
-    /// The files that restore `target`: a base snapshot, and the logs after it. They come from the chosen series (a chain of
-    /// files, which users know as a timeline), or from an ancestor: an earlier chain with whose data it began.
-    /// `newest_at_shutdown` is the file that the member recorded when it stopped, to detect lost files.
+    /// Like [`Series::plan`], but also considers the ancestors.
     pub fn plan(
         &self,
         target: RestoreTarget,
@@ -255,15 +241,17 @@ impl SeriesChoice<'_> {
                 RestoreTarget::Time(time) => time < begin.time,
             }
         };
-        // A target before the first file of the series is looked for in its ancestors, newest first.
+        // A target before the first file of the series is looked for in its ancestors, newest
+        // first.
         let mut series = &self.series;
         for ancestor in self.ancestors.iter().rev() {
             if is_target_before(series) {
                 series = ancestor;
             }
         }
-        // The data between an ancestor's end and the next series are unknown, but its `plan` would return its last state. Ask the
-        // chosen series instead, which reports that the time is not archived.
+        // The data between an ancestor's end and the next series are unknown, but its `plan` would
+        // return its last state. Ask the chosen series instead, which reports that the time is not
+        // archived.
         let is_ancestor = series.id() != self.series.id();
         if let RestoreTarget::Time(time) = target
             && is_ancestor
@@ -280,9 +268,9 @@ impl SeriesChoice<'_> {
         }
     }
 
-    /// The restorable ranges of the chosen series (chain of archive files) and of the earlier ones that its data came from,
-    /// oldest first. Omits a range whose last entry a later file covers without continuing it, as after two simultaneous uploads,
-    /// unless it is the newest of its series.
+    /// The spans of the ancestors and of the chosen series, oldest first. A span with an
+    /// [overlapping file](Series::overlapping_file) is omitted unless it is the newest of its
+    /// series.
     pub fn spans(&self) -> Vec<RestorableSpan> {
         let mut all_spans = Vec::new();
         for series in self.ancestors.iter().copied().chain([&self.series]) {

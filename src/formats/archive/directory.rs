@@ -1,5 +1,5 @@
-//! An archive in a directory. One member at a time writes to it: `archive.lock` is locked while that member runs, and
-//! `owner.json` names it.
+//! An archive in a directory. One member at a time writes to it: `archive.lock` is locked while
+//! that member runs, and `owner.json` names it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -93,7 +93,7 @@ impl ArchiveDirectory {
             write_owner(path, owner).map_err(unusable("write owner.json in"))?;
         }
         output::remove_drafts(path).map_err(unusable("remove incomplete files from"))?;
-        // Files of releases up to 0.2.0 have legacy names, which do not show their writer. `owner.json` does.
+        // Legacy names do not show their writer, but `owner.json` does.
         let mut newest_own_legacy = None;
         if former_owner == Some(owner) {
             let catalogue = Catalogue::read(path).map_err(unusable("list"))?;
@@ -102,7 +102,7 @@ impl ArchiveDirectory {
         Ok(Self { path: path.to_owned(), newest_own_legacy, _lock: lock })
     }
 
-    /// Lists the archive files in `scope` with their sizes in bytes. Skips a file that is removed meanwhile.
+    /// Skips files that are removed during the listing.
     fn list_files(&self, scope: ListingScope) -> io::Result<Vec<(ArchiveFile, u64)>> {
         let prefix = scope.name_prefix();
         let start_after = scope.start_after().unwrap_or_default();
@@ -120,8 +120,6 @@ impl ArchiveDirectory {
         Ok(listed)
     }
 
-    /// Begins `file` under a temporary name, and reserves `bytes` for it. Removes the file `last`, which names the newest one
-    /// so far.
     fn begin_draft(&self, file: &ArchiveFile, bytes: u64) -> Result<DraftFile, ArchiveFileError> {
         last::remove(&self.path)
             .map_err(ArchiveFileError::io("remove the file `last` from", &self.path))?;
@@ -134,24 +132,21 @@ impl ArchiveStorage for ArchiveDirectory {
         false
     }
 
-    /// The checksum of the public keys that new files are encrypted for. A directory has none: only buckets are encrypted.
+    /// Only buckets are encrypted.
     fn public_keys_checksum(&self) -> u32 {
         NOT_ENCRYPTED
     }
 
-    /// The directory's complete archive files in `scope`, each with its size in bytes.
     fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, ArchiveFileError> {
         self.list_files(scope).map_err(ArchiveFileError::io("list", &self.path))
     }
 
-    /// Writes a whole file durably, first under a temporary name and without preallocation. Returns its size in bytes.
     fn put(&mut self, file: &ArchiveFile, bytes: &[u8]) -> Result<u64, ArchiveFileError> {
         let mut draft = self.begin_draft(file, 0)?;
         draft.write(bytes)?;
         draft.finish()
     }
 
-    /// Begins to write `file` under a temporary name. Reserves space for its estimated size, `bytes`.
     fn begin(
         &mut self,
         file: &ArchiveFile,
@@ -165,7 +160,6 @@ impl ArchiveStorage for ArchiveDirectory {
         files::remove_if_present(&path).map_err(ArchiveFileError::io("remove", &path))
     }
 
-    /// Stores the name of `newest` in the file `last`, so that a restore notices missing files.
     fn close(&mut self, newest: &ArchiveFile) {
         if let Err(error) = last::write(&self.path, newest) {
             tracing::warn!("cannot record the newest file of the archive: {error}");
@@ -173,7 +167,6 @@ impl ArchiveStorage for ArchiveDirectory {
     }
 }
 
-/// Reads from `owner.json` which member has last archived to `directory`. `None` if that file is missing.
 fn read_owner(directory: &Path) -> Result<Option<ArchiveOwner>, ArchiveFileError> {
     let path = directory.join(OWNER_FILE);
     let bytes = files::if_present(fs::read(&path)).map_err(ArchiveFileError::io("read", &path))?;
@@ -193,7 +186,6 @@ fn read_owner(directory: &Path) -> Result<Option<ArchiveOwner>, ArchiveFileError
     }))
 }
 
-/// Durably replaces `owner.json`, which names the member that archives to `directory`.
 fn write_owner(directory: &Path, owner: ArchiveOwner) -> io::Result<()> {
     let record =
         Record { format: OWNER_FORMAT, cluster_id: owner.cluster.0, member_id: owner.member.0 };

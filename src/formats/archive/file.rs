@@ -9,11 +9,13 @@
 //! end      magic 8 ("urd-aend") | records 8 | index 8 | term 8 | revision 8 | time 8 | crc 4
 //! ```
 //!
-//! Files have format 3: the identifier is the last hash in the file's name, and the member is 0. A file with a legacy name has
-//! its timeline as its identifier, and format 1 or 2. A base of format 1 has the stream of release 0.1.0.
+//! Files have format 3: the identifier is the last hash in the file's name, and the member is 0. A
+//! file with a legacy name has its timeline as its identifier, and format 1 or 2. A base of format
+//! 1 has the stream of release 0.1.0.
 //!
-//! A record's revision is 0 if it is not known. Each checksum covers all other bytes of its part. Revision and time are those
-//! after the entry. Files are written under another name, made durable, and renamed (`output`).
+//! A record's revision is 0 if it is not known. Each checksum covers all other bytes of its part.
+//! Revision and time are those after the entry. Files are written under another name, made durable,
+//! and renamed (`output`).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -51,7 +53,6 @@ pub enum ArchiveFileError {
         false => "needs a file with the private key: urdutl's --identity, or the server's --restore-identity",
     })]
     NoKey { file: PathBuf, is_given: bool },
-    /// The file has a newer archive format, `found`, than this binary reads.
     #[error("{}: archive format {found}, this binary reads format {known}: {NEWER}", file.display())]
     Newer { file: PathBuf, found: u32, known: u32 },
 }
@@ -62,7 +63,8 @@ impl ArchiveFileError {
         move |source| Self::Io { action, file: file.to_owned(), source }
     }
 
-    /// Converts the error of a read. `InvalidData` and `UnexpectedEof` mean damage, because decryption reports damage that way.
+    /// Converts the error of a read. `InvalidData` and `UnexpectedEof` mean damage, because
+    /// decryption reports damage that way.
     pub(super) fn reading(file: &Path, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
@@ -103,14 +105,12 @@ pub(super) const UNKNOWN_REVISION: Revision = Revision(0);
 /// An applied raft entry, as the archive's log files store it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ArchivedEntry {
-    /// The raft entry's index, and the store's revision and the clock time just after the entry was applied.
     pub moment: Moment,
     pub term: Term,
     /// The entry's requests, in the encoding of [`store::command`](urd_store::command).
     pub batch: Bytes,
 }
 
-/// The code for `kind` in a file's head.
 fn kind_number(kind: ArchiveFileKind) -> u32 {
     match kind {
         ArchiveFileKind::Log => 1,
@@ -118,27 +118,24 @@ fn kind_number(kind: ArchiveFileKind) -> u32 {
     }
 }
 
-/// The number that ties a file's head to its name: the hash of its last entry, or the number in a name of releases up to
-/// 0.2.0.
+/// The identifier that ties a file's head to its name.
 fn end_hash_or_legacy_number(file: &ArchiveFile) -> u64 {
     if file.is_legacy() { file.legacy_timeline } else { file.end_hash.0 }
 }
 
-/// Joins the fields of a file's head or end, and appends their checksum.
 fn with_checksum(fields: &[&[u8]]) -> Vec<u8> {
     let mut bytes = fields.concat();
     bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
     bytes
 }
 
-/// Whether a file's head or end ends with the checksum of its other bytes.
 fn has_valid_checksum(bytes: &[u8]) -> bool {
     bytes
         .split_last_chunk()
         .is_some_and(|(fields, crc)| *crc == crc32fast::hash(fields).to_le_bytes())
 }
 
-/// Encodes the header of an archive file. It repeats parts of the name, so that a reader notices a file with a wrong name.
+/// The head repeats parts of the name, so that a reader notices a misnamed file.
 pub(super) fn encode_head(owner: ArchiveOwner, file: &ArchiveFile) -> Vec<u8> {
     let kind = kind_number(file.kind).to_le_bytes();
     let numbers =
@@ -147,13 +144,12 @@ pub(super) fn encode_head(owner: ArchiveOwner, file: &ArchiveFile) -> Vec<u8> {
     with_checksum(&[&MAGIC, &FORMAT.to_le_bytes(), &kind, numbers.as_flattened()])
 }
 
-/// Checks that an archive file's header matches the file's name. Returns the cluster id and the member id in it.
+/// Checks the head against the file's name.
 pub(super) fn decode_head(
     head: &[u8; HEAD_BYTES],
     file: &ArchiveFile,
     path: &Path,
 ) -> Result<ArchiveOwner, ArchiveFileError> {
-    // Offsets: magic 0, format 8, kind 12, cluster 16, member 24, identifier from the name 32, first index 40, CRC 48.
     if !head.starts_with(&MAGIC) {
         return Err(ArchiveFileError::damaged(path, "it does not begin as a file of an archive"));
     }
@@ -175,7 +171,6 @@ pub(super) fn decode_head(
     Ok(ArchiveOwner { cluster: ClusterId(u64_at(head, 16)), member: MemberId(u64_at(head, 24)) })
 }
 
-/// Appends an entry to a log file: the length of its batch of requests, a CRC, its index, term, revision and time, and the batch.
 pub(super) fn append_record(out: &mut Vec<u8>, record: &ArchivedEntry) {
     let batch_bytes =
         u32::try_from(record.batch.len()).expect("invariant: an entry is a few MiB long");
@@ -186,7 +181,6 @@ pub(super) fn append_record(out: &mut Vec<u8>, record: &ArchivedEntry) {
     out.put_slice(&record.batch);
 }
 
-/// The CRC of a log file's record. It covers all other fields. `encoded_moment` has the entry's index, term, revision and time.
 fn record_crc(batch_bytes: u32, encoded_moment: &[u8], batch: &[u8]) -> u32 {
     let mut crc = crc32fast::Hasher::new();
     crc.update(&batch_bytes.to_le_bytes());
@@ -199,7 +193,7 @@ fn encode_moment(moment: Moment, term: Term) -> [[u8; 8]; 4] {
     [moment.index.0, term.0, moment.revision.0.cast_unsigned(), moment.time.0].map(u64::to_le_bytes)
 }
 
-/// Decodes the index, term, revision and time at the start of `bytes`. `None` if a number is out of range.
+/// `None` if a number is out of range.
 fn decode_moment(bytes: &[u8]) -> Option<(Moment, Term)> {
     let [index, term, revision, time] = ByteReader { unread: bytes }.numbers()?;
     if index.max(term).max(revision) > NUMBER_MAX {
@@ -209,17 +203,15 @@ fn decode_moment(bytes: &[u8]) -> Option<(Moment, Term)> {
     Some((Moment { index: Index(index), revision, time: UtcTime(time) }, Term(term)))
 }
 
-/// The size of the raft entry's data, which follow the head of its record in a log file.
 pub(super) fn payload_bytes(head: &[u8; RECORD_HEAD_BYTES]) -> u32 {
     u32_at(head, 0)
 }
 
-/// Decodes a record from its head and its batch. `None` if it is damaged.
+/// `None` if the record is damaged.
 pub(super) fn decode_record(
     head: &[u8; RECORD_HEAD_BYTES],
     batch: Vec<u8>,
 ) -> Option<ArchivedEntry> {
-    // Offsets in the head: length of the batch 0, CRC 4, then index, term, revision and time from 8 on.
     let (moment, term) = decode_moment(&head[8..])?;
     if u32_at(head, 4) != record_crc(payload_bytes(head), &head[8..], &batch) {
         return None;
@@ -227,7 +219,6 @@ pub(super) fn decode_record(
     Some(ArchivedEntry { moment, term, batch: batch.into() })
 }
 
-/// Encodes a log file's trailer: the record count, and the last record's index, term, revision and time.
 pub(super) fn encode_trailer(records: u64, last: Moment, term: Term) -> Vec<u8> {
     with_checksum(&[&END_MAGIC, &records.to_le_bytes(), encode_moment(last, term).as_flattened()])
 }
@@ -235,11 +226,10 @@ pub(super) fn encode_trailer(records: u64, last: Moment, term: Term) -> Vec<u8> 
 /// The fields of a log file's trailer against which a reader checks the file.
 pub(super) struct LogTrailer {
     pub(super) record_count: u64,
-    /// Index, revision and time of the last record.
     pub(super) end: Moment,
 }
 
-/// Decodes a log file's trailer. `None` if it is damaged.
+/// `None` if the trailer is damaged.
 pub(super) fn decode_trailer(trailer: &[u8; TRAILER_BYTES]) -> Option<LogTrailer> {
     if !has_valid_checksum(trailer) {
         return None;

@@ -1,4 +1,5 @@
-//! The names of an archive's files. Every decision about an archive follows from them, so a listing needs no private key.
+//! The names of an archive's files. Every decision about an archive follows from them, so a listing
+//! needs no private key.
 //!
 //! ```text
 //! log     SERIES-END-first-KEYS-PRIORITY-previous.log
@@ -7,7 +8,8 @@
 //! END     index-revision-time-term-hash              after the last entry
 //! ```
 //!
-//! The fields of [`ArchiveFile`] explain each part. Releases up to 0.2.0 wrote *legacy* names, which are still read:
+//! The fields of [`ArchiveFile`] explain each part. Releases up to 0.2.0 wrote *legacy* names,
+//! which are still read:
 //!
 //! ```text
 //! 0001-000000012346-000000012399-000000005054-20260301T120010.000Z.log
@@ -29,13 +31,13 @@ use super::time::UtcTime;
 const BASE: &str = "base";
 const LOG: &str = "log";
 
-/// The timeline of data that have no history, because an earlier release or etcd has formed their cluster.
+/// The timeline of data that have no history, because an earlier release or etcd has formed their
+/// cluster.
 pub const UNNAMED: Timeline = Timeline(1);
 
 /// The value of [`ArchiveFile::public_keys_checksum`] for a file that is not encrypted.
 pub(super) const NOT_ENCRYPTED: u32 = 0;
 
-/// The kind of an archive file: a log of entries, or a base (a snapshot).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ArchiveFileKind {
     #[default]
@@ -53,9 +55,11 @@ pub struct Moment {
     pub time: UtcTime,
 }
 
-/// Names a series: files of one timeline, each added by a member that had applied the entries of the files before it.
+/// Names a series: files of one timeline, each added by a member that had applied the entries of
+/// the files before it.
 ///
-/// A timeline has several series if a member could not prove that, for example after a rollback to a copy of its directory.
+/// A timeline has several series if a member could not prove that, for example after a rollback to
+/// a copy of its directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SeriesId {
     pub origin: Origin,
@@ -68,9 +72,8 @@ impl SeriesId {
     /// All files of releases up to 0.2.0.
     pub const LEGACY: Self = Self { origin: Origin(0), timeline: Timeline(0), number: 0 };
 
-    /// The id of a chain of archive files. Its parts are random: the ids of a cluster's data (origin) and of their branch since
-    /// the last restore (timeline), and a `number` that tells apart the chains of one branch. The timeline is `UNNAMED` if the
-    /// data have no such ids, or if the members have not agreed on one after a restore (`PENDING`).
+    /// The timeline is [`UNNAMED`] if the data has no history, or if the members have not yet
+    /// agreed on a timeline after a restore.
     pub fn of(history: Option<&ClusterHistory>, number: u32) -> Self {
         match history {
             Some(ClusterHistory { origin, timeline, .. }) if *timeline != Timeline::PENDING => {
@@ -80,41 +83,36 @@ impl SeriesId {
         }
     }
 
-    /// Whether both chains of archive files stem from one cluster (`origin`), with no restore in between (`timeline`).
     pub fn has_timeline_of(self, other: Self) -> bool {
         self.origin == other.origin && self.timeline == other.timeline
     }
 
-    /// Whether this chain of archive files has the two ids in `history`: of the original cluster, and of its branch since the
-    /// last restore. Any `number` matches. `None`, for a cluster without such ids, matches the chains with placeholder ids.
+    /// Whether this series has the origin and the timeline of `history`.
     pub(super) fn belongs_to(self, history: Option<&ClusterHistory>) -> bool {
         self == Self::of(history, self.number)
     }
 
-    /// The prefix of the names of this chain's files. It has three random ids: of the original cluster (`origin`), of its branch
-    /// since the last restore (`timeline`), and of the chain (`number`).
     pub fn name_prefix(self) -> String {
         format!("{}-{}-{:08x}-", self.origin, self.timeline, self.number)
     }
 
-    /// The start of the name of a file that ends at the raft index `index`. It sorts before the files that end there or later,
-    /// and after the others. The stored names limit this order to indexes below 10^12.
+    /// The start of the name of a file that ends at the raft index `index`. It sorts before the
+    /// files that end there or later, and after the others. The stored names limit this order to
+    /// indexes below 10^12.
     pub fn name_up_to_index(self, index: Index) -> String {
         format!("{}{:012}", self.name_prefix(), index.0)
     }
 }
 
 impl Default for SeriesId {
-    /// The id for files whose names have none: those of releases up to 0.2.0.
     fn default() -> Self {
         Self::LEGACY
     }
 }
 
-/// Writes the value of `--timeline` by which a user chooses this chain of archive files.
+/// The value of `--timeline` that selects this series.
 impl fmt::Display for SeriesId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The files of releases up to 0.2.0 have no such ids.
         if *self == Self::LEGACY {
             return f.write_str("earlier");
         }
@@ -122,12 +120,14 @@ impl fmt::Display for SeriesId {
     }
 }
 
-/// How much speaks for a series as the default of a restore. Only the series with the highest priority are candidates.
+/// Ranks a series as the default for a restore. Only those with the highest priority are
+/// candidates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RestorePriority {
     /// The cluster has no data of clients.
     Empty,
-    /// The cluster has brought its data into an archive with other data, and no client has written since.
+    /// The cluster has brought its data into an archive with other data, and no client has written
+    /// since.
     Unused,
     /// Clients have written, or the series carries on the data that the archive had.
     #[default]
@@ -137,7 +137,6 @@ pub enum RestorePriority {
 impl RestorePriority {
     const ALL: [Self; 3] = [Self::Empty, Self::Unused, Self::Used];
 
-    /// The letter in a file's name: the cluster is empty, has data but no new writes of clients, or is in use.
     fn letter(self) -> &'static str {
         match self {
             Self::Empty => "e",
@@ -154,28 +153,30 @@ pub struct SeriesDescent {
     pub parent: Option<Timeline>,
     /// The parent's last entry that the series' timeline has too.
     pub branch_index: Index,
-    /// The number of another series whose last entry the first member of this series had applied, or 0.
+    /// The number of another series whose last entry the first member of this series had applied,
+    /// or 0.
     pub continued_series_number: u32,
-    /// When the series began.
     pub began_at: UtcTime,
 }
 
 impl SeriesDescent {
-    /// Whether the member that began this series (chain of archive files) had applied the last entry of `other`. The number is 0
-    /// if there was no such series.
+    /// Whether the member that began this series had applied the last entry of `other`.
     pub(super) fn continues(&self, other: SeriesId) -> bool {
         self.continued_series_number != 0 && self.continued_series_number == other.number
     }
 }
 
-/// A file of an archive, as its name describes it. A legacy name has only `legacy_timeline`, `kind`, `first_index` and `end`.
+/// A file of an archive, as its name describes it. A legacy name has only `legacy_timeline`,
+/// `kind`, `first_index` and `end`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ArchiveFile {
     pub series: SeriesId,
-    /// In a legacy name, the number of the file's timeline (branch of history), from 1. Otherwise 0.
+    /// In a legacy name, the timeline's number, from 1. Otherwise 0. Timelines may reuse indexes
+    /// and revisions, so a higher number is newer even with lower indexes.
     pub legacy_timeline: u64,
     pub kind: ArchiveFileKind,
-    /// Index of a log's first entry. For a base after a gap, the first entry that is missing; for other bases, `end.index`.
+    /// Index of a log's first entry. For a base after a gap, the first entry that is missing; for
+    /// other bases, `end.index`.
     pub first_index: Index,
     /// Index, revision and time of the file's last entry.
     pub end: Moment,
@@ -183,7 +184,8 @@ pub struct ArchiveFile {
     pub term: Term,
     /// The hash of the last entry.
     pub end_hash: EntryHash,
-    /// The hash of the file that this one continues. A base has one only after a gap; otherwise it is 0.
+    /// The hash of the file that this one continues. A base has one only after a gap; otherwise it
+    /// is 0.
     pub previous_hash: EntryHash,
     /// A checksum of the public keys for which the file is encrypted, or 0 if it is not encrypted.
     pub public_keys_checksum: u32,
@@ -193,14 +195,10 @@ pub struct ArchiveFile {
 }
 
 impl ArchiveFile {
-    /// Whether a release up to 0.2.0 has written the file.
     pub fn is_legacy(&self) -> bool {
         self.series == SeriesId::LEGACY
     }
 
-    /// The file's name, which has all its fields, so that a listing alone describes an archive. `end_hash` is the hash of its
-    /// last raft entry, and `previous_hash` that of the entry which it continues. The checksum identifies the keys for which it
-    /// is encrypted. The priority ranks its cluster if a restore finds several. Releases up to 0.2.0 wrote the legacy form.
     pub fn name(&self) -> String {
         let Self {
             series,
@@ -229,8 +227,6 @@ impl ArchiveFile {
         match self.kind {
             ArchiveFileKind::Log => format!("{common}-{previous_hash}.{LOG}"),
             ArchiveFileKind::Base => {
-                // A snapshot also names the ancestry of its series (chain of files): the parent timeline, the raft index of the
-                // branch from it, and the series that this one continues.
                 let SeriesDescent { parent, branch_index, continued_series_number, began_at } =
                     self.descent;
                 let parent = parent.map_or(0, |parent| parent.0);
@@ -251,9 +247,9 @@ impl ArchiveFile {
             _ => return None,
         };
         let fields = || NameFields(stem.split('-'));
-        // Try the legacy form of releases up to 0.2.0, and then the current form.
         let file = fields().parse_legacy(kind).or_else(|| fields().parse_current(kind))?;
-        // A file is opened by the name that `name()` makes from its fields, so no other spelling is accepted.
+        // A file is opened by the name that `name()` makes from its fields, so no other spelling is
+        // accepted.
         if file.first_index > file.end.index || file.name() != name {
             return None;
         }
@@ -281,31 +277,26 @@ impl NameFields<'_> {
         UtcTime::parse_compact(self.0.next()?)
     }
 
-    /// Parses the next three fields of a file's name: index, revision and time.
     fn next_moment(&mut self) -> Option<Moment> {
         let index = Index(self.next_decimal()?);
         let revision = Revision(self.next_decimal()?.cast_signed());
         Some(Moment { index, revision, time: self.next_time()? })
     }
 
-    /// Parses the letter that ranks the file's data when a restore has to choose among several clusters.
     fn next_priority(&mut self) -> Option<RestorePriority> {
         let letter = self.0.next()?;
         RestorePriority::ALL.into_iter().find(|it| it.letter() == letter)
     }
 
-    /// Parses the fields `origin-timeline-number`.
     fn next_series(&mut self) -> Option<SeriesId> {
         Some(SeriesId {
             origin: Origin(self.next_hexadecimal()?),
             timeline: Timeline::unless_zero(self.next_hexadecimal()?)?,
-            // The number 0 is reserved for the files of releases up to 0.2.0.
+            // 0 is reserved for legacy files.
             number: self.next_hexadecimal_u32().filter(|number| *number != 0)?,
         })
     }
 
-    /// Parses the ancestry of a chain of archive files (series). `parent` is the id of the history that its data were restored
-    /// from, at `branch_index`. The continued series is an earlier chain of the same raft log. 0 means none for both.
     fn next_descent(&mut self) -> Option<SeriesDescent> {
         Some(SeriesDescent {
             parent: Timeline::unless_zero(self.next_hexadecimal()?),
@@ -315,8 +306,7 @@ impl NameFields<'_> {
         })
     }
 
-    /// Parses a name of releases up to 0.2.0: `timeline-first-index-revision-time`. Only a log covers several raft indexes; a
-    /// snapshot has one.
+    /// A legacy base covers exactly one index.
     fn parse_legacy(mut self, kind: ArchiveFileKind) -> Option<ArchiveFile> {
         let legacy_timeline = self.next_decimal()?;
         let first_index = Index(self.next_decimal()?);
@@ -327,11 +317,8 @@ impl NameFields<'_> {
         Some(ArchiveFile { legacy_timeline, kind, first_index, end, ..ArchiveFile::default() })
     }
 
-    /// Parses a name in the current form of `ArchiveFile::name`. It begins with the id of the series, the chain of files that it
-    /// is part of. Only a base (a snapshot) also names that chain's ancestry (`descent`).
     fn parse_current(mut self, kind: ArchiveFileKind) -> Option<ArchiveFile> {
-        // The fields are in the order of the name. `end` is the index, revision and time of the file's last raft entry. The
-        // priority ranks its cluster if a restore finds several.
+        // The fields must stay in the order of the name.
         Some(ArchiveFile {
             series: self.next_series()?,
             end: self.next_moment()?,

@@ -17,16 +17,15 @@ pub(super) trait Input: Read + Seek {}
 
 impl<T: Read + Seek> Input for T {}
 
-/// Reads a finished archive file (a base snapshot or a log) from its first byte on.
+/// Reads a base or a log sequentially.
 pub(super) struct ArchiveReader {
     path: PathBuf,
     input: BufReader<Box<dyn Input>>,
-    /// Bytes of the archive file that are not read yet.
     unread_bytes: u64,
 }
 
 impl ArchiveReader {
-    /// Checks the header of an archive file. Returns a reader of the rest, and the cluster and member ids in the header.
+    /// Checks the file's head, and returns a reader of the rest.
     pub(super) fn open(
         path: PathBuf,
         mut input: Box<dyn Input>,
@@ -48,7 +47,6 @@ impl ArchiveReader {
         Ok(())
     }
 
-    /// Reads the next `N` bytes. Fails if the file does not have them.
     fn read_array<const N: usize>(&mut self) -> Result<[u8; N], ArchiveFileError> {
         self.count_as_read(N as u64)?;
         let mut bytes = [0; N];
@@ -68,7 +66,6 @@ impl ArchiveReader {
         Ok(bytes)
     }
 
-    /// The next chunk of a base snapshot; `None` after the last one.
     pub(super) fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, ArchiveFileError> {
         if self.unread_bytes == 0 {
             return Ok(None);
@@ -77,7 +74,8 @@ impl ArchiveReader {
         self.read_bytes(length).map(Some)
     }
 
-    /// Checks that the last chunk of a base snapshot ends where the file ends. Reads only the chunks' lengths.
+    /// Checks that the last chunk of a base snapshot ends where the file ends. Reads only the
+    /// chunks' lengths.
     pub(super) fn check_chunk_lengths(&mut self) -> Result<(), ArchiveFileError> {
         loop {
             let length = u32::from_le_bytes(self.read_array()?);
@@ -110,13 +108,11 @@ pub(super) struct LogReader {
     pub(super) source: ArchiveReader,
     next_index: Index,
     records_left: u64,
-    /// Raft index of the last entry in the archived log file, from the file's trailer.
     last_index: Index,
 }
 
 impl LogReader {
-    /// Begins to read the log `file`, of which `source` has read the header. Its trailer and its name must agree on `end`: the
-    /// index, revision and time of the last entry.
+    /// Checks the trailer against the file's name. `source` must be just after the head.
     pub(super) fn new(
         mut source: ArchiveReader,
         file: &ArchiveFile,
@@ -139,10 +135,8 @@ impl LogReader {
         })
     }
 
-    /// The next raft entry of the archived log file; `None` after the last one.
     pub(super) fn next_record(&mut self) -> Result<Option<ArchivedEntry>, ArchiveFileError> {
         if self.records_left == 0 {
-            // After the number of records that the trailer declares, no bytes may remain, and its last index must be reached.
             return match self.source.unread_bytes {
                 0 if self.next_index == self.last_index.next() => Ok(None),
                 _ => Err(self.source.damaged("it has other entries than its end says")),

@@ -1,7 +1,9 @@
-//! The file `last`, with the name of the archive's newest file. Without it, nothing shows that the newest files are missing.
+//! The file `last`, with the name of the archive's newest file. Without it, nothing shows that the
+//! newest files are missing.
 //!
-//! A member writes it when it stops, and removes it before it begins the next archive file. If a running member kept it up to
-//! date, then in a copy of the archive it could name a file that was completed after the copy began.
+//! A member writes it when it stops, and removes it before it begins the next archive file. If a
+//! running member kept it up to date, then in a copy of the archive it could name a file that was
+//! completed after the copy began.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,19 +15,18 @@ use super::file_name::ArchiveFile;
 
 const LAST: &str = "last";
 
-/// Durably records in the file `last` that `file` is the archive's newest file. `file` must be durable already.
+/// `file` must already be durable.
 pub(super) fn write(directory: &Path, file: &ArchiveFile) -> io::Result<()> {
     let line = file.name() + "\n";
     files::write_and_sync(File::create(directory.join(LAST))?, line.as_bytes())?;
     files::sync_path(directory)
 }
 
-/// Removes the file `last`, in which a stopped member has named the archive's newest file. It would be stale after an upload.
 pub(super) fn remove(directory: &Path) -> io::Result<()> {
     files::remove_if_present(&directory.join(LAST))
 }
 
-/// The newest file of the archive, as the file `last` records it. `None` if `last` is missing or incomplete.
+/// `None` if `last` is missing or incomplete.
 pub(super) fn read(directory: &Path) -> Option<ArchiveFile> {
     ArchiveFile::parse(fs::read_to_string(directory.join(LAST)).ok()?.trim_end())
 }

@@ -16,10 +16,12 @@ use super::uploader::{FileTransfer, TransferProgress};
 /// The names of incomplete files.
 const LOG_DRAFT: &str = "log.new";
 const BASE_DRAFT: &str = "base.new";
-/// Bytes between two syncs of an archive file, so that a WAL write on the same disk never waits for a whole file.
+/// Bytes between two syncs of an archive file, so that a WAL write on the same disk never waits for
+/// a whole file.
 const SYNC_INTERVAL_BYTES: u64 = 4 * MIB as u64;
 
-/// A file that is being written. It gets its name when it is complete. If it is dropped before, it is removed.
+/// A file that is being written. It gets its name when it is complete. If it is dropped before, it
+/// is removed.
 pub(super) struct DraftFile {
     directory: PathBuf,
     file: ArchiveFile,
@@ -31,8 +33,7 @@ pub(super) struct DraftFile {
 }
 
 impl DraftFile {
-    /// Begins to write `file` in `directory`, under a temporary name. Preallocates `expected_bytes` where the file system can do
-    /// that.
+    /// Preallocates `expected_bytes` if the file system supports it.
     pub(super) fn begin(
         directory: &Path,
         file: ArchiveFile,
@@ -65,7 +66,6 @@ impl DraftFile {
         Ok(draft)
     }
 
-    /// Appends `bytes`, and syncs every few MiB, so that a WAL write on the same disk never waits for a whole file.
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), ArchiveFileError> {
         for chunk in bytes.chunks(MIB) {
             self.writer
@@ -104,7 +104,6 @@ impl DraftFile {
 }
 
 impl FileTransfer for DraftFile {
-    /// Writes the next part of the file. The last one also syncs the file, and gives it its final name.
     fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, ArchiveFileError> {
         self.write(part)?;
         if is_last {
@@ -114,7 +113,8 @@ impl FileTransfer for DraftFile {
         }
     }
 
-    /// A part cannot be written again: after a failed write or sync, the content of the file is not known.
+    /// A part cannot be written again: after a failed write or sync, the content of the file is not
+    /// known.
     fn can_resend_failed_part(&self) -> bool {
         false
     }

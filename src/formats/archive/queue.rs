@@ -1,4 +1,5 @@
-//! The queue from the log shard to the archiver's thread. It is bounded in bytes, and the log shard never waits for space.
+//! The queue from the log shard to the archiver's thread. It is bounded in bytes, and the log shard
+//! never waits for space.
 //!
 //! An entry without space is dropped. The archiver notices the gap in the indexes.
 
@@ -15,7 +16,8 @@ use super::file_name::Moment;
 use super::time::UtcTime;
 use super::uploader::AppliedRecord;
 
-/// Once this many bytes are queued, the archiver takes them without waiting for the end of its pause.
+/// Once this many bytes are queued, the archiver takes them without waiting for the end of its
+/// pause.
 const ARCHIVE_QUEUE_WAKE_BYTES: usize = 4 << 20;
 /// Bytes that an entry takes in the queue, in addition to its batch.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
@@ -24,18 +26,21 @@ const ENTRY_OVERHEAD_BYTES: usize = 128;
 #[derive(Clone)]
 pub struct ArchiveQueue {
     pub(super) records: Arc<queue::WriterQueue<AppliedRecord>>,
-    /// Index of the first raft entry that the archiver would need after a restart. 0 means none, since no entry has index 0.
+    /// Index of the first raft entry that the archiver would need after a restart. 0 means none,
+    /// since no entry has index 0.
     pub(super) first_needed_index: Arc<AtomicU64>,
 }
 
 impl ArchiveQueue {
-    /// The first entry that the raft log must keep, so that a crash leaves no gap in the archive. `None` if it need keep none.
+    /// The first entry that the raft log must keep, so that a crash leaves no gap in the archive.
+    /// `None` if it need keep none.
     pub fn needed(&self) -> Option<Index> {
         Some(Index(self.first_needed_index.load(Relaxed))).filter(|index| index.0 > 0)
     }
 
-    /// Queues an applied entry. `revision` is the store's revision after the entry, if known. `proposal` is the encoded id of its
-    /// proposal, or empty. A full queue drops the entry, and the archive then has a gap.
+    /// Queues an applied entry. `revision` is the store's revision after the entry, if known.
+    /// `proposal` is the encoded id of its proposal, or empty. A full queue drops the entry, and
+    /// the archive then has a gap.
     pub fn push(
         &self,
         index: Index,

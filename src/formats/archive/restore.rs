@@ -1,4 +1,5 @@
-//! Restores a store from an archive: imports a base into a new directory, and applies the entries that follow it.
+//! Restores a store from an archive: imports a base into a new directory, and applies the entries
+//! that follow it.
 
 use thiserror::Error;
 use urd_base::history::{ClusterHistory, Origin};
@@ -25,7 +26,6 @@ use super::{ArchiveSource, link, output};
 pub enum RestoreError {
     #[error(transparent)]
     NotArchived(#[from] NotArchived),
-    /// A file of the archive cannot be read.
     #[error(transparent)]
     File(#[from] ArchiveFileError),
     /// The base snapshot is damaged, or the files of the restored store cannot be written.
@@ -50,14 +50,13 @@ pub struct Restored<D: Disk> {
     pub owner: ArchiveOwner,
 }
 
-/// The files that restore `target`: a snapshot and the logs after it, of the branch of history that is chosen in `archive`. The
-/// name of the file that was newest at the member's shutdown reveals whether the last files were lost.
+/// The files that restore `target` from the chosen timeline.
 pub fn plan(archive: &ArchiveSource, target: RestoreTarget) -> Result<RestoreFiles, RestoreError> {
     Ok(archive.choice()?.plan(target, archive.newest_at_shutdown())?)
 }
 
-/// Checks that the archive has all files needed to restore its newest state. If it is a local directory, also checks that no file
-/// is truncated. Does not verify the files' contents.
+/// Checks that the archive has all files needed to restore its newest state. If it is a local
+/// directory, also checks that no file is truncated. Does not verify the files' contents.
 pub fn check_files(archive: &ArchiveSource) -> Result<(), RestoreError> {
     if archive.directory().is_some() {
         check_lengths(archive)?;
@@ -66,8 +65,9 @@ pub fn check_files(archive: &ArchiveSource) -> Result<(), RestoreError> {
     if archive.catalogue().files().next().is_none() {
         return Ok(());
     }
-    // An archive that cannot be restored yet is no error while a base snapshot is being written. That snapshot may also have been
-    // completed just now, so list the archive again before failing.
+    // An archive that cannot be restored yet is no error while a base snapshot is being written.
+    // That snapshot may also have been completed just now, so list the archive again before
+    // failing.
     match (check_newest(archive), archive.directory()) {
         (Err(_), Some(directory)) if output::has_base_draft(directory) => Ok(()),
         (Err(_), Some(directory)) => check_newest(
@@ -77,8 +77,8 @@ pub fn check_files(archive: &ArchiveSource) -> Result<(), RestoreError> {
     }
 }
 
-/// Checks that the archive has the files of its newest state. Passes if there is no single such state: the archive is empty, or
-/// has several clusters' histories, and the user has chosen none with `--timeline`.
+/// Passes if there is no single newest state, because the archive is empty or the user has to
+/// choose a timeline.
 fn check_newest(archive: &ArchiveSource) -> Result<(), RestoreError> {
     if archive.timeline.is_none() && choose(archive.catalogue(), None).is_err() {
         return Ok(());
@@ -86,7 +86,7 @@ fn check_newest(archive: &ArchiveSource) -> Result<(), RestoreError> {
     plan(archive, RestoreTarget::Newest).map(drop)
 }
 
-/// Checks that no archive file is truncated: a log must have its trailer, and a base (a snapshot) must end with a whole chunk.
+/// Checks that no file is truncated.
 fn check_lengths(archive: &ArchiveSource) -> Result<(), RestoreError> {
     for file in archive.catalogue().files() {
         let checked = archive.open_reader(file).and_then(|(mut reader, _)| match file.kind {
@@ -94,7 +94,8 @@ fn check_lengths(archive: &ArchiveSource) -> Result<(), RestoreError> {
             ArchiveFileKind::Base => reader.check_chunk_lengths(),
         });
         match checked {
-            // Skip a file that is gone: the running member has removed it as expired since the listing.
+            // Skip a file that is gone: the running member has removed it as expired since the
+            // listing.
             Err(error) if error.is_not_found() => {}
             checked => checked?,
         }
@@ -102,15 +103,15 @@ fn check_lengths(archive: &ArchiveSource) -> Result<(), RestoreError> {
     Ok(())
 }
 
-/// Restores the store as of `target` into the empty directory `disk`. The data keep the id of their original cluster (origin),
-/// and begin a new branch of its history (timeline). The caller must write a checkpoint to make the store durable.
+/// Restores the store as of `target` into the empty directory `disk`. The data keeps its origin,
+/// and begins a new timeline. The caller must write a checkpoint to make the store durable.
 pub async fn restore<D: Disk>(
     archive: &ArchiveSource,
     target: RestoreTarget,
     disk: D,
 ) -> Result<Restored<D>, RestoreError> {
     let mut restored = replay(archive, target, disk).await?;
-    // Data of etcd or of an earlier release have neither id yet. They branch off the placeholder timeline `UNNAMED`.
+    // Data from etcd or from an earlier release has no history yet.
     if restored.store.members().history().is_none() {
         // All members that are restored from this cluster's archives must get the same origin.
         let origin = Origin::from_random(link::hash([restored.owner.cluster.0]));
@@ -137,7 +138,7 @@ pub async fn replay<D: Disk>(
 }
 
 impl<D: Disk> Restored<D> {
-    /// Begins a restore: imports the archive's base snapshot `base` into the empty directory `disk`.
+    /// Imports `base` into the empty directory `disk`.
     pub(super) async fn from_base(
         archive: &ArchiveSource,
         base: &ArchiveFile,
@@ -160,8 +161,8 @@ impl<D: Disk> Restored<D> {
         Ok(Self { store, disk, moment: base.end, owner })
     }
 
-    /// Replays archived log files up to the restore's `target`. After each entry, calls `should_continue` with the store and the
-    /// entry's time, and stops early if it returns false.
+    /// Replays archived log files up to the restore's `target`. After each entry, calls
+    /// `should_continue` with the store and the entry's time, and stops early if it returns false.
     pub(super) async fn apply_logs(
         &mut self,
         archive: &ArchiveSource,
@@ -187,7 +188,6 @@ impl<D: Disk> Restored<D> {
                 if !should_continue(&self.store, record.moment.time)? || has_reached_target {
                     return Ok(());
                 }
-                // Write a checkpoint once many changes are in memory.
                 if self.store.engine().is_write_buffer_full() {
                     self.store.run_all_jobs(&self.disk).await?;
                 }
@@ -196,8 +196,6 @@ impl<D: Disk> Restored<D> {
         Ok(())
     }
 
-    /// Opens a log file. Its header must have the same cluster and member ids (owner) as the base, the snapshot with which this
-    /// restore began.
     fn open_log(
         &self,
         archive: &ArchiveSource,
@@ -211,8 +209,9 @@ impl<D: Disk> Restored<D> {
         Ok(reader)
     }
 
-    /// Replays an archived entry's requests, but stops at `target_revision`. Returns true if that revision is reached. An invalid
-    /// entry is reported as damage of `file`, from which it was read.
+    /// Replays an archived entry's requests, but stops at `target_revision`. Returns true if that
+    /// revision is reached. An invalid entry is reported as damage of `file`, from which it was
+    /// read.
     fn apply(
         &mut self,
         record: &ArchivedEntry,
@@ -239,7 +238,8 @@ impl<D: Disk> Restored<D> {
                 moment.revision
             )));
         }
-        // Date the restored state by this entry, unless the target revision was reached before any of the entry's key changes.
+        // Date the restored state by this entry, unless the target revision was reached before any
+        // of the entry's key changes.
         let time = if has_reached_target && revision == revision_before {
             self.moment.time
         } else {
@@ -249,18 +249,20 @@ impl<D: Disk> Restored<D> {
         Ok(has_reached_target)
     }
 
-    /// Ends a migration from etcd that is under way in the restored state, so that the store takes writes and its leases expire.
-    /// Fails if the first copy of etcd's data was incomplete.
+    /// Ends a migration from etcd that is under way in the restored state, so that the store takes
+    /// writes and its leases expire. Fails if the first copy of etcd's data was incomplete.
     fn end_migration(&mut self) -> Result<(), RestoreError> {
-        // A mirror is the state of a running migration. Its remaining steps are applied below as one more entry.
+        // The migration's remaining steps are applied as one more entry.
         let steps = match (self.store.migration_record(), self.store.lease_hold()) {
             (Some(&MigrationRecord { revision, .. }), _) => vec![
                 Step::SetPhase(SetPhase { phase: Phase::Switching.into() }),
-                // Declares that compactions, leases and users are copied completely, which `Finish` requires.
+                // Declares that compactions, leases and users are copied completely, which `Finish`
+                // requires.
                 Step::Settled(Settled {}),
                 Step::Finish(Finish { revision, holds_leases: false }),
             ],
-            // The migration has ended, but a hold still keeps the leases that came from etcd from expiring.
+            // The migration has ended, but a hold still keeps the leases that came from etcd from
+            // expiring.
             (None, Some(_)) => vec![Step::Release(Release { leases: Vec::new(), ends_hold: true })],
             (None, None) => return Ok(()),
         };

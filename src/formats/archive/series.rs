@@ -1,7 +1,8 @@
 //! The files of one series, and the moments that can be restored from them.
 //!
-//! A [`RestorableSpan`] is a base with the logs that follow it without a gap: each moment in it can be restored. A log follows a
-//! file only if it names that file's hash. So a span never mixes the entries of two clusters, even if both have uploaded at once.
+//! A [`RestorableSpan`] is a base with the logs that follow it without a gap: each moment in it can
+//! be restored. A log follows a file only if it names that file's hash. So a span never mixes the
+//! entries of two clusters, even if both have uploaded at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -26,33 +27,31 @@ pub enum RestoreTarget {
     Time(UtcTime),
 }
 
-/// A range of history that can be restored at any entry: a base snapshot, and the files that follow it without a gap.
+/// A range of history that can be restored at any entry: a base snapshot, and the files that follow
+/// it without a gap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestorableSpan {
-    /// The base snapshots in this gapless part of the archive, oldest first; at least one.
+    /// Oldest first, and never empty.
     pub(super) bases: Vec<ArchiveFile>,
-    /// The log files in this gapless part of the archive, oldest first.
+    /// Oldest first.
     pub(super) logs: Vec<ArchiveFile>,
 }
 
 /// The files that a restore reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreFiles {
-    /// The snapshot with which the restore begins.
     pub base: ArchiveFile,
     /// The logs after `base`, oldest first.
     pub logs: Vec<ArchiveFile>,
 }
 
 impl RestoreFiles {
-    /// The base, and then the logs.
     pub(super) fn iter(&self) -> impl Iterator<Item = &ArchiveFile> {
         [&self.base].into_iter().chain(&self.logs)
     }
 }
 
 impl RestorableSpan {
-    /// The earliest state that this range restores: that of its oldest snapshot (base), after the last entry in it.
     pub fn begin(&self) -> Moment {
         self.oldest_base().end
     }
@@ -61,18 +60,17 @@ impl RestorableSpan {
         self.newest().end
     }
 
-    /// The file that has the last raft entry of this gapless part of the archive.
+    /// The file with the last entry.
     pub fn newest(&self) -> ArchiveFile {
         let base = *self.bases.last().expect("invariant: a span has a base");
         self.logs.last().copied().filter(|log| log.end.index > base.end.index).unwrap_or(base)
     }
 
-    /// The snapshot (base) with which this gapless range of archive files begins.
     fn oldest_base(&self) -> ArchiveFile {
         *self.bases.first().expect("invariant: a span has a base")
     }
 
-    /// The log files to replay on the snapshot `base`. The first may begin with entries that the snapshot has already.
+    /// The logs to replay on `base`. The first may begin with entries that `base` already has.
     pub(super) fn logs_after(&self, base: &ArchiveFile) -> &[ArchiveFile] {
         &self.logs[self.logs.partition_point(|log| log.end.index <= base.end.index)..]
     }
@@ -82,7 +80,8 @@ impl RestorableSpan {
         self.files_from_newest_base(|_| true)
     }
 
-    /// The newest base snapshot that satisfies `is_before`, or else the oldest one, and the log files after it.
+    /// The newest base snapshot that satisfies `is_before`, or else the oldest one, and the log
+    /// files after it.
     pub(super) fn files_from_newest_base(
         &self,
         is_before: impl Fn(Moment) -> bool,
@@ -112,7 +111,6 @@ pub enum NotArchived {
         newest.end.revision, newest.name(), reached.revision, reached.time, reached.index, reached.revision
     )]
     Incomplete { reached: Moment, newest: Box<ArchiveFile> },
-    /// The requested revision is outside of all ranges that can be restored.
     #[error(
         "revision {revision} is not in the archive, which has revisions {}",
         format_ranges(spans)
@@ -122,7 +120,6 @@ pub enum NotArchived {
         /// First and last revision of each range that can be restored.
         spans: Vec<(Revision, Revision)>,
     },
-    /// The requested time is outside of all ranges that can be restored.
     #[error("the state of {time} is not in the archive, which has times {}", format_ranges(spans))]
     Time {
         time: UtcTime,
@@ -162,9 +159,8 @@ fn entry_before(log: &ArchiveFile) -> EntryId {
 pub(super) type FileOrder =
     (u64, Index, ArchiveFileKind, UtcTime, EntryHash, Index, EntryHash, u32, RestorePriority);
 
-/// Sorts the files of one chain by their last entries. Releases up to 0.2.0 numbered the branches of a cluster's history, which
-/// may repeat raft indexes, so that number (`legacy_timeline`, otherwise 0) comes first. The other fields of the name break ties,
-/// so that the key identifies a file.
+/// Orders the files of a series by their last entries. The other fields break ties, so that the key
+/// identifies a file.
 pub(super) fn sort_key(file: &ArchiveFile) -> FileOrder {
     (
         file.legacy_timeline,
@@ -199,24 +195,20 @@ impl Series {
         self.files.last().expect("invariant: a series has a file")
     }
 
-    /// Where the series comes from, as the name of its oldest base (a snapshot) records it. `None` if it has no base, or has the
-    /// legacy names of releases up to 0.2.0.
+    /// `None` if the series has no base, or has legacy names.
     pub fn descent(&self) -> Option<SeriesDescent> {
         let base = self.files.iter().find(|it| it.kind == ArchiveFileKind::Base && !it.is_legacy());
         base.map(|base| base.descent)
     }
 
-    /// When this chain of files began, as the names of its snapshots record it (`descent`). Without a snapshot, or for files of
-    /// releases up to 0.2.0, the time of the oldest file.
+    /// Falls back to the time of the oldest file if the descent is unknown.
     pub fn began_at(&self) -> UtcTime {
         let oldest = self.files.first().map(|oldest| oldest.end.time);
         self.descent().map(|descent| descent.began_at).or(oldest).unwrap_or_default()
     }
 
-    /// The ranges of history that can be restored, ordered by their ends. Each is a base (a snapshot) with the logs that follow
-    /// it without a gap, and ends with a file that no log continues.
+    /// The spans, ordered by their ends. Each ends with a file that no log continues.
     pub fn spans(&self) -> Vec<RestorableSpan> {
-        // The files of releases up to 0.2.0 have no hashes of entries, by which the other files are chained.
         if self.newest().is_legacy() {
             return self.legacy_spans();
         }
@@ -228,7 +220,8 @@ impl Series {
         file_ends.difference(&continued).map(|end| restorable.span_to(*end)).collect()
     }
 
-    /// The part of the series that leads to the file whose last entry has this `hash`. `None` if that cannot be restored.
+    /// The part of the series that leads to the file whose last entry has this `hash`. `None` if
+    /// that cannot be restored.
     pub(super) fn up_to(&self, hash: EntryHash) -> Option<Self> {
         let last_entry = last_entry_of(self.files.iter().find(|file| file.end_hash == hash)?);
         let restorable = RestorableFiles::of(&self.files);
@@ -241,8 +234,8 @@ impl Series {
         Some(Self { files })
     }
 
-    /// A file that has the last index of `span` (a gapless range of files) again, and ends with another entry. A continuation
-    /// would begin after that index, so two members have uploaded at the same moment.
+    /// A file that also has the last index of `span`, but ends with another entry. A continuation
+    /// would begin after that index, so two members have uploaded at the same time.
     pub fn overlapping_file(&self, span: &RestorableSpan) -> Option<&ArchiveFile> {
         let last_file = span.newest();
         self.files.iter().rfind(|other| {
@@ -251,15 +244,14 @@ impl Series {
         })
     }
 
-    /// The restorable ranges among the legacy files of releases up to 0.2.0. Their names have no hashes of entries, so files
-    /// of one timeline follow each other by their indexes alone.
+    /// Legacy names have no hashes, so the files of one timeline are linked by their indexes alone.
     fn legacy_spans(&self) -> Vec<RestorableSpan> {
         let mut spans: Vec<RestorableSpan> = Vec::new();
         for (position, base) in self.files.iter().enumerate() {
             if base.kind != ArchiveFileKind::Base {
                 continue;
             }
-            // A base (a snapshot) within the previous range joins it. Any other begins a range, with the logs that follow it.
+            // A base within the previous span joins it. Any other begins a new span.
             if let Some(span) = spans.last_mut()
                 && span.oldest_base().legacy_timeline == base.legacy_timeline
                 && span.end().index >= base.end.index
@@ -285,14 +277,14 @@ impl Series {
         spans
     }
 
-    /// The files that restore `target`: a base snapshot, and the logs after it. If the series ends before `newest_at_shutdown`,
-    /// the file that the member recorded when it stopped, files were lost, and a target after the series' end fails.
+    /// The files that restore `target`. If the series ends before `newest_at_shutdown`, the file
+    /// that the member recorded when it stopped, then files were lost, and a target after the end
+    /// fails.
     pub fn plan(
         &self,
         target: RestoreTarget,
         newest_at_shutdown: Option<ArchiveFile>,
     ) -> Result<RestoreFiles, NotArchived> {
-        // A span is a stretch of the history without a missing file.
         let spans = self.spans();
         let Some(newest_span) = spans.last() else { return Err(NotArchived::Nothing) };
         let completeness = self.check_complete(newest_span, newest_at_shutdown);
@@ -300,14 +292,16 @@ impl Series {
             RestoreTarget::Newest => completeness.map(|()| newest_span.files_to_restore_end()),
             RestoreTarget::Revision(revision) => {
                 let span = self.span_with_revision(&spans, revision)?;
-                // A base at exactly `revision` may lack history: a compaction can precede it without raising the revision.
+                // A base at exactly `revision` may lack history: a compaction can precede it
+                // without raising the revision.
                 Ok(span.files_from_newest_base(|base| base.revision < revision))
             }
             RestoreTarget::Time(time) => {
                 if time > newest_span.end().time {
                     completeness?;
                 }
-                // A time after the end of the newest span gets its last state. A time in a gap between two spans is an error.
+                // A time after the end of the newest span gets its last state. A time in a gap
+                // between two spans is an error.
                 let span = spans.iter().rfind(|span| span.begin().time <= time);
                 let has_target =
                     |span: &&RestorableSpan| *span == newest_span || time <= span.end().time;
@@ -320,8 +314,7 @@ impl Series {
         }
     }
 
-    /// Fails if a known file ends after `newest_span`, the last range that can be restored: that proves a gap in the archive.
-    /// `newest_at_shutdown` is the file that the member recorded when it stopped.
+    /// Fails if a known file ends after `newest_span`, because that proves a gap.
     fn check_complete(
         &self,
         newest_span: &RestorableSpan,
@@ -331,8 +324,6 @@ impl Series {
         let listed = *self.newest();
         let newest = newest_at_shutdown
             .map_or(listed, |recorded| std::cmp::max_by_key(listed, recorded, sort_key));
-        // Releases up to 0.2.0 numbered the branches of a cluster's history (`legacy_timeline`, otherwise 0). A later branch is
-        // newer even with lower indexes. All files of a span have the same number.
         if (newest.legacy_timeline, newest.end.index)
             > (newest_span.newest().legacy_timeline, reached.index)
         {
@@ -341,8 +332,7 @@ impl Series {
         Ok(())
     }
 
-    /// The newest of the restorable ranges `spans` that has `revision`. Files of releases up to 0.2.0 may be of several timelines
-    /// (branches of history) that use the same revision: only the newest of those counts.
+    /// The newest span that has `revision`.
     fn span_with_revision<'a>(
         &self,
         spans: &'a [RestorableSpan],
@@ -359,8 +349,8 @@ impl Series {
         })
     }
 
-    /// The newest timeline whose files span `revision`, even if some are missing: older ones have other data at that revision.
-    /// Releases up to 0.2.0 numbered the branches of a cluster's history this way. All later files have the number 0.
+    /// The newest legacy timeline whose files span `revision`, even if some are missing. Older
+    /// timelines have different data at that revision.
     fn legacy_timeline_at(&self, revision: Revision) -> Option<u64> {
         let mut timelines =
             self.files.chunk_by(|one, other| one.legacy_timeline == other.legacy_timeline);
@@ -372,7 +362,7 @@ impl Series {
     }
 }
 
-/// The files that can be restored, by the states that they end with.
+/// Every base, and every log that continues a restorable file, by its last entry.
 #[derive(Default)]
 struct RestorableFiles<'a> {
     bases: BTreeMap<EntryId, Vec<ArchiveFile>>,
@@ -380,8 +370,7 @@ struct RestorableFiles<'a> {
 }
 
 impl<'a> RestorableFiles<'a> {
-    /// Finds the files that can be restored: each base (a snapshot), and each log that continues such a file. `files` must be
-    /// ordered by their last entries.
+    /// `files` must be ordered by their last entries.
     fn of(files: &'a [ArchiveFile]) -> Self {
         let mut restorable = Self::default();
         for file in files {
@@ -394,13 +383,12 @@ impl<'a> RestorableFiles<'a> {
         restorable
     }
 
-    /// Whether a restorable log file or snapshot (base) ends with `entry`.
     fn can_restore(&self, entry: EntryId) -> bool {
         self.logs.contains_key(&entry) || self.bases.contains_key(&entry)
     }
 
-    /// The restorable range that ends at `entry`, where a restorable file must end. Follows the logs backwards, and collects the
-    /// bases (snapshots) on the way. An entry may have several, for example after a change of the encryption keys.
+    /// Follows the logs backwards from `entry`, which must be restorable. An entry may have several
+    /// bases, for example after the encryption keys have changed.
     fn span_to(&self, mut entry: EntryId) -> RestorableSpan {
         let mut span = RestorableSpan { bases: Vec::new(), logs: Vec::new() };
         loop {

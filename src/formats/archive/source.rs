@@ -16,7 +16,8 @@ use super::last;
 /// An archive that is open for reading, with the files that it had when it was opened.
 pub struct ArchiveSource {
     backend: Backend,
-    /// The archive's newest file, as recorded at shutdown. `None` once the member begins another, and for object storage.
+    /// The archive's newest file, as recorded at shutdown. `None` once the member begins another,
+    /// and for object storage.
     recorded_newest: Option<ArchiveFile>,
     /// The name of the timeline to read. `None` for the default.
     pub(super) timeline: Option<String>,
@@ -34,7 +35,8 @@ impl ArchiveSource {
         text.split_once("://").is_some_and(|(scheme, _)| !scheme.contains('/'))
     }
 
-    /// Opens the archive at `location`, a directory or a bucket's URL. `identity_file` has the private keys to decrypt it.
+    /// Opens the archive at `location`, a directory or a bucket's URL. `identity_file` has the
+    /// private keys to decrypt it.
     pub fn open(location: &Path, identity_file: Option<&Path>) -> Result<Self, ArchiveFileError> {
         let private_keys = identity_file.map(read_identities).transpose()?.unwrap_or_default();
         if let Some(url) = location.to_str().filter(|text| Self::is_url(text)) {
@@ -48,8 +50,8 @@ impl ArchiveSource {
                 timeline: None,
             });
         }
-        // A stopping member writes the name of its newest archive file to the file `last`. Read that before listing the
-        // directory: otherwise it could name a file that is newer than the listing, and so seems to be missing.
+        // Read `last` before listing the directory. Otherwise it could name a file that is newer
+        // than the listing, which would then seem to be missing.
         let recorded_newest = last::read(location);
         let catalogue = Catalogue::read(location)
             .map_err(ArchiveFileError::io("read the archive", location))?;
@@ -60,21 +62,19 @@ impl ArchiveSource {
         })
     }
 
-    /// An archive whose files are in memory.
     pub fn in_memory(files: Vec<(ArchiveFile, Bytes)>) -> Self {
         let catalogue = files.iter().map(|(file, _)| *file).collect();
         Self { backend: Backend::Memory(files, catalogue), recorded_newest: None, timeline: None }
     }
 
-    /// Sets the user's `--timeline`, which selects one cluster, or one branch of its history, in the archive. With `None`, a
-    /// restore takes the branch that clients have written to and that no other has replaced.
+    /// Sets `--timeline`. With `None`, a restore takes the default series.
     #[must_use]
     pub fn with_timeline(self, timeline: Option<String>) -> Self {
         Self { timeline, ..self }
     }
 
-    /// The series (the files of one timeline that continue each other) that a restore takes. If the series that the member wrote
-    /// last has clients' data and is missing, the user must name another one.
+    /// The series that a restore takes. If the series that the member wrote last had client data
+    /// and is missing, the user must name another one.
     pub fn choice(&self) -> Result<SeriesChoice<'_>, NotArchived> {
         let catalogue = self.catalogue();
         let choice = choose(catalogue, self.timeline.as_deref())?;
@@ -90,20 +90,19 @@ impl ArchiveSource {
         Ok(choice)
     }
 
-    /// The newest restorable range in the chain of files that a restore would choose. `None` if there is no such range, or if the
-    /// user has to choose among the archive's chains.
+    /// The newest span of the chosen series. `None` if it has none, or if the user has to choose.
     pub fn newest_span(&self) -> Option<RestorableSpan> {
         self.choice().ok()?.series.spans().pop()
     }
 
-    /// The newest file as the member recorded it when it stopped, which a restore of the newest state must reach. `None` also if
-    /// `--timeline` has the form `TIMELINE-NUMBER-HASH`: the user then wants the restore to end at the file with that hash.
+    /// The newest file as the member recorded it when it stopped, which a restore of the newest
+    /// state must reach. `None` also if `--timeline` has the form `TIMELINE-NUMBER-HASH`: the user
+    /// then wants the restore to end at the file with that hash.
     pub(super) fn newest_at_shutdown(&self) -> Option<ArchiveFile> {
         let has_hash = self.timeline.as_ref().is_some_and(|name| name.split('-').count() > 2);
         if has_hash { None } else { self.recorded_newest }
     }
 
-    /// The files that the archive had when it was opened.
     pub fn catalogue(&self) -> &Catalogue {
         match &self.backend {
             Backend::Directory(_, catalogue) | Backend::Memory(_, catalogue) => catalogue,
@@ -119,7 +118,6 @@ impl ArchiveSource {
         }
     }
 
-    /// Opens a file, and checks its header. Returns a reader of the rest, and the cluster and member ids in the header.
     pub(super) fn open_reader(
         &self,
         file: &ArchiveFile,

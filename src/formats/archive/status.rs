@@ -16,7 +16,8 @@ pub struct ArchiveStatus {
     pub is_on: AtomicBool,
     /// Whether the archiver currently fails to write.
     pub is_failing: AtomicBool,
-    /// The first damage that the archiver has found in the member's store. The member has to repair it.
+    /// The first damage that the archiver has found in the member's store. The member has to repair
+    /// it.
     pub damage: OnceLock<Box<Damage>>,
     /// How often the archive has lost entries, and so needed a new base snapshot.
     pub gaps: AtomicU64,
@@ -30,26 +31,28 @@ pub struct ArchiveStatus {
     pub time: AtomicU64,
     /// Raft index of the newest entry that can be restored from the archive.
     restorable_index: AtomicU64,
-    /// Unix time in milliseconds up to which the archive has all applied entries. At first, the time of the archiver's start.
+    /// Unix time in milliseconds up to which the archive has all applied entries. At first, the
+    /// time of the archiver's start.
     complete_until_ms: AtomicU64,
     /// The first value of `complete_until_ms`.
     started_ms: AtomicU64,
 }
 
 impl ArchiveStatus {
-    /// Records when the archiver has started. The metric of the archive's age counts from `complete_until_ms`, normally the time
-    /// up to which all entries are archived. While nothing is restorable, it counts from the start.
+    /// While nothing is restorable, the archive's age counts from `time`.
     pub(super) fn start(&self, time: UtcTime) {
         self.started_ms.store(time.0, Relaxed);
         self.complete_until_ms.store(time.0, Relaxed);
     }
 
-    /// Sets the metrics to the newest moment that can be restored. It is earlier than the previous one if a file has vanished.
+    /// Sets the metrics to the newest moment that can be restored. It is earlier than the previous
+    /// one if a file has vanished.
     pub(super) fn set_restorable(&self, newest: Option<Moment>) {
         let Moment { index, revision, time } = newest.unwrap_or_default();
         self.revision.store(revision.0, Relaxed);
         self.time.store(time.0, Relaxed);
-        // The time up to which the archive has all entries goes back only if the restorable index does.
+        // The time up to which the archive has all entries goes back only if the restorable index
+        // does.
         if self.restorable_index.swap(index.0, Relaxed) <= index.0 {
             self.complete_until_ms.fetch_max(time.0, Relaxed);
         } else {
@@ -58,7 +61,8 @@ impl ArchiveStatus {
         }
     }
 
-    /// `applied` was the member's applied index at `time`. If that entry is archived, marks the archive as complete up to `time`.
+    /// `applied` was the member's applied index at `time`. If that entry is archived, marks the
+    /// archive as complete up to `time`.
     pub(super) fn advance_if_archived(&self, applied: Index, time: UtcTime) {
         if applied.0 <= self.restorable_index.load(Relaxed) {
             self.complete_until_ms.fetch_max(time.0, Relaxed);

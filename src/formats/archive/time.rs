@@ -22,8 +22,8 @@ impl UtcTime {
         Self(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// Parses RFC 3339: `2026-03-01T12:00:00Z`, with or without a fraction, with `Z` or an offset like `+01:00`. A space may
-    /// replace the `T`. Fails for times before 1970.
+    /// Parses RFC 3339: `2026-03-01T12:00:00Z`, with or without a fraction, with `Z` or an offset
+    /// like `+01:00`. A space may replace the `T`. Fails for times before 1970.
     pub fn parse(text: &str) -> Result<Self, String> {
         let time = DateTime::parse_from_rfc3339(&text.replacen(' ', "T", 1));
         time.ok().and_then(|time| Self::from_date_time(time.to_utc())).ok_or_else(|| {

@@ -30,20 +30,16 @@ use super::{EtcdFileError, hex};
 /// The bucket with all changes of all keys, in the order of revisions.
 pub const KEY: &str = "key";
 pub const LEASE: &str = "lease";
-/// The bucket that says whether authentication is enabled, and has the auth revision.
 pub const AUTH: &str = "auth";
 pub const AUTH_USERS: &str = "authUsers";
 pub const AUTH_ROLES: &str = "authRoles";
 pub const ALARM: &str = "alarm";
 pub const MEMBERS: &str = "members";
 pub(crate) const MEMBERS_REMOVED: &str = "members_removed";
-/// The bucket with the cluster version.
 pub const CLUSTER: &str = "cluster";
 /// The bucket with the last applied entry, the compacted revisions and the storage version.
 pub const META: &str = "meta";
-/// The bucket with the keys of the v2 API, which only Urd writes and reads.
 pub const URD: &str = "urd";
-/// The bucket with the origin and the timeline of the data, which only Urd writes and reads.
 pub const URD_HISTORY: &str = "urdHistory";
 
 /// Keys in the bucket `auth`.
@@ -54,23 +50,23 @@ pub mod auth {
 
 /// Keys in the bucket `cluster`.
 pub mod cluster {
-    /// Key under which etcd stores the cluster version, such as `3.6.0`.
+    /// The cluster version, such as `3.6.0`.
     pub const VERSION: &[u8] = b"clusterVersion";
 }
 
 /// Keys in the bucket `meta`.
 pub mod meta {
-    /// Key under which etcd stores the revision of the last compaction that has begun, as a [`ChangeKey`](super::ChangeKey).
+    /// The revision of the last compaction that has begun, as a [`ChangeKey`](super::ChangeKey).
     pub(crate) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
-    /// Key under which etcd stores the revision of the last finished compaction, as a [`ChangeKey`](super::ChangeKey).
+    /// The same for the last finished compaction.
     pub(crate) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
-    /// Key of the index of the last raft entry that was applied to the database, a big-endian [`number`](super::number).
+    /// The index of the last applied raft entry, as a [`number`](super::number).
     pub(crate) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
-    /// Key under which etcd 3.5 and later store the term of the last applied raft entry, as a [`number`](super::number).
+    /// The term of that entry, since etcd 3.5.
     pub const TERM: &[u8] = b"term";
-    /// Key under which etcd 3.5 and later store raft's `ConfState`, as JSON.
+    /// Raft's `ConfState` as JSON, since etcd 3.5.
     pub(crate) const CONF_STATE: &[u8] = b"confState";
-    /// Key under which etcd 3.6 and later store the version of the database's schema, such as `3.6.0`.
+    /// The schema version, such as `3.6.0`, since etcd 3.6.
     pub const STORAGE_VERSION: &[u8] = b"storageVersion";
 }
 
@@ -84,7 +80,8 @@ pub fn number(value: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(value.try_into().ok()?))
 }
 
-/// The key of a change in the bucket `key`: number `sub` in revision `main`.
+/// The key of a change in the bucket `key`: the main revision (8 bytes), `_`, the sub revision (8
+/// bytes), and `t` for a deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChangeKey {
     /// The main revision; never negative.
@@ -98,8 +95,6 @@ impl ChangeKey {
     const SEPARATOR: u8 = b'_';
     const DELETION: u8 = b't';
 
-    /// Decodes a key of etcd's bucket `key`: main revision (8 bytes), `_`, sub revision (8 bytes), and `t` for a deletion. `None`
-    /// if it is invalid.
     pub fn decode(key: &[u8]) -> Option<Self> {
         let mut reader = ByteReader { unread: key };
         let main = i64::from_be_bytes(reader.array()?);
@@ -116,8 +111,6 @@ impl ChangeKey {
         Some(Self { main: Revision(main), sub, is_deletion })
     }
 
-    /// Appends the key as etcd's bucket `key` has it: main revision (8 bytes), `_`, sub revision (8 bytes), and `t` for a
-    /// deletion.
     pub fn encode(self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.main.0.to_be_bytes());
         out.push(Self::SEPARATOR);
@@ -128,7 +121,7 @@ impl ChangeKey {
     }
 }
 
-/// Decodes a key and its value in etcd's bucket named `key`: the revision of a change, and its `KeyValue` message.
+/// Decodes a record of the bucket `key`.
 pub(super) fn decode_change<'a>(
     key: &[u8],
     value: &'a [u8],
@@ -152,7 +145,6 @@ pub struct KeyValue<'a> {
 }
 
 impl<'a> KeyValue<'a> {
-    /// Decodes an `mvccpb.KeyValue` without copying. `None` if the message is invalid.
     pub fn decode(mut message: &'a [u8]) -> Option<Self> {
         let mut record = Self::default();
         while message.has_remaining() {
@@ -190,7 +182,8 @@ pub struct EtcdLease {
     /// The granted TTL in seconds.
     #[prost(int64, tag = "2")]
     pub ttl: i64,
-    /// Remaining TTL in seconds at etcd's last lease checkpoint. 0 without one: the whole granted TTL remains.
+    /// Remaining TTL in seconds at etcd's last lease checkpoint. 0 without one: the whole granted
+    /// TTL remains.
     #[prost(int64, tag = "3")]
     pub remaining_ttl: i64,
 }
@@ -204,7 +197,8 @@ pub fn member_id(key: &[u8]) -> Option<u64> {
     u64::from_str_radix(std::str::from_utf8(key).ok()?, 16).ok()
 }
 
-/// A member in etcd's JSON: a value of the bucket `members`, and an item of the peers' page `/members`.
+/// A member in etcd's JSON: a value of the bucket `members`, and an item of the peers' page
+/// `/members`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EtcdMember {

@@ -1,11 +1,13 @@
 //! Builds a store from a database in portions, while etcd goes on changing that database.
 //!
-//! The bucket `key` has all changes in the order of revisions. etcd appends to it, and only a compaction removes from it. So a
-//! conversion reads on after its last change. It may keep changes that etcd has removed since, because the store compacts them
-//! too. But it must not miss a deletion that a compaction has removed, or the key would stay. So it is *outdated* if a compaction
-//! runs beyond the revisions that it has.
+//! The bucket `key` has all changes in the order of revisions. etcd appends to it, and only a
+//! compaction removes from it. So a conversion reads on after its last change. It may keep changes
+//! that etcd has removed since, because the store compacts them too. But it must not miss a
+//! deletion that a compaction has removed, or the key would stay. So it is *outdated* if a
+//! compaction runs beyond the revisions that it has.
 //!
-//! Leases, users and the other small tables are read at the end, from the database of the stopped etcd.
+//! Leases, users and the other small tables are read at the end, from the database of the stopped
+//! etcd.
 
 use urd_base::ids::Revision;
 use urd_engine::Engine;
@@ -25,7 +27,6 @@ pub struct Conversion {
     loader: Loader,
     /// The key of the last added change in the bucket `key`. Empty before the first.
     last_change_key: Vec<u8>,
-    /// The revision up to which all changes are added.
     complete_revision: Revision,
     /// The database's compacted revision when the first changes were read. `None` before that.
     first_compacted_revision: Option<Revision>,
@@ -63,8 +64,8 @@ impl From<EtcdFileError> for ConversionFailure {
 }
 
 impl Conversion {
-    /// Begins with an empty store. `orphans` are the keys that an earlier attempt has found to name a missing lease: they get
-    /// none.
+    /// Begins with an empty store. `orphans` are the keys that an earlier attempt has found to name
+    /// a missing lease: they get none.
     pub fn new(orphans: Orphans) -> Self {
         Self {
             loader: Loader::new(Engine::new(), orphans),
@@ -85,8 +86,8 @@ impl Conversion {
         self.complete_revision
     }
 
-    /// The revision up to which the engine may compact: that of etcd's last compaction, once all changes up to it are added.
-    /// `None` before that, or if etcd has not compacted.
+    /// The revision up to which the engine may compact: that of etcd's last compaction, once all
+    /// changes up to it are added. `None` before that, or if etcd has not compacted.
     pub fn compactable(&self) -> Option<Revision> {
         if !(Revision(0)..=self.complete_revision).contains(&self.compacted_revision) {
             return None;
@@ -94,8 +95,8 @@ impl Conversion {
         Some(self.compacted_revision)
     }
 
-    /// Copies the changes after the last added one from etcd's bucket `key`: about `budget_bytes`, and at least one if there is
-    /// any.
+    /// Copies the changes after the last added one from etcd's bucket `key`: about `budget_bytes`,
+    /// and at least one if there is any.
     pub fn read(
         &self,
         database: &Database,
@@ -129,18 +130,18 @@ impl Conversion {
         Ok(copied)
     }
 
-    /// Adds the changes that `Conversion::read` has returned last. Fails as `Outdated` if etcd's revision has gone back, or if a
-    /// compaction has run beyond the added revisions: it may have removed a deletion, whose key would then stay.
+    /// Adds the changes that `Conversion::read` returned last. Fails as `Outdated` if etcd's
+    /// revision has gone back, or if a compaction has overtaken the conversion.
     pub fn add(&mut self, copied: &CopiedChanges) -> Result<(), ConversionFailure> {
         let first_compacted =
             *self.first_compacted_revision.get_or_insert(copied.compacted_revision);
-        // A compaction that had finished before the first read is harmless: it removed each deletion with the key's puts.
+        // A compaction that had finished before the first read is harmless: it removed each
+        // deletion with the key's puts.
         let has_no_new_compaction =
             copied.compacted_revision == first_compacted && !copied.is_compacting;
         let has_missed_nothing =
             copied.compacted_revision <= self.complete_revision || has_no_new_compaction;
         if !has_missed_nothing || copied.revision < self.complete_revision {
-            // Pass on the keys that are known to name a missing lease (orphans), so that the next attempt gives them none.
             return Err(ConversionFailure::Outdated(self.loader.orphans().clone()));
         }
         self.compacted_revision = copied.compacted_revision;
@@ -149,7 +150,8 @@ impl Conversion {
             let (record, after_record) = unread.split_at(key_bytes + value_bytes);
             let (key, value) = record.split_at(key_bytes);
             unread = after_record;
-            // The next read continues after this key. `None` below is the placeholder that `--bump-revision` writes.
+            // The next read continues after this key. `None` below is the placeholder that
+            // `--bump-revision` writes.
             key.clone_into(&mut self.last_change_key);
             let Some(change) = restore::change(key, value)? else { continue };
             self.loader.add::<EtcdFileError>(&change).map_err(EtcdFileError::from)?;
@@ -162,15 +164,15 @@ impl Conversion {
         Ok(())
     }
 
-    /// Fails as `Outdated` if live keys name a missing lease (orphans). They are already added with that lease, so the conversion
-    /// must begin again, and give them none. `contents` must come from the same state of the database as the last changes.
+    /// Fails as `Outdated` if live keys name a missing lease (orphans). They are already added with
+    /// that lease, so the conversion must begin again, and give them none. `contents` must come
+    /// from the same state of the database as the last changes.
     pub fn check_leases(&self, contents: &ImportedTables) -> Result<(), ConversionFailure> {
         let orphans = self.loader.find_orphans(contents).map_err(EtcdFileError::from)?;
         orphans.map_or(Ok(()), |it| Err(ConversionFailure::Outdated(it)))
     }
 
-    /// Completes the store from a database that does not change any more. Adds the remaining changes of keys, the leases, alarms,
-    /// users, roles and v2 keys (`contents`), and the raft index, term and revisions (`position`).
+    /// Completes the store from a database that no longer changes.
     pub fn finish(mut self, database: &Database) -> Result<Store, ConversionFailure> {
         let copied = self.read(database, usize::MAX)?;
         self.add(&copied)?;

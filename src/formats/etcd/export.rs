@@ -1,11 +1,12 @@
 //! Exports a view of the store as an etcd snapshot: a database, followed by its SHA-256.
 //!
-//! Only one chunk is in memory at a time. [`ExportPlan`] computes the length of every leaf page, then [`EtcdExport`] makes the
-//! file from its first byte to its last.
+//! Only one chunk is in memory at a time. [`ExportPlan`] computes the length of every leaf page,
+//! then [`EtcdExport`] makes the file from its first byte to its last.
 //!
-//! The file has everything that etcd's own snapshot has, except the cluster version: restored members agree on it again, and
-//! an etcd does not start with a version above its own. The bucket `urd` has the records of v2's keys, for which etcd's
-//! database has no place. Another bucket has the [`history`] of the data.
+//! The file has everything that etcd's own snapshot has, except the cluster version: restored
+//! members agree on it again, and an etcd does not start with a version above its own. The bucket
+//! `urd` has the records of v2's keys, for which etcd's database has no place. Another bucket has
+//! the [`history`] of the data.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -25,12 +26,15 @@ use super::bolt::write::{ENTRIES_MAX, Layout, Leaf, LeafPage, NewBucket, PAGE_BY
 use super::buckets::{self, ChangeKey};
 use super::history;
 
-/// The storage version of exported databases. etcd 3.7 has the same format, but etcd 3.6 refuses a database marked 3.7.
+/// The storage version of exported databases. etcd 3.7 has the same format, but etcd 3.6 refuses a
+/// database marked 3.7.
 pub const STORAGE_VERSION: &str = "3.6.0";
 
-/// Size limit of a bbolt leaf page in the exported database. A leaf with a single larger key-value exceeds it.
+/// Size limit of a bbolt leaf page in the exported database. A leaf with a single larger key-value
+/// exceeds it.
 const LEAF_BYTES: u64 = 64 * 1024;
-/// Length limit of a chunk of the snapshot's stream. Many gRPC clients accept messages of up to 4 MiB.
+/// Length limit of a chunk of the snapshot's stream. Many gRPC clients accept messages of up to 4
+/// MiB.
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 /// Length of the longest key in the bucket `key`.
 const CHANGE_KEY_BYTES: u64 = 18;
@@ -40,7 +44,7 @@ const CHANGE_KEY_BYTES: u64 = 18;
 enum BucketSource {
     Changes,
     Table(ExportedTable),
-    /// The bbolt bucket's keys and values are given as a list, sorted by key.
+    /// Keys and values, sorted by key.
     Listed(Arc<[(Vec<u8>, Vec<u8>)]>),
 }
 
@@ -68,22 +72,21 @@ pub fn to_bytes(view: View) -> io::Result<BytesMut> {
     Ok(whole)
 }
 
-/// The first phase of an export, which computes the length of each leaf page, and so of the snapshot.
+/// The first phase of an export, which computes the length of each leaf page, and so of the
+/// snapshot.
 #[derive(Debug)]
 pub struct ExportPlan {
     view: View,
     key_changes_measure: HistoryMeasure,
     /// The snapshot's buckets, sorted by name.
     buckets: Vec<PlannedBucket>,
-    /// Position in `buckets` of the first bbolt bucket for which the sizes of the leaf pages are not all computed yet.
+    /// The first bucket that is not completely measured.
     next_bucket: usize,
-    /// The key in `next_bucket` at which the computation of leaf sizes continues.
+    /// Where measuring resumes in that bucket.
     next_key: Vec<u8>,
 }
 
 impl ExportPlan {
-    /// Begins an etcd snapshot of `view`: lists its bbolt buckets, sorted by name, each with the source of its entries. Urd adds
-    /// two buckets: `urd` for v2's keys, and `urdHistory` for the cluster's ids and past restores.
     pub fn new(view: View) -> Self {
         let bucket = |name, source| PlannedBucket { name, source, leaves: Vec::new() };
         let listed = |mut entries: Vec<_>| {
@@ -106,20 +109,18 @@ impl ExportPlan {
         if let Some(entries) = history::entries(&view) {
             buckets.push(bucket(buckets::URD_HISTORY, listed(entries)));
         }
-        // This divides the changes of keys into bbolt's leaves, and adds up their sizes.
         let key_changes_measure = HistoryMeasure::new(view.clone(), LEAF_BYTES);
         Self { view, key_changes_measure, buckets, next_bucket: 0, next_key: Vec::new() }
     }
 
-    /// Omits Urd's own buckets, for an etcd data directory. That has v2's keys in a `.snap` file: etcd updates them only there,
-    /// so a copy in the database would become stale.
+    /// Omits Urd's own buckets, for an etcd data directory. That has v2's keys in a `.snap` file:
+    /// etcd updates them only there, so a copy in the database would become stale.
     pub fn without_own_buckets(mut self) -> Self {
         self.buckets.retain(|bucket| ![buckets::URD, buckets::URD_HISTORY].contains(&bucket.name));
         self
     }
 
-    /// Adds up the sizes of about `records` more records, and so plans the bbolt leaf pages of the current bucket. Returns true
-    /// once the snapshot's length is known.
+    /// Measures about `records` more records. Returns true once the snapshot's length is known.
     pub fn step(&mut self, records: usize) -> Checked<bool> {
         let Some(bucket) = self.buckets.get_mut(self.next_bucket) else { return Ok(true) };
         let PlannedBucket { source, leaves, .. } = bucket;
@@ -159,7 +160,7 @@ impl ExportPlan {
         Ok(self.next_bucket == self.buckets.len())
     }
 
-    /// Turns the computed page sizes into the snapshot's encoder. Panics unless [`ExportPlan::step`] has returned true.
+    /// Panics unless [`ExportPlan::step`] has returned true.
     pub fn finish(self) -> EtcdExport {
         assert!(self.next_bucket == self.buckets.len(), "the snapshot is measured");
         let buckets = self.buckets.iter().map(|it| NewBucket { name: it.name, leaves: &it.leaves });
@@ -180,7 +181,8 @@ impl ExportPlan {
         }
     }
 
-    /// Computes the snapshot's layout in one go, and then calls `write` with each chunk of its stream.
+    /// Computes the snapshot's layout in one go, and then calls `write` with each chunk of its
+    /// stream.
     pub(super) fn write_chunks(
         mut self,
         mut write: impl FnMut(&[u8]) -> io::Result<()>,
@@ -199,7 +201,7 @@ impl ExportPlan {
     }
 }
 
-/// The planned bbolt leaf for a block of consecutive changes. Each key counts with the greatest possible length.
+/// Each key counts with its greatest possible length.
 fn leaf_of_block(block: &ChangeBlock) -> Leaf {
     Leaf {
         first_key: encode_change_key(block.first).into(),
@@ -208,7 +210,6 @@ fn leaf_of_block(block: &ChangeBlock) -> Leaf {
     }
 }
 
-/// The key of a change in etcd's bucket `key`.
 fn encode_change_key(ChangePlace { main, sub, is_deletion }: ChangePlace) -> Vec<u8> {
     let mut key = Vec::with_capacity(CHANGE_KEY_BYTES as usize);
     ChangeKey { main, sub: sub.into(), is_deletion }.encode(&mut key);
@@ -222,7 +223,8 @@ fn decode_change_key(key: &[u8]) -> ChangePlace {
     ChangePlace { main: key.main, sub, is_deletion: key.is_deletion }
 }
 
-/// Counts a key-value towards the last planned bbolt leaf page, or towards a new leaf if it does not fit there.
+/// Counts a key-value towards the last planned bbolt leaf page, or towards a new leaf if it does
+/// not fit there.
 fn add_to_leaves(leaves: &mut Vec<Leaf>, key: &[u8], value_bytes: usize) {
     let bytes = (key.len() + value_bytes) as u64;
     match leaves.last_mut() {
@@ -234,7 +236,8 @@ fn add_to_leaves(leaves: &mut Vec<Leaf>, key: &[u8], value_bytes: usize) {
     }
 }
 
-/// The value in etcd's bucket for a record of the store. Only leases have another encoding in etcd; their key is their id.
+/// The value in etcd's bucket for a record of the store. Only leases have another encoding in etcd;
+/// their key is their id.
 fn etcd_value<'a>(table: ExportedTable, key: &[u8], record: &'a [u8]) -> Cow<'a, [u8]> {
     if table != ExportedTable::Leases {
         return Cow::Borrowed(record);
@@ -251,17 +254,17 @@ pub struct EtcdExport {
     planned_leaves: VecDeque<PlannedLeaf>,
     /// The page number of the next leaf.
     next_page: u64,
-    /// Encoded bytes that wait to be sent: the pages before the first leaf, a leaf that is too long for one message, or the hash.
+    /// Encoded bytes that wait to be sent: the pages before the first leaf, a leaf that is too long
+    /// for one message, or the hash.
     encoded_bytes: Bytes,
     /// Bytes of the exported database that are not written yet, without the final SHA-256.
     remaining_bytes: u64,
-    /// The running SHA-256 of the exported bytes.
     hash: Context,
 }
 
 impl EtcdExport {
-    /// Length of the next chunk of the snapshot's stream: bytes that are encoded already, or else as many whole leaves as fit. A
-    /// leaf that is longer than a chunk is split. `None` at the end.
+    /// Length of the next chunk of the snapshot's stream: bytes that are encoded already, or else
+    /// as many whole leaves as fit. A leaf that is longer than a chunk is split. `None` at the end.
     pub fn next_bytes(&self) -> Option<usize> {
         if !self.encoded_bytes.is_empty() {
             return Some(self.encoded_bytes.len().min(CHUNK_BYTES_MAX));
@@ -277,7 +280,8 @@ impl EtcdExport {
         if chunk_bytes == 0 { None } else { Some(chunk_bytes) }
     }
 
-    /// Bytes of the snapshot that remain to be sent after the next chunk. As in etcd, the final SHA-256 does not count.
+    /// Bytes of the snapshot that remain to be sent after the next chunk. As in etcd, the final
+    /// SHA-256 does not count.
     pub fn remaining_after_next(&self) -> u64 {
         self.remaining_bytes.saturating_sub(self.next_bytes().unwrap_or(0) as u64)
     }
@@ -316,7 +320,6 @@ impl EtcdExport {
         Ok(())
     }
 
-    /// Appends the next planned bbolt leaf page to `out`, with the entries from its bucket's source.
     fn write_leaf(&mut self, out: &mut BytesMut) -> Checked<()> {
         let next_leaf = self.planned_leaves.pop_front();
         let PlannedLeaf { leaf, source } =
@@ -338,7 +341,6 @@ impl EtcdExport {
     }
 }
 
-/// Writes the changes that are planned for `leaf` to `page`, as keys and values of etcd's bucket `key`.
 fn write_changes(view: &View, leaf: &Leaf, page: &mut LeafPage<'_>) -> Checked<()> {
     let first = decode_change_key(&leaf.first_key);
     let mut key = Vec::with_capacity(CHANGE_KEY_BYTES as usize);
@@ -354,7 +356,6 @@ fn write_changes(view: &View, leaf: &Leaf, page: &mut LeafPage<'_>) -> Checked<(
     )
 }
 
-/// Writes the records of the store's `table` that are planned for `leaf` to `page`, in etcd's encoding.
 fn write_table_entries(
     view: &View,
     table: ExportedTable,
@@ -369,12 +370,11 @@ fn write_table_entries(
     })
 }
 
-/// The keys and values of etcd's bucket `alarm`: each alarm is a key with an empty value. `AlarmType::None` selects all.
+/// `AlarmType::None` selects all alarms.
 fn alarm_entries(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     view.alarms(AlarmType::None).iter().map(|alarm| (alarm.encode_to_vec(), Vec::new())).collect()
 }
 
-/// The keys and values of etcd's bucket `auth`.
 fn auth_entries(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     let auth = view.auth();
     vec![
@@ -383,7 +383,6 @@ fn auth_entries(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     ]
 }
 
-/// The keys and values of etcd's bucket `members`: each member's id in hexadecimal, and the member as JSON.
 fn member_entries(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     let members = view.members().iter().map(|member| {
         let value = buckets::EtcdMember::from(member);
@@ -398,7 +397,6 @@ fn removed_member_entries(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     removed.iter().map(|id| (buckets::member_key(id.0).into(), b"removed".to_vec())).collect()
 }
 
-/// The keys and values of etcd's bucket `meta`.
 fn meta_entries(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     use buckets::meta;
     let (voters, learners) = view.members().conf();

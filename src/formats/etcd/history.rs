@@ -6,8 +6,9 @@
 //! | `index` | the last raft entry in the snapshot, as a [`number`](buckets::number) |
 //! | `revision` | the revision after that entry, as a [`number`](buckets::number) |
 //!
-//! etcd keeps a bucket that it does not know. So the snapshots of an etcd that was restored from Urd's have it too, and it still
-//! names the place at which the data left the timeline. etcd's own index in the bucket `meta` does not.
+//! etcd keeps a bucket that it does not know. So the snapshots of an etcd that was restored from
+//! Urd's have it too, and it still names the place at which the data left the timeline. etcd's own
+//! index in the bucket `meta` does not.
 
 use urd_base::history::{ClusterHistory, Timeline};
 use urd_base::ids::{Index, Revision};
@@ -31,8 +32,7 @@ pub struct Taken {
 }
 
 impl Taken {
-    /// Reads from Urd's bucket `urdHistory` the timeline, index and revision at which a snapshot was taken. `None` for a snapshot
-    /// of etcd, or of a cluster without a history (an origin and a timeline).
+    /// `None` for a snapshot of etcd, or of a cluster without a history.
     pub fn read(database: &Database) -> Result<Option<Self>, EtcdFileError> {
         let Some(history) = database.get(URD_HISTORY, HISTORY)? else { return Ok(None) };
         let history = ClusterHistory::decode(history);
@@ -49,20 +49,20 @@ impl Taken {
     }
 }
 
-/// Gives a store that was built from `database` a new timeline: a branch of the data's history, as in PostgreSQL, from where the
-/// snapshot was taken. Its id is `PENDING` until the members agree on one. Does nothing if the snapshot records no history.
+/// Gives a store that was built from `database` a pending timeline, which branches off where the
+/// snapshot was taken. Does nothing if the snapshot records no history.
 pub fn restore(database: &Database, store: &mut Store) -> Result<(), EtcdFileError> {
     let Some(Taken { history, index, revision }) = Taken::read(database)? else { return Ok(()) };
     let history = match history.timeline {
-        // The data are those of a restore that has never started, so they have their branch already.
+        // The data are those of a restore that has never started, so they have their branch
+        // already.
         Timeline::PENDING => history,
         _ => history.branch(Timeline::PENDING, index, revision),
     };
     Ok(store.restore_history(&history)?)
 }
 
-/// The keys and values of Urd's bucket `urdHistory` in a snapshot of `view`. The history, which the store keeps with its members,
-/// has the random ids that identify a cluster's data across restores. `None` if the data have no such ids.
+/// The contents of the bucket. `None` if `view` has no history.
 pub(super) fn entries(view: &View) -> Option<Vec<(Vec<u8>, Vec<u8>)>> {
     Some(vec![
         (HISTORY.to_vec(), view.members().history()?.encode()),

@@ -1,11 +1,13 @@
 //! etcd's file formats.
 //!
-//! - [`bolt`]: the pages of a bbolt database. etcd 3 keeps its data in one (`member/snap/db`), and a snapshot is a copy of it.
+//! - [`bolt`]: the pages of a bbolt database. etcd 3 keeps its data in one (`member/snap/db`), and
+//!   a snapshot is a copy of it.
 //! - [`buckets`]: the database's buckets, with the keys and values in them.
 //! - [`conversion`]: builds a store from the database of a running etcd.
 //! - [`export`]: Urd's own data as a snapshot file.
 //! - [`history`]: the origin and the timeline in such a file.
-//! - [`import`]: a stopped member's data: its database, [log](wal), [`.snap`](snap) file and [v2 keys](v2).
+//! - [`import`]: a stopped member's data: its database, [log](wal), [`.snap`](snap) file and [v2
+//!   keys](v2).
 //! - [`new_member`]: writes a data directory for etcd.
 //! - [`snapshot`]: a snapshot file, which is a database with its SHA-256 at the end.
 //! - [`tail`]: translates uncommitted entries of Urd's log for etcd's.
@@ -42,7 +44,6 @@ pub mod wal;
 pub enum EtcdFileError {
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// An etcd has the file locked, and writes to it.
     #[error(
         "a running etcd uses this file: take a snapshot with `etcdctl snapshot save`, or stop that etcd"
     )]
@@ -52,28 +53,24 @@ pub enum EtcdFileError {
     NotEtcd(String),
     #[error("cut short: {found} bytes, but its database has {expected}")]
     CutShort { found: u64, expected: u64 },
-    /// A page of the database is invalid.
     #[error("damaged: page {page}: {reason}")]
     Page { page: u64, reason: String },
-    /// A record in a bucket is invalid.
     #[error("damaged: bucket {bucket}, key {key}: {reason}")]
     Record { bucket: &'static str, key: String, reason: String },
     /// The restored store fails its consistency check, which is a bug.
     #[error(transparent)]
     Store(#[from] StoreFault),
-    /// The checkpoint of the restored store cannot be written.
     #[error("write the checkpoint: {0}")]
     Write(io::Error),
-    /// `--bump-revision` would exceed the given revision, the highest that a restored store may have.
+    /// `--bump-revision` would exceed the given revision, the highest that a restored store may
+    /// have.
     #[error("the revision would be beyond {0}, the highest that a restored store may have")]
     BumpTooFar(u64),
-    /// The file has no SHA-256 at its end.
     #[error(
         "no hash at the end of the file: cut short, or no snapshot. \
          A database that was copied from a stopped member's data directory never has one: read it with --skip-hash-check"
     )]
     NoHash,
-    /// The file's bytes have another SHA-256 than the one at its end.
     #[error("damaged: its SHA-256 is {found}, the one at its end {expected}")]
     WrongHash { found: String, expected: String },
 }
@@ -116,7 +113,6 @@ fn map_file(path: &Path) -> Result<Bytes, Unreadable> {
     open().map(Bytes::from_owner).map_err(|source| Unreadable { path: path.to_owned(), source })
 }
 
-/// Bytes as hexadecimal digits, for error texts.
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,7 +1,7 @@
 //! Writes the data directory of a new etcd member with a store's content.
 //!
-//! The files are those of an etcd that has just made a snapshot: the database, v2's keys in a `.snap` file, and a log that
-//! begins after both. Raft's index and term are the store's own.
+//! The files are those of an etcd that has just made a snapshot: the database, v2's keys in a
+//! `.snap` file, and a log that begins after both. Raft's index and term are the store's own.
 
 use std::fs;
 use std::io::{self, Write};
@@ -25,10 +25,8 @@ const HASH_BYTES: u64 = 32;
 /// Reasons why no data directory was made.
 #[derive(Debug, Error)]
 pub enum EtcdDirectoryError {
-    /// The path for the new data directory exists, and is not an empty directory.
     #[error("{} is not an empty directory: choose one that does not exist yet, or is empty", .0.display())]
     Taken(PathBuf),
-    /// An I/O error, such as a full disk.
     #[error("cannot write {}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
 }
@@ -44,8 +42,9 @@ pub struct RaftState {
     pub tail: Vec<WalEntry>,
 }
 
-/// Atomically writes an etcd data directory for member `owner` of a new cluster. `view` has the data and that cluster's members,
-/// without learners. With `has_v2` the v2 keys are written too, which etcd 3.6 rejects.
+/// Atomically writes an etcd data directory for member `owner` of a new cluster. `view` has the
+/// data and that cluster's members, without learners. With `has_v2` the v2 keys are written too,
+/// which etcd 3.6 rejects.
 pub fn write(
     view: &View,
     owner: Owner,
@@ -56,8 +55,8 @@ pub fn write(
     write_with(view, &raft, has_v2, directory)
 }
 
-/// Atomically writes an etcd data directory for a member of an existing cluster. `view` may have learners and removed members.
-/// With `has_v2` the clients' v2 keys are written too.
+/// Atomically writes an etcd data directory for a member of an existing cluster. `view` may have
+/// learners and removed members. With `has_v2` the clients' v2 keys are written too.
 pub fn write_with(
     view: &View,
     raft: &RaftState,
@@ -73,7 +72,7 @@ pub fn write_with(
     incomplete_path.push(".incomplete");
     let incomplete_path = PathBuf::from(incomplete_path);
     let to_error = |source| EtcdDirectoryError::Io { path: directory.to_owned(), source };
-    // Remove the `.incomplete` directory that an interrupted attempt to write this etcd data directory may have left.
+    // An interrupted attempt may have left this directory behind.
     if_present(fs::remove_dir_all(&incomplete_path)).map_err(to_error)?;
     let written = write_member_files(view, raft, has_v2, &incomplete_path)
         .and_then(|()| fs::rename(&incomplete_path, directory))
@@ -84,14 +83,13 @@ pub fn write_with(
     written.map_err(to_error)
 }
 
-/// Whether the directory is missing or empty. Renaming another directory to its name replaces an empty one.
+/// Whether the directory is missing or empty. Renaming another directory to its name replaces an
+/// empty one.
 fn is_missing_or_empty(directory: &Path) -> bool {
     let is_empty = || fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_none());
     fs::symlink_metadata(directory).map_or(true, |found| found.is_dir() && is_empty())
 }
 
-/// Writes and syncs the files of an etcd that has just made a snapshot of `view`: the database, a `.snap` file, and a log with
-/// the entries after it. `has_v2`: the `.snap` file gets the clients' v2 keys too.
 fn write_member_files(
     view: &View,
     raft: &RaftState,
@@ -125,7 +123,8 @@ fn write_member_files(
     [&snap_dir, &wal_dir, &member_dir, directory].into_iter().try_for_each(sync_path)
 }
 
-/// Writes `view` as etcd's database file: a snapshot without Urd's own buckets, and without the hash at its end.
+/// Writes `view` as etcd's database file: a snapshot without Urd's own buckets, and without the
+/// hash at its end.
 fn write_database(view: &View, path: &Path) -> io::Result<()> {
     let mut file = create_new_private(path)?;
     ExportPlan::new(view.clone())

@@ -1,10 +1,11 @@
 //! Builds a store from a member's database.
 //!
-//! Revisions, versions, leases, users, roles and alarms are kept. Members are not: the caller sets those of the new cluster.
-//! The store's log continues after the last raft entry in the database.
+//! Revisions, versions, leases, users, roles and alarms are kept. Members are not: the caller sets
+//! those of the new cluster. The store's log continues after the last raft entry in the database.
 //!
-//! Two kinds of records have no place in a store. A restore with `--bump-revision` leaves a change without a key, which only
-//! counts as a revision. A key may name a lease that is gone; then it has none.
+//! Two kinds of records have no place in a store. A restore with `--bump-revision` leaves a change
+//! without a key, which only counts as a revision. A key may name a lease that is gone; then it has
+//! none.
 
 use std::io;
 
@@ -24,11 +25,11 @@ use super::buckets::{self, ChangeKey, EtcdLease, KeyValue, auth, meta, refused};
 /// The lowest raft index of a restored store. Index 1 means a new cluster without data.
 const INDEX_MIN: u64 = 2;
 
-/// Builds a store from the contents of an etcd database. `after_change` is called after each change, so that the caller can write
-/// a checkpoint to free memory.
+/// Builds a store from the contents of an etcd database. `after_change` is called after each
+/// change, so that the caller can write a checkpoint to free memory.
 ///
-/// `bump` is added to the newest revision. Unless it is 0, all revisions up to the new one count as compacted, so that clients
-/// never see a revision again that they know from before the restore.
+/// `bump` is added to the newest revision. Unless it is 0, all revisions up to the new one count as
+/// compacted, so that clients never see a revision again that they know from before the restore.
 pub fn build(
     database: &Database,
     bump: u64,
@@ -56,7 +57,7 @@ pub fn read(database: &Database) -> Result<Store, EtcdFileError> {
 }
 
 impl From<LoadError<EtcdFileError>> for EtcdFileError {
-    /// Converts an error of loading a store. A refused change is reported as damage of its record in etcd's bucket `key`.
+    /// A refused change is reported as damage to its record in the bucket `key`.
     fn from(failure: LoadError<EtcdFileError>) -> Self {
         match failure {
             LoadError::Other(error) => error,
@@ -87,7 +88,8 @@ pub fn contents(database: &Database) -> Result<ImportedTables, EtcdFileError> {
     Ok(tables)
 }
 
-/// Returns (whether authentication is enabled, the auth revision). The revision is 0 if the database has none.
+/// Returns (whether authentication is enabled, the auth revision). The revision is 0 if the
+/// database has none.
 pub fn auth(database: &Database) -> Result<(bool, u64), EtcdFileError> {
     let revision = database.get(buckets::AUTH, auth::REVISION)?.and_then(buckets::number);
     Ok((database.get(buckets::AUTH, auth::ENABLED)? == Some(&[1]), revision.unwrap_or(0)))
@@ -119,7 +121,8 @@ fn decode<M: Message + Default>(message: &[u8]) -> Result<M, &'static str> {
     M::decode(message).map_err(|_| "not the message of this bucket")
 }
 
-/// Decodes a record of etcd's bucket `key`. `None` for the keyless placeholder that a restore with `--bump-revision` writes.
+/// Decodes a record of etcd's bucket `key`. `None` for the keyless placeholder that a restore with
+/// `--bump-revision` writes.
 pub fn change<'a>(
     key: &[u8],
     value: &'a [u8],
@@ -150,11 +153,11 @@ pub fn position(database: &Database) -> Result<LoadPosition, EtcdFileError> {
     let finished_compaction = compaction_revision(database, meta::FINISHED_COMPACTION)?;
     let compacted =
         compaction_revision(database, meta::SCHEDULED_COMPACTION)?.max(finished_compaction);
-    // The revision is at least the compacted one: the newest changes may be deletions that the compaction has removed.
+    // The revision is at least the compacted one: the newest changes may be deletions that the
+    // compaction has removed.
     let revision =
         newest_revision(database)?.max(Revision(1)).max(compacted.unwrap_or(Revision(1)));
     Ok(LoadPosition {
-        // Index 1 would mean a new cluster without data, so the index is at least `INDEX_MIN`.
         index: Index(meta_number(meta::CONSISTENT_INDEX)?.max(INDEX_MIN)),
         term: Term(meta_number(meta::TERM)?.max(1)),
         revision,
@@ -181,7 +184,6 @@ fn main_revision(encoded: &[u8]) -> Result<Revision, &'static str> {
     }
 }
 
-/// The members in a database.
 pub fn members(database: &Database) -> Result<Vec<buckets::EtcdMember>, EtcdFileError> {
     records(database, buckets::MEMBERS, |_, value| serde_json::from_slice(value))
 }

@@ -1,8 +1,8 @@
 //! etcd's `.snap` files: v2's keys, and the position of a snapshot in raft's log.
 //!
-//! A file's name is `TERM-INDEX.snap`, both as 16 hexadecimal digits. The file is a protobuf message: the CRC-32C (1) of raft's
-//! own snapshot message (2), which has the [store](super::v2) (1) and the position (2) in it. The data of v3 are not in there:
-//! they are in the database.
+//! A file's name is `TERM-INDEX.snap`, both as 16 hexadecimal digits. The file is a protobuf
+//! message: the CRC-32C (1) of raft's own snapshot message (2), which has the [store](super::v2)
+//! (1) and the position (2) in it. The data of v3 are not in there: they are in the database.
 
 use std::path::{Path, PathBuf};
 
@@ -66,7 +66,7 @@ pub struct EtcdRaftSnapshot {
 }
 
 impl EtcdRaftSnapshot {
-    /// Decodes the bytes of a `.snap` file, and verifies its CRC. The error says what is wrong with the file.
+    /// Decodes a `.snap` file, and verifies its CRC.
     pub fn decode(file: Bytes) -> Result<Self, &'static str> {
         let file = SnapFile::decode(file).map_err(|_| "not a protobuf message, or cut short")?;
         if file.message.is_empty() {
@@ -82,7 +82,8 @@ impl EtcdRaftSnapshot {
         Ok(Self { position, data })
     }
 
-    /// Encodes the snapshot as a `.snap` file. `conf_state` has the cluster's members as of the snapshot.
+    /// Encodes the snapshot as a `.snap` file. `conf_state` has the cluster's members as of the
+    /// snapshot.
     pub fn encode(self, conf_state: ConfState) -> Vec<u8> {
         let Position { index, term } = self.position;
         let metadata = Metadata { conf_state, index, term };
@@ -95,20 +96,23 @@ pub fn file_name(position: Position) -> String {
     format!("{:016x}-{:016x}{SUFFIX}", position.term, position.index)
 }
 
-/// Chooses a `.snap` file as etcd does: the newest undamaged one with its index and term among `positions`, or `None`. Also
-/// returns the errors of the damaged files that it has skipped. `positions` are the committed snapshots that etcd's WAL records.
+/// Chooses a `.snap` file as etcd does: the newest undamaged one with its index and term among
+/// `positions`, or `None`. Also returns the errors of the damaged files that it has skipped.
+/// `positions` are the committed snapshots that etcd's WAL records.
 pub fn newest(
     directory: &Path,
     positions: &[Position],
 ) -> Result<(Option<EtcdRaftSnapshot>, Vec<SnapFileError>), SnapFileError> {
     let mut skipped_errors = Vec::new();
-    // The names are `TERM-INDEX.snap` and terms never decrease, so reverse order tries the newest file first.
+    // The names are `TERM-INDEX.snap` and terms never decrease, so reverse order tries the newest
+    // file first.
     for path in list_files(directory, |name| name.ends_with(SUFFIX))?.into_iter().rev() {
         match EtcdRaftSnapshot::decode(map_file(&path)?) {
             Ok(snapshot) if positions.contains(&snapshot.position) => {
                 return Ok((Some(snapshot), skipped_errors));
             }
-            // Skip a `.snap` file that the WAL does not record as committed: etcd has crashed between writing the two.
+            // Skip a `.snap` file that the WAL does not record as committed: etcd has crashed
+            // between writing the two.
             Ok(_) => {}
             Err(reason) => skipped_errors.push(SnapFileError::Damaged { path, reason }),
         }

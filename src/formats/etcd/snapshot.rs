@@ -1,7 +1,7 @@
 //! A snapshot file: a database, and the SHA-256 of its bytes after them.
 //!
-//! A database's length is a multiple of 512, so the remainder tells whether there is a hash. A database that was copied from
-//! a data directory has none.
+//! A database's length is a multiple of 512, so the remainder tells whether there is a hash. A
+//! database that was copied from a data directory has none.
 
 use std::collections::HashSet;
 
@@ -17,8 +17,7 @@ use super::{EtcdFileError, hex};
 /// Every database's length is a multiple of this.
 const SECTOR_BYTES: usize = 512;
 
-/// Splits a snapshot into the database and the hash at its end, if there is one. A database's length is a multiple of 512, so the
-/// remainder shows whether there is a hash.
+/// Splits a snapshot into the database and the hash at its end, if there is one.
 pub fn split(file: &[u8]) -> (&[u8], Option<&[u8; SHA256_OUTPUT_LEN]>) {
     match file.split_last_chunk() {
         Some((database, hash)) if database.len().is_multiple_of(SECTOR_BYTES) => {
@@ -28,7 +27,6 @@ pub fn split(file: &[u8]) -> (&[u8], Option<&[u8; SHA256_OUTPUT_LEN]>) {
     }
 }
 
-/// Whether the file has a SHA-256 after the database, as a snapshot from etcd's API does.
 pub fn has_hash(database: &Database) -> bool {
     matches!(split(database.file_bytes()), (_database, Some(_hash)))
 }

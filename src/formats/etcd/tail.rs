@@ -1,8 +1,9 @@
-//! Translates uncommitted entries of Urd's log into entries of etcd's, with the same indexes and terms.
+//! Translates uncommitted entries of Urd's log into entries of etcd's, with the same indexes and
+//! terms.
 //!
-//! An entry of etcd has one request, and one of Urd may have many. So an entry is translated only if at most one of its
-//! requests changes data. Names of members and remaining TTLs of leases are left out: etcd publishes the names again, and a
-//! lease without a checkpoint gets its whole TTL.
+//! An entry of etcd has one request, and one of Urd may have many. So an entry is translated only
+//! if at most one of its requests changes data. Names of members and remaining TTLs of leases are
+//! left out: etcd publishes the names again, and a lease without a checkpoint gets its whole TTL.
 
 use urd_base::ids::{Index, Term};
 use urd_proto::etcdserverpb::LeaseRevokeRequest;
@@ -14,8 +15,9 @@ use urd_store::{Checked, Store};
 use super::import::request;
 use super::wal::message::{Position, WalEntry};
 
-/// Applies the entry at `position` to the store, and returns an entry of etcd with the same effect. `None` if that would take
-/// more than one request of etcd, or would change users, members or v2's keys.
+/// Applies the entry at `position` to the store, and returns an entry of etcd with the same effect.
+/// `None` if that would take more than one request of etcd, or would change users, members or v2's
+/// keys.
 ///
 /// # Panics
 /// If the entry does not follow the store's last one.
@@ -40,11 +42,13 @@ pub fn translate(
             writes.push(Command::LeaseRevoke(LeaseRevokeRequest { id: id.0 }));
         }
     }
-    // An entry that came from etcd's log and changes the members or the cluster version (`v2_changes`) is not translated.
+    // An entry that came from etcd's log and changes the members or the cluster version
+    // (`v2_changes`) is not translated.
     if batch.etcd_marker().is_some_and(|marker| marker.v2_changes > 0) {
         return Ok(None);
     }
-    // With authentication, the translated entry runs as `root` in etcd: Urd's store has already checked the real caller.
+    // With authentication, the translated entry runs as `root` in etcd: Urd's store has already
+    // checked the real caller.
     let auth = store.auth();
     let root_caller = if auth.is_enabled() {
         Some(Caller { user: "root".into(), revision: auth.revision() })
@@ -62,10 +66,12 @@ pub fn translate(
     Ok(Some(WalEntry { kind: WalEntry::REQUEST, term, index, data: data.into() }))
 }
 
-/// Whether a request that Urd's store has accepted must be in the log that is written for a return to etcd. `has_changed_keys`:
-/// its entry has made a revision. The caller writes revocations in place of an expiry. A lease without a checkpoint gets its
-/// whole TTL. etcd publishes its members again, and agrees on its cluster version anew, so Urd's version and downgrade do not
-/// apply. `Identify` records ids that only Urd has, and a login changes no data.
+/// Whether an accepted request must be in etcd's log. `has_changed_keys` says whether its entry
+/// created a revision.
+///
+/// The caller writes revocations in place of an expiry. etcd agrees on its own cluster version, so
+/// Urd's version and downgrade do not apply. `Identify` records ids that only Urd has, and a login
+/// changes no data.
 fn is_needed_in_etcd(command: &Command, has_changed_keys: bool) -> bool {
     match command {
         Command::DeleteRange(_) | Command::Txn(_) | Command::CompressedTxn(_) => has_changed_keys,

@@ -9,7 +9,8 @@ use std::sync::{Arc, mpsc};
 
 use super::probe::MEMORY_ALIGNMENT;
 
-/// A disk keeps so many buffers of up to this size for later writes. New memory must be cleared, and is not in the CPU's cache.
+/// A disk keeps so many buffers of up to this size for later writes. New memory must be cleared,
+/// and is not in the CPU's cache.
 const KEPT_BUFFERS_MAX: usize = 8;
 const KEPT_BYTES_MAX: usize = (1 << 20) + MEMORY_ALIGNMENT;
 
@@ -29,8 +30,8 @@ impl Default for Buffers {
 }
 
 impl Buffers {
-    /// A buffer of `bytes`, aligned for `O_DIRECT`, which may have the contents of an earlier one. New memory that is small
-    /// enough to be kept for reuse is rounded up to a power of two.
+    /// A buffer of `bytes`, aligned for `O_DIRECT`, which may have the contents of an earlier one.
+    /// New memory that is small enough to be kept for reuse is rounded up to a power of two.
     pub(super) fn take(&self, bytes: usize) -> RealBuffer {
         // Allocate more than `bytes`, so that an aligned range of that length fits at any address.
         let needed_bytes = bytes + MEMORY_ALIGNMENT;
@@ -45,8 +46,7 @@ impl Buffers {
         RealBuffer { memory, aligned: aligned_start..aligned_start + bytes }
     }
 
-    /// Takes the smallest kept allocation with at least `bytes`. First adds those of dropped buffers, and frees the smallest ones
-    /// beyond `KEPT_BUFFERS_MAX`.
+    /// Takes the smallest kept allocation of at least `bytes`.
     fn take_kept(&self, bytes: usize) -> Option<Vec<u8>> {
         let mut kept = self.kept.borrow_mut();
         kept.extend(self.returned.try_iter());
@@ -66,7 +66,7 @@ struct Memory {
 impl Drop for Memory {
     fn drop(&mut self) {
         if self.bytes.len() <= KEPT_BYTES_MAX {
-            // Return the memory to the disk's pool of buffers. If the pool's channel is full or the disk is gone, it is freed.
+            // If the channel is full or the disk is gone, the memory is freed.
             self.return_sender.try_send(std::mem::take(&mut self.bytes)).ok();
         }
     }

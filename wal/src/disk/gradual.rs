@@ -1,9 +1,11 @@
 //! Removes large files without stalling the log.
 //!
-//! A file system frees all blocks of a file in one call. If it also tells the device (`discard`), every other write waits for
-//! that: 40 ms for 64 MiB on a virtual disk. So the file is unlinked at once, and a thread then truncates it in steps.
+//! A file system frees all blocks of a file in one call. If it also tells the device (`discard`),
+//! every other write waits for that: 40 ms for 64 MiB on a virtual disk. So the file is unlinked at
+//! once, and a thread then truncates it in steps.
 //!
-//! A reader of a mapping gets SIGBUS where the file has been cut. So a reader calls [`protect`] before it maps such a file.
+//! A reader of a mapping gets SIGBUS where the file has been cut. So a reader calls [`protect`]
+//! before it maps such a file.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, TryLockError};
@@ -17,30 +19,30 @@ use std::time::{Duration, Instant};
 use rustix::fs::OFlags;
 
 const STEP_BYTES: u64 = 2 << 20;
-/// At most this many unlinked files wait for their readers to finish, to be truncated in steps afterwards. The blocks of any
-/// further file are freed all at once when its last reader closes it.
+/// At most this many unlinked files wait for their readers to finish, to be truncated in steps
+/// afterwards. The blocks of any further file are freed all at once when its last reader closes it.
 const WAITING_FILES_MAX: usize = 64;
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 static FILES_TO_FREE: LazyLock<mpsc::SyncSender<File>> = LazyLock::new(|| {
     let (sender, files) = mpsc::sync_channel(WAITING_FILES_MAX);
-    // If this background thread cannot start, unlinked files are just closed, which frees their blocks at once, not in steps.
+    // If the thread cannot start, unlinked files are just closed, which frees their blocks at once.
     urd_base::thread::spawn("urd-free", move || free_all(&files)).ok();
     sender
 });
 
-/// Takes a shared lock, so that no Urd process truncates `file` while it is open or mapped. Urd frees large unlinked files by
-/// truncating them in steps, which would raise SIGBUS in a reader of a mapping.
+/// Takes a shared lock, so that no Urd process truncates `file` while it is open or mapped.
 pub fn protect(file: &File) {
-    // This blocks only while an unlinked file is being truncated. Ignore errors: where locking fails, `try_free` cannot lock the
-    // file either, and does not truncate it.
+    // This blocks only while an unlinked file is being truncated. Ignore errors: where locking
+    // fails, `try_free` cannot lock the file either, and does not truncate it.
     file.lock_shared().ok();
 }
 
-/// Unlinks a file. If it is large, a background thread frees its blocks in steps, since freeing them at once can stall the log's
-/// writes. If the file cannot be opened or that thread's queue is full, they are freed at once.
+/// Unlinks a file, and hands it to the thread if it is large. If it cannot be opened or the queue
+/// is full, its blocks are freed at once.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
-    // Keep the file open across the unlink, so that its blocks stay. Do not follow a symbolic link, or wait on a FIFO.
+    // Keep the file open across the unlink, so that its blocks stay. Do not follow a symbolic link,
+    // or wait on a FIFO.
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
     let file = File::options().write(true).custom_flags(flags).open(path);
     fs::remove_file(path)?;
@@ -55,8 +57,7 @@ fn bytes_to_free(file: &File) -> u64 {
     file.metadata().ok().filter(|metadata| metadata.nlink() == 0).map_or(0, |it| it.len())
 }
 
-/// The loop of the thread that frees the blocks of unlinked files. A file that still has a reader is tried again after a pause.
-/// The channel never closes, since its sender is a static.
+/// Retries files that still have a reader. The channel never closes, since its sender is a static.
 fn free_all(removed: &mpsc::Receiver<File>) {
     let mut waiting = VecDeque::new();
     loop {
@@ -65,7 +66,6 @@ fn free_all(removed: &mpsc::Receiver<File>) {
         }
         waiting.extend(removed.try_iter());
         waiting.retain(|file| !try_free(file));
-        // Close the files beyond the limit. Their blocks are freed at once when their last reader closes them.
         waiting.truncate(WAITING_FILES_MAX);
         if !waiting.is_empty() {
             thread::sleep(RETRY_PAUSE);
@@ -73,9 +73,11 @@ fn free_all(removed: &mpsc::Receiver<File>) {
     }
 }
 
-/// Shortens a removed file in steps. Returns false if it still has a reader. After an error, closing the file frees the rest.
+/// Shortens a removed file in steps. Returns false if it still has a reader. After an error,
+/// closing the file frees the rest.
 fn try_free(file: &File) -> bool {
-    // Readers hold a shared lock (see `protect`). If locks do not work here, a truncation is not safe.
+    // Readers hold a shared lock (see `protect`). If locks do not work here, a truncation is not
+    // safe.
     match file.try_lock() {
         Err(TryLockError::WouldBlock) => return false,
         Err(TryLockError::Error(_)) => return true,
@@ -86,7 +88,8 @@ fn try_free(file: &File) -> bool {
         if file.set_len(steps_left * STEP_BYTES).is_err() {
             break;
         }
-        // Pause as long as this truncation took, so that other writes get the disk for half of the time.
+        // Pause as long as this truncation took, so that other writes get the disk for half of the
+        // time.
         thread::sleep(begun.elapsed());
     }
     true

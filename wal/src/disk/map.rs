@@ -16,8 +16,7 @@ use memmap2::{Advice, Mmap, MmapOptions};
 pub struct Mapped(Option<Mmap>);
 
 impl Mapped {
-    /// Maps `range` of a file and reads its pages in, so that an unreadable sector is an error here, and not a SIGBUS later. A
-    /// shared lock keeps Urd from truncating the file while it is mapped.
+    /// Maps `range` of a file, and reads its pages in.
     pub(super) fn open(path: &Path, range: Range<u64>) -> io::Result<Mapped> {
         let file = File::open(path)?;
         super::gradual::protect(&file);
@@ -41,7 +40,8 @@ impl Mapped {
         Ok(Mapped(Some(map)))
     }
 
-    /// Maps a whole file of another program, without locking or reading it. An unreadable sector raises SIGBUS when it is used.
+    /// Maps a whole file of another program, without locking or reading it. An unreadable sector
+    /// raises SIGBUS when it is used.
     pub fn lazily(file: &File) -> io::Result<Mapped> {
         match usize::try_from(file.metadata()?.len()).map_err(io::Error::other)? {
             0 => Ok(Mapped(None)),
@@ -56,9 +56,9 @@ fn map(file: &File, offset: u64, length: usize) -> io::Result<Mmap> {
     // alive. Segments are never truncated while they have their name, and the server locks the
     // directory to one process. The log maps only bytes whose writes have completed, in calls that
     // return before any other code of this thread runs; recovery maps before any write starts.
-    // Another process that writes to the file regardless can make a checksum fail, and the reader of
-    // a running etcd's database discards what it has read then. The bytes are only ever read as `u8`,
-    // which has no invalid values, and each position is checked against the mapping's length.
+    // Another process that writes to the file regardless can make a checksum fail, and the reader
+    // of a running etcd's database discards what it has read then. The bytes are only ever read as
+    // `u8`, which has no invalid values, and each position is checked against the mapping's length.
     unsafe { MmapOptions::new().offset(offset).len(length).map(file) }
 }
 

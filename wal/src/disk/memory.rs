@@ -1,8 +1,9 @@
 //! A disk in memory that fails on demand, for tests and for the simulator.
 //!
-//! Each file has two images: `visible`, what a reader sees now, and `durable`, what a power cut leaves for certain. In between
-//! lie the writes that are not durable yet: a power cut keeps any subset of them, down to single sectors
-//! ([`MemoryDisk::after_crash`]). Names behave the same way: a change of the directory may be lost until the directory is synced.
+//! Each file has two images: `visible`, what a reader sees now, and `durable`, what a power cut
+//! leaves for certain. In between lie the writes that are not durable yet: a power cut keeps any
+//! subset of them, down to single sectors ([`MemoryDisk::after_crash`]). Names behave the same way:
+//! a change of the directory may be lost until the directory is synced.
 //!
 //! Faults, and what the log must do about each:
 //!
@@ -45,7 +46,8 @@ pub struct MemoryDisk {
     mapping_hook: Rc<RefCell<Option<MappingHook>>>,
 }
 
-/// Is called before a reader maps the named file. It may return the path of a real copy, which the reader maps instead.
+/// Is called before a reader maps the named file. It may return the path of a real copy, which the
+/// reader maps instead.
 pub type MappingHook = Rc<dyn Fn(&MemoryDisk, &str) -> Option<PathBuf>>;
 
 pub struct MemoryFile {
@@ -109,7 +111,6 @@ struct UnsyncedWrite {
     number: u64,
     offset: usize,
     data: Vec<u8>,
-    /// Whether this write becomes durable when it completes, or only with a sync.
     durability: Durability,
     progress: Progress,
 }
@@ -134,7 +135,8 @@ struct Change {
     to: Option<String>,
 }
 
-/// Simulated latency: the most times that the future of a write or flush returns `Pending` before it is ready.
+/// Simulated latency: the most times that the future of a write or flush returns `Pending` before
+/// it is ready.
 #[derive(Clone, Copy, Default)]
 struct Latency {
     write: u32,
@@ -158,14 +160,16 @@ struct State {
     name_changes: Vec<Change>,
     next_inode: u64,
     next_write_number: u64,
-    /// Number of writes, syncs and directory changes that have begun. Faults and power cuts are scheduled by this count.
+    /// Number of writes, syncs and directory changes that have begun. Faults and power cuts are
+    /// scheduled by this count.
     operations: u64,
     crash_at: Option<u64>,
     faults: BTreeMap<u64, InjectedFault>,
     space: Space,
     latency: Latency,
     random: Random,
-    /// At each operation, a killed process's write in flight reaches the disk with a chance of one in this many.
+    /// At each operation, a killed process's write in flight reaches the disk with a chance of one
+    /// in this many.
     orphan_arrives_one_in: u64,
     /// Whether writes are reported as durable although a power cut can lose them.
     lies_about_durability: bool,
@@ -186,8 +190,8 @@ impl MemoryDisk {
         self.state.borrow().operations
     }
 
-    /// Cuts the power during the disk's operation `number`, so that neither it nor any later one completes. Writes, syncs and
-    /// directory changes are counted from 0.
+    /// Cuts the power during the disk's operation `number`, so that neither it nor any later one
+    /// completes. Writes, syncs and directory changes are counted from 0.
     pub fn crash_at(&self, number: u64) {
         self.state.borrow_mut().crash_at = Some(number);
     }
@@ -197,7 +201,7 @@ impl MemoryDisk {
         self.state.borrow().crashed()
     }
 
-    /// Injects `fault` into the disk's operation `number`. Writes, syncs and directory changes are counted from 0.
+    /// Injects `fault` into operation `number`, counted as in [`MemoryDisk::crash_at`].
     pub fn fail_at(&self, number: u64, fault: InjectedFault) {
         self.state.borrow_mut().faults.insert(number, fault);
     }
@@ -212,14 +216,16 @@ impl MemoryDisk {
         self.state.borrow_mut().space.copies_on_write = enabled;
     }
 
-    /// Delays each write by up to `polls` polls of its future, drawn from `seed`, so that writes may complete out of order.
+    /// Delays each write by up to `polls` polls of its future, drawn from `seed`, so that writes
+    /// may complete out of order.
     pub fn set_latency(&self, polls: u32, seed: u64) {
         let mut state = self.state.borrow_mut();
         state.latency.write = polls;
         state.random = Random::new(seed);
     }
 
-    /// Delays each sync of a file by up to `polls` polls of its future. Writes that complete meanwhile are not made durable.
+    /// Delays each sync of a file by up to `polls` polls of its future. Writes that complete
+    /// meanwhile are not made durable.
     pub fn set_flush_latency(&self, polls: u32) {
         self.state.borrow_mut().latency.flush = polls;
     }
@@ -229,7 +235,8 @@ impl MemoryDisk {
         self.state.borrow_mut().lies_about_durability = lies;
     }
 
-    /// Lets `hook` supply real copies of simulated files, for readers that use `mmap`. It lasts until a kill or power cut.
+    /// Lets `hook` supply real copies of simulated files, for readers that use `mmap`. It lasts
+    /// until a kill or power cut.
     pub fn set_mapping_hook(&self, hook: MappingHook) {
         self.mapping_hook.replace(Some(hook));
     }
@@ -249,9 +256,10 @@ impl MemoryDisk {
         MemoryDisk::of(survivor)
     }
 
-    /// The directory as the next process finds it after this one was killed. Completed writes are still seen, durable or not. Of
-    /// the direct writes in flight some have arrived, some never will, and some arrive while the next process runs. Writes
-    /// through the page cache end before their process does.
+    /// The directory as the next process finds it after this one was killed. Completed writes are
+    /// still seen, durable or not. Of the direct writes in flight some have arrived, some never
+    /// will, and some arrive while the next process runs. Writes through the page cache end before
+    /// their process does.
     pub fn after_kill(&self, seed: u64) -> MemoryDisk {
         let state = self.state.borrow();
         let mut random = Random::new(seed);
@@ -280,14 +288,14 @@ impl MemoryDisk {
             name_changes: state.name_changes.clone(),
             next_inode: state.next_inode,
             next_write_number: state.next_write_number,
-            // The killed process's remaining writes arrive either soon or late: at one in 4 or one in 64 later operations.
             orphan_arrives_one_in: if random.coin() { 4 } else { 64 },
             random,
             ..State::new(state.block_bytes)
         })
     }
 
-    /// A new simulated disk with the current contents of all files, including writes that are not durable on this one.
+    /// A new simulated disk with the current contents of all files, including writes that are not
+    /// durable on this one.
     pub fn copy(&self) -> MemoryDisk {
         let disk = MemoryDisk::new(self.block_bytes());
         for file in self.names() {
@@ -300,7 +308,8 @@ impl MemoryDisk {
         self.state.borrow().names.keys().cloned().collect()
     }
 
-    /// The contents of a file as readers see them, durable or not. Empty if the file does not exist.
+    /// The contents of a file as readers see them, durable or not. Empty if the file does not
+    /// exist.
     pub fn bytes(&self, name: &str) -> Vec<u8> {
         self.state.borrow().visible_bytes(name).unwrap_or_default().to_vec()
     }
@@ -330,7 +339,8 @@ impl MemoryDisk {
         self.put(name, bytes);
     }
 
-    /// Inverts the bits of `mask` in one byte of a file that may be open. Its writes in flight continue.
+    /// Inverts the bits of `mask` in one byte of a file that may be open. Its writes in flight
+    /// continue.
     pub fn decay(&self, name: &str, offset: usize, mask: u8) {
         let mut state = self.state.borrow_mut();
         let Some(inode) = state.names.get(name).copied() else { return };
@@ -342,7 +352,8 @@ impl MemoryDisk {
         }
     }
 
-    /// Runs `change` on the directory as one disk operation. It may take effect even if the power is cut during that operation.
+    /// Runs `change` on the directory as one disk operation. It may take effect even if the power
+    /// is cut during that operation.
     async fn apply_to_directory<T>(
         &self,
         change: impl FnOnce(&mut State) -> io::Result<T>,
@@ -354,12 +365,12 @@ impl MemoryDisk {
     }
 }
 
-/// Completes at once, unless the simulated disk has lost power: then it never completes.
 async fn hang_if_power_is_cut(state: &Rc<RefCell<State>>) {
     simulate_latency(state, 0).await;
 }
 
-/// Simulates I/O latency by returning `Pending` `polls` times. Never completes once the simulated disk has lost power.
+/// Simulates I/O latency by returning `Pending` `polls` times. Never completes once the simulated
+/// disk has lost power.
 async fn simulate_latency(state: &Rc<RefCell<State>>, mut polls: u64) {
     poll_fn(|context| {
         if state.borrow().crashed() {
@@ -376,12 +387,10 @@ async fn simulate_latency(state: &Rc<RefCell<State>>, mut polls: u64) {
 }
 
 impl State {
-    /// An empty disk. It has no killed process's writes in flight (orphans), so their chance to arrive is a placeholder.
     fn new(block_bytes: u32) -> State {
         State { block_bytes, orphan_arrives_one_in: 1, ..State::default() }
     }
 
-    /// Draws the simulated latency of a file's next sync: how often its future returns `Pending`.
     fn draw_sync_polls(&mut self) -> u64 {
         match u64::from(self.latency.flush) {
             0 => 0,
@@ -402,12 +411,12 @@ impl State {
         Inode(self.next_inode - 1)
     }
 
-    /// Whether the power is cut: the write, sync or directory change number `crash_at` (from 0) has begun. It never completes.
     fn crashed(&self) -> bool {
         self.crash_at.is_some_and(|number| self.operations > number)
     }
 
-    /// Counts a new disk operation, and returns the fault injected into it, if any. A killed process's writes may arrive now.
+    /// Counts a new disk operation, and returns the fault injected into it, if any. A killed
+    /// process's writes may arrive now.
     fn begin_operation(&mut self) -> Option<InjectedFault> {
         let fault = self.faults.get(&self.operations).copied();
         self.operations += 1;
@@ -415,12 +424,14 @@ impl State {
         fault
     }
 
-    /// Counts a new disk operation, and returns an I/O error if a fault of any kind was injected into it.
+    /// Counts a new disk operation, and returns an I/O error if a fault of any kind was injected
+    /// into it.
     fn begin_operation_or_fail(&mut self) -> io::Result<()> {
         self.begin_operation().map_or(Ok(()), |_| Err(io::Error::other("injected fault")))
     }
 
-    /// For each file, randomly decides whether to complete a write that a killed process has left in flight.
+    /// For each file, randomly decides whether to complete a write that a killed process has left
+    /// in flight.
     fn maybe_complete_orphans(&mut self) {
         for content in self.files.values_mut() {
             let orphaned = |write: &UnsyncedWrite| write.progress == Progress::Orphaned;
@@ -432,13 +443,11 @@ impl State {
         }
     }
 
-    /// The contents of a file, as readers see them. `None` if the file does not exist.
     fn visible_bytes(&self, name: &str) -> Option<&[u8]> {
         let inode = self.names.get(name)?;
         self.files.get(inode).map(|content| content.visible.as_slice())
     }
 
-    /// The length of a file, as readers see it.
     fn length(&self, inode: &Inode) -> u64 {
         self.files.get(inode).map_or(0, |content| content.visible.len() as u64)
     }
@@ -475,26 +484,28 @@ impl Content {
         if image.len() >= bytes / 2 {
             return image.resize(bytes, 0);
         }
-        // Allocate instead of resizing: zeroed memory is free until it is touched, and most of a preallocated file never is.
+        // Allocate instead of resizing: zeroed memory is free until it is touched, and most of a
+        // preallocated file never is.
         let mut longer = vec![0; bytes];
         longer[..image.len()].copy_from_slice(image);
         *image = longer;
     }
 
-    /// Completes the file's `nth` unsynced write: readers see its data from now on, but a power cut may still lose it.
+    /// Completes the file's `nth` unsynced write: readers see its data from now on, but a power cut
+    /// may still lose it.
     fn complete_write(&mut self, nth: usize) {
         let write = &mut self.unsynced[nth];
         write.progress = Progress::Done;
         Content::write_at(&mut self.visible, write.offset, &write.data);
     }
 
-    /// The numbers of the writes that are complete, but not durable.
     fn completed_writes(&self) -> Vec<u64> {
         let completed = self.unsynced.iter().filter(|write| write.progress == Progress::Done);
         completed.map(|write| write.number).collect()
     }
 
-    /// The file's bytes after a power cut: the durable ones, plus those sectors of the unsynced writes that `survival` keeps.
+    /// The file's bytes after a power cut: the durable ones, plus those sectors of the unsynced
+    /// writes that `survival` keeps.
     fn after_crash(mut self, survival: Survival, random: &mut Random) -> Vec<u8> {
         for write in std::mem::take(&mut self.unsynced) {
             let sectors = write.data.len().div_ceil(SECTOR_BYTES) as u64;
@@ -517,8 +528,8 @@ impl Content {
     }
 }
 
-/// The directory after a power cut, with a subset of its unsynced changes. A change of a file survives only with all earlier
-/// changes of that file.
+/// The directory after a power cut, with a subset of its unsynced changes. A change of a file
+/// survives only with all earlier changes of that file.
 fn surviving_names(
     state: &State,
     survival: Survival,
@@ -561,7 +572,6 @@ impl ReadDisk for MemoryDisk {
         Ok(state.names.iter().map(listed).collect())
     }
 
-    /// The path of a real copy of the simulated file, for `mmap`. `None` unless a test has set a hook that supplies one.
     fn file_path(&self, name: &str) -> Option<PathBuf> {
         let hook = self.mapping_hook.borrow().clone()?;
         hook(self, name)
@@ -589,7 +599,6 @@ impl Disk for MemoryDisk {
         vec![0xa5; bytes]
     }
 
-    /// Creates or replaces a file. A power cut may undo that until the directory is synced.
     async fn create(&self, name: &str) -> io::Result<MemoryFile> {
         let link = |state: &mut State| {
             let inode = state.allocate_inode();
@@ -602,7 +611,6 @@ impl Disk for MemoryDisk {
         Ok(MemoryFile { state: self.state.clone(), inode, durability: Durability::OnSync })
     }
 
-    /// Opens an existing file for writes that are durable when they return.
     async fn open(&self, name: &str) -> io::Result<MemoryFile> {
         hang_if_power_is_cut(&self.state).await;
         let inode = self.state.borrow().names.get(name).copied();
@@ -610,7 +618,6 @@ impl Disk for MemoryDisk {
         Ok(MemoryFile { state: self.state.clone(), inode, durability: Durability::EachWrite })
     }
 
-    /// Opens or creates a file whose writes are durable only after a sync.
     async fn open_cached(&self, name: &str) -> io::Result<MemoryFile> {
         if !self.state.borrow().names.contains_key(name) {
             return self.create(name).await;
@@ -618,7 +625,6 @@ impl Disk for MemoryDisk {
         Ok(MemoryFile { durability: Durability::OnSync, ..self.open(name).await? })
     }
 
-    /// Renames a file. A power cut may undo that until the directory is synced.
     async fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let rename = |state: &mut State| {
             let inode = state.names.remove(from).ok_or_else(|| State::not_found(from))?;
@@ -629,7 +635,6 @@ impl Disk for MemoryDisk {
         self.apply_to_directory(rename).await
     }
 
-    /// Removes a file's name. A power cut may undo that until the directory is synced.
     async fn remove(&self, name: &str) -> io::Result<()> {
         let unlink = |state: &mut State| {
             let inode = state.names.remove(name).ok_or_else(|| State::not_found(name))?;
@@ -639,7 +644,6 @@ impl Disk for MemoryDisk {
         self.apply_to_directory(unlink).await
     }
 
-    /// Makes all creations, renames and removals so far durable.
     async fn sync_directory(&self) -> io::Result<()> {
         let sync = |state: &mut State| {
             // A sync during which the power is cut makes nothing durable.
@@ -660,8 +664,7 @@ impl MemoryFile {
         RefMut::map(self.state.borrow_mut(), |state| state.files.entry(self.inode).or_default())
     }
 
-    /// Begins a simulated write: applies an injected fault, checks the free space, and draws the latency in polls. From here on a
-    /// power cut may keep any part of the write.
+    /// Begins a write. From here on, a power cut may keep any part of it.
     fn submit(&self, mut offset: u64, mut data: Vec<u8>) -> io::Result<Submitted> {
         let mut state = self.state.borrow_mut();
         let block_bytes = u64::from(state.block_bytes);
@@ -698,7 +701,8 @@ impl MemoryFile {
         Ok(Submitted { write_number: number, length, latency_polls })
     }
 
-    /// Completes a write: makes it visible to readers, and durable if the file was opened for synchronous writes.
+    /// Completes a write: makes it visible to readers, and durable if the file was opened for
+    /// synchronous writes.
     fn finish(&self, number: u64) {
         let lies_about_durability = self.state.borrow().lies_about_durability;
         let mut content = self.content();
@@ -723,7 +727,6 @@ struct Submitted {
 impl File for MemoryFile {
     type Buffer = Vec<u8>;
 
-    /// Simulates a write that is pending for some polls. A power cut may keep it after `submit`; readers see it after `finish`.
     async fn write(&self, offset: u64, buffer: Vec<u8>) -> io::Result<usize> {
         let Submitted { write_number, length, latency_polls } = self.submit(offset, buffer)?;
         simulate_latency(&self.state, latency_polls).await;
@@ -731,7 +734,7 @@ impl File for MemoryFile {
         Ok(length)
     }
 
-    /// Writes each `(offset, bytes)`, and never syncs on the way.
+    /// Never syncs on the way.
     async fn write_pieces(
         &self,
         pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
@@ -746,8 +749,8 @@ impl File for MemoryFile {
         Ok(())
     }
 
-    /// Makes durable the writes that were complete when the sync began, and the length that the file had then. Writes that
-    /// complete during its simulated latency stay unsynced.
+    /// Makes durable the writes that were complete when the sync began, and the length that the
+    /// file had then. Writes that complete during its simulated latency stay unsynced.
     async fn sync(&self) -> io::Result<()> {
         self.state.borrow_mut().begin_operation_or_fail()?;
         let to_sync = self.content().completed_writes();
@@ -765,7 +768,6 @@ impl File for MemoryFile {
         Ok(())
     }
 
-    /// Extends the file with zeros to the length `bytes`, if it is shorter. The new length is durable only after a sync.
     async fn allocate(&self, bytes: u64) -> io::Result<()> {
         self.state.borrow_mut().begin_operation_or_fail()?;
         hang_if_power_is_cut(&self.state).await;
@@ -775,7 +777,8 @@ impl File for MemoryFile {
         Ok(())
     }
 
-    /// Shortens the file to `bytes`, durably at once. Unsynced writes lose their parts beyond that length.
+    /// Shortens the file to `bytes`, durably at once. Unsynced writes lose their parts beyond that
+    /// length.
     async fn truncate(&self, bytes: u64) -> io::Result<()> {
         self.state.borrow_mut().begin_operation_or_fail()?;
         self.content().visible.truncate(bytes as usize);

@@ -54,16 +54,18 @@ pub trait ReadDisk {
     /// The file's path, for mapping it. `None` unless it is on a real file system.
     fn file_path(&self, name: &str) -> Option<PathBuf>;
 
-    /// Maps the bytes in `range`, which must lie within the file. Blocks the thread. An unreadable sector makes this call fail,
-    /// instead of raising SIGBUS at a later access.
+    /// Maps the bytes in `range`, which must lie within the file. Blocks the thread. An unreadable
+    /// sector makes this call fail, instead of raising SIGBUS at a later access.
     fn map(&self, name: &str, range: Range<u64>) -> io::Result<Self::Map>;
 
-    /// Copies the bytes in `range`, which must lie within the file. Blocks the thread only if [`ReadDisk::compute`] does.
+    /// Copies the bytes in `range`, which must lie within the file. Blocks the thread only if
+    /// [`ReadDisk::compute`] does.
     fn read(&self, name: &str, range: Range<u64>) -> impl Future<Output = io::Result<Vec<u8>>> {
         async { Ok(self.map(name, range)?.as_ref().to_vec()) }
     }
 
-    /// Runs work that takes long or reads files: inline by default, on another thread in the server's implementation.
+    /// Runs work that takes long or reads files: inline by default, on another thread in the
+    /// server's implementation.
     fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -75,8 +77,9 @@ pub trait ReadDisk {
 /// A directory, for reading and writing. Clones refer to the same directory.
 pub trait Disk: ReadDisk + Clone + 'static {
     type File: File<Buffer = Self::Buffer>;
-    /// Memory for a write, of the requested length. Its first content is unspecified. The log keeps a clone of each
-    /// write until it is durable, so on a real disk clones should share their bytes. A buffer is not changed once it has a clone.
+    /// Memory for a write, of the requested length. Its first content is unspecified. The log keeps
+    /// a clone of each write until it is durable, so on a real disk clones should share their
+    /// bytes. A buffer is not changed once it has a clone.
     type Buffer: AsRef<[u8]> + AsMut<[u8]> + Clone + 'static;
 
     /// The unit of writes: offsets and lengths are multiples of it.
@@ -89,21 +92,23 @@ pub trait Disk: ReadDisk + Clone + 'static {
 
     fn buffer(&self, bytes: usize) -> Self::Buffer;
 
-    /// Creates a file whose writes are not durable before they are synced. Replaces an existing one.
+    /// Creates a file whose writes are not durable before they are synced. Replaces an existing
+    /// one.
     fn create(&self, name: &str) -> impl Future<Output = io::Result<Self::File>>;
 
     /// Opens an existing file for writes that are durable when they return.
     fn open(&self, name: &str) -> impl Future<Output = io::Result<Self::File>>;
 
-    /// Opens or creates a file whose writes go through the page cache and are durable once synced: for
-    /// a file that is read through a mapping while it is written.
+    /// Opens or creates a file whose writes go through the page cache and are durable once synced:
+    /// for a file that is read through a mapping while it is written.
     fn open_cached(&self, name: &str) -> impl Future<Output = io::Result<Self::File>>;
 
     fn rename(&self, from: &str, to: &str) -> impl Future<Output = io::Result<()>>;
 
     fn remove(&self, name: &str) -> impl Future<Output = io::Result<()>>;
 
-    /// Removes a file. Unlike with [`Disk::remove`], its space may become free a little later; see [`gradual`].
+    /// Removes a file. Unlike with [`Disk::remove`], its space may become free a little later; see
+    /// [`gradual`].
     fn remove_gradually(&self, name: &str) -> impl Future<Output = io::Result<()>> {
         self.remove(name)
     }
@@ -117,8 +122,9 @@ pub trait File: 'static {
     /// Writes the buffer at `offset` and returns how many bytes were written.
     fn write(&self, offset: u64, buffer: Self::Buffer) -> impl Future<Output = io::Result<usize>>;
 
-    /// Writes each piece at its offset, in order, to a file from [`Disk::open_cached`], maybe on another thread. May sync after
-    /// every `bytes_per_sync` bytes, so that no large flush delays writes to other files. Drops `pieces` before it completes.
+    /// Writes each piece at its offset, in order, to a file from [`Disk::open_cached`], maybe on
+    /// another thread. May sync after every `bytes_per_sync` bytes, so that no large flush delays
+    /// writes to other files. Drops `pieces` before it completes.
     fn write_pieces(
         &self,
         pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
@@ -128,8 +134,9 @@ pub trait File: 'static {
     /// Makes all writes that have returned durable, the file's size included.
     fn sync(&self) -> impl Future<Output = io::Result<()>>;
 
-    /// Reserves space up to `bytes`, and extends the file to that length if it is shorter. When the disk
-    /// is full, the file stays as it is and reserves nothing. A file system without `fallocate` only extends it.
+    /// Reserves space up to `bytes`, and extends the file to that length if it is shorter. When the
+    /// disk is full, the file stays as it is and reserves nothing. A file system without
+    /// `fallocate` only extends it.
     fn allocate(&self, bytes: u64) -> impl Future<Output = io::Result<()>>;
 
     fn truncate(&self, bytes: u64) -> impl Future<Output = io::Result<()>>;
@@ -149,7 +156,8 @@ pub fn make_directory(path: &Path) -> io::Result<()> {
             made => made?,
         }
     }
-    // Sync the parent even if the directory existed: its creator may have ended before it synced the name.
+    // Sync the parent even if the directory existed: its creator may have ended before it synced
+    // the name.
     match files::sync_path(parent) {
         // Skip the sync if this user may not read the parent directory, and so cannot open it.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),

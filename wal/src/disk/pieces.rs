@@ -1,7 +1,8 @@
-//! Writes many pieces to a file through the page cache, and flushes them in portions, without io_uring.
+//! Writes many pieces to a file through the page cache, and flushes them in portions, without
+//! io_uring.
 //!
-//! Copying a portion to the page cache takes about as long as the disk needs for it. So a second thread flushes one portion
-//! while the next one is copied.
+//! Copying a portion to the page cache takes about as long as the disk needs for it. So a second
+//! thread flushes one portion while the next one is copied.
 
 use std::fs::File;
 use std::io;
@@ -9,15 +10,15 @@ use std::os::unix::fs::FileExt;
 use std::sync::mpsc;
 use std::thread;
 
-/// Writes each `(offset, bytes)` to `file`, with an `fdatasync` after every `bytes_per_sync` bytes. A shorter remainder is not
-/// synced.
+/// Writes each `(offset, bytes)` to `file`, with an `fdatasync` after every `bytes_per_sync` bytes.
+/// A shorter remainder is not synced.
 pub(super) fn write(
     file: &File,
     pieces: impl Iterator<Item = (u64, Vec<u8>)>,
     bytes_per_sync: usize,
 ) -> io::Result<()> {
     thread::scope(|scope| {
-        // Requests an `fdatasync` from a second thread. With no buffer, a send blocks until the previous `fdatasync` has ended.
+        // With no buffer, a send blocks until the previous `fdatasync` has finished.
         let (flush_requests, received) = mpsc::sync_channel(0);
         let flusher = thread::Builder::new().name("urd-flush".to_owned());
         let flusher = flusher

@@ -22,7 +22,8 @@ pub struct PlainDisk {
 }
 
 impl PlainDisk {
-    /// Opens the directory `path`, creating it if needed. Syncs its parent, so that the directory survives a crash.
+    /// Opens the directory `path`, creating it if needed. Syncs its parent, so that the directory
+    /// survives a crash.
     pub fn open(path: &Path) -> io::Result<PlainDisk> {
         make_directory(path)?;
         Ok(PlainDisk { path: path.to_owned() })
@@ -87,7 +88,7 @@ impl File for PlainFile {
         Ok(buffer.len())
     }
 
-    /// Writes each `(offset, bytes)`, and never syncs on the way.
+    /// Never syncs on the way.
     async fn write_pieces(
         &self,
         mut pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
@@ -113,15 +114,15 @@ impl File for PlainFile {
     }
 }
 
-/// Reserves space with `fallocate` and extends the file to `bytes`, blocking the thread. A failure reserves nothing.
+/// The blocking implementation of [`File::allocate`].
 pub(super) fn allocate(file: &fs::File, bytes: u64) -> io::Result<()> {
     let old_bytes = file.metadata()?.len();
     match retry_on_intr(|| fallocate(file, FallocateFlags::empty(), 0, bytes)) {
         Ok(()) => Ok(()),
-        // On a file system without `fallocate`, only extend the file.
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => file.set_len(bytes.max(old_bytes)),
         Err(error) => {
-            // Release a partial allocation: ext4 takes all free space before it reports a full disk.
+            // Release a partial allocation: ext4 takes all free space before it reports a full
+            // disk.
             file.set_len(old_bytes)?;
             Err(error.into())
         }

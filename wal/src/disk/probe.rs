@@ -1,7 +1,7 @@
 //! Finds out how the files of a directory can be written.
 //!
-//! Asks the kernel where it can answer (`STATX_DIOALIGN`, Linux 6.1): a trial write would fail on a full disk, which must not
-//! keep a log from being opened.
+//! Asks the kernel where it can answer (`STATX_DIOALIGN`, Linux 6.1): a trial write would fail on a
+//! full disk, which must not keep a log from being opened.
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -13,8 +13,8 @@ use rustix::io::Errno;
 
 use crate::format;
 
-/// A temporary file that tests for `O_DIRECT` support when a directory is opened. If a crash leaves it behind, the next opening
-/// removes it, like any incomplete file.
+/// A temporary file that tests for `O_DIRECT` support when a directory is opened. If a crash leaves
+/// it behind, the next opening removes it, like any incomplete file.
 const PROBE_FILE: &str = "probe.fill";
 
 /// `f_type` of file systems in memory.
@@ -35,14 +35,14 @@ pub(super) struct Capabilities {
 }
 
 impl Capabilities {
-    /// The fallback to writes through the page cache. `warning` tells the operator why `directory` needs it.
     fn without_direct_io(directory: &Path, warning: &str) -> Self {
         let warning = Some(format!("{}: {warning}", directory.display()));
         Self { is_direct: false, block_bytes: format::PAGE_CACHE_BLOCK_BYTES, warning }
     }
 }
 
-/// Finds out whether files in `directory` can be written with `O_DIRECT`, and their block size. Blocks the thread.
+/// Finds out whether files in `directory` can be written with `O_DIRECT`, and their block size.
+/// Blocks the thread.
 pub(super) fn examine(directory: &Path) -> io::Result<Capabilities> {
     let file_system_type = rustix::fs::statfs(directory)?.f_type as u32;
     if file_system_type == TMPFS_MAGIC || file_system_type == RAMFS_MAGIC {
@@ -54,7 +54,8 @@ pub(super) fn examine(directory: &Path) -> io::Result<Capabilities> {
     let file =
         OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
     let alignment = alignment(&path);
-    // Close the file before removing it: NFS keeps a removed file under another name while it is open.
+    // Close the file before removing it: NFS keeps a removed file under another name while it is
+    // open.
     drop(file);
     fs::remove_file(&path)?;
     Ok(match direct_block_bytes(alignment?) {
@@ -71,12 +72,13 @@ pub(super) fn examine(directory: &Path) -> io::Result<Capabilities> {
 /// The alignments that `O_DIRECT` requires, in bytes.
 #[derive(Clone, Copy, Debug)]
 struct Alignment {
-    /// The alignment in bytes that `O_DIRECT` requires of file offsets and I/O lengths.
+    /// Applies to file offsets and lengths.
     offset: u32,
     memory: u32,
 }
 
-/// The alignment that `O_DIRECT` requires for the file. `None` if its file system has no `O_DIRECT`.
+/// The alignment that `O_DIRECT` requires for the file. `None` if its file system has no
+/// `O_DIRECT`.
 fn alignment(path: &Path) -> io::Result<Option<Alignment>> {
     // Ignore an error of `statx`: kernels before 4.11 and old seccomp profiles do not have it.
     if let Ok(status) = rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::DIOALIGN)
@@ -89,7 +91,8 @@ fn alignment(path: &Path) -> io::Result<Option<Alignment>> {
         }
         return Ok(Some(Alignment { offset, memory: status.stx_dio_mem_align }));
     }
-    // Without an alignment from `statx`, assume whole pages, provided that the file opens with `O_DIRECT`.
+    // Without an alignment from `statx`, assume whole pages, provided that the file opens with
+    // `O_DIRECT`.
     let page = format::HEADER_AREA_BYTES;
     match OpenOptions::new().write(true).custom_flags(OFlags::DIRECT.bits() as i32).open(path) {
         Ok(_) => Ok(Some(Alignment { offset: page, memory: page })),
@@ -105,7 +108,8 @@ fn direct_block_bytes(alignment: Option<Alignment>) -> Result<u32, String> {
     let Alignment { offset, memory } =
         alignment.ok_or("this file system does not support O_DIRECT")?;
     let block = offset.max(format::BLOCK_BYTES_MIN);
-    // Do without `O_DIRECT` if it needs a block size that the log's format lacks. ZFS, for example, asks for 128 KiB by default.
+    // Do without `O_DIRECT` if it needs a block size that the log's format lacks. ZFS, for example,
+    // asks for 128 KiB by default.
     if !format::block_is_usable(block) {
         return Err(format!(
             "O_DIRECT needs blocks of {block} bytes here, and the log's are powers of two up to {}",

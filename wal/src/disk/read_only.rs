@@ -17,7 +17,8 @@ use super::{DirectoryEntry, ReadDisk};
 pub trait Directory {
     fn directory(&self) -> &Path;
 
-    /// Runs `work`, which may wait for the disk. By default it runs inline, and blocks the calling thread.
+    /// Runs `work`, which may wait for the disk. By default it runs inline, and blocks the calling
+    /// thread.
     fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -51,7 +52,6 @@ impl<D: Directory> ReadDisk for D {
         self.run(move || Ok(Mapped::open(&path, range)?.as_ref().to_vec())).await
     }
 
-    /// Runs work that takes long or reads files, wherever the directory runs its blocking calls: inline, or on another thread.
     fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

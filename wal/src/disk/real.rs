@@ -41,13 +41,15 @@ pub trait Threads: 'static {
         self.run(move || buffer.write_to(&file, offset))
     }
 
-    /// Runs the blocking function `work` off the executor's thread, without waiting for functions that were passed earlier.
+    /// Runs the blocking function `work` off the executor's thread, without waiting for functions
+    /// that were passed earlier.
     fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T>;
 
-    /// Runs the blocking function `work` off the executor, after those of all earlier calls. The wait for them may take seconds.
+    /// Runs the blocking function `work` off the executor, after those of all earlier calls. The
+    /// wait for them may take seconds.
     fn run_in_order<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -74,7 +76,8 @@ struct Shared<T> {
 }
 
 impl<T: Threads> RealDisk<T> {
-    /// Opens the directory `path`, and probes it for `O_DIRECT`. If it does not exist, creates it durably.
+    /// Opens the directory `path`, and probes it for `O_DIRECT`. If it does not exist, creates it
+    /// durably.
     pub async fn open(path: &Path, threads: T) -> io::Result<Self> {
         let path = path.to_owned();
         let open = move || -> io::Result<_> {
@@ -92,7 +95,6 @@ impl<T: Threads> RealDisk<T> {
         self.shared.threads.has_ring()
     }
 
-    /// Opens the file `name` for writing, off the executor's thread. `flags` are further flags of `open(2)`.
     async fn open_file(&self, name: &str, flags: OFlags) -> io::Result<RealFile<T>> {
         let path = self.shared.path.join(name);
         let mut options = OpenOptions::new();
@@ -115,7 +117,6 @@ pub struct RealFile<T> {
 }
 
 impl<T: Threads> RealFile<T> {
-    /// Calls the blocking function `work` with the file, off the executor's thread.
     fn run<R: Send + 'static>(
         &self,
         work: impl FnOnce(&fs::File) -> R + Send + 'static,
@@ -132,8 +133,7 @@ impl<T: Threads> File for RealFile<T> {
         self.disk.shared.threads.write(Arc::clone(&self.file), offset, buffer).await
     }
 
-    /// Computes and writes the pieces on a helper thread, with an `fdatasync` after every `bytes_per_sync`. Uses that thread's
-    /// io_uring where it can.
+    /// Uses the helper thread's io_uring where possible.
     async fn write_pieces(
         &self,
         pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
@@ -208,7 +208,6 @@ impl<T: Threads> Disk for RealDisk<T> {
         self.open_file(name, OFlags::CREATE).await
     }
 
-    /// Renames a file off the executor's thread, after all earlier renames and removals. Does not sync the directory.
     async fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let from = self.shared.path.join(from);
         let to = self.shared.path.join(to);

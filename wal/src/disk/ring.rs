@@ -34,7 +34,8 @@ pub fn enable() {
     IS_ENABLED.store(true, Relaxed);
 }
 
-/// Whether the calling thread has a ring. The kernel may refuse one for lack of descriptors or locked memory.
+/// Whether the calling thread has a ring. The kernel may refuse one for lack of descriptors or
+/// locked memory.
 pub fn is_available() -> bool {
     IS_ENABLED.load(Relaxed) && RING.with_borrow(Option::is_some)
 }
@@ -48,7 +49,8 @@ struct Ring {
 impl Ring {
     /// Sets up an io_uring and the buffer for its reads. `None` if the kernel refuses either.
     fn new() -> Option<Self> {
-        // The flags spare the thread an interrupt for each completion. They need Linux 6.1, so retry without them.
+        // The flags spare the thread an interrupt for each completion. They need Linux 6.1, so
+        // retry without them.
         let entries = READS_MAX as u32;
         let deferred =
             IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(entries);
@@ -59,7 +61,8 @@ impl Ring {
     /// Adds a request to the submission queue, without submitting it.
     ///
     /// # Safety
-    /// The descriptor and the memory of `entry` stay valid until [`Ring::next_completion`] has returned its completion.
+    /// The descriptor and the memory of `entry` stay valid until [`Ring::next_completion`] has
+    /// returned its completion.
     unsafe fn push(&mut self, entry: &squeue::Entry) {
         // SAFETY: the caller keeps the entry valid.
         let pushed = unsafe { self.uring.submission().push(entry) };
@@ -76,7 +79,8 @@ impl Ring {
             {
                 Ok(_) | Err(Some(Errno::INTR)) => {}
                 Err(Some(Errno::AGAIN | Errno::NOMEM)) => std::thread::yield_now(),
-                // The kernel may still use the memory of submitted requests, so a panic that frees it would be unsound.
+                // The kernel may still use the memory of submitted requests, so a panic that frees
+                // it would be unsound.
                 Err(_) => std::process::abort(),
             }
         }
@@ -95,8 +99,9 @@ impl Ring {
     }
 }
 
-/// Reads ranges of files that are open with `O_DIRECT`, all at once. `consume` gets the bytes of each. It gets `None` for a read
-/// that is absent, is too long or has failed, for those after the first 128, and for all if the thread has no ring.
+/// Reads ranges of files that are open with `O_DIRECT`, all at once. `consume` gets the bytes of
+/// each. It gets `None` for a read that is absent, is too long or has failed, for those after the
+/// first 128, and for all if the thread has no ring.
 pub fn read_all<T>(
     reads: &[Option<(&File, Range<usize>)>],
     consume: impl FnOnce(&[Option<&[u8]>]) -> T,
@@ -115,7 +120,8 @@ pub fn read_all<T>(
             }
             let destination = buffer_start.wrapping_add(number * READ_BYTES_MAX);
             let read = opcode::Read::new(Fd(file.as_raw_fd()), destination, range.len() as u32);
-            // SAFETY: each read has its own part of the buffer, and all completions are taken below.
+            // SAFETY: each read has its own part of the buffer, and all completions are taken
+            // below.
             unsafe { ring.push(&read.offset(range.start as u64).build().user_data(number as u64)) };
             submitted += 1;
         }
@@ -133,8 +139,9 @@ pub fn read_all<T>(
     })
 }
 
-/// Writes each `(offset, bytes)` to `file`, with an `fdatasync` after every `bytes_per_sync` bytes. A shorter remainder is not
-/// synced. The thread must have a ring. Workers of the kernel write and flush a piece while the thread computes the next one.
+/// Writes each `(offset, bytes)` to `file`, with an `fdatasync` after every `bytes_per_sync` bytes.
+/// A shorter remainder is not synced. The thread must have a ring. Workers of the kernel write and
+/// flush a piece while the thread computes the next one.
 pub(super) fn write_pieces(
     file: &File,
     pieces: impl Iterator<Item = (u64, Vec<u8>)>,
@@ -145,7 +152,8 @@ pub(super) fn write_pieces(
         let mut writer = Writer { ring, file, in_flight: VecDeque::new(), first_piece_number: 0 };
         let mut unflushed_bytes = 0;
         for (offset, bytes) in pieces {
-            // Writes may be reordered, so a piece waits for all earlier ones if it overlaps one of them.
+            // Writes may be reordered, so a piece waits for all earlier ones if it overlaps one of
+            // them.
             let range = offset..offset + bytes.len() as u64;
             let overlaps = writer.in_flight.iter().any(|piece| piece.overlaps(&range));
             writer.wait_until_at_most(if overlaps { 0 } else { PIECES_IN_FLIGHT - 1 })?;
@@ -167,7 +175,8 @@ struct Piece {
     flushes: bool,
     /// `None` until the write has completed.
     write_result: Option<io::Result<usize>>,
-    /// `None` until the flush has completed. A flush that a failed write has cancelled may complete before that write.
+    /// `None` until the flush has completed. A flush that a failed write has cancelled may complete
+    /// before that write.
     flush_result: Option<io::Result<usize>>,
 }
 
@@ -176,13 +185,13 @@ impl Piece {
         range.start < self.offset + self.bytes.len() as u64 && self.offset < range.end
     }
 
-    /// Whether io_uring has reported the result of this write, and of the `fdatasync` that follows it if `flushes` is set.
     fn is_complete(&self) -> bool {
         self.write_result.is_some() && (!self.flushes || self.flush_result.is_some())
     }
 
-    /// Finishes a write whose results io_uring has reported. System calls do what it has left undone: the rest of a short write,
-    /// so that its cause is reported, and requests that the kernel has cancelled, as when it could not start a worker.
+    /// Finishes a write whose results io_uring has reported. System calls do what it has left
+    /// undone: the rest of a short write, so that its cause is reported, and requests that the
+    /// kernel has cancelled, as when it could not start a worker.
     fn finish_by_system_calls(self, file: &File) -> io::Result<()> {
         let written = unless_cancelled(self.write_result)?.unwrap_or(0);
         let is_flushed =
@@ -203,19 +212,21 @@ fn unless_cancelled(result: Option<io::Result<usize>>) -> io::Result<Option<usiz
     }
 }
 
-/// Keeps the memory of pieces until the kernel has written them, also when it is dropped after an error.
+/// Keeps the memory of pieces until the kernel has written them, also when it is dropped after an
+/// error.
 struct Writer<'a> {
     ring: &'a mut Ring,
     file: &'a File,
     in_flight: VecDeque<Piece>,
-    /// The number of the first piece in flight. The `user_data` of a request is twice its piece's number, plus 1 for a flush.
+    /// The number of the first piece in flight. The `user_data` of a request is twice its piece's
+    /// number, plus 1 for a flush.
     first_piece_number: u64,
 }
 
 impl Writer<'_> {
-    /// Starts the write of `bytes` at `offset`, without waiting. With `flushes`, an `fdatasync` is linked to run after it.
+    /// Starts the write of `bytes` at `offset`, without waiting. With `flushes`, an `fdatasync` is
+    /// linked to run after it.
     fn submit(&mut self, offset: u64, bytes: Vec<u8>, flushes: bool) {
-        // A request's `user_data` is twice its piece's number, plus 1 for a flush.
         let piece_number = self.first_piece_number + self.in_flight.len() as u64;
         let file = Fd(self.file.as_raw_fd());
         // A longer piece becomes a short write, whose rest `Piece::finish_by_system_calls` writes.
@@ -239,7 +250,7 @@ impl Writer<'_> {
         self.ring.submit_and_wait_for(0);
     }
 
-    /// Waits for the oldest writes (pieces of the file) until at most `in_flight_max` are in flight. Returns their first error.
+    /// Waits for the oldest pieces, and returns their first error.
     fn wait_until_at_most(&mut self, in_flight_max: usize) -> io::Result<()> {
         while self.in_flight.len() > in_flight_max {
             let Some(piece) = self.in_flight.pop_front_if(|piece| piece.is_complete()) else {
@@ -247,14 +258,12 @@ impl Writer<'_> {
                 continue;
             };
             self.first_piece_number += 1;
-            // io_uring has reported its results, but the write may have been short or cancelled.
             piece.finish_by_system_calls(self.file)?;
         }
         Ok(())
     }
 
-    /// Waits for one completion, and stores it in its piece. A request's `user_data` is twice its piece's number, plus 1 for a
-    /// flush.
+    /// Waits for one completion, and stores it in its piece.
     fn take_completion(&mut self) {
         let (user_data, result) = self.ring.next_completion();
         let piece = &mut self.in_flight[(user_data / 2 - self.first_piece_number) as usize];
@@ -266,7 +275,8 @@ impl Writer<'_> {
 }
 
 impl Drop for Writer<'_> {
-    /// Waits for all requests in flight: the kernel uses the memory of their pieces until they complete.
+    /// Waits for all requests in flight: the kernel uses the memory of their pieces until they
+    /// complete.
     fn drop(&mut self) {
         while !self.in_flight.iter().all(Piece::is_complete) {
             self.take_completion();

@@ -10,7 +10,6 @@ use crate::index::EntryLocations;
 use crate::recover::{self, DirectoryScan};
 use crate::scan::SegmentScan;
 
-/// Summary of an undamaged log: the numbers of segments and writes, and the first and last index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogSummary {
     pub segments: usize,
@@ -29,7 +28,8 @@ pub(super) fn summarize(scan: &DirectoryScan) -> LogSummary {
 }
 
 impl<D: Disk> Log<D> {
-    /// The end of the durable writes in each segment. A scrub can verify the segments up to there while the log is open.
+    /// The end of the durable writes in each segment. A scrub can verify the segments up to there
+    /// while the log is open.
     pub fn durable_parts(&self) -> Vec<LogPosition> {
         let end = self.writes.durable_end();
         let up_to_durable_end =
@@ -37,9 +37,9 @@ impl<D: Disk> Log<D> {
         up_to_durable_end.map(|segment| segment.end_position().min(end)).collect()
     }
 
-    /// Reads all log segments again, and compares them with the log's state in memory. While writes are in flight, only checks
-    /// that the files reach the last durable position. Must not run together with a [`PrepareSegment`](crate::PrepareSegment),
-    /// which removes files.
+    /// Reads all log segments again, and compares them with the log's state in memory. While writes
+    /// are in flight, only checks that the files reach the last durable position. Must not run
+    /// together with a [`PrepareSegment`](crate::PrepareSegment), which removes files.
     pub async fn check(&self) -> Result<LogSummary, CheckError> {
         let (scan, _) = recover::examine(&self.disk, crate::KnownEnd::default()).await?;
         let durable_end = self.writes.durable_end();
@@ -51,14 +51,14 @@ impl<D: Disk> Log<D> {
         Ok(summarize(&scan))
     }
 
-    /// Checks that `scan`, a new reading of the files, agrees with the log's state in memory. No write may be in flight.
+    /// No write may be in flight.
     fn compare_with_disk(&self, scan: &DirectoryScan) -> Result<(), CheckError> {
         expect_equal("end", &scan.end(), &self.tail().end_position())?;
         let crc = scan.log_segments.last().map_or(0, SegmentScan::last_crc);
         expect_equal("checksum of the last frame", &crc, &self.last_frame_crc)?;
         expect_equal("hard state", &scan.hard_state, &self.hard_state)?;
         if self.restart_pending {
-            // The entries on disk and in memory may differ: `Log::restart` has emptied the log in memory, but not on disk yet.
+            // The restart has emptied the log in memory, but not yet on disk.
             return Ok(());
         }
         let mut on_disk = scan.locations.clone();
@@ -73,7 +73,6 @@ impl<D: Disk> Log<D> {
     }
 }
 
-/// Fails if the value `what` differs between the disk and the memory.
 fn expect_equal<T: PartialEq + std::fmt::Debug>(
     what: &'static str,
     disk: &T,

@@ -3,11 +3,11 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// A guard that a log write holds until it succeeds. If dropped earlier, it marks the log as failed, which stops all writes.
+/// A guard that a log write holds until it succeeds. If dropped earlier, it marks the log as
+/// failed, which stops all writes.
 pub(super) struct FailGuard(pub(super) Option<Rc<Cell<bool>>>);
 
 impl FailGuard {
-    /// Drops the guard of a successful write, without marking the log as failed.
     #[inline]
     pub(super) fn disarm(mut self) {
         self.0 = None;
@@ -15,7 +15,6 @@ impl FailGuard {
 }
 
 impl Drop for FailGuard {
-    /// Marks the log as failed, unless the guarded write has succeeded: then `disarm` has left `None`.
     fn drop(&mut self) {
         if let Some(log_has_failed) = &self.0 {
             log_has_failed.set(true);

@@ -17,24 +17,23 @@ pub struct Offline<D> {
 }
 
 impl<D: ReadDisk> Offline<D> {
-    /// Opens a closed write-ahead log for reading: checks all its files, and changes none.
+    /// Checks all files, and changes none.
     pub async fn open(disk: D) -> Result<Offline<D>, OpenError> {
         Offline::open_reaching(disk, KnownEnd::default()).await
     }
 
-    /// Opens a closed log for reading, and checks its files. Fails if it has lost writes before `known_end`, a position that the
-    /// log once reported as durable, and that the caller has stored elsewhere.
+    /// Like [`Offline::open`], but fails if the log has lost writes before `known_end`.
     pub async fn open_reaching(disk: D, known_end: KnownEnd) -> Result<Offline<D>, OpenError> {
         let (scan, warnings) = recover::examine(&disk, known_end).await?;
         Ok(Offline { disk, scan, warnings })
     }
 
-    /// Detects a truncated log: fails if it ends before `known_end`, as [`Log::open_reaching`](crate::Log::open_reaching) does.
+    /// Detects a truncated log: fails if it ends before `known_end`, as
+    /// [`Log::open_reaching`](crate::Log::open_reaching) does.
     pub fn check_end(&self, known_end: LogPosition) -> Result<(), LostEnd> {
         recover::check_end(&self.disk, &self.scan, known_end)
     }
 
-    /// The numbers of the log's segments and writes, and its first and last index.
     pub fn summary(&self) -> LogSummary {
         summarize(&self.scan)
     }
@@ -53,7 +52,6 @@ impl<D: ReadDisk> Offline<D> {
         self.scan.log_segments.iter().map(|segment| u64::from(segment.header.bytes)).sum()
     }
 
-    /// A reader of the closed log's entries, up to the end of its valid writes.
     pub fn entries(&self) -> LogEntries<'_, D> {
         LogEntries {
             disk: &self.disk,

@@ -28,7 +28,8 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// The index and payload of the durable entries in `lo..hi`, up to about `bytes_max`. Blocks the thread.
+    /// The index and payload of the durable entries in `lo..hi`, up to about `bytes_max`. Blocks
+    /// the thread.
     pub fn read(
         &self,
         lo: u64,
@@ -38,8 +39,8 @@ impl<D: Disk> Log<D> {
         self.entries().read(lo, hi, bytes_max)
     }
 
-    /// Reads the payload of the entry at `index` without blocking the thread. The result is `None` if the entry is missing,
-    /// damaged or not durable, or if its segment is recycled meanwhile. The segment's salt is the seed of the entry's checksum.
+    /// Reads an entry's payload without blocking the thread. The result is `None` if the entry is
+    /// missing, damaged or not durable, or if its segment is recycled meanwhile.
     pub fn read_entry(&self, index: u64) -> impl Future<Output = Option<Vec<u8>>> + use<D> {
         let entries = self.entries();
         let location_and_salt =
@@ -55,7 +56,8 @@ impl<D: Disk> Log<D> {
 }
 
 impl<D: ReadDisk> LogEntries<'_, D> {
-    /// The index of the log's first entry; one more than [`last`](LogEntries::last) if the log is empty.
+    /// The index of the log's first entry; one more than [`last`](LogEntries::last) if the log is
+    /// empty.
     pub fn first(&self) -> u64 {
         self.locations.first()
     }
@@ -65,8 +67,9 @@ impl<D: ReadDisk> LogEntries<'_, D> {
         self.locations.last()
     }
 
-    /// The index and payload of the durable entries in `lo..hi`: at least one, up to about `bytes_max`. Blocks the thread, so do
-    /// not call it on the path of a request. To stream a long log, continue after the last entry returned.
+    /// The index and payload of the durable entries in `lo..hi`: at least one, up to about
+    /// `bytes_max`. Blocks the thread, so do not call it on the path of a request. To stream a long
+    /// log, continue after the last entry returned.
     pub fn read(
         &self,
         lo: u64,
@@ -78,7 +81,8 @@ impl<D: ReadDisk> LogEntries<'_, D> {
         for index in lo..hi {
             let location = match self.locate(index) {
                 Ok(location) => location,
-                // Return the entries before this one. The caller gets the error when it continues after them.
+                // Return the entries before this one. The caller gets the error when it continues
+                // after them.
                 Err(_) if index > lo => break,
                 Err(error) => return Err(error),
             };
@@ -108,7 +112,8 @@ impl<D: ReadDisk> LogEntries<'_, D> {
         }
     }
 
-    /// Reads the entries from `lo` on through one memory mapping. Their `locations` ascend within one segment.
+    /// Reads the entries from `lo` on through one memory mapping. Their `locations` ascend within
+    /// one segment.
     fn read_from_segment(
         &self,
         lo: u64,
@@ -132,15 +137,14 @@ impl<D: ReadDisk> LogEntries<'_, D> {
         Ok(())
     }
 
-    /// The seed of the checksums in the segment that has `location`.
     fn salt(&self, location: &EntryLocation) -> u32 {
         let segment = self.segments.iter().find(|segment| segment.id == location.segment);
         segment.expect("invariant: an indexed entry is in a segment of the log").salt
     }
 }
 
-/// Returns the payload of the entry whose frame begins `bytes`. The frame was valid when it was written or when the log was
-/// opened, but may have been damaged since.
+/// Returns the payload of the entry whose frame begins `bytes`. The frame was valid when it was
+/// written or when the log was opened, but may have been damaged since.
 fn verified_payload<'b>(
     disk: &impl ReadDisk,
     index: u64,

@@ -1,8 +1,10 @@
 //! Writes that wait for space on the disk.
 //!
-//! A file system that copies on write, such as btrfs or ZFS, needs new space to overwrite a prepared segment. If it has none, the
-//! write fails, and any part of it may be on the disk. To recovery that is a write in flight. So the write stays in flight, and
-//! is repeated with the same bytes at the same offset. Every attempt writes all bytes, and relies on nothing from an earlier one.
+//! A file system that copies on write, such as btrfs or ZFS, needs new space to overwrite a
+//! prepared segment. If it has none, the write fails, and any part of it may be on the disk. To
+//! recovery that is a write in flight. So the write stays in flight, and is repeated with the same
+//! bytes at the same offset. Every attempt writes all bytes, and relies on nothing from an earlier
+//! one.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -12,14 +14,12 @@ use urd_base::signal::Signal;
 
 use crate::error::WriteError;
 
-/// The state of writes that wait for disk space, shared between the log and the futures of its writes.
+/// Shared between the log and the futures of its writes.
 #[derive(Default)]
 pub(super) struct SpaceWaiters {
     /// Whether log writes that find the disk full wait for free space instead of failing.
     pub(super) may_wait: Cell<bool>,
-    /// Number of log writes that have found the disk full and are not complete.
     waiting_writes: Cell<usize>,
-    /// The last error of the writes that wait for space.
     last_error: RefCell<String>,
     /// A signal for each write that waits for the next call of [`SpaceWaiters::wake_writes`].
     signals: RefCell<Vec<Rc<Signal>>>,
@@ -30,7 +30,6 @@ impl SpaceWaiters {
         self.waiting_writes.get() > 0
     }
 
-    /// The last error of the writes that wait for space, if there are any.
     pub(super) fn last_error(&self) -> Option<String> {
         if !self.has_waiting_writes() {
             return None;
@@ -38,21 +37,21 @@ impl SpaceWaiters {
         Some(self.last_error.borrow().clone())
     }
 
-    /// Wakes the log writes that found the disk full, so that each tries again.
     pub(super) fn wake_writes(&self) {
         for signal in self.signals.take() {
             signal.set();
         }
     }
 
-    /// Retries a failed log write at each `Log::repeat_writes`, for as long as its error is a full disk.
+    /// Retries a failed log write at each `Log::repeat_writes`, for as long as its error is a full
+    /// disk.
     pub(super) async fn retry_while_full(
         &self,
         error: WriteError,
         write: impl AsyncFn() -> Result<(), WriteError>,
     ) -> Result<(), WriteError> {
-        // If this future is dropped, the count stays raised. That is harmless: the caller's `FailGuard` then stops the log for
-        // good.
+        // If this future is dropped, the count stays raised. That is harmless: the caller's
+        // `FailGuard` then stops the log for good.
         self.waiting_writes.set(self.waiting_writes.get() + 1);
         let mut result = Err(error);
         while let Err(error) = &result
@@ -67,7 +66,7 @@ impl SpaceWaiters {
         result
     }
 
-    /// Waits for the next call of `wake_writes`, at which writes that found the disk full are tried again.
+    /// Waits for the next call of `wake_writes`.
     async fn next_attempt(&self) {
         let signal = Rc::new(Signal::default());
         self.signals.borrow_mut().push(Rc::clone(&signal));

@@ -1,9 +1,9 @@
 //! Interrupts a run at each of its operations, by a power cut or by killing the process.
 //!
-//! A run appends, replaces, trims, jumps and restarts, with several writes in flight that complete in
-//! any order while segments are prepared. After the interruption, the log must be in the state after
-//! one of its writes, and not before the last acknowledged one. Then the log is used again, first to
-//! append the lost entries with the same bytes, until a second interruption.
+//! A run appends, replaces, trims, jumps and restarts, with several writes in flight that complete
+//! in any order while segments are prepared. After the interruption, the log must be in the state
+//! after one of its writes, and not before the last acknowledged one. Then the log is used again,
+//! first to append the lost entries with the same bytes, until a second interruption.
 
 use std::collections::BTreeMap;
 use std::future::pending;

@@ -60,7 +60,8 @@ fn any_flipped_bit_before_the_last_write_is_refused() {
     for (nth, name) in names.iter().enumerate() {
         let mut all = writes(&disk, name);
         if nth + 1 == names.len() {
-            // The last segment is prepared but unused; the one before it ends with the closing write.
+            // The last segment is prepared but unused; the one before it ends with the closing
+            // write.
             assert_eq!(all.len(), 0);
             continue;
         }
@@ -131,7 +132,8 @@ fn closing_writes_a_sync_marker() {
     assert_eq!(damage(&disk).offset, at as u64);
 }
 
-/// Damage to the last entries is detected without a close, once the idle log has written its sync marker.
+/// Damage to the last entries is detected without a close, once the idle log has written its sync
+/// marker.
 #[test]
 fn an_idle_log_writes_a_sync_marker() {
     // The last write is in the middle of a segment, at its end, or at its beginning.

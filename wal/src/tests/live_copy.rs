@@ -7,7 +7,8 @@ use crate::disk::memory::MemoryDisk;
 use crate::segment::segment_name;
 use crate::{KnownEnd, Log, LogPosition, OpenError};
 
-/// A log's directory after entry 3 and after a roll into the next segment, and its end at both times.
+/// A log's directory after entry 3 and after a roll into the next segment, and its end at both
+/// times.
 struct Moments {
     early: MemoryDisk,
     early_end: LogPosition,

@@ -1,5 +1,5 @@
-//! The decision table of recovery covers every case once, is the documented one, and each of its rows
-//! is reached by a real run where possible.
+//! The decision table of recovery covers every case once, is the documented one, and each of its
+//! rows is reached by a real run where possible.
 
 use super::*;
 use crate::HARD_STATE_BYTES_MAX;

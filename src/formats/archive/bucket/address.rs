@@ -10,7 +10,8 @@ use super::variables::Variables;
 const SCHEME: &str = "s3://";
 const REGION_DEFAULT: &str = "us-east-1";
 
-/// The location of an archive in a bucket: `s3://BUCKET/PREFIX?endpoint=URL&region=NAME&style=STYLE`. It has no secrets.
+/// The location of an archive in a bucket:
+/// `s3://BUCKET/PREFIX?endpoint=URL&region=NAME&style=STYLE`. It has no secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketAddress {
     bucket: String,
@@ -40,7 +41,7 @@ impl Style {
 }
 
 impl BucketAddress {
-    /// Parses `s3://BUCKET/PREFIX?endpoint=URL&region=NAME&style=STYLE`, in which only the bucket is required.
+    /// Only the bucket is required.
     pub fn parse(text: &str) -> Result<Self, String> {
         let hint = "write it like s3://bucket/prefix";
         let rest =
@@ -80,7 +81,8 @@ impl BucketAddress {
         Ok(address)
     }
 
-    /// The bucket with its endpoint and region. `variables` supply the parts that the URL omits, as for AWS' tools.
+    /// The bucket with its endpoint and region. `variables` supply the parts that the URL omits, as
+    /// for AWS' tools.
     pub(super) fn resolve(&self, variables: &Variables) -> Result<Bucket, String> {
         let region = self.region.as_deref();
         let region = region.or_else(|| variables.first(&["AWS_REGION", "AWS_DEFAULT_REGION"]));
@@ -88,7 +90,8 @@ impl BucketAddress {
         let given_endpoint = self.endpoint.as_deref();
         let given_endpoint = given_endpoint
             .or_else(|| variables.first(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]));
-        // A bucket name with a dot goes into the path: AWS' certificates do not cover it as a host name.
+        // A bucket name with a dot goes into the path: AWS' certificates do not cover it as a host
+        // name.
         let prefers_virtual_host = given_endpoint.is_none() && !self.bucket.contains('.');
         let style =
             self.style.unwrap_or(if prefers_virtual_host { Style::Virtual } else { Style::Path });
@@ -133,7 +136,6 @@ impl fmt::Display for BucketAddress {
     }
 }
 
-/// The endpoint of one of AWS' services in `region`.
 pub(super) fn endpoint_of_aws(service: &str, region: &str) -> String {
     let country = if region.starts_with("cn-") { ".cn" } else { "" };
     format!("https://{service}.{region}.amazonaws.com{country}")

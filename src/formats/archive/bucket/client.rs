@@ -1,14 +1,15 @@
-//! S3's requests. They block.
+//! A blocking S3 client.
 //!
-//! A signed URL grants access, so no error contains one. An upload succeeds only if the server has confirmed the object.
+//! A signed URL grants access, so no error contains one. An upload succeeds only if the server has
+//! confirmed the object.
 //!
 //! | file | what it does |
 //! |---|---|
 //! | `server` | sends one request, and decides whether a failure is transient |
-//! | `retry` | repeats a request, with the pauses that the server asks for |
+//! | `retry` | retries a request, with the pauses that the server asks for |
 //! | `keys` | the keys from variables or a file |
 //! | `web_identity` | the keys from STS, for a pod's token |
-//! | `xml` | reads the bodies of responses |
+//! | `xml` | parses response bodies |
 
 mod keys;
 mod retry;
@@ -58,7 +59,6 @@ pub(super) struct BucketClient {
     retries: Arc<Retries>,
 }
 
-/// An object in a listing.
 #[derive(Debug)]
 pub(super) struct ListedObject {
     /// The key without the archive's prefix.
@@ -67,7 +67,6 @@ pub(super) struct ListedObject {
     etag: Option<String>,
 }
 
-/// One response of a listing.
 struct ListingPage {
     objects: Vec<ListedObject>,
     /// The continuation token. `None` on the last page.
@@ -87,7 +86,8 @@ struct S3Request<'a> {
 }
 
 impl S3Request<'_> {
-    /// The presigned URL for `action`. The signature also covers this request's header, if it has one.
+    /// The presigned URL for `action`. The signature also covers this request's header, if it has
+    /// one.
     fn sign<'b>(&self, mut action: impl S3Action<'b>) -> String {
         if let Some((name, value)) = &self.header {
             action.headers_mut().insert(*name, value.clone());
@@ -101,8 +101,6 @@ impl BucketClient {
         Self::with_variables(address, &Variables::of_process())
     }
 
-    /// A client for the bucket at `address`. The environment `variables` supply the keys, the proxy, and parts that the address
-    /// omits.
     fn with_variables(
         address: &BucketAddress,
         variables: &Variables,
@@ -122,7 +120,6 @@ impl BucketClient {
             .map_err(ArchiveFileError::io("use", &address.object_url("")))
     }
 
-    /// A request for the object `name`, without a header and a body. Error messages call it `error_verb`, such as "read".
     fn request<'a>(
         &self,
         error_verb: &'static str,
@@ -132,7 +129,8 @@ impl BucketClient {
         S3Request { error_verb, name, key: self.object_key(name), method, header: None, body: &[] }
     }
 
-    /// A PUT with `Content-MD5`, which the object store verifies. Buckets with object locks require it.
+    /// A PUT with `Content-MD5`, which the object store verifies. Buckets with object locks require
+    /// it.
     fn upload_request<'a>(&self, name: &'a str, body: &'a [u8]) -> S3Request<'a> {
         let header = Some(("content-md5", BASE64_STANDARD.encode(Md5::digest(body))));
         S3Request { header, body, ..self.request("upload", name, "PUT") }
@@ -142,8 +140,8 @@ impl BucketClient {
         format!("{}{name}", self.address.prefix)
     }
 
-    /// Lists the objects whose names begin with `name_prefix` and have no slash after it, page by page. With `after`, lists only
-    /// the names that sort after it.
+    /// Lists the objects whose names begin with `name_prefix` and have no slash after it, page by
+    /// page. With `after`, lists only the names that sort after it.
     pub(super) fn list(
         &self,
         name_prefix: &str,
@@ -203,19 +201,20 @@ impl BucketClient {
         Ok(ListingPage { objects, next_token })
     }
 
-    /// The object `name`, if the bucket has it. It is listed, because members need not have the right to get objects.
+    /// The object `name`, if the bucket has it. It is listed, because members need not have the
+    /// right to get objects.
     fn find(&self, name: &str) -> Result<Option<ListedObject>, ArchiveFileError> {
         Ok(self.list(name, None)?.into_iter().find(|object| object.name == name))
     }
 
-    /// Downloads a non-empty byte range of the object `name`. The result begins at `range.start`. It is shorter if the object
-    /// ends earlier, and is the whole object if the store ignores a range from 0: callers must accept any length.
+    /// Downloads a non-empty byte range of the object `name`. The result begins at `range.start`.
+    /// It is shorter if the object ends earlier, and is the whole object if the store ignores a
+    /// range from 0: callers must accept any length.
     pub(super) fn get(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, ArchiveFileError> {
         let header = Some(("range", format!("bytes={}-{}", range.start, range.end - 1)));
         let request = S3Request { header, ..self.request("read", name, "GET") };
         let sign =
             |keys: &Credentials| request.sign(self.bucket.get_object(Some(keys), &request.key));
-        // `Ok` is the parser of the response, which leaves it as it is.
         let response = self.send(&request, sign, Ok)?;
         if response.status != StatusCode::PARTIAL_CONTENT && range.start > 0 {
             return Err(self.invalid_response(&request, "the store ignores ranges"));
@@ -223,7 +222,8 @@ impl BucketClient {
         Ok(response.body)
     }
 
-    /// Uploads the object `name` in one request. Succeeds only if an ETag or a listing confirms that the bucket has it.
+    /// Uploads the object `name` in one request. Succeeds only if an ETag or a listing confirms
+    /// that the bucket has it.
     pub(super) fn put(&self, name: &str, bytes: &[u8]) -> Result<(), ArchiveFileError> {
         let request = self.upload_request(name, bytes);
         let sign =
@@ -261,7 +261,8 @@ impl BucketClient {
         })
     }
 
-    /// Uploads one part of the multipart upload `upload_id`, and returns the part's ETag. Parts are numbered from 1.
+    /// Uploads one part of the multipart upload `upload_id`, and returns the part's ETag. Parts are
+    /// numbered from 1.
     pub(super) fn put_part(
         &self,
         name: &str,
@@ -279,7 +280,8 @@ impl BucketClient {
         })
     }
 
-    /// Completes a multipart upload. S3 sends the status 200 before it begins with that, so only the body has the outcome.
+    /// Completes a multipart upload. S3 sends the status 200 before it begins with that, so only
+    /// the body has the outcome.
     pub(super) fn complete_multipart(
         &self,
         name: &str,
@@ -302,7 +304,8 @@ impl BucketClient {
         };
         let outcome = self.send(&request, sign, |answer| {
             let result = Element::parse(&answer.body)?;
-            // Some servers call it `CompleteMultipartUploadResponse` or `CompleteMultipartUploadOutput`.
+            // Some servers call it `CompleteMultipartUploadResponse` or
+            // `CompleteMultipartUploadOutput`.
             if !result.name.starts_with("CompleteMultipartUpload")
                 || result.value("ETag").or(result.value("Key")).is_none()
             {
@@ -310,11 +313,13 @@ impl BucketClient {
             }
             Ok(())
         });
-        // If the response to a successful attempt was lost, the server no longer knows the upload, but it has the object.
+        // If the response to a successful attempt was lost, the server no longer knows the upload,
+        // but it has the object.
         if outcome.is_err() && self.has_completed_object(name, etags) { Ok(()) } else { outcome }
     }
 
-    /// Whether the bucket lists the object `name` with the ETag that follows from `part_etags`, the ETags of its parts.
+    /// Whether the bucket lists the object `name` with the ETag that follows from `part_etags`, the
+    /// ETags of its parts.
     fn has_completed_object(&self, name: &str, part_etags: &[String]) -> bool {
         let Some(expected_etag) = multipart_etag(part_etags) else { return false };
         let listed_etag = self.find(name).ok().flatten().and_then(|object| object.etag);
@@ -339,8 +344,9 @@ impl BucketClient {
         ArchiveFileError::io(request.error_verb, &self.address.object_url(request.name))(reason)
     }
 
-    /// Signs and sends a request, with retries, and gives a successful response to `parse_response`. An error of that function
-    /// counts as transient. `sign` returns the presigned URL.
+    /// Signs and sends a request, with retries, and gives a successful response to
+    /// `parse_response`. An error of that function counts as transient. `sign` returns the
+    /// presigned URL.
     fn send<T>(
         &self,
         request: &S3Request<'_>,
@@ -352,7 +358,8 @@ impl BucketClient {
             let url = sign(&self.keys.get()?);
             let answer =
                 self.server.send(request.method, &url, request.header.clone(), body.clone())?;
-            // Only a download has a range. Its body is the object's data, even if it looks like an error of S3.
+            // Only a download has a range. Its body is the object's data, even if it looks like an
+            // error of S3.
             let is_download = request.header.as_ref().is_some_and(|(name, _)| *name == "range");
             let has_object_data = is_download && (200..300).contains(&answer.status);
             if !has_object_data && let Some(refusal) = self.server.refusal(&answer) {
@@ -367,8 +374,8 @@ impl BucketClient {
         ))
     }
 
-    /// Decides by S3's error code whether a refused request is retried, and adds advice to the error text. Discards temporary
-    /// keys that the server has refused.
+    /// Decides by S3's error code whether a refused request is retried, and adds advice to the
+    /// error text. Discards temporary keys that the server has refused.
     fn classify_refusal(&self, mut refusal: FailedAttempt, answer: &HttpAnswer) -> FailedAttempt {
         if let Some(region) = answer.header("x-amz-bucket-region")
             && region != self.bucket.region()
@@ -382,7 +389,6 @@ impl BucketClient {
             }
             "RequestTimeout" | "BadDigest" | "SlowDown" => refusal.is_transient = true,
             "ExpiredToken" | "InvalidToken" | "TokenRefreshRequired" | "InvalidAccessKeyId" => {
-                // True if the access keys were temporary: a retry then gets new ones.
                 refusal.is_transient |= self.keys.discard_if_temporary();
             }
             code if PATH_STYLE_REFUSALS.contains(&code) => {
@@ -394,8 +400,8 @@ impl BucketClient {
     }
 }
 
-/// The ETag with which S3 confirms a stored object. `None` if the response has a body or the status 202, which such a
-/// confirmation never has.
+/// The ETag with which S3 confirms a stored object. `None` if the response has a body or the status
+/// 202, which such a confirmation never has.
 fn confirming_etag(answer: &HttpAnswer) -> Option<&str> {
     if answer.status == StatusCode::ACCEPTED || !answer.body.is_empty() {
         return None;
@@ -403,8 +409,8 @@ fn confirming_etag(answer: &HttpAnswer) -> Option<&str> {
     answer.header("etag").filter(|etag| !etag.is_empty())
 }
 
-/// S3's ETag of an object that was uploaded in parts: the MD5 of the parts' MD5s, and their number. `None` if the ETag of a part
-/// is not an MD5.
+/// S3's ETag of an object that was uploaded in parts: the MD5 of the parts' MD5s, and their number.
+/// `None` if the ETag of a part is not an MD5.
 fn multipart_etag(part_etags: &[String]) -> Option<String> {
     let mut hash = Md5::new();
     for etag in part_etags {

@@ -17,7 +17,6 @@ pub(in crate::archive) type PrivateKey = Box<dyn Identity + Send + Sync>;
 
 /// The end of an encrypted object's name.
 pub(super) const ENCRYPTED: &str = ".age";
-/// Objects are downloaded from the bucket in ranges of this size, one for each request.
 const BLOCK_BYTES: u64 = 8 << 20;
 
 /// The archive file that the object `name` holds. `None` for other objects.
@@ -45,7 +44,8 @@ impl BucketListing {
         })
     }
 
-    /// Opens an archive file in the bucket. Returns its URL, and a reader that decrypts it if it is encrypted.
+    /// Opens an archive file in the bucket. Returns its URL, and a reader that decrypts it if it is
+    /// encrypted.
     pub(in crate::archive) fn open(
         &self,
         file: &ArchiveFile,
@@ -86,7 +86,8 @@ pub(in crate::archive) fn read_identities(
     let text = std::fs::read_to_string(path).map_err(ArchiveFileError::io("read", path))?;
     let lines: Vec<&str> = text.trim_start_matches('\u{feff}').lines().map(str::trim).collect();
     let file = IdentityFile::from_buffer(lines.join("\n").as_bytes()).ok();
-    // Drop the parse error of `age`: it could quote a part of a private key, which must not be logged.
+    // Drop the parse error of `age`: it could quote a part of a private key, which must not be
+    // logged.
     let found = file.and_then(|it| it.into_identities().ok()).filter(|it| !it.is_empty());
     let reason =
         || io::Error::other("it must have private keys as age-keygen writes them, one on a line");
@@ -99,14 +100,12 @@ struct ObjectReader {
     name: String,
     object_bytes: u64,
     offset: u64,
-    /// The offset of `block` in the object.
     block_start: u64,
     /// The most recently downloaded range of the object.
     block: Vec<u8>,
 }
 
 impl Read for ObjectReader {
-    /// Reads from the block of the object that has the current offset. Downloads that block unless it is the cached one.
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         if self.offset >= self.object_bytes {
             return Ok(0);

@@ -1,17 +1,16 @@
 //! An archive in an S3-compatible store, shared by all members of a cluster.
 //!
-//! Its objects have the names and the bytes of an archive's files. An encrypted one is an `age` file, and its name ends with
-//! `.age`.
+//! Its objects have the same names and contents as the files of a local archive. An encrypted
+//! object is an `age` file, and its name ends with `.age`.
 //!
 //! | file | what it does |
 //! |---|---|
 //! | `address` | the URL |
 //! | `variables` | the environment variables |
-//! | `client` | S3's requests. Its folder has the keys, the retries and the XML |
-//! | `listing` | the objects, and reading them |
+//! | `client` | S3 requests, with their keys, retries and XML |
+//! | `listing` | lists and reads objects |
 //! | `upload` | writes one object, in parts if it is long |
 //! | `storage` | the bucket as the uploader uses it |
-//! | `absent` | takes the place of this module in a build without the feature `buckets` |
 
 mod address;
 mod client;

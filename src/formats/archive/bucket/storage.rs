@@ -1,4 +1,5 @@
-//! A bucket as the uploader's storage. A base has its own thread and connection, so that a slow part delays no log.
+//! A bucket as the uploader's storage. A base has its own thread and connection, so that a slow
+//! part delays no log.
 
 use std::io;
 use std::path::Path;
@@ -21,12 +22,10 @@ const ABORT_WAIT: Duration = Duration::from_millis(500);
 struct Bucket {
     address: BucketAddress,
     recipients: Recipients,
-    /// Made for the first request, so that a failure is retried like others.
+    /// Created on first use, so that a failure to create it is retried like a failed request.
     client: Option<BucketClient>,
 }
 
-/// An archive in the S3 bucket at `address`. Files are encrypted for the public keys in `recipients`, if there are any. The S3
-/// client is made for the first request.
 pub(in crate::archive) fn storage(
     address: BucketAddress,
     recipients: Recipients,
@@ -35,7 +34,6 @@ pub(in crate::archive) fn storage(
 }
 
 impl Bucket {
-    /// The bucket's client. It is made at its first use, so that a failure to make it is retried like a failed request.
     fn client(&mut self) -> Result<&BucketClient, ArchiveFileError> {
         let client = match self.client.take() {
             Some(client) => client,
@@ -50,7 +48,6 @@ impl ArchiveStorage for Bucket {
         true
     }
 
-    /// The checksum of the public keys of `--archive-recipient`.
     fn public_keys_checksum(&self) -> u32 {
         self.recipients.checksum()
     }
@@ -63,15 +60,14 @@ impl ArchiveStorage for Bucket {
             .collect())
     }
 
-    /// Uploads a whole file, encrypted if there are recipients. Returns the object's size in bytes.
     fn put(&mut self, file: &ArchiveFile, bytes: &[u8]) -> Result<u64, ArchiveFileError> {
-        // An expected size of 0 selects the smallest parts, which suffice for a file that is in memory.
+        // An expected size of 0 selects the smallest parts, which suffice for a file that is in
+        // memory.
         let mut upload = Upload::begin(self.client()?.clone(), &self.recipients, file, 0);
         upload.write(bytes);
         upload.finish()
     }
 
-    /// Uploads a base (a snapshot) with its own thread and connection, so that a slow part delays no log file.
     fn begin(
         &mut self,
         file: &ArchiveFile,
@@ -101,7 +97,6 @@ impl ArchiveStorage for Bucket {
         }))
     }
 
-    /// Deletes the object of `file`, whose name has a suffix if it is encrypted. An object that is gone already is no error.
     fn remove(&mut self, file: &ArchiveFile) -> Result<(), ArchiveFileError> {
         let name =
             file.name() + if file.public_keys_checksum == NOT_ENCRYPTED { "" } else { ENCRYPTED };
@@ -118,7 +113,6 @@ struct Part {
     is_last: bool,
 }
 
-/// Adds `part` of a file to `upload`, and sends as much as fills whole parts of S3's multipart upload. The last one completes it.
 fn upload_part(upload: &mut Upload, part: &Part) -> Result<TransferProgress, ArchiveFileError> {
     upload.write(&part.bytes);
     if part.is_last {
@@ -145,7 +139,8 @@ enum PartState {
 }
 
 impl FileTransfer for BackgroundUpload {
-    /// Gives `part` to the uploading thread, unless it has it already, and waits up to `PART_WAIT` for the result.
+    /// Gives `part` to the uploading thread, unless it has it already, and waits up to `PART_WAIT`
+    /// for the result.
     fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, ArchiveFileError> {
         if self.state != PartState::Sending
             && let Some(part_sender) = &self.part_sender
@@ -168,15 +163,14 @@ impl FileTransfer for BackgroundUpload {
         outcome
     }
 
-    /// The uploading thread keeps the bytes of a failed part, so it can send them again.
     fn can_resend_failed_part(&self) -> bool {
         true
     }
 }
 
 impl Drop for BackgroundUpload {
-    /// Tells the uploading thread to end. Unless it is in the middle of a part, waits a moment for it to remove its parts from
-    /// the bucket, since the process may end next.
+    /// Stops the thread. Unless it is in the middle of a part, waits briefly for it to abort the
+    /// upload.
     fn drop(&mut self) {
         self.part_sender = None;
         if self.state != PartState::Sending {

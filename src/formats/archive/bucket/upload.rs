@@ -13,9 +13,11 @@ use crate::archive::catalogue::ArchiveFile;
 use crate::archive::file::ArchiveFileError;
 use crate::archive::file_name::NOT_ENCRYPTED;
 
-/// Smallest part size of a multipart upload. S3 takes 10,000 parts, each but the last of at least 5 MiB.
+/// Smallest part size of a multipart upload. S3 takes 10,000 parts, each but the last of at least 5
+/// MiB.
 const PART_BYTES_MIN: u64 = 8 << 20;
-/// The number of parts for an object of its expected size, if that is large. It is half of S3's limit.
+/// The number of parts for an object of its expected size, if that is large. It is half of S3's
+/// limit.
 const PARTS_PLANNED: u64 = 5_000;
 
 /// The public keys of `--archive-recipient`.
@@ -23,14 +25,14 @@ const PARTS_PLANNED: u64 = 5_000;
 pub struct Recipients(Vec<String>);
 
 impl Recipients {
-    /// Takes the public keys of `--archive-recipient`. Fails unless `age` can encrypt for all of them together.
+    /// Fails unless `age` can encrypt for all the keys together.
     pub fn parse(keys: &[String]) -> Result<Self, String> {
         let recipients = Self(keys.iter().map(|key| key.trim().to_owned()).collect());
         recipients.encryptor()?;
         Ok(recipients)
     }
 
-    /// An `age` encryptor for the public keys of `--archive-recipient`. `None` if there are no such keys.
+    /// `None` if there are no recipients.
     fn encryptor(&self) -> Result<Option<Encryptor>, String> {
         if self.is_empty() {
             return Ok(None);
@@ -65,7 +67,8 @@ impl Recipients {
     }
 }
 
-/// Buffer for the bytes of an object that are not uploaded yet. The encryptor, if any, writes into it.
+/// Buffer for the bytes of an object that are not uploaded yet. The encryptor, if any, writes into
+/// it.
 #[derive(Clone, Default)]
 struct PendingBytes(Rc<RefCell<Vec<u8>>>);
 
@@ -101,8 +104,7 @@ struct Multipart {
 const IN_MEMORY: &str = "invariant: a write to memory does not fail";
 
 impl Upload {
-    /// Begins the upload of `file`, encrypted if there are `recipients`. `expected_bytes` decides the multipart upload's part
-    /// size.
+    /// `expected_bytes` determines the part size.
     pub(super) fn begin(
         client: BucketClient,
         recipients: &Recipients,
@@ -126,7 +128,7 @@ impl Upload {
         }
     }
 
-    /// Appends `bytes` to the pending bytes, encrypted if there are recipients. Sends nothing.
+    /// Only buffers the bytes.
     pub(super) fn write(&mut self, bytes: &[u8]) {
         match &mut self.encrypting_writer {
             Some(encrypting_writer) => encrypting_writer.write_all(bytes),
@@ -135,8 +137,8 @@ impl Upload {
         .expect(IN_MEMORY);
     }
 
-    /// Sends parts while more than a part is pending. Some object stores need all parts but the last to be equally long. May be
-    /// called again after an error.
+    /// Sends parts while more than a part is pending. Some object stores need all parts but the
+    /// last to be equally long. May be called again after an error.
     pub(super) fn send_full_parts(&mut self) -> Result<(), ArchiveFileError> {
         while self.pending.0.borrow().len() > self.part_bytes {
             self.send_part(self.part_bytes)?;
@@ -144,7 +146,8 @@ impl Upload {
         Ok(())
     }
 
-    /// Uploads the first `part_bytes` pending bytes as the next part. The first part begins S3's multipart upload.
+    /// Uploads the first `part_bytes` pending bytes as the next part. The first part begins S3's
+    /// multipart upload.
     fn send_part(&mut self, part_bytes: usize) -> Result<(), ArchiveFileError> {
         let Multipart { upload_id, etags } = match &mut self.multipart {
             Some(multipart) => multipart,
@@ -166,7 +169,8 @@ impl Upload {
         Ok(())
     }
 
-    /// Sends the pending bytes and completes the upload. Returns the object's size. May be called again after an error.
+    /// Sends the pending bytes and completes the upload. Returns the object's size. May be called
+    /// again after an error.
     pub(super) fn finish(&mut self) -> Result<u64, ArchiveFileError> {
         if let Some(encrypting_writer) = self.encrypting_writer.take() {
             encrypting_writer.finish().expect(IN_MEMORY);
@@ -191,7 +195,6 @@ impl Upload {
 }
 
 impl Drop for Upload {
-    /// Aborts an unfinished multipart upload, so that its parts do not stay in the bucket. A failure is only logged.
     fn drop(&mut self) {
         if let Some(Multipart { upload_id, .. }) = self.multipart.take()
             && let Err(error) = self.client.abort_multipart(&self.name, &upload_id)

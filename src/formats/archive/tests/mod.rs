@@ -434,7 +434,8 @@ fn a_missing_file_is_not_taken_for_the_end() {
         assert!(plan(RestoreTarget::Revision(Revision(9))).is_err());
     }
 
-    // A second timeline lacks its first log, or its base. The first one has the same revisions, with other data.
+    // A second timeline lacks its first log, or its base. The first one has the same revisions,
+    // with other data.
     let second = all.map(|file| ArchiveFile { legacy_timeline: 2, ..file });
     for left in [[second[0], second[2]], [second[1], second[2]]] {
         let catalogue: Catalogue = all.into_iter().chain(left).collect();

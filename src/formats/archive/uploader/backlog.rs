@@ -1,5 +1,5 @@
-//! The newest applied entries and their hashes, in memory. Every member keeps the entries that the archive lacks, so any of them
-//! can go on uploading.
+//! The newest applied entries and their hashes, in memory. Every member keeps the entries that the
+//! archive lacks, so any of them can go on uploading.
 
 use std::collections::VecDeque;
 
@@ -12,7 +12,8 @@ use crate::archive::link::EntryHash;
 /// Estimated memory overhead of an entry, in addition to its payload.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
-/// Invariant: the indexes rise in both queues. They skip entries that a full queue has dropped, or that came in a snapshot.
+/// Invariant: the indexes rise in both queues. They skip entries that a full queue has dropped, or
+/// that came in a snapshot.
 pub(super) struct UploadBacklog {
     sizes: UploaderSizes,
     records: VecDeque<ArchivedEntry>,
@@ -25,8 +26,8 @@ impl UploadBacklog {
         Self { sizes, records: VecDeque::new(), entry_hashes: VecDeque::new(), memory_bytes: 0 }
     }
 
-    /// Adds an applied entry with its hash, by which a member recognizes its entries in an archive. Ignores an entry
-    /// that is not newer than the known ones. Drops the oldest entries beyond `backlog_bytes`.
+    /// Ignores an entry that is not newer than the known ones, and drops the oldest entries beyond
+    /// `backlog_bytes`.
     pub(super) fn push(&mut self, AppliedRecord { record, proposal }: AppliedRecord) {
         let index = record.moment.index;
         let newest_record = self.records.back().map(|last| last.moment.index);
@@ -34,7 +35,6 @@ impl UploadBacklog {
         if newest_record.max(newest_hash.map(|(hash_index, _)| hash_index)) >= Some(index) {
             return;
         }
-        // An entry without a proposal id derives its hash from that of the entry before, if that is known.
         let hash = match (proposal, newest_hash) {
             (Some(id), _) => Some(EntryHash::of_proposal(id, index, record.term, &record.batch)),
             (None, Some((hash_index, previous_hash))) if hash_index.next() == index => {
@@ -50,7 +50,8 @@ impl UploadBacklog {
         }
     }
 
-    /// Drops the oldest entry. Hashes stay longer: up to `sizes.uploaded_hashes_max` more of them than entries.
+    /// Drops the oldest entry. Hashes stay longer: up to `sizes.uploaded_hashes_max` more of them
+    /// than entries.
     fn drop_oldest(&mut self) {
         self.memory_bytes -=
             self.records.pop_front().map_or(0, |it| it.batch.len() + ENTRY_OVERHEAD_BYTES);
@@ -75,15 +76,14 @@ impl UploadBacklog {
             .map(|(record, _)| record)
     }
 
-    /// The hash that identifies the entry `index` in the archive. `None` if it is not known.
     pub(super) fn entry_hash(&self, index: Index) -> Option<EntryHash> {
         let position =
             self.entry_hashes.binary_search_by_key(&index, |(hash_index, _)| *hash_index).ok()?;
         self.entry_hashes.get(position).map(|(_, hash)| *hash)
     }
 
-    /// Gives the entry `index` this `hash`, unless it has one. Then derives the missing hashes of the entries after it, each from
-    /// the one before.
+    /// Gives the entry `index` this `hash`, unless it has one. Then derives the missing hashes of
+    /// the entries after it, each from the one before.
     pub(super) fn set_hash_if_unknown(&mut self, mut index: Index, mut hash: EntryHash) {
         while let Err(position) =
             self.entry_hashes.binary_search_by_key(&index, |(hash_index, _)| *hash_index)

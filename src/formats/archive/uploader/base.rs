@@ -15,7 +15,6 @@ const PART_ATTEMPTS_MIN: u32 = 3;
 /// How long a base may make no progress. Its view keeps the store's old files on the member's disk.
 const STALL_TIME_MAX: Duration = Duration::from_secs(900);
 
-/// The upload of a base: a snapshot of the store.
 pub(super) struct BaseUpload {
     pub(super) file: ArchiveFile,
     /// `None` once `next_part` has the last chunk.
@@ -27,12 +26,10 @@ pub(super) struct BaseUpload {
     has_begun_sending_part: bool,
     has_failed_permanently: bool,
     last_progress_at: Duration,
-    /// Failures of the current part.
     part_failures: u32,
 }
 
 impl BaseUpload {
-    /// Prepares the upload of the snapshot `export` as the base `file`. The first part begins with the file's header.
     pub(super) fn new(
         file: ArchiveFile,
         owner: ArchiveOwner,
@@ -52,14 +49,13 @@ impl BaseUpload {
         }
     }
 
-    /// Sends about `part_bytes` more of this base (a snapshot). Returns the file's size once the storage has confirmed all of it.
-    /// After an error, the next call sends the same part.
+    /// Sends about `part_bytes` more. Returns the file's size once the storage has confirmed all of
+    /// it.
     pub(super) fn send_next_part(
         &mut self,
         part_bytes: usize,
         now: Duration,
     ) -> Result<Option<u64>, ArchiveFileError> {
-        // Once the storage has seen a part, it must get the same bytes until it confirms them.
         if !self.has_begun_sending_part {
             self.fill_next_part(part_bytes).inspect_err(|_| self.has_failed_permanently = true)?;
             self.has_begun_sending_part = true;
@@ -77,7 +73,6 @@ impl BaseUpload {
             }
             Err(error) => {
                 self.part_failures += 1;
-                // A part that keeps failing ends the upload, because the storage may have forgotten it.
                 let keeps_failing = self.part_failures >= PART_ATTEMPTS_MIN
                     && now >= self.last_progress_at + PART_RETRY_TIME_MAX;
                 self.has_failed_permanently = error.is_not_found()
@@ -88,8 +83,6 @@ impl BaseUpload {
         }
     }
 
-    /// Appends chunks of the snapshot to `next_part`, each after its length, until it has `part_bytes`. Drops the export at its
-    /// end.
     fn fill_next_part(&mut self, part_bytes: usize) -> Result<(), ArchiveFileError> {
         while let Some(export) = &mut self.export {
             let Some(chunk) = export.next_chunk()? else { break };
@@ -110,8 +103,6 @@ impl BaseUpload {
         self.part_failures > 0
     }
 
-    /// Whether to abandon this upload of a snapshot after an error: retrying its part cannot help, or it has stalled. `now` and
-    /// `last_progress_at` are readings of the same monotonic clock.
     pub(super) fn should_give_up(&self, now: Duration) -> bool {
         self.has_failed_permanently || now >= self.last_progress_at + STALL_TIME_MAX
     }

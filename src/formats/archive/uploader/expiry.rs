@@ -1,7 +1,8 @@
 //! Decides which files a member removes. They all belong to the series that it continues.
 //!
-//! Two copies of a cluster that upload at the same moment may both add to one series. So a file expires only if hashes lead back
-//! to it from the member's own entries, and no span of the other copy needs it.
+//! Two copies of a cluster that upload at the same moment may both add to one series. So a file
+//! expires only if hashes lead back to it from the member's own entries, and no span of the other
+//! copy needs it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -18,17 +19,18 @@ const FAILURES_MAX: u64 = 3;
 #[derive(Default)]
 pub(super) struct Removals {
     planned: VecDeque<ArchiveFile>,
-    /// The expired files whose removal has failed, each with the value of `failure_count` after its last attempt.
+    /// The expired files whose removal has failed, each with the value of `failure_count` after its
+    /// last attempt.
     failure_order: BTreeMap<FileOrder, u64>,
-    /// The hashes of the files that were last found expired. The files that led to them may be gone by now.
+    /// The hashes of the files that were last found expired. We remember them because the later
+    /// files that linked them to this member's log may be removed first.
     expired_own_hashes: BTreeSet<EntryHash>,
     failure_count: u64,
 }
 
 impl Removals {
-    /// The files of `series` that no restore to a moment after `retention_start` needs. None expire unless `newest`, the member's
-    /// own file at the end of the series, can be restored. A file is the member's own if the member has applied its entries;
-    /// others stay. A span is a gapless range of bases (snapshots) and logs.
+    /// The member's own files in `series` that no restore to a moment after `retention_start`
+    /// needs. Nothing expires unless `newest`, its file at the end of the series, can be restored.
     pub(super) fn expired(
         &self,
         series: &Series,
@@ -49,21 +51,26 @@ impl Removals {
         for span in spans.iter().filter(|span| *span != current_span) {
             let last_file = span.newest();
             match series.overlapping_file(span) {
-                // A cluster that runs on a copy of the data directories may have written this span's end. Keep what restores it.
+                // A cluster that runs on a copy of the data directories may have written this
+                // span's end. Keep what restores it.
                 _ if !own_hashes.contains(&last_file.end_hash) => {
                     needed_by_other_copy.extend(span.files_to_restore_end().iter().map(sort_key));
                 }
-                // A log of the current span has the last entry of this one again, so its last file is a repeated upload.
+                // A log of the current span has the last entry of this one again, so its last file
+                // is a repeated upload.
                 Some(overlapping) if current_span.logs.contains(overlapping) => {
                     repeated_uploads.insert(sort_key(&last_file));
                 }
-                // Another file has this span's last index too, so the span may be a dead end. Do not rely on the span's bases.
+                // Another file has this span's last index too, so the span may be a dead end. Do
+                // not rely on the span's bases.
                 Some(_) => {}
-                // An earlier part of this member's log, before a gap. Its bases still restore the moments in it.
+                // An earlier part of this member's log, before a gap. Its bases still restore the
+                // moments in it.
                 None => usable_bases.extend(&span.bases),
             }
         }
-        // The newest base from before the retention restores its first moment, so only the files before that base expire.
+        // The newest base from before the retention restores its first moment, so only the files
+        // before that base expire.
         let old_bases = usable_bases.iter().filter(|base| base.end.time <= retention_start);
         let oldest_needed_base = old_bases.max_by_key(|base| sort_key(base));
         let precedes_needed_base = |file: &ArchiveFile| {
@@ -80,10 +87,8 @@ impl Removals {
         series.files().iter().filter(is_expired).copied().collect()
     }
 
-    /// The end hashes of the files in `series` whose entries this member has applied (its own files). `evidence` compares a file
-    /// with the member's recent raft log. A file that an own file continues is an own one too.
+    /// The end hashes of the member's own files, including all files that those continue.
     fn own_hashes(&self, series: &Series, evidence: &LogEvidence<'_>) -> BTreeSet<EntryHash> {
-        // Begin with the files that were found expired before: the later files that proved them to be own ones may be gone.
         let mut hashes = self.expired_own_hashes.clone();
         for file in series.files().iter().rev() {
             if hashes.contains(&file.end_hash) || evidence.has_applied(file) {
@@ -93,18 +98,17 @@ impl Removals {
         hashes
     }
 
-    /// Sets the expired files that wait for their removal. Those whose removal has failed come last, the latest failure at the
-    /// end, so that they do not hold up the others. `files` must be sorted by `sort_key`.
+    /// Sets the expired files that wait for their removal. Those whose removal has failed come
+    /// last, the latest failure at the end, so that they do not hold up the others. `files` must be
+    /// sorted by `sort_key`.
     pub(super) fn set_planned(&mut self, mut files: Vec<ArchiveFile>) {
         self.failure_order.retain(|failed, _| files.binary_search_by_key(failed, sort_key).is_ok());
         files.sort_by_cached_key(|file| self.failure_order.get(&sort_key(file)).copied());
-        // A file expires only if a chain of hashes through later files links it to this member's log. Those files may be removed
-        // first, so remember which hashes were linked.
         self.expired_own_hashes = files.iter().map(|file| file.end_hash).collect();
         self.planned = files.into();
     }
 
-    /// Cancels the planned removals of expired files. A later check of the archive plans them again.
+    /// A later check of the archive plans them again.
     pub(super) fn cancel_planned(&mut self) {
         self.planned.clear();
     }
@@ -113,11 +117,10 @@ impl Removals {
         self.planned.pop_front()
     }
 
-    /// Records that the removal of `file` has failed. Returns true if no failed removal was on record before.
+    /// Returns true if no failed removal was on record before.
     pub(super) fn record_failure(&mut self, file: &ArchiveFile) -> bool {
         let is_first_failure = self.failure_order.is_empty();
         self.failure_count += 1;
-        // The count orders the retries: the file whose failure is longest ago comes first.
         self.failure_order.insert(sort_key(file), self.failure_count);
         // After a few failures, remove nothing until the next check of the archive.
         if self.failure_count.is_multiple_of(FAILURES_MAX) {

@@ -19,10 +19,12 @@ pub struct UploaderSettings {
     /// `--archive-retention`; zero keeps everything.
     pub retention: Duration,
     pub cluster: ClusterId,
-    /// The longest time for which a member that has lost its leadership may still believe that it leads.
+    /// The longest time for which a member that has lost its leadership may still believe that it
+    /// leads.
     pub stale_leadership_max: Duration,
-    /// The newest file that this member knew to be its own when it last ran ([`Uploader::progress`](super::Uploader::progress)).
-    /// A legacy one shows that the legacy files are this cluster's.
+    /// The newest file that this member knew to be its own when it last ran
+    /// ([`Uploader::progress`](super::Uploader::progress)). A legacy one shows that the legacy
+    /// files are this cluster's.
     pub progress: Option<ArchiveFile>,
     /// A random number, from which the ids of new series are drawn.
     pub seed: u64,
@@ -32,15 +34,18 @@ pub struct UploaderSettings {
 /// The uploader's thresholds. The simulator draws them from its seed.
 #[derive(Clone, Copy, Debug)]
 pub struct UploaderSizes {
-    /// Target size of a log. Once this many bytes of entries wait, they are uploaded before the interval is over.
+    /// Target size of a log. Once this many bytes of entries wait, they are uploaded before the
+    /// interval is over.
     pub log_file_bytes: usize,
     /// Number of logs after which a new base is due, since a restore makes a request for each.
     pub logs_max: usize,
-    /// A new base is due once the logs since the last one have reached both this size and that base's size.
+    /// A new base is due once the logs since the last one have reached both this size and that
+    /// base's size.
     pub base_log_bytes: u64,
     /// Bytes of a base that one step passes to the storage.
     pub part_bytes: usize,
-    /// Most bytes of entries in memory. Beyond it, the oldest are dropped, and the archive has a gap.
+    /// Most bytes of entries in memory. Beyond it, the oldest are dropped, and the archive has a
+    /// gap.
     pub backlog_bytes: usize,
     /// Number of entries whose hashes stay in memory after their upload.
     pub uploaded_hashes_max: usize,
@@ -50,13 +55,9 @@ impl Default for UploaderSizes {
     fn default() -> Self {
         Self {
             log_file_bytes: 16 * MIB,
-            // A new snapshot (base) is due after this many log files.
             logs_max: 10_000,
-            // It is also due once the log files have reached both this size and that of the last snapshot.
             base_log_bytes: ARCHIVE_BASE_LOG_BYTES,
-            // A snapshot is uploaded in parts of this size.
             part_bytes: 4 * MIB,
-            // Limits of memory: for entries that wait for their upload, and for the hashes of uploaded entries.
             backlog_bytes: 128 * MIB,
             uploaded_hashes_max: 1 << 16,
         }
@@ -72,8 +73,9 @@ pub enum UploaderRole {
     Leader,
 }
 
-/// The member's state for one step of the uploader. Take `view` before the entries, so that the uploader gets all entries
-/// that are applied in `view`, except for those that a full queue has dropped.
+/// The member's state for one step of the uploader. Take `view` before the entries, so that the
+/// uploader gets all entries that are applied in `view`, except for those that a full queue has
+/// dropped.
 pub struct UploaderInput {
     pub view: View,
     pub role: UploaderRole,
@@ -93,8 +95,8 @@ pub struct AppliedRecord {
 }
 
 impl AppliedRecord {
-    /// `moment` has the entry's index, and the time and the revision (0 if unknown) after it was applied. `proposal` is the
-    /// encoded id of its proposal, or empty. That id tells apart entries of copied clusters with the same index and term.
+    /// The revision in `moment` is 0 if it is unknown. `proposal` is the encoded proposal id, or
+    /// empty.
     pub fn new(moment: Moment, term: Term, proposal: &[u8], batch: Bytes) -> Self {
         Self { record: ArchivedEntry { moment, term, batch }, proposal: hash_proposal(proposal) }
     }

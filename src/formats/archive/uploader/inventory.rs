@@ -41,7 +41,7 @@ impl Inventory {
         self.file_bytes.insert((file.series, sort_key(&file)), bytes);
     }
 
-    /// Forgets the files of `series` for which `is_gone` is true, and their sizes. The storage is not changed.
+    /// Forgets files without changing the storage.
     pub(super) fn remove(&mut self, series: SeriesId, is_gone: impl Fn(&ArchiveFile) -> bool) {
         let files = self.catalogue.get(series).map(Series::files).unwrap_or_default();
         for file in files.iter().filter(|file| is_gone(file)) {
@@ -54,9 +54,8 @@ impl Inventory {
         self.file_bytes.get(&(file.series, sort_key(file))).copied().unwrap_or(0)
     }
 
-    /// The newest base (a snapshot) and the logs after it that restore `file`, which ends its series. `None` if one is missing.
+    /// The base and the logs that restore `file`, which ends its series. `None` if one is missing.
     pub(super) fn files_to_restore(&self, file: &ArchiveFile) -> Option<RestoreFiles> {
-        // A span is a range of files without a gap.
         let spans = self.catalogue.get(file.series)?.spans();
         let span = spans.iter().find(|span| span.newest().end_hash == file.end_hash)?;
         Some(span.files_to_restore_end())

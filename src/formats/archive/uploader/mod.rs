@@ -1,12 +1,14 @@
-//! Decides what an archive gets and loses. The [`ArchiveStorage`], the time and a random seed come from outside, so the simulator
-//! runs this code as the server does.
+//! Decides what an archive gets and loses. The [`ArchiveStorage`], the time and a random seed come
+//! from outside, so the simulator runs this code as the server does.
 //!
-//! In a bucket the leader uploads, and the other members list the new files to learn which entries to keep. The bucket is the
-//! only shared state. In a directory its one member uploads.
+//! In a bucket the leader uploads, and the other members list the new files to learn which entries
+//! to keep. The bucket is the only shared state. In a directory its one member uploads.
 //!
-//! - A member continues a series only if it has applied the last entry in it. The entry's hash proves that. Otherwise it begins
-//!   another series, with a base. No name is used for two different files, so nothing is overwritten.
-//! - A member removes only files of the series that it continues, and only while a listing shows that it can be restored.
+//! - A member continues a series only if it has applied the last entry in it. The entry's hash
+//!   proves that. Otherwise it begins another series, with a base. No name is used for two
+//!   different files, so nothing is overwritten.
+//! - A member removes only files of the series that it continues, and only while a listing shows
+//!   that it can be restored.
 //! - The metrics name a file that a listing shows to be restorable. They fall when a file vanishes.
 //!
 //! | file | what it does |

@@ -1,4 +1,5 @@
-//! Decides which files have this member's own entries, and so where its uploads may continue.
+//! Decides which files are this member's own, and so where its uploads may continue. A file is the
+//! member's *own* if the member has applied its last entry.
 
 use urd_store::View;
 
@@ -23,7 +24,8 @@ enum Verdict {
 pub(super) enum ResumePoint {
     /// After the last entry of this file.
     After(ArchiveFile),
-    /// The archive is ahead of the member. Either the member lags, or its directory is an older copy.
+    /// The archive is ahead of the member. Either the member lags, or its directory is an older
+    /// copy.
     ArchiveAhead,
     /// In a new series.
     NewSeries,
@@ -33,14 +35,13 @@ pub(super) enum ResumePoint {
 pub(super) struct LogEvidence<'a> {
     pub(super) view: &'a View,
     pub(super) backlog: &'a UploadBacklog,
-    /// The newest file that has been proven to be the member's own. The backlog may have forgotten its hash.
+    /// The newest file that has been proven to be the member's own. The backlog may have forgotten
+    /// its hash.
     pub(super) newest_own_file: Option<&'a ArchiveFile>,
 }
 
 impl LogEvidence<'_> {
-    /// Whether the member has applied the last entry of `file` (`Own`), may still get it (`Ahead`), or neither. The entry's hash
-    /// decides if it is in `backlog`, the member's recently applied entries. Different hashes are no contradiction if one is a
-    /// random placeholder for an unknown hash. Legacy files, of releases up to 0.2.0, have no hash.
+    /// The entry's hash decides if the backlog has it. Legacy files have no hash.
     fn judge_last_entry(&self, file: &ArchiveFile) -> Verdict {
         let is_known_own =
             self.newest_own_file.is_some_and(|own_file| own_file.end_hash == file.end_hash);
@@ -62,16 +63,13 @@ impl LogEvidence<'_> {
         self.judge_last_entry(file) == Verdict::Own
     }
 
-    /// The archive's series (chains of backup files) that have this cluster's history, oldest first. A history is two random
-    /// ids: the origin of the data, and their timeline, which changes at a restore. The store keeps it with the list of members.
+    /// Oldest first.
     pub(super) fn series_of_own_timeline<'a>(&self, catalogue: &'a Catalogue) -> Vec<&'a Series> {
         let mut all_series = catalogue.series();
         all_series.retain(|series| series.id().belongs_to(self.view.members().history()));
         all_series
     }
 
-    /// The newest archive file whose last entry the member has applied, among those of its cluster since the last restore (its
-    /// timeline).
     pub(super) fn find_newest_own(&self, catalogue: &Catalogue) -> Option<ArchiveFile> {
         let newest =
             |series: &Series| series.files().iter().rfind(|it| self.has_applied(it)).copied();
@@ -81,9 +79,8 @@ impl LogEvidence<'_> {
             .max_by_key(|file| file.end.index)
     }
 
-    /// Where the member may continue the chain of archive files `series`: only after a file at its end whose last entry the
-    /// member has applied. `ArchiveAhead` if the member may still get that entry. Otherwise `NewSeries`, because another copy of
-    /// the cluster may be adding to `series`.
+    /// The member may continue `series` only if it ends with one of its own files, because
+    /// otherwise another copy of the cluster may be adding to it.
     pub(super) fn resume_point_in(&self, series: &Series) -> ResumePoint {
         let end_index = series.newest().end.index;
         let mut last_files =
@@ -97,9 +94,7 @@ impl LogEvidence<'_> {
         }
     }
 
-    /// Where the member's uploads continue. Its cluster's history since the last restore (timeline) may have several chains of
-    /// files (series), since a member begins one if it can continue none. Takes the newest file that ends a chain with an entry
-    /// that the member has applied. Without one, `ArchiveAhead` if a chain is ahead of the member, and else `NewSeries`.
+    /// Continues whichever series of the member's timeline ends with the newest own file.
     pub(super) fn resume_point(&self, catalogue: &Catalogue) -> ResumePoint {
         let points: Vec<ResumePoint> = self
             .series_of_own_timeline(catalogue)
@@ -117,14 +112,14 @@ impl LogEvidence<'_> {
         }
     }
 
-    /// Where the member's uploads continue while `base` (a snapshot) is being uploaded to its series (chain of files). That is
-    /// after `base` if the series is empty, or ends with an earlier entry of this member's log.
+    /// Where uploads continue while `base` is being uploaded. That is after `base` if its series is
+    /// empty, or ends with an earlier entry of this member's log.
     pub(super) fn resume_point_after_base(
         &self,
         catalogue: &Catalogue,
         base: &ArchiveFile,
     ) -> ResumePoint {
-        // File names have the ids of the cluster's data (history), which may have changed meanwhile, as at a migration's end.
+        // The history may have changed meanwhile, for example at the end of a migration.
         if !base.series.belongs_to(self.view.members().history()) {
             return ResumePoint::NewSeries;
         }
@@ -133,13 +128,12 @@ impl LogEvidence<'_> {
             Some(ResumePoint::After(file)) if file.end.index < base.end.index => {
                 ResumePoint::After(*base)
             }
-            // The series ends with a later applied entry (`After`), a future one (`ArchiveAhead`) or a foreign one (`NewSeries`).
             Some(point) => point,
         }
     }
 
-    /// The newest file in `series` whose entries the member has applied, and that one private key restores: it and all files back
-    /// to a base (a snapshot) are encrypted for the same keys.
+    /// The newest own file that a single private key restores: all files back to a base are
+    /// encrypted for the same keys.
     pub(super) fn newest_restorable(&self, series: &Series) -> Option<ArchiveFile> {
         let newest_own_from = |span: &RestorableSpan, base: &ArchiveFile| {
             let logs = span

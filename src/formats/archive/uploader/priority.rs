@@ -26,8 +26,8 @@ fn is_store_empty(view: &View) -> Checked<bool> {
         && !has_roles)
 }
 
-/// Whether an entry has a request by which a client changes data. `MigrationRecord` counts, because it copies the writes of another
-/// cluster's clients, in a migration or to a standby.
+/// Whether a client changes data in this entry. `Migration` counts, because it copies the writes of
+/// another cluster's clients.
 fn is_write(record: &ArchivedEntry) -> bool {
     let changes_data = |command: &Command| match command {
         Command::Put(_)
@@ -45,9 +45,8 @@ fn is_write(record: &ArchivedEntry) -> bool {
     Batch::decode(record.batch.clone()).is_ok_and(|batch| batch.commands().iter().any(changes_data))
 }
 
-/// The priority of a log file with `records`, by which a restore chooses among the clusters in an archive. It is that of the file
-/// `previous` until a client writes: then it is `Used`, the highest. A write that leaves the store empty does not count, so that
-/// an empty cluster never wins over one with data.
+/// A log inherits the priority of `previous` until a client writes. A write that leaves the store
+/// empty does not count, so that an empty cluster never wins over one with data.
 pub(super) fn of_log(
     previous: &ArchiveFile,
     records: &[ArchivedEntry],
@@ -62,8 +61,7 @@ pub(super) fn of_log(
     Ok(previous.restore_priority)
 }
 
-/// The priority of a snapshot of `view`, by which a restore chooses among the clusters in an archive. It is that of `previous`,
-/// this cluster's newest archive file, or `Used`, the highest, if clients have changed the data and the store is not empty.
+/// Like [`of_log`], for a base of `view`. `previous` is this cluster's newest file.
 pub(super) fn of_base(
     previous: &ArchiveFile,
     view: &View,
@@ -83,30 +81,29 @@ pub(super) fn of_base(
 /// The writes of clients that this process has seen.
 #[derive(Default)]
 pub(super) struct ClientWrites {
-    /// The first term in which this process had a leader. Entries of earlier terms are replayed from its log.
+    /// The first term in which this process had a leader. Entries of earlier terms are replayed
+    /// from its log.
     first_term: Option<Term>,
     /// The last applied entry with a write.
     newest_write: Option<(Term, Index)>,
 }
 
 impl ClientWrites {
-    /// Records the first term in which this process has a leader. Writes of earlier terms are only replayed from its log.
     pub(super) fn record_first_term(&mut self, input: &UploaderInput) {
-        // Unless `Unsettled`, the member knows a leader, and its last applied entry (`view.term()`) is of that leader's term.
+        // In any other role, the last applied entry has the leader's term.
         if input.role != UploaderRole::Unsettled && self.first_term.is_none() {
             self.first_term = Some(input.view.term());
         }
     }
 
-    /// Records the term and index of the last write of a client in the newly applied `entries`. Earlier ones are not decoded.
+    /// Searches backwards, so that entries before the last write are not decoded.
     pub(super) fn record(&mut self, entries: &[AppliedRecord]) {
         if let Some(write) = entries.iter().map(|entry| &entry.record).rfind(|it| is_write(it)) {
             self.newest_write = self.newest_write.max(Some((write.term, write.moment.index)));
         }
     }
 
-    /// Whether a client has written in the first term in which this process had a leader, or in a later one. Writes of earlier
-    /// terms were only replayed from the log. One of that first term counts even if it came before the process began.
+    /// A write in `first_term` counts even if it came before the process started.
     fn has_write_since_process_start(&self) -> bool {
         self.newest_write
             .zip(self.first_term)
@@ -130,9 +127,6 @@ pub(super) struct NewSeriesEvidence<'a> {
 }
 
 impl NewSeriesEvidence<'_> {
-    /// The ancestry of a series (chain of archive files) that begins at `time`: the id of the history that the member's data have
-    /// branched off, as by a restore, the raft index of that branch, and the newest series whose last entry the member has
-    /// applied.
     pub(super) fn descent(&self, time: UtcTime) -> SeriesDescent {
         let view = self.log.view;
         let mut descent = SeriesDescent { began_at: time, ..SeriesDescent::default() };
@@ -140,8 +134,8 @@ impl NewSeriesEvidence<'_> {
             descent.parent = Some(branch.parent);
             descent.branch_index = branch.index;
         } else if self.wrote_legacy_files {
-            // The member has archived this same log with a release up to 0.2.0, whose files name no history. So the new series
-            // shares all entries with them that are applied by now.
+            // The legacy files have this same log, so the new series shares all applied entries
+            // with them.
             descent.parent = Some(UNNAMED);
             descent.branch_index = view.applied();
         }
@@ -151,8 +145,9 @@ impl NewSeriesEvidence<'_> {
             .filter(|series| self.log.has_applied(series.newest()))
             .max_by_key(|series| series.newest().end.index);
         descent.continued_series_number = applied_series.map_or(0, |series| series.id().number);
-        // The series must begin after all files of its ancestors, even if their clocks were ahead. Any series with the same
-        // origin, the id that data keep through restores, may be one. So may one from before the data got that id.
+        // The series must begin after all files of its ancestors, even if their clocks were ahead.
+        // An ancestor may be any series with the same origin, or one from before the data had an
+        // origin.
         let any_series_number = 0;
         let origin = SeriesId::of(view.members().history(), any_series_number).origin;
         for series in &all_series {
@@ -164,9 +159,8 @@ impl NewSeriesEvidence<'_> {
         descent
     }
 
-    /// Whether `descent`, the ancestry of a new chain of archive files, refers to the chain `series`: the new data were restored
-    /// from its branch of history (timeline), or continue its raft log. The files of releases up to 0.2.0 count as the timeline
-    /// `UNNAMED`.
+    /// Whether `descent` branches off the timeline of `series`, or continues its log. Legacy files
+    /// count as the timeline `UNNAMED`.
     fn is_source_of_data(descent: &SeriesDescent, series: &Series) -> bool {
         match series.id() {
             SeriesId::LEGACY => descent.parent == Some(UNNAMED),
@@ -174,9 +168,8 @@ impl NewSeriesEvidence<'_> {
         }
     }
 
-    /// The priority of a new series (chain of archive files). A restore takes the series with the highest one, `Used`. If other
-    /// series have data already, the new one is only `Unused`, unless clients have written since this process started, or it
-    /// includes all of a used series. `descent` names the series that its data came from.
+    /// If other series already have data, the new one is `Unused`, unless clients have written
+    /// since this process started or it includes all of a used series.
     pub(super) fn restore_priority(&self, descent: &SeriesDescent) -> Checked<RestorePriority> {
         if is_store_empty(self.log.view)? {
             return Ok(RestorePriority::Empty);
@@ -197,29 +190,32 @@ impl NewSeriesEvidence<'_> {
         Ok(RestorePriority::Unused)
     }
 
-    /// Whether the member's data seem to supersede the chain of archive files `series`: they have all of it, and restoring
-    /// `series` instead would lose writes. `descent` is the ancestry of the member's data.
+    /// Whether the member's data seems to supersede `series`: it has all of it, and restoring
+    /// `series` instead would lose writes.
     fn includes_all_of(&self, series: &Series, descent: &SeriesDescent) -> bool {
         let view = self.log.view;
         let end = series.newest().end;
         // `series` is of this same cluster, with no restore in between.
         if series.id().belongs_to(view.members().history()) {
-            // A member that still has the hash of its entry at `end.index` would have continued `series`, unless the logs differ.
-            // Without the hash, assume that a higher index and revision include `series`.
+            // A member that still has the hash of its entry at `end.index` would have continued
+            // `series`, unless the logs differ. Without the hash, assume that a higher index and
+            // revision include `series`.
             let is_hash_unknown = self.log.backlog.entry_hash(end.index).is_none();
             return is_hash_unknown
                 && view.applied() > end.index
                 && view.revision() >= end.revision;
         }
-        // The member has applied the last entry of `series`, before its cluster got new ids, as at a migration's end.
+        // The member has applied the last entry of `series`, before its cluster got new ids, as at
+        // a migration's end.
         if descent.continues(series.id()) {
             return true;
         }
         // The member's data were restored from `series`, at its last entry or later.
         let branched_after_end =
             Self::is_source_of_data(descent, series) && descent.branch_index >= end.index;
-        // A restored copy has nothing to lose until a client writes. A member that has archived with a release up to 0.2.0 is no
-        // copy: it was upgraded. For a former standby this is only an estimate: `branch_index` counts in its source's log.
+        // A restored copy has nothing to lose until a client writes. A member that has archived
+        // with a release up to 0.2.0 is no copy: it was upgraded. For a former standby this is only
+        // an estimate: `branch_index` counts in its source's log.
         branched_after_end
             && (self.wrote_legacy_files || self.client_writes.has_write_after(descent.branch_index))
     }

@@ -16,7 +16,6 @@ pub(super) struct DueWork {
     pub(super) uploads_entries: bool,
     /// List the files that a restore needs, to notice that one has vanished.
     pub(super) lists_restore_files: bool,
-    /// List all files.
     pub(super) lists_all: bool,
 }
 
@@ -33,8 +32,8 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// The uploads and listings that are due. With `is_urgent`, an upload need not wait for its interval. `None` also during the
-    /// pause after an error.
+    /// With `is_urgent`, an upload need not wait for its interval. Nothing is due during the pause
+    /// after an error.
     pub(super) fn due_work(&self, now: Duration, is_urgent: bool) -> Option<DueWork> {
         if self.is_paused(now) {
             return None;
@@ -53,13 +52,11 @@ impl Schedule {
         self.retry_at.is_some_and(|retry_at| now < retry_at)
     }
 
-    /// Whether the last listing or upload began at least `ARCHIVE_RETRY_MIN` ago. Times count from the archiver's start.
     pub(super) fn is_min_interval_over(&self, now: Duration) -> bool {
         now >= self.last_work_at + ARCHIVE_RETRY_MIN
     }
 
-    /// Schedules the next run of each kind of `work` that begins `now`: an upload, a listing of the newest snapshot and the logs
-    /// after it (the restore files), and a listing of the whole archive.
+    /// Schedules the next run of each kind of `work`.
     pub(super) fn record_start(
         &mut self,
         work: DueWork,
@@ -72,7 +69,8 @@ impl Schedule {
             self.next_upload_at = now + settings.interval;
         }
         if work.lists_restore_files {
-            // Files expire after such a listing, so a short retention needs more of them. Zero keeps all files.
+            // Files expire after such a listing, so a short retention needs more of them. Zero
+            // keeps all files.
             let mut interval = ARCHIVE_CHECK_INTERVAL;
             if !settings.retention.is_zero() {
                 interval = interval.min(settings.retention.max(settings.interval));
@@ -84,8 +82,8 @@ impl Schedule {
         }
     }
 
-    /// Pauses all work after an error, for half an upload interval within limits. An upload and a listing are due
-    /// afterwards, because a failed upload may have stored its file or not.
+    /// Pauses all work after an error, for half an upload interval within limits. An upload and a
+    /// listing are due afterwards, because a failed upload may have stored its file or not.
     pub(super) fn record_error(&mut self, settings: &UploaderSettings, now: Duration) {
         self.retry_at =
             Some(now + (settings.interval / 2).clamp(ARCHIVE_RETRY_MIN, ARCHIVE_RETRY_MAX));
@@ -93,7 +91,7 @@ impl Schedule {
         self.next_restore_files_listing_at = now;
     }
 
-    /// Makes an upload due at the latest at `time`, which counts from the archiver's start.
+    /// Makes an upload due at `time` or earlier.
     pub(super) fn upload_by(&mut self, time: Duration) {
         self.next_upload_at = self.next_upload_at.min(time);
     }
@@ -104,12 +102,10 @@ impl Schedule {
         self.retry_at = None;
     }
 
-    /// Makes a listing of the files that a restore needs due at once.
     pub(super) fn schedule_restore_files_listing(&mut self) {
         self.next_restore_files_listing_at = Duration::ZERO;
     }
 
-    /// Makes a listing of the whole archive due at once.
     pub(super) fn schedule_full_listing(&mut self) {
         self.next_full_listing_at = Duration::ZERO;
     }

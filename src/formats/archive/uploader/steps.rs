@@ -28,7 +28,8 @@ use crate::archive::time::UtcTime;
 const REMOVALS_MAX: usize = 32;
 /// A follower that sees no new files looks for them in other series, once in this many listings.
 const LISTINGS_PER_FULL_ONE: u32 = 4;
-/// Entries before the recorded progress that a start asks for. Their hashes show which of the last files are repeated uploads.
+/// How many entries before the saved progress are requested at startup. They are optional: their
+/// hashes only show which of the last files are duplicate uploads.
 const EARLIER_ENTRIES: u64 = 1000;
 
 pub struct Uploader {
@@ -37,7 +38,6 @@ pub struct Uploader {
     pub(super) status: Arc<ArchiveStatus>,
     pub(super) backlog: UploadBacklog,
     pub(super) inventory: Inventory,
-    /// The newest file in the archive that has been proven to be this member's own.
     pub(super) newest_own_file: Option<ArchiveFile>,
     /// The file that the metrics name.
     newest_restorable: Option<ArchiveFile>,
@@ -84,27 +84,25 @@ impl Uploader {
         }
     }
 
-    /// The index from which a starting member should pass its raft log to the uploader: shortly before the end of `progress`, its
-    /// newest archived file. The earlier entries are optional. Their hashes identify recent duplicate uploads, to remove them.
+    /// The index from which a starting member should pass its raft log to the uploader.
     pub fn needed_at_start(progress: Option<&ArchiveFile>) -> Index {
         Index(progress.map_or(0, |it| it.end.index.0).saturating_sub(EARLIER_ENTRIES).max(1))
     }
 
-    /// The newest archive file whose entries this member is known to have applied, from any uploader. The caller must save it
-    /// for the [next start](UploaderSettings::progress), and keep the raft log from that file's last entry on.
+    /// The member's newest own file, whoever uploaded it. The caller must save it for the [next
+    /// start](UploaderSettings::progress), and keep the raft log from its last entry on.
     pub fn progress(&self) -> Option<&ArchiveFile> {
         self.newest_own_file.as_ref()
     }
 
-    /// The newest archive file that can be restored, and whose entries this member has applied. The metrics show its revision.
+    /// The newest own file that can be restored. The metrics show its revision.
     pub fn restorable(&self) -> Option<&ArchiveFile> {
         self.newest_restorable.as_ref()
     }
 
-    /// Takes the newly applied `entries`, and lists, uploads and removes archive files as far as that is due. `input` is the
-    /// member's current state. Returns true while a base (a snapshot) is partly uploaded: call again soon.
+    /// Takes the newly applied `entries`, and does the work that is due. Returns true while a base
+    /// is partly uploaded, in which case it should be called again soon.
     pub fn step(&mut self, input: &UploaderInput, entries: Vec<AppliedRecord>) -> bool {
-        // Track whether clients write during the terms that this process takes part in: a restore prefers such a cluster.
         self.client_writes.record_first_term(input);
         self.client_writes.record(&entries);
         for entry in entries {
@@ -129,17 +127,17 @@ impl Uploader {
         self.can_advance_base(input.now)
     }
 
-    /// Whether a base (a snapshot) is partly uploaded, and no pause after an error holds it up.
     fn can_advance_base(&self, now: Duration) -> bool {
         self.base_upload.is_some() && !self.schedule.is_paused(now)
     }
 
-    /// Ends the uploads of a member that stops. Warns if entries are not archived, and lets the storage record the newest file.
-    /// `input` is that of the last step.
+    /// Ends the uploads of a member that stops. Warns if entries are not archived, and lets the
+    /// storage record the newest file. `input` is that of the last step.
     pub fn close(mut self, input: &UploaderInput) {
         let is_complete =
             self.newest_restorable.map_or(Index(0), |it| it.end.index) >= input.view.applied();
-        // A member that does not upload warns only after an error: the leader may have archived more than it can tell.
+        // A member that does not upload warns only after an error: the leader may have archived
+        // more than it can tell.
         if !is_complete && (self.is_uploader(input.role) || self.status.is_failing.load(Relaxed)) {
             let revision = self.newest_restorable.map_or(0, |it| it.end.revision.0);
             tracing::warn!(revision, "the last entries are not archived");
@@ -149,7 +147,6 @@ impl Uploader {
         }
     }
 
-    /// Whether a member with this `role` uploads: the leader, or any member whose storage is not shared.
     fn is_uploader(&self, role: UploaderRole) -> bool {
         role == UploaderRole::Leader || !self.storage.is_shared_by_members()
     }
@@ -160,32 +157,27 @@ impl Uploader {
             .is_some_and(|it| it.series == file.series && it.end_hash == file.end_hash)
     }
 
-    /// The facts that show whether an archive file is this member's own, that is, ends with an entry that it has applied.
     pub(super) fn log_evidence<'a>(&'a self, view: &'a View) -> LogEvidence<'a> {
         LogEvidence { view, backlog: &self.backlog, newest_own_file: self.newest_own_file.as_ref() }
     }
 
-    /// Whether this member has archived its current data with a release up to 0.2.0. The file that it recorded as archived in its
-    /// last run (`progress`) must have that release's form.
+    /// Whether this member has archived its current data with a release up to 0.2.0.
     pub(super) fn wrote_legacy_files(&self, view: &View) -> bool {
         let members = view.members();
-        // Such a release gave its raft log no random id, so there is none, or one from after the upgrade (`assigned_by_upgrade`). `history`
-        // records the restores of the data: with a parent, they have been replaced by a backup since.
+        // Such a release gave its log no id. If the history has a parent, a backup has replaced the
+        // data since.
         let may_predate_log_ids = members.log().is_none_or(|log| log.assigned_by_upgrade)
             && members.history().is_none_or(|history| history.parent().is_none());
         may_predate_log_ids && self.settings.progress.is_some_and(|progress| progress.is_legacy())
     }
 
-    /// Adjusts the schedule when the member changes its raft role, or stops. A member that begins or ceases to be the one that
-    /// uploads drops its unfinished base (a snapshot) and its planned removals.
+    /// Reacts to a change of role, and to the shutdown.
     fn handle_state_changes(&mut self, input: &UploaderInput) {
         let former_role = self.step_state.role.replace(input.role);
         if former_role.is_none() {
-            // This is the first call. Continue after the file that the last run has saved, if it fits the data in the view.
             self.adopt_saved_progress(&input.view);
         }
         if former_role != Some(input.role) {
-            // Reset the time for which a leader has seen archived entries that it lacks, and make an upload due.
             self.step_state.archive_ahead_since = None;
             self.schedule.upload_by(input.now);
         }
@@ -203,13 +195,10 @@ impl Uploader {
         }
     }
 
-    /// Continues after `progress`, the newest archive file that matched the member's log when it last ran. Ignores it if the
-    /// member's data have been replaced since: they have another timeline (an id that changes at a restore), lack its last entry,
-    /// or have an entry with another hash there.
+    /// Continues after the saved progress, unless the member's data has been replaced since.
     fn adopt_saved_progress(&mut self, view: &View) {
         let Some(progress) = self.settings.progress else { return };
-        // `log()` has the ids of the raft log. `assigned_by_upgrade`: etcd or an earlier release began that log, without ids, so its first
-        // archive files have the placeholder timeline `UNNAMED`.
+        // A log that began without ids has its first files in the timeline `UNNAMED`.
         let is_same_timeline = progress.series.belongs_to(view.members().history())
             || (progress.series.timeline == UNNAMED
                 && view.members().log().is_some_and(|it| it.assigned_by_upgrade));
@@ -224,11 +213,10 @@ impl Uploader {
         }
     }
 
-    /// Whether so many entries wait in memory that `--archive-interval` is cut short. A member that cannot upload, such as a
-    /// follower, only lists the archive, and frees the entries that others have uploaded. It waits for twice as many bytes, and
-    /// for the minimum interval of a second.
+    /// Whether so many entries wait in memory that `--archive-interval` is cut short. A member that
+    /// cannot upload, such as a follower, only lists the archive, and frees the entries that others
+    /// have uploaded. It waits for twice as many bytes, and for the minimum interval of a second.
     fn is_upload_urgent(&self, input: &UploaderInput) -> bool {
-        // The first entry of this member's log that the archive lacks.
         let next_index = self.newest_own_file.map(|file| file.end.index.next());
         let has_next_entry =
             next_index.is_some_and(|it| self.backlog.starting_at(it).next().is_some());
@@ -242,11 +230,11 @@ impl Uploader {
             && self.schedule.is_min_interval_over(input.now)
     }
 
-    /// Updates the status after a step's work, and logs when the archive begins or ceases to fail. An error schedules a retry.
+    /// Updates the status after a step's work, and logs when the archive begins or ceases to fail.
+    /// An error schedules a retry.
     fn record_outcome(&mut self, outcome: Result<(), ArchiveFileError>, now: Duration) {
         let Err(error) = outcome else {
-            // A snapshot (base) is uploaded in parts. While a failed part is being sent again, a step without error proves
-            // nothing.
+            // While a failed part is being sent again, a step without an error proves nothing.
             let has_recovered = self.base_upload.as_ref().is_none_or(|base| !base.is_failing());
             if has_recovered && self.status.is_failing.swap(false, Relaxed) {
                 tracing::info!("the archive works again");
@@ -265,30 +253,30 @@ impl Uploader {
         }
     }
 
-    /// Does the due `work`: lists the archive, uploads what it lacks, updates the metrics, and plans the removal of expired
-    /// files.
+    /// Does the due `work`: lists the archive, uploads what it lacks, updates the metrics, and
+    /// plans the removal of expired files.
     fn synchronize(
         &mut self,
         input: &UploaderInput,
         work: DueWork,
     ) -> Result<(), ArchiveFileError> {
         self.schedule.record_start(work, &self.settings, input.now);
-        // After a failed listing, remove no old files: the newer ones that replace them may have vanished.
+        // After a failed listing, remove no old files: the newer ones that replace them may have
+        // vanished.
         let resume_point =
             self.list_and_locate(input, work).inspect_err(|_| self.removals.cancel_planned())?;
         let uploaded = self.upload(input, resume_point, work);
         self.update_metrics(input);
-        // Files expire only after a listing has confirmed those that a restore needs. They do so even if the upload has failed:
-        // the disk may be full.
+        // Files expire only after a listing has confirmed those that a restore needs. They do so
+        // even if the upload has failed: the disk may be full.
         if work.lists_restore_files && self.is_uploader(input.role) && !input.is_ending {
             return uploaded.and(self.plan_removals(input));
         }
         uploaded
     }
 
-    /// Lists as much of the archive as `work` needs, and finds where the member's uploads continue. That updates
-    /// `newest_own_file`, the newest file that matches its raft log. Lists all files before it decides on a new chain of files
-    /// (`NewSeries`).
+    /// Lists as much as `work` needs, and finds where uploads continue. Always lists all files
+    /// before it decides on a new series.
     fn list_and_locate(
         &mut self,
         input: &UploaderInput,
@@ -304,8 +292,7 @@ impl Uploader {
             self.inventory.refresh(&mut *self.storage, ListingScope::All)?;
             resume_point = self.update_resume_point(&input.view);
         }
-        // Count the listings in which a follower finds no new file for its applied entries. The leader may have begun a new chain
-        // of files, so a few such listings lead to a full one.
+        // If a follower keeps finding no new file, the leader may have begun a new series.
         let lacks_progress = self.newest_own_file == former_newest
             && !self.is_uploader(input.role)
             && former_newest.is_some_and(|file| file.end.index < input.view.applied());
@@ -314,11 +301,9 @@ impl Uploader {
         Ok(resume_point)
     }
 
-    /// The files to list for `work`; `None` for no listing. An upload needs those from the newest file that matches the member's
-    /// log (`newest_own`) on, if other members can add any. The periodic check that a restore would find its files needs those
-    /// from the snapshot before it. In any doubt, all.
+    /// An upload needs the files from the newest own one on, and none unless other members can add
+    /// any. The periodic check needs those from the base before it. In any doubt, we list all.
     fn listing_scope(&self, work: DueWork) -> Option<ListingScope> {
-        // If a follower keeps finding no new file, the leader may have begun another series (chain of files).
         let suspects_new_series =
             (self.step_state.listings_without_new_file + 1).is_multiple_of(LISTINGS_PER_FULL_ONE);
         let Some(newest_own) = self.newest_own_file else { return Some(ListingScope::All) };
@@ -339,52 +324,44 @@ impl Uploader {
         }
     }
 
-    /// Decides where this member's uploads continue: after a file of the archive, in a new series, or not yet, because the
-    /// archive is ahead. A series is a snapshot (the base) and the files of the entries that follow it.
-    ///
-    /// Every leader uploads. A file counts as this member's own if it belongs to this member's log, that is, if the member has
-    /// applied its last entry. A series can be continued only if its last file is such a one.
+    /// Decides where uploads continue, and updates `newest_own_file`.
     fn update_resume_point(&mut self, view: &View) -> ResumePoint {
         let catalogue = &self.inventory.catalogue;
-        // The member's applied index and the hashes of its recent entries, with which the files' last entries are compared.
         let evidence = self.log_evidence(view);
         let unfinished_base = self.base_upload.as_ref().map(|base| base.file);
         let after_base =
             unfinished_base.map(|base| evidence.resume_point_after_base(catalogue, &base));
         let resume_point = match after_base {
-            // No base is being uploaded, or its series cannot be continued: a restore has begun another timeline, or the series
-            // now ends with a file that is not of this log. Only if no other series can be continued either, a new one begins.
+            // No base is being uploaded, or its series cannot be continued. A new series begins
+            // only if no other can be continued either.
             None | Some(ResumePoint::NewSeries) => evidence.resume_point(catalogue),
             Some(resume_point) => resume_point,
         };
         let newest_own = match resume_point {
             // `After` may also name the unfinished base, which is not in the archive yet.
             ResumePoint::After(file) if Some(file) != unfinished_base => Some(file),
-            // No listed file can be continued. But a member that lags, for example, has applied the first files of a series.
+            // No listed file can be continued. But a member that lags, for example, has applied the
+            // first files of a series.
             _ => evidence.find_newest_own(catalogue),
         };
         if after_base == Some(ResumePoint::NewSeries) {
-            // Abandon the upload of that base.
             self.base_upload = None;
         }
         if let Some(newest_own) = newest_own {
-            // This frees the entries up to the file's end, which need no upload any more.
             self.record_archived(newest_own);
         }
         resume_point
     }
 
-    /// Records that the archive has the member's entries up to the end of `file`, and drops those entries from memory. If the
-    /// member lacks the hash of the last one, it takes the file's.
+    /// Makes `file` the newest own one, and drops its entries from memory.
     pub(super) fn record_archived(&mut self, file: ArchiveFile) {
         self.backlog.set_hash_if_unknown(file.end.index, file.end_hash);
         self.backlog.drop_until(file.end.index);
         self.newest_own_file = Some(file);
     }
 
-    /// Uploads what `resume_point` allows: continues a chain of files (series) after one that matches the member's log, or begins
-    /// a new chain. A leader that finds the archive ahead of its log waits for `stale_leadership_max` first, unless it is the
-    /// only member: it may have lost its leadership without knowing.
+    /// Continues a series or begins a new one. A leader that finds the archive ahead of its log
+    /// first waits for `stale_leadership_max`, unless it is the only member.
     fn upload(
         &mut self,
         input: &UploaderInput,
@@ -396,17 +373,17 @@ impl Uploader {
             ResumePoint::After(file) if self.is_uploader(input.role) => {
                 self.continue_series(input, file, work.uploads_entries)
             }
-            // A follower that stops uploads too: it may be the former leader, and the new one may be stopping as well.
+            // A follower that stops uploads too: it may be the former leader, and the new one may
+            // be stopping as well.
             ResumePoint::After(file) if input.is_ending => self.upload_logs(input, file).map(drop),
-            // `Unsettled`: the member knows no leader, or has not applied an entry of the leader's term yet.
             ResumePoint::NewSeries
                 if self.is_uploader(input.role) && input.role != UploaderRole::Unsettled =>
             {
                 self.begin_series(input)
             }
             ResumePoint::ArchiveAhead if input.role == UploaderRole::Leader => {
-                // A leader has all entries. Either it has lost its leadership and learns that soon, or its data are an older
-                // copy.
+                // A leader has all entries. Either it has lost its leadership and learns that soon,
+                // or its data are an older copy.
                 let waiting_since = archive_ahead_since.unwrap_or(input.now);
                 if input.view.members().len() == 1
                     || input.now >= waiting_since + self.settings.stale_leadership_max
@@ -423,7 +400,7 @@ impl Uploader {
         }
     }
 
-    /// Uploads the next part of the unfinished base (a snapshot), if there is one. Records the file once it is complete.
+    /// Uploads the next part of the unfinished base, if there is one.
     fn advance_base(&mut self, input: &UploaderInput) -> Result<(), ArchiveFileError> {
         let Some(base) = &mut self.base_upload else { return Ok(()) };
         let Some(bytes) = base.send_next_part(self.settings.sizes.part_bytes, input.now)? else {
@@ -433,21 +410,21 @@ impl Uploader {
         self.base_upload = None;
         tracing::info!(index = %file.end.index, revision = %file.end.revision, bytes, timeline = %file.series, "archived a base");
         self.inventory.add(file, bytes);
-        // Make the base the newest file of this member's log, and free its entries, unless logs have passed it meanwhile.
+        // Logs may have overtaken the base meanwhile.
         if self
             .newest_own_file
             .is_none_or(|it| it.series != file.series || it.end.index <= file.end.index)
         {
             self.record_archived(file);
         }
-        // The files that this base replaces expire once a listing has confirmed that a restore finds all newer ones.
+        // The files that this base replaces expire once a listing has confirmed that a restore
+        // finds all newer ones.
         self.schedule.schedule_restore_files_listing();
         self.update_metrics(input);
         Ok(())
     }
 
-    /// Sets the metrics to the newest restorable file whose entries this member has applied. Warns if a restore without
-    /// `--timeline` would not take that file's chain (series), because the archive also has data of another cluster.
+    /// Also warns if a restore without `--timeline` would not choose this member's series.
     fn update_metrics(&mut self, input: &UploaderInput) {
         self.newest_restorable = self.find_newest_restorable(&input.view);
         self.status.set_restorable(self.newest_restorable.map(|file| file.end));
@@ -461,11 +438,9 @@ impl Uploader {
         }
     }
 
-    /// The newest restorable file whose entries this member has applied: in the series (chain of files) that it continues, or
-    /// else in any.
+    /// Prefers the series that the member continues.
     fn find_newest_restorable(&self, view: &View) -> Option<ArchiveFile> {
         let catalogue = &self.inventory.catalogue;
-        // The hashes of the member's recent entries, which show whether it has applied a file's last entry.
         let evidence = self.log_evidence(view);
         let current_series = self.newest_own_file.and_then(|file| catalogue.get(file.series));
         let mut newest = current_series.and_then(|series| evidence.newest_restorable(series));
@@ -474,8 +449,7 @@ impl Uploader {
                 catalogue.series().into_iter().filter_map(|it| evidence.newest_restorable(it));
             newest = in_any_series.max_by_key(|file| file.end.index);
         }
-        // If this member has archived with a release up to 0.2.0, a leader of that release may still add files. The end of their
-        // last gapless range (span) counts too.
+        // A leader of a release up to 0.2.0 may still be adding legacy files.
         if self.wrote_legacy_files(view)
             && let Some(span) = catalogue.get(SeriesId::LEGACY).and_then(|it| it.spans().pop())
             && span.end().index <= view.applied()
@@ -485,14 +459,13 @@ impl Uploader {
         newest
     }
 
-    /// Chooses the expired files, which later steps remove. That is safe only if the newest file matches this member's log and
-    /// can be restored. Otherwise no removal stays planned.
+    /// Chooses the expired files, which later steps remove.
     fn plan_removals(&mut self, input: &UploaderInput) -> Result<(), ArchiveFileError> {
         self.removals.cancel_planned();
         let Some(mut expired) = self.expired_if_safe(input) else { return Ok(()) };
         if let Some(first_expired) = expired.first() {
-            // Routine listings cover only the newest files. List the whole series (chain of files), since another copy of the
-            // cluster may have added an earlier one.
+            // Routine listings cover only the newest files. List the whole series, since another
+            // copy of the cluster may have added an earlier file.
             self.inventory
                 .refresh(&mut *self.storage, ListingScope::From(first_expired.series, Index(0)))?;
             let Some(confirmed) = self.expired_if_safe(input) else { return Ok(()) };
@@ -502,14 +475,13 @@ impl Uploader {
         Ok(())
     }
 
-    /// The files that are beyond the retention, as far as the last listings show. `None` unless a retention is set, and the
-    /// newest file that matches this member's raft log (`newest_own`) ends its series (chain of files) and can be restored.
+    /// The expired files according to the last listings. `None` unless a retention is set, and the
+    /// newest own file ends its series and can be restored.
     fn expired_if_safe(&self, input: &UploaderInput) -> Option<Vec<ArchiveFile>> {
         let retention_ms = u64::try_from(self.settings.retention.as_millis()).unwrap_or(u64::MAX);
         let newest_own = self.newest_own_file?;
         let series = self.inventory.catalogue.get(newest_own.series)?;
         let evidence = self.log_evidence(&input.view);
-        // Uploads resume only after the last file of a series, which `evidence` compares with the member's log.
         let ends_series =
             evidence.resume_point(&self.inventory.catalogue) == ResumePoint::After(newest_own);
         if retention_ms == 0 || !ends_series || !self.is_restorable(&newest_own) {
@@ -519,8 +491,8 @@ impl Uploader {
         Some(self.removals.expired(series, &newest_own, &evidence, retention_start))
     }
 
-    /// Removes up to `REMOVALS_MAX` expired files. A refused removal is no failure of the archive: the file stays, and is tried
-    /// again when removals are next planned.
+    /// Removes up to `REMOVALS_MAX` expired files. A refused removal is no failure of the archive:
+    /// the file stays, and is tried again when removals are next planned.
     fn remove_expired(&mut self) {
         let mut removed = Vec::new();
         while removed.len() < REMOVALS_MAX

@@ -1,4 +1,5 @@
-//! The uploader's interface to an archive's storage: a bucket, a directory, or the simulator's memory.
+//! The uploader's interface to an archive's storage: a bucket, a directory, or the simulator's
+//! memory.
 
 use urd_base::ids::Index;
 
@@ -22,7 +23,8 @@ impl ListingScope {
         }
     }
 
-    /// A text that the names of all files in this scope sort after. `None` if the scope has no lower bound.
+    /// A text that the names of all files in this scope sort after. `None` if the scope has no
+    /// lower bound.
     pub fn start_after(self) -> Option<String> {
         match self {
             Self::All => None,
@@ -35,7 +37,8 @@ pub trait ArchiveStorage {
     /// Whether all members of the cluster use this storage. Then only the leader uploads.
     fn is_shared_by_members(&self) -> bool;
 
-    /// The [checksum of the public keys](ArchiveFile::public_keys_checksum) for which new files are encrypted.
+    /// The [checksum of the public keys](ArchiveFile::public_keys_checksum) for which new files are
+    /// encrypted.
     fn public_keys_checksum(&self) -> u32;
 
     /// Lists complete files with their sizes in bytes.
@@ -57,9 +60,11 @@ pub trait ArchiveStorage {
     fn close(&mut self, _newest: &ArchiveFile) {}
 }
 
-/// A file that is being stored in parts. It appears only when it is complete. Dropping the transfer removes its parts.
+/// A file that is being stored in parts. It appears only when it is complete. Dropping the transfer
+/// removes its parts.
 pub trait FileTransfer {
-    /// Sends the next part. After [`TransferProgress::PartInFlight`] or an error, the next call must have the same arguments.
+    /// Sends the next part. After [`TransferProgress::PartInFlight`] or an error, the next call
+    /// must have the same arguments.
     fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, ArchiveFileError>;
 
     /// Whether a part may be sent again after an error.

@@ -1,4 +1,5 @@
-//! The files that a step adds: logs, a base that continues a series, or the first base of a new series.
+//! The files that a step adds: logs, a base that continues a series, or the first base of a new
+//! series.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -17,20 +18,22 @@ use crate::archive::link::EntryHash;
 use crate::archive::time::UtcTime;
 
 impl Uploader {
-    /// The ids for the header of a new file. The member is 0, because any member may write the next file of a series.
+    /// The ids for the header of a new file. The member is 0, because any member may write the next
+    /// file of a series.
     fn owner(&self) -> ArchiveOwner {
         ArchiveOwner { cluster: self.settings.cluster, member: MemberId(0) }
     }
 
-    /// Uploads the entries after the file `newest` if they are due. Then begins a base (a snapshot) if one is due, if entries are
-    /// missing, or if `newest` cannot be restored with the current encryption keys.
+    /// Uploads the entries after `newest` if they are due. Then begins a base if one is due, if
+    /// entries are missing, or if `newest` cannot be restored with the current encryption keys.
     pub(super) fn continue_series(
         &mut self,
         input: &UploaderInput,
         newest: ArchiveFile,
         are_logs_due: bool,
     ) -> Result<(), ArchiveFileError> {
-        // The logs go before a base, even if they are not due. Whether the base begins is decided after them.
+        // The logs go before a base, even if they are not due. Whether the base begins is decided
+        // after them.
         let expects_base = self.base_upload.is_none()
             && (!self.is_restorable_with_current_keys(&newest)
                 || self.is_base_due(&newest, input.time));
@@ -39,7 +42,6 @@ impl Uploader {
         }
         let newest = self.upload_logs(input, newest)?;
         let has_gap = newest.end.index < input.view.applied();
-        // No base begins while one is being uploaded, or while the archive is ahead of the member's view.
         if self.base_upload.is_some() || newest.end.index > input.view.applied() {
             return Ok(());
         }
@@ -51,8 +53,8 @@ impl Uploader {
         self.begin_base_after(input, &newest, has_gap)
     }
 
-    /// Begins a base (a snapshot) of the member's view as the file after `newest`, in the same series. `has_gap`: the archive
-    /// lacks entries between the two. Otherwise both must end with the same entry.
+    /// Begins a base in the series of `newest`. Unless there is a gap, both must end with the same
+    /// entry.
     fn begin_base_after(
         &mut self,
         input: &UploaderInput,
@@ -62,8 +64,6 @@ impl Uploader {
         let mut base = self.describe_base(input, newest.series);
         // A restore takes the later one of two bases that end with the same entry.
         base.end.time = base.end.time.max(UtcTime(newest.end.time.0 + 1));
-        // The name records whether clients have written, since a restore prefers such a series (chain of files). It also repeats
-        // the series' ancestry (descent).
         base.restore_priority = priority::of_base(newest, &input.view, &self.client_writes)?;
         let series = self.inventory.catalogue.get(newest.series);
         base.descent = match series.and_then(|series| series.descent()) {
@@ -71,7 +71,6 @@ impl Uploader {
             None => self.recompute_descent(input, newest.series),
         };
         if has_gap {
-            // The name records the first missing entry, and the hash of the entry before it.
             base.first_index = newest.end.index.next();
             base.previous_hash = newest.end_hash;
         } else {
@@ -85,17 +84,15 @@ impl Uploader {
         Ok(())
     }
 
-    /// Whether the archive has a base (a snapshot) and logs that restore `newest`, all encrypted for this member's current public
-    /// keys.
     fn is_restorable_with_current_keys(&self, newest: &ArchiveFile) -> bool {
         let keys_checksum = self.storage.public_keys_checksum();
         let files = self.inventory.files_to_restore(newest);
         files.is_some_and(|files| files.iter().all(|it| it.public_keys_checksum == keys_checksum))
     }
 
-    /// Whether the last base (snapshot) is too old, or the logs from it to `newest` are too large or too many. Age matters
-    /// because files expire only once a later base is older than the retention. False if no base leads to `newest`: the caller
-    /// checks that separately.
+    /// Whether the last base is too old, or the logs since then are too large or too many. Age
+    /// matters because files expire only once a later base is older than the retention. False if no
+    /// base leads to `newest`, which the caller checks separately.
     fn is_base_due(&self, newest: &ArchiveFile, time: UtcTime) -> bool {
         let Some(RestoreFiles { base, logs }) = self.inventory.files_to_restore(newest) else {
             return false;
@@ -108,18 +105,15 @@ impl Uploader {
             || (!logs.is_empty() && !retention.is_zero() && base_age >= retention)
     }
 
-    /// Begins a new series (chain of files) with a base (a snapshot), because the member can continue none. Counts a gap if the
-    /// cluster has written another since its last restore, that is, in its timeline. Messages call each series a timeline. The
+    /// Begins a new series with a base, and counts a gap if the timeline already has a series. The
     /// inventory must have all files of the archive.
     pub(super) fn begin_series(&mut self, input: &UploaderInput) -> Result<(), ArchiveFileError> {
         self.base_upload = None;
-        // The number 0 is reserved for the files of releases up to 0.2.0.
+        // 0 is reserved for legacy files.
         let number = (self.random.draw() as u32).max(1);
         let series = SeriesId::of(input.view.members().history(), number);
         let mut base = self.describe_base(input, series);
-        // The member's recent raft log and the archive's list of files, which show where the data came from.
         let evidence = self.new_series_evidence(input, &self.inventory.catalogue);
-        // The name records the series' ancestry (descent), and its priority when a restore has to choose among several.
         base.descent = evidence.descent(input.time);
         base.restore_priority = evidence.restore_priority(&base.descent)?;
         let former_id = evidence
@@ -138,17 +132,14 @@ impl Uploader {
         Ok(())
     }
 
-    /// The ancestry of the chain of files `series`: the chains that its data came from, and its start time. Only the names of
-    /// snapshots record it, and `series` has none. So derive it as for a chain that begins now, from the member's raft log and
-    /// the rest of the archive (the evidence).
+    /// Only bases record the descent, and `series` has none, so derive it as if the series began
+    /// now.
     fn recompute_descent(&self, input: &UploaderInput, series: SeriesId) -> SeriesDescent {
         let mut other_series = self.inventory.catalogue.clone();
         other_series.remove_files_of(series, |_| true);
         self.new_series_evidence(input, &other_series).descent(input.time)
     }
 
-    /// The facts from which a member decides which older data a new chain of archive files continues, and whether a restore
-    /// should prefer it. `catalogue` has the archive's files. Legacy files are those of releases up to 0.2.0.
     fn new_series_evidence<'a>(
         &'a self,
         input: &'a UploaderInput,
@@ -162,11 +153,9 @@ impl Uploader {
         }
     }
 
-    /// Describes a base (a snapshot) of the member's store as a file of the chain `series`. The caller adds the fields that
-    /// depend on the archive's other files.
+    /// The caller adds the fields that depend on the archive's other files.
     fn describe_base(&mut self, input: &UploaderInput, series: SeriesId) -> ArchiveFile {
         let index = input.view.applied();
-        // The name needs the hash of the last entry. If the member does not know it, a random one takes its place.
         self.backlog.set_hash_if_unknown(index, EntryHash::placeholder(self.random.draw()));
         ArchiveFile {
             series,
@@ -180,7 +169,7 @@ impl Uploader {
         }
     }
 
-    /// Begins to upload a snapshot of the member's view as the file `base`. Later steps send its parts.
+    /// Later steps send the parts.
     fn begin_base(
         &mut self,
         input: &UploaderInput,
@@ -192,8 +181,9 @@ impl Uploader {
         Ok(())
     }
 
-    /// Uploads the entries after the file `newest`, and returns the last file. Entries that were applied after `input.view` was
-    /// taken wait for the next step: they may change the cluster's history ids, which are in the files' names.
+    /// Uploads the entries after the file `newest`, and returns the last file. Entries that were
+    /// applied after `input.view` was taken wait for the next step: they may change the cluster's
+    /// history ids, which are in the files' names.
     pub(super) fn upload_logs(
         &mut self,
         input: &UploaderInput,
@@ -208,8 +198,8 @@ impl Uploader {
         Ok(newest)
     }
 
-    /// The log file that continues the file `previous`, and its bytes: about `log_file_bytes` of entries, up to the member's
-    /// view. `None` if the backlog lacks the next entry, or the hash of the last one.
+    /// Encodes about `log_file_bytes` of the entries after `previous`. `None` if the backlog lacks
+    /// the next entry, or the hash of the last one.
     fn encode_next_log(
         &self,
         input: &UploaderInput,
@@ -227,7 +217,8 @@ impl Uploader {
             }
             records_bytes += file::RECORD_HEAD_BYTES + record.batch.len();
             let mut record = record.clone();
-            // Keep the archive's times from going backwards: the clock of the former leader may be ahead.
+            // Keep the archive's times from going backwards: the clock of the former leader may be
+            // ahead.
             record.moment.time = record.moment.time.max(end.time);
             // A record's revision is 0 if it is not known, so keep the highest.
             end = Moment { revision: record.moment.revision.max(end.revision), ..record.moment };
@@ -244,7 +235,6 @@ impl Uploader {
             end_hash,
             previous_hash: previous.end_hash,
             public_keys_checksum: self.storage.public_keys_checksum(),
-            // A restore prefers a cluster that has data, and that clients have written to.
             restore_priority: priority::of_log(previous, &records, &input.view)?,
             ..ArchiveFile::default()
         };

@@ -1,10 +1,12 @@
 //! Reads the database of a running etcd, without a lock and without etcd's help.
 //!
-//! A transaction writes only to pages that the newest complete one does not use, and then writes its meta page. So the pages of
-//! the newest transaction stay intact at least until a meta page changes. A read is valid if both meta pages are the same before
-//! and after it. Otherwise it may have seen any bytes, which the reader treats as it treats damage.
+//! A transaction writes only to pages that the newest complete one does not use, and then writes
+//! its meta page. So the pages of the newest transaction stay intact at least until a meta page
+//! changes. A read is valid if both meta pages are the same before and after it. Otherwise it may
+//! have seen any bytes, which the reader treats as it treats damage.
 //!
-//! etcd never shortens the file. A defragmentation and a leader's snapshot replace it by another one.
+//! etcd never shortens the file. A defragmentation and a leader's snapshot replace it by another
+//! one.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -18,9 +20,9 @@ use super::{EtcdFileError, META_BYTES, PAGE_HEADER_BYTES};
 
 type MetaPages = [[u8; PAGE_HEADER_BYTES + META_BYTES]; 2];
 
-/// Calls `read` with the database at `path`, which a running etcd may be writing. `None` if etcd has committed a transaction
-/// meanwhile, which changes a meta page: then `read` may have seen any bytes. `read` must only copy, and should take a few
-/// milliseconds: a busy etcd commits at least ten times a second.
+/// Calls `read` with the database at `path`, and returns `None` if etcd has committed meanwhile.
+/// `read` must only copy, and should take a few milliseconds, because a busy etcd commits at least
+/// ten times per second.
 pub fn read<T>(
     path: &Path,
     read: impl FnOnce(&Database) -> Result<T, EtcdFileError>,
@@ -41,7 +43,6 @@ pub fn read<T>(
     result.map(Some)
 }
 
-/// Reads the header and the content of bbolt's two meta pages, pages 0 and 1.
 fn read_meta_pages(file: &File, page_bytes: usize) -> Result<MetaPages, EtcdFileError> {
     let mut pages: MetaPages = [[0; _]; 2];
     file.read_exact_at(&mut pages[0], 0)?;

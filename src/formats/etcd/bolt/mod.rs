@@ -1,6 +1,8 @@
-//! A bbolt database: pages of one size, numbered from 0, that hold a tree of keys and values for each bucket.
+//! A bbolt database: pages of one size, numbered from 0, that hold a tree of keys and values for
+//! each bucket.
 //!
-//! Numbers are little-endian. Positions of keys count from the first byte of the element that names them.
+//! Numbers are little-endian. Positions of keys count from the first byte of the element that names
+//! them.
 //!
 //! | part | bytes |
 //! |---|---|
@@ -12,11 +14,11 @@
 //! | leaf page | header, elements, keys and values |
 //! | leaf element (16) | 1 if the value is a bucket, or 0 (4), position of the key (4), its length (4), length of the value after it (4) |
 //!
-//! A transaction writes new pages and then the meta page with the older transaction. So one of the two is always whole, and
-//! the valid one with the higher transaction counts.
+//! A transaction writes new pages and then the meta page with the older transaction. So one of the
+//! two is always whole, and the valid one with the higher transaction counts.
 //!
-//! Reader and writer are our own: the crates for this format, `bbolt-rs` and `nut`, panic on damaged pages and write only to
-//! a database file on disk, never a stream.
+//! Reader and writer are our own: the crates for this format, `bbolt-rs` and `nut`, panic on
+//! damaged pages and write only to a database file on disk, never a stream.
 
 use super::EtcdFileError;
 
@@ -24,13 +26,10 @@ pub mod live;
 pub mod read;
 pub mod write;
 
-/// bbolt's magic number, which follows the header of a meta page.
 const MAGIC: u32 = 0xED0C_DAED;
 /// The only version of the format.
 const VERSION: u32 = 2;
-/// Length of a page's header.
 const PAGE_HEADER_BYTES: usize = 16;
-/// Length of an element of a branch or leaf page.
 const ELEMENT_BYTES: usize = 16;
 /// Length of a bucket's header: the number of its root page, and its sequence.
 const BUCKET_BYTES: usize = 16;
@@ -42,7 +41,6 @@ const META_CHECKED_BYTES: usize = 56;
 const PAGE_BYTES_MIN: usize = 512;
 const PAGE_BYTES_MAX: usize = 32 << 20;
 
-/// The value of the `flags` field in the header of a bbolt branch page.
 const KIND_BRANCH: u16 = 0x01;
 const KIND_LEAF: u16 = 0x02;
 const KIND_META: u16 = 0x04;

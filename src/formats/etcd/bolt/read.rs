@@ -1,8 +1,8 @@
 //! Reads a database, which may be damaged or not from etcd.
 //!
-//! Every number that a page holds is checked before it is used. Within a bucket, the keys must ascend from the first to the
-//! last, and each page below a branch must have one at least. So a page that is reached twice, or by itself, ends in an error
-//! and never in a loop.
+//! Every number that a page holds is checked before it is used. Within a bucket, the keys must
+//! ascend from the first to the last, and each page below a branch must have one at least. So a
+//! page that is reached twice, or by itself, ends in an error and never in a loop.
 
 use std::cmp::Ordering;
 use std::fs::File;
@@ -21,7 +21,8 @@ use super::{
 };
 use crate::etcd::map_file;
 
-/// Depth limit of a bucket's B+tree. Each branch page has two or more children, so a deeper tree would not fit on any disk.
+/// Depth limit of a bucket's B+tree. Each branch page has two or more children, so a deeper tree
+/// would not fit on any disk.
 const DEPTH_MAX: usize = 64;
 
 /// A database that is mapped into memory.
@@ -33,35 +34,38 @@ pub struct Database {
 }
 
 impl Database {
-    /// Maps the database at `path`. Bytes after its last page are allowed: a snapshot has its hash there.
+    /// Maps the database at `path`. Bytes after its last page are allowed: a snapshot has its hash
+    /// there.
     pub fn open(path: &Path) -> Result<Self, EtcdFileError> {
         let file = Self::open_locked(path)?;
         let bytes = map_file(path).map_err(|error| error.source)?;
         Ok(Self { _lock: Some(file), ..Self::from_bytes(bytes)? })
     }
 
-    /// Opens a database of which few pages are needed, without reading it. In contrast, [`Database::open`] reads all pages, so
-    /// that it can report an unreadable one as an error.
+    /// Opens a database of which few pages are needed, without reading it. In contrast,
+    /// [`Database::open`] reads all pages, so that it can report an unreadable one as an error.
     pub fn open_lazily(path: &Path) -> Result<Self, EtcdFileError> {
         let file = Self::open_locked(path)?;
         let bytes = Bytes::from_owner(Mapped::lazily(&file)?);
         Ok(Self { _lock: Some(file), ..Self::from_bytes(bytes)? })
     }
 
-    /// Opens the file with a shared lock. Fails if a running etcd has it locked, and keeps etcd from opening it for writing.
+    /// Takes a shared lock, and fails if a running etcd has the file locked.
     fn open_locked(path: &Path) -> Result<File, EtcdFileError> {
         let file = File::open(path)?;
         if !file.metadata()?.is_file() {
             return Err(EtcdFileError::NotEtcd("not a regular file".to_owned()));
         }
-        // Only a held lock is an error. Other errors of `flock` are ignored: they come from file systems without locks.
+        // Only a held lock is an error. Other errors of `flock` are ignored: they come from file
+        // systems without locks.
         if flock(&file, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK) {
             return Err(EtcdFileError::InUse);
         }
         Ok(file)
     }
 
-    /// A database in memory. Fails without a valid meta page, or if `bytes` lack some of the pages that it counts.
+    /// A database in memory. Fails without a valid meta page, or if `bytes` lack some of the pages
+    /// that it counts.
     pub fn from_bytes(bytes: impl Into<Bytes>) -> Result<Self, EtcdFileError> {
         let bytes = bytes.into();
         let meta = Meta::newest(&bytes)?;
@@ -87,7 +91,6 @@ impl Database {
         self.meta.database_bytes()
     }
 
-    /// The bucket `name`, if the database has it.
     pub fn bucket(&self, name: &[u8]) -> Result<Option<BucketReader<'_>>, EtcdFileError> {
         let mut elements = self.root_bucket().elements_from(name);
         match elements.next().transpose()? {
@@ -130,7 +133,6 @@ impl Database {
         }
         // `from_bytes` has checked that `self.bytes` have as many pages as `meta` counts.
         let bytes = &self.bytes[id as usize * self.meta.page_bytes..];
-        // The header has the page's own number at offset 0, and its count of overflow pages at offset 12.
         let header_id = u64_at(bytes, 0);
         let overflow_pages = u32_at(bytes, 12);
         if header_id != id {
@@ -158,13 +160,15 @@ struct Meta {
 }
 
 impl Meta {
-    /// Reads bbolt's two meta pages, and returns the newer one. If only one is valid, returns that one.
+    /// Reads bbolt's two meta pages, and returns the newer one. If only one is valid, returns that
+    /// one.
     fn newest(file: &[u8]) -> Result<Self, EtcdFileError> {
         if file.is_empty() {
             return Err(EtcdFileError::NotEtcd("the file is empty".to_owned()));
         }
         let first = Self::parse_at(file, 0);
-        // The second meta page's offset is the page size, which the first one stores. If the first is damaged, try all sizes.
+        // The second meta page's offset is the page size, which the first one stores. If the first
+        // is damaged, try all sizes.
         let second = match first {
             Some(first) => Self::parse_at(file, first.page_bytes),
             None => std::iter::successors(Some(PAGE_BYTES_MIN), |size| Some(size * 2))
@@ -179,12 +183,12 @@ impl Meta {
         })
     }
 
-    /// Parses the bbolt meta page at `offset` of `file`. `None` if it is invalid.
+    /// `None` if the meta page is invalid.
     fn parse_at(file: &[u8], offset: usize) -> Option<Self> {
         let page = file.get(offset..)?;
         let content = page.get(PAGE_HEADER_BYTES..)?.get(..META_BYTES)?;
-        // The page's header has its kind at offset 8. Offsets in the content: magic 0, version 4, page size 8, root page 16, page
-        // count 40, transaction 48, and the checksum last.
+        // The page's header has its kind at offset 8. Offsets in the content: magic 0, version 4,
+        // page size 8, root page 16, page count 40, transaction 48, and the checksum last.
         let page_bytes = u32_at(content, 8) as usize;
         let is_valid = u16_at(page, 8)? == KIND_META
             && u32_at(content, 0) == MAGIC
@@ -219,7 +223,6 @@ struct Page<'a> {
 }
 
 impl<'a> Page<'a> {
-    /// Checks the header of a bbolt branch or leaf page, which has the kind at offset 8 and the number of elements at offset 10.
     fn parse(id: u64, bytes: &'a [u8]) -> Result<Self, EtcdFileError> {
         let (Some(kind), Some(element_count)) = (u16_at(bytes, 8), u16_at(bytes, 10)) else {
             return Err(damaged(id, "without a header".to_owned()));
@@ -234,14 +237,14 @@ impl<'a> Page<'a> {
         Ok(Self { id, bytes, is_leaf: kind == KIND_LEAF, element_count })
     }
 
-    /// The header of the page's element `index` as four `u32`, and the page's bytes from that header on.
+    /// The header of the page's element `index` as four `u32`, and the page's bytes from that
+    /// header on.
     fn element_header(&self, index: usize) -> ([u32; 4], &'a [u8]) {
         assert!(index < self.element_count, "invariant: the page has this element");
         let bytes = &self.bytes[PAGE_HEADER_BYTES + index * ELEMENT_BYTES..];
         ([0, 4, 8, 12].map(|offset| u32_at(bytes, offset)), bytes)
     }
 
-    /// The key of the page's element `index`.
     fn key(&self, index: usize) -> Result<&'a [u8], EtcdFileError> {
         let (header, bytes) = self.element_header(index);
         let key = match header {
@@ -253,14 +256,11 @@ impl<'a> Page<'a> {
         key.ok_or_else(|| self.damaged(index, "its key is not within the page"))
     }
 
-    /// The page number of a branch's child `index`.
     fn child_id(&self, index: usize) -> u64 {
         let ([_, _, low, high], _) = self.element_header(index);
         u64::from(low) | u64::from(high) << 32
     }
 
-    /// The key and the value of a leaf page's element `index`. The key's position counts from the element, and the value follows
-    /// the key.
     fn leaf_element(&self, index: usize) -> Result<Element<'a>, EtcdFileError> {
         let ([flags, position, key_bytes, value_bytes], bytes) = self.element_header(index);
         let entry_bytes = (key_bytes as usize).saturating_add(value_bytes as usize);
@@ -271,7 +271,8 @@ impl<'a> Page<'a> {
         Ok(Element { key, value, is_bucket: flags & FLAG_BUCKET != 0, page: self.id })
     }
 
-    /// The index of the page's first key that is at or after `key`, or the number of its keys if all are before `key`.
+    /// The index of the page's first key that is at or after `key`, or the number of its keys if
+    /// all are before `key`.
     fn search(&self, key: &[u8]) -> Result<usize, EtcdFileError> {
         let mut low = 0;
         let mut high = self.element_count;
@@ -299,7 +300,6 @@ struct Element<'a> {
     page: u64,
 }
 
-/// The root page of a bucket.
 #[derive(Clone, Copy)]
 enum Root<'a> {
     Page(u64),
@@ -307,7 +307,6 @@ enum Root<'a> {
     Inline(&'a [u8]),
 }
 
-/// A bucket: keys with their values.
 #[derive(Clone, Copy)]
 pub struct BucketReader<'a> {
     database: &'a Database,
@@ -315,8 +314,6 @@ pub struct BucketReader<'a> {
 }
 
 impl<'a> BucketReader<'a> {
-    /// The bucket that `element` of its parent describes. The value begins with the number of the root page; 0 means that the
-    /// page is stored inline, after the bucket's header.
     fn of(database: &'a Database, element: &Element<'a>) -> Result<Self, EtcdFileError> {
         if !element.is_bucket || element.value.len() < size_of::<u64>() {
             return Err(damaged(element.page, "a value where a bucket is expected".to_owned()));
@@ -328,7 +325,8 @@ impl<'a> BucketReader<'a> {
         Ok(Self { database, root })
     }
 
-    /// Iterates over the bucket's keys and values in the order of keys. The iterator ends after an error.
+    /// Iterates over the bucket's keys and values in the order of keys. The iterator ends after an
+    /// error.
     pub fn entries(&self) -> Entries<'a> {
         self.entries_from(&[])
     }
@@ -343,7 +341,6 @@ impl<'a> BucketReader<'a> {
         Ok(first.filter(|(found, _)| *found == key).map(|(_, value)| value))
     }
 
-    /// The bucket's entry with the highest key. `None` if the bucket is empty.
     pub fn last(&self) -> Result<Option<BucketEntry<'a>>, EtcdFileError> {
         let mut page = self.root_page()?;
         for _ in 0..DEPTH_MAX {
@@ -357,7 +354,6 @@ impl<'a> BucketReader<'a> {
         Err(damaged(page.id, format!("below {DEPTH_MAX} others")))
     }
 
-    /// The root page of the bucket's tree. An inline page, which is stored in the parent's value, gets the number 0.
     fn root_page(&self) -> Result<Page<'a>, EtcdFileError> {
         match self.root {
             Root::Page(id) => self.database.page(id),
@@ -365,7 +361,6 @@ impl<'a> BucketReader<'a> {
         }
     }
 
-    /// Iterates over the leaf elements from `key` on. An error of the seek becomes the iterator's first item.
     fn elements_from(&self, key: &[u8]) -> Elements<'a> {
         let mut elements = Elements {
             database: self.database,
@@ -387,7 +382,7 @@ pub struct Entries<'a>(Elements<'a>);
 impl<'a> Iterator for Entries<'a> {
     type Item = Result<BucketEntry<'a>, EtcdFileError>;
 
-    /// The next key and value. A nested bucket is an error, and ends the iteration.
+    /// A nested bucket is an error, and ends the iteration.
     fn next(&mut self) -> Option<Self::Item> {
         Some(match self.0.next()? {
             Ok(element) if element.is_bucket => {
@@ -403,7 +398,8 @@ impl<'a> Iterator for Entries<'a> {
 /// The elements of a bucket's leaves.
 struct Elements<'a> {
     database: &'a Database,
-    /// The pages from the root to the current leaf, each with the index of its next element to visit.
+    /// The pages from the root to the current leaf, each with the index of its next element to
+    /// visit.
     path: Vec<(Page<'a>, usize)>,
     /// The key that the iterator returned last, to check that keys ascend.
     last_key: Option<&'a [u8]>,
@@ -412,8 +408,7 @@ struct Elements<'a> {
 }
 
 impl<'a> Elements<'a> {
-    /// Descends from `root`, so that the iterator begins with the first key at or after `key`. `path` gets each page on the way,
-    /// with the index of its next element to visit.
+    /// Descends from `root` to the first key at or after `key`.
     fn seek(&mut self, root: Page<'a>, key: &[u8]) -> Result<(), EtcdFileError> {
         let mut page = root;
         loop {
@@ -422,7 +417,8 @@ impl<'a> Elements<'a> {
                 self.path.push((page, position));
                 return Ok(());
             }
-            // Descend into the last child page that begins at or before `key`, or else into the first child.
+            // Descend into the last child page that begins at or before `key`, or else into the
+            // first child.
             let child_begins_with_key = position < page.element_count && page.key(position)? == key;
             let child_index =
                 if child_begins_with_key { position } else { position.saturating_sub(1) };
@@ -444,7 +440,8 @@ impl<'a> Elements<'a> {
         if page.element_count == 0 {
             return Err(damaged(page.id, "without elements, below a branch".to_owned()));
         }
-        // The branch's key must not be above the child's keys, and must be above all keys that were returned so far.
+        // The branch's key must not be above the child's keys, and must be above all keys that were
+        // returned so far.
         if page.key(0)? < lower_bound
             || self.last_key.is_some_and(|last_key| last_key >= lower_bound)
         {
@@ -454,7 +451,6 @@ impl<'a> Elements<'a> {
         Ok(page)
     }
 
-    /// The next leaf element in the order of keys. Keys must ascend, so that a damaged tree ends in an error and not in a loop.
     fn advance(&mut self) -> Result<Option<Element<'a>>, EtcdFileError> {
         if let Some(error) = self.seek_error.take() {
             return Err(error);

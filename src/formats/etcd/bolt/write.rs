@@ -1,8 +1,9 @@
 //! Writes a bbolt database from its first byte to its last.
 //!
-//! The meta pages come first, and name the root bucket and the length of the file. So [`Layout`] gives each page its place
-//! before any entry is written. For each leaf it needs the first key, the number of entries, and an upper bound of their
-//! length. Then come the leaves, in their order ([`LeafPage`]).
+//! The meta pages come first, and name the root bucket and the length of the file. So [`Layout`]
+//! gives each page its place before any entry is written. For each leaf it needs the first key, the
+//! number of entries, and an upper bound of their length. Then come the leaves, in their order
+//! ([`LeafPage`]).
 //!
 //! | page | content |
 //! |---|---|
@@ -12,8 +13,8 @@
 //! | from 4 on | the branch pages of all buckets |
 //! | after them | the leaf pages of all buckets |
 //!
-//! A leaf takes as many consecutive pages as it needs: bbolt reads leaves of any length, and splits one when it changes it.
-//! Large leaves need fewer branches and leave less space unused.
+//! A leaf takes as many consecutive pages as it needs: bbolt reads leaves of any length, and splits
+//! one when it changes it. Large leaves need fewer branches and leave less space unused.
 
 use bytes::{BufMut, BytesMut};
 
@@ -24,13 +25,14 @@ use super::{
 
 /// Length of a page. bbolt finds it in the meta pages.
 pub const PAGE_BYTES: usize = 4096;
-/// Exclusive upper bound of a leaf page's entry count: 0xFFFF has a special meaning in older versions of bbolt.
+/// Exclusive upper bound of a leaf page's entry count: 0xFFFF has a special meaning in older
+/// versions of bbolt.
 pub const ENTRIES_MAX: usize = u16::MAX as usize;
 
-/// The most children of a branch. With keys of up to 18 bytes, as most are, a full branch takes one page.
+/// The most children of a branch. With keys of up to 18 bytes, as most are, a full branch takes one
+/// page.
 const CHILDREN_MAX: usize = 120;
 
-/// The kind of the page that lists free pages.
 const KIND_FREE_LIST: u16 = 0x10;
 const FREE_LIST_PAGE: u64 = 2;
 const ROOT_PAGE: u64 = 3;
@@ -41,7 +43,6 @@ const NO_FLAGS: u32 = 0;
 /// The size of a leaf, measured before its entries are written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leaf {
-    /// The lowest key in the leaf page.
     pub first_key: Box<[u8]>,
     /// Number of key-value pairs in the leaf page: at least 1, below [`ENTRIES_MAX`].
     pub entries: usize,
@@ -67,7 +68,8 @@ pub struct NewBucket<'a> {
     pub leaves: &'a [Leaf],
 }
 
-/// The beginning of a database file. The leaves of all buckets follow it in their order, without gaps.
+/// The beginning of a database file. The leaves of all buckets follow it in their order, without
+/// gaps.
 #[derive(Debug)]
 pub struct Layout {
     /// The pages before the first leaf: meta pages, free list, root bucket and branch pages.
@@ -80,7 +82,8 @@ impl Layout {
     /// Assigns page numbers to all pages of `buckets`, which must be sorted by name.
     pub fn new(buckets: &[NewBucket<'_>]) -> Self {
         debug_assert!(buckets.is_sorted_by(|a, b| a.name < b.name));
-        // The branches name the leaves, which come after them. Their size does not depend on page numbers, so measure them first.
+        // The branches name the leaves, which come after them. Their size does not depend on page
+        // numbers, so measure them first.
         let branch_pages = Trees::new(buckets, 0).branches.len() / PAGE_BYTES;
         let first_leaf = FIRST_BRANCH_PAGE + branch_pages as u64;
         let Trees { branches, roots, end_page } = Trees::new(buckets, first_leaf);
@@ -99,7 +102,8 @@ impl Layout {
 
 /// The B+trees of all buckets, without the content of their leaves.
 struct Trees {
-    /// The encoded branch pages, from `FIRST_BRANCH_PAGE` on. Each bucket has its lowest level first.
+    /// The encoded branch pages, from `FIRST_BRANCH_PAGE` on. Each bucket has its lowest level
+    /// first.
     branches: BytesMut,
     /// The root page of each bucket. `None` for a bucket without leaves.
     roots: Vec<Option<u64>>,
@@ -114,8 +118,7 @@ struct Child<'a> {
 }
 
 impl Trees {
-    /// Numbers the leaves from the page `first_leaf` on, and writes the branches above them. The branches precede the leaves in
-    /// the file: their numbers follow from `FIRST_BRANCH_PAGE` and their offsets in `branches`.
+    /// Numbers the leaves from `first_leaf` on, and encodes the branches above them.
     fn new(buckets: &[NewBucket<'_>], first_leaf: u64) -> Self {
         let mut trees = Self { branches: BytesMut::new(), roots: Vec::new(), end_page: first_leaf };
         for bucket in buckets {
@@ -133,14 +136,16 @@ impl Trees {
     }
 }
 
-/// Writes meta page `number` of a file of `page_count` pages. `number` is its transaction id too: bbolt uses the higher one.
+/// Writes meta page `number` of a file of `page_count` pages. `number` is its transaction id too:
+/// bbolt uses the higher one.
 fn write_meta(out: &mut BytesMut, number: u64, page_count: u64) {
     write_empty_page_header(out, number, KIND_META);
     let begin = out.len();
     out.put_u32_le(MAGIC);
     out.put_u32_le(VERSION);
     out.put_u32_le(PAGE_BYTES as u32);
-    // An unused field. Then come the root bucket (its page and sequence), the free list, the page count and the transaction.
+    // An unused field. Then come the root bucket (its page and sequence), the free list, the page
+    // count and the transaction.
     out.put_u32_le(0);
     let sequence = 0;
     for field in [ROOT_PAGE, sequence, FREE_LIST_PAGE, page_count, number] {
@@ -151,13 +156,15 @@ fn write_meta(out: &mut BytesMut, number: u64, page_count: u64) {
     pad_to_page(out);
 }
 
-/// Writes the root bucket, a leaf that lists all buckets. `roots` has their root pages: `None` for an empty, inline bucket.
+/// Writes the root bucket, a leaf that lists all buckets. `roots` has their root pages: `None` for
+/// an empty, inline bucket.
 fn write_root(out: &mut BytesMut, buckets: &[NewBucket<'_>], roots: &[Option<u64>]) {
     let page_count = 1;
     let mut page = LeafPage::begin_with(out, ROOT_PAGE, buckets.len(), page_count);
     for (bucket, root) in buckets.iter().zip(roots) {
         page.push_entry(FLAG_BUCKET, bucket.name.as_bytes(), |value| {
-            // A bucket's value is its root page and its sequence. Root page 0 means that the page follows inline.
+            // A bucket's value is its root page and its sequence. Root page 0 means that the page
+            // follows inline.
             value.put_u64_le(root.unwrap_or(0));
             value.put_u64_le(0);
             if root.is_none() {
@@ -168,7 +175,8 @@ fn write_root(out: &mut BytesMut, buckets: &[NewBucket<'_>], roots: &[Option<u64
     page.finish();
 }
 
-/// Appends the branches above the pages `lower_level` to the file's earlier branches in `out`, and returns the new ones.
+/// Appends the branches above the pages `lower_level` to the file's earlier branches in `out`, and
+/// returns the new ones.
 fn write_level<'a>(out: &mut BytesMut, lower_level: &[Child<'a>]) -> Vec<Child<'a>> {
     // The branches of a level get about equally many children, so that none has only one.
     let branch_count = lower_level.len().div_ceil(CHILDREN_MAX);
@@ -183,7 +191,6 @@ fn write_level<'a>(out: &mut BytesMut, lower_level: &[Child<'a>]) -> Vec<Child<'
     level
 }
 
-/// Appends the bbolt branch page with the number `page`: the header, an element for each child, and then the children's keys.
 fn write_branch(out: &mut BytesMut, page: u64, children: &[Child<'_>]) {
     let content_bytes: usize =
         children.iter().map(|child| ELEMENT_BYTES + child.first_key.len()).sum();
@@ -210,7 +217,6 @@ pub struct LeafPage<'a> {
     /// Offset in the buffer of the next entry's element header.
     next_element_offset: usize,
     end_offset: usize,
-    /// Number of the leaf's planned entries that are not written yet.
     unwritten_entries: usize,
 }
 
@@ -220,8 +226,7 @@ impl<'a> LeafPage<'a> {
         Self::begin_with(out, page, leaf.entries, leaf.pages())
     }
 
-    /// Begins the leaf with the number `page`, which takes `page_count` pages. Appends its header, and reserves an element header
-    /// for each entry.
+    /// Appends the page header, and reserves an element for each entry.
     fn begin_with(out: &'a mut BytesMut, page: u64, entry_count: usize, page_count: u64) -> Self {
         let begin = out.len();
         let leaf_bytes = page_count as usize * PAGE_BYTES;
@@ -242,13 +247,11 @@ impl<'a> LeafPage<'a> {
         self.push_entry(NO_FLAGS, key, write_value);
     }
 
-    /// Appends a key and its value to the leaf, and fills in the element header that was reserved for them.
     fn push_entry(&mut self, flags: u32, key: &[u8], write_value: impl FnOnce(&mut BytesMut)) {
         let begin = self.out.len();
         self.out.put_slice(key);
         write_value(self.out);
         let value_bytes = self.out.len() - begin - key.len();
-        // The element header: flags, the key's position from this element, and the lengths of key and value.
         let fields = [
             flags,
             (begin - self.next_element_offset) as u32,
@@ -273,7 +276,6 @@ impl<'a> LeafPage<'a> {
     }
 }
 
-/// Appends a bbolt page header: page number, kind, number of elements, and number of overflow pages after the first.
 fn write_page_header(
     out: &mut BytesMut,
     page: u64,
@@ -288,7 +290,6 @@ fn write_page_header(
     out.put_u32_le((page_count - 1) as u32);
 }
 
-/// Appends the header of a single bbolt page that has no elements.
 fn write_empty_page_header(out: &mut BytesMut, page: u64, kind: u16) {
     let page_count = 1;
     write_page_header(out, page, kind, 0, page_count);

@@ -96,8 +96,9 @@ fn entries(database: &Database, bucket: &str) -> Vec<(Vec<u8>, Vec<u8>)> {
     entries.map(|(key, value)| (key.to_vec(), value.to_vec())).collect()
 }
 
-/// The HashKV of an etcd that is restored from a database compacted at `compacted`. Of the changes up to there, those that can
-/// still be read count; if no key lives, all except the deletion at `compacted`.
+/// The HashKV of an etcd that is restored from a database compacted at `compacted`. Of the changes
+/// up to there, those that can still be read count; if no key lives, all except the deletion at
+/// `compacted`.
 fn hash_kv(database: &Database, compacted: Revision) -> u32 {
     let entries = entries(database, buckets::KEY);
     let change = |key: &[u8]| ChangeKey::decode(key).expect("a change");
@@ -116,8 +117,8 @@ fn hash_kv(database: &Database, compacted: Revision) -> u32 {
     })
 }
 
-/// After random changes and compactions, the file has the HashKV and the changes of a store that has removed all superseded
-/// changes.
+/// After random changes and compactions, the file has the HashKV and the changes of a store that
+/// has removed all superseded changes.
 #[test]
 fn exports_have_the_changes_that_etcd_keeps() {
     for seed in 0..8 {
@@ -179,7 +180,8 @@ fn large_and_small_changes_are_in_order() {
     assert!(waste < 1.05, "the file is {waste} times as long as its changes");
 }
 
-/// The announced length is that of the decompressed values, whether they have pages of their own or not.
+/// The announced length is that of the decompressed values, whether they have pages of their own or
+/// not.
 #[test]
 fn compressed_values_are_exported_as_they_came() {
     let mut plain = Feed::new();
@@ -280,7 +282,8 @@ fn a_restore_branches_where_the_snapshot_was_taken() {
     assert_eq!(restored(&mut store, 0).members().history(), Some(&expected), "it has never run");
 }
 
-/// Adds the next changes of the store's database to `conversion`. Returns false if the conversion had to begin again.
+/// Adds the next changes of the store's database to `conversion`. Returns false if the conversion
+/// had to begin again.
 fn convert_changes(conversion: &mut Conversion, view: &View, bytes: usize) -> bool {
     let copied = conversion.read(&database(view), bytes).expect("a sound database");
     match conversion.add(&copied) {

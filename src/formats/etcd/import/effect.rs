@@ -1,6 +1,7 @@
 //! The effect of each entry of etcd's log on a store.
 //!
-//! It depends only on the entries before it, so all members compute the same effect for the same entry.
+//! It depends only on the entries before it, so all members compute the same effect for the same
+//! entry.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +25,8 @@ use crate::etcd::wal::message::{ConfChange, WalEntry};
 pub(super) struct EntryEffect {
     pub(super) command: Option<Command>,
     caller: Option<Caller>,
-    /// By how much the entry raises v2's index by changing members or the cluster version, which etcd keeps in its v2 store.
+    /// By how much the entry raises v2's index by changing members or the cluster version, which
+    /// etcd keeps in its v2 store.
     pub(super) v2_changes: u64,
 }
 
@@ -33,8 +35,8 @@ impl EntryEffect {
         Self { command: Some(command), ..Self::default() }
     }
 
-    /// The effect of an entry that has set the name and the client URLs of `member`. `None`: the entry names an unknown member.
-    /// etcd keeps its members in its v2 store, so that raises v2's index.
+    /// The effect of publishing a member's name and client URLs. `member` is `None` if it is
+    /// unknown.
     fn of_attributes(member: Option<&buckets::EtcdMember>) -> Self {
         match member {
             Some(member) => Self {
@@ -45,15 +47,14 @@ impl EntryEffect {
         }
     }
 
-    /// Encodes this effect of an entry of etcd's log as the batch of an Urd entry. `previous_index` is the raft index before the
-    /// entry.
+    /// Encodes the effect as the batch of the entry after `previous_index`.
     pub(super) fn into_batch_after_index(mut self, previous_index: u64) -> Bytes {
-        // A checkpoint needs the index at which the leader read the TTLs. etcd does not record it, so take the latest possible.
+        // A checkpoint needs the index at which the leader read the TTLs. etcd does not record it,
+        // so take the latest possible.
         if let Some(Command::LeaseCheckpoints(request)) = &mut self.command {
             request.as_of = previous_index;
         }
         let mut batch = BatchBuilder::default();
-        // Mark the entry as one from etcd's log, with the amount by which it raises v2's index.
         batch.append_etcd_marker(FromEtcd { v2_changes: self.v2_changes.try_into().unwrap_or(0) });
         if let Some(caller) = &self.caller {
             batch.append_caller(caller);
@@ -65,12 +66,15 @@ impl EntryEffect {
     }
 }
 
-/// Decides which learner additions in etcd's log took effect: etcd logs those beyond `--max-learners` too, and then rejects them.
+/// Decides which learner additions in etcd's log took effect: etcd logs those beyond
+/// `--max-learners` too, and then rejects them.
 #[derive(Clone, Debug)]
 pub(super) struct LearnerLimit {
-    /// The value of `--max-learners`. It decides only for log entries that etcd had not yet applied to its database.
+    /// The value of `--max-learners`. It decides only for log entries that etcd had not yet applied
+    /// to its database.
     pub(super) max: u64,
-    /// Ids of the current and removed members in etcd's database. The log entries that added them must have taken effect.
+    /// Ids of the current and removed members in etcd's database. The log entries that added them
+    /// must have taken effect.
     pub(super) accepted: BTreeSet<u64>,
 }
 
@@ -83,16 +87,16 @@ pub(super) struct EntryDecoder {
     /// The salt with which the passwords in entries are hashed.
     pub(super) salt: [u8; 8],
     pub(super) is_before_3_5: bool,
-    /// Index of the last raft entry that etcd applied to its database. v3 requests up to that index are skipped.
+    /// Index of the last raft entry that etcd applied to its database. v3 requests up to that index
+    /// are skipped.
     pub(super) consistent_index: u64,
-    /// Whether v2's data are imported. If false, no entry of etcd's log changes v2's keys or v2's index.
+    /// Whether v2's data are imported. If false, no entry of etcd's log changes v2's keys or v2's
+    /// index.
     pub(super) imports_v2_keys: bool,
     pub(super) learner_limit: Option<LearnerLimit>,
 }
 
 impl EntryDecoder {
-    /// Translates the next entry of etcd's log into its effect on Urd's store. Drops changes of v2's data unless
-    /// `imports_v2_keys`.
     pub(super) fn decode(&mut self, entry: &WalEntry) -> Result<EntryEffect, String> {
         let mut effect = match entry.kind {
             WalEntry::CONF_CHANGE => self.change_members(entry)?,
@@ -101,15 +105,13 @@ impl EntryDecoder {
             _ => self.decode_request(entry)?,
         };
         if !self.imports_v2_keys {
-            // Changes of members or of the cluster version, which etcd keeps in its v2 store, must not raise v2's index either.
             effect.v2_changes = 0;
             effect.command.take_if(|it| matches!(it, Command::V2(_) | Command::V2Expiry(_)));
         }
         Ok(effect)
     }
 
-    /// The effect of an entry with a request. A v3 request up to `consistent_index` has none, because etcd's database has it
-    /// already; `hashing`, the input for password hashes, is then `None`.
+    /// Without `hashing`, a v3 request is skipped, because etcd's database already has it.
     fn decode_request(&mut self, entry: &WalEntry) -> Result<EntryEffect, String> {
         let salt = [self.salt, entry.index.to_be_bytes()].concat();
         let hashing = Hashing { salt: &salt, is_before_3_5: self.is_before_3_5 };
@@ -137,13 +139,13 @@ impl EntryDecoder {
             V2Effect::Attributes { member, json } => {
                 EntryEffect::of_attributes(self.members.set_attributes_from_json(member, &json))
             }
-            // etcd keeps the cluster version in its v2 store, so setting it raises v2's index.
             V2Effect::ClusterVersion => EntryEffect { v2_changes: 1, ..EntryEffect::default() },
             V2Effect::None => EntryEffect::default(),
         })
     }
 
-    /// Applies a raft configuration change to the tracked members, and returns its effect: none if etcd rejects the change.
+    /// Applies a raft configuration change to the tracked members, and returns its effect: none if
+    /// etcd rejects the change.
     fn change_members(&mut self, entry: &WalEntry) -> Result<EntryEffect, String> {
         let change = ConfChange::decode(&entry.data[..]);
         let change = change.map_err(|_| "its change of the members is not readable")?;
@@ -154,7 +156,7 @@ impl EntryDecoder {
         }
         let v2_changes =
             self.members.apply_conf_change(&change).map_err(|error| error.to_string())?;
-        // etcd keeps its members in its v2 store, so each accepted change raises v2's index.
+        // Every accepted change raises v2's index.
         if v2_changes == 0 {
             return Ok(EntryEffect::default());
         }
@@ -179,8 +181,8 @@ impl EntryDecoder {
         Ok(EntryEffect { v2_changes, ..EntryEffect::of(command) })
     }
 
-    /// Whether etcd accepts the entry `index`, which adds the learner `id`. etcd logs an addition beyond `--max-learners` too,
-    /// and then rejects it. A first learner passes. For others the database's members decide, or the limit if etcd had not
+    /// Whether etcd accepts the entry `index`, which adds the learner `id`. The first learner
+    /// always passes. For others the database's members decide, or the limit if etcd had not
     /// applied the entry yet.
     fn admits_learner(&self, id: u64, index: u64) -> bool {
         // An import into a new cluster has no limit, since it does not keep etcd's members.
@@ -195,7 +197,6 @@ impl EntryDecoder {
     }
 }
 
-/// Converts a member in etcd's JSON form to the protobuf message that Urd's store keeps.
 pub fn to_member_message(member: &buckets::EtcdMember) -> Member {
     let buckets::EtcdMember { id, peer_urls, is_learner, name, client_urls } = member.clone();
     Member { id, name, peer_urls, client_urls, is_learner, ..Member::default() }

@@ -22,7 +22,6 @@ pub enum ImportError {
     /// A file of the store that is being built is damaged.
     #[error(transparent)]
     Damaged(#[from] Box<Damage>),
-    /// etcd's write-ahead log cannot be read.
     #[error(transparent)]
     Log(#[from] wal::EtcdWalError),
     /// There is no log where etcd has it by default.
@@ -31,17 +30,14 @@ pub enum ImportError {
         .0.display()
     )]
     NoLog(PathBuf),
-    /// A `.snap` file is not readable.
     #[error(transparent)]
     Snapshot(#[from] snap::SnapFileError),
-    /// etcd's write-ahead log begins at index `first`, and no intact `.snap` file covers the entries before it.
     #[error(
         "the log begins with entry {first}, and there is no sound .snap file that it follows{}: v2's keys are lost. Copy the \
          directory of another member",
         damaged.as_ref().map_or(String::new(), |error| format!(" ({error})"))
     )]
     NoSnapshot { first: u64, damaged: Option<snap::SnapFileError> },
-    /// Entries are missing: etcd's database has applied up to index `found`, but its write-ahead log begins after `expected`.
     #[error(
         "{}: the database ends with entry {found}, and the log begins after entry {expected}: they do not belong together",
         path.display()
@@ -52,15 +48,12 @@ pub enum ImportError {
         path.display()
     )]
     OtherCluster { path: PathBuf, owner: u64 },
-    /// The log ends before the commit index.
     #[error(
         "the log ends with entry {last}, but entry {committed} was committed: its last file is cut short"
     )]
     LogEnds { last: u64, committed: u64 },
-    /// v2's keys are not readable.
     #[error(transparent)]
     V2(#[from] v2::MalformedV2),
-    /// The raft entry at `index` in etcd's write-ahead log is invalid or missing.
     #[error("entry {index} of the log: {reason}")]
     Entry { index: u64, reason: String },
 }
@@ -70,12 +63,12 @@ impl ImportError {
         Self::Database { path: path.to_owned(), source }
     }
 
-    /// The error for the invalid or missing entry `index` of etcd's log.
     pub(super) fn entry(index: u64, reason: impl ToString) -> Self {
         Self::Entry { index, reason: reason.to_string() }
     }
 
-    /// Whether this error means that etcd's files are damaged, rather than missing, inaccessible or the wrong ones.
+    /// Whether this error means that etcd's files are damaged, rather than missing, inaccessible or
+    /// the wrong ones.
     pub fn is_damage(&self) -> bool {
         match self {
             Self::NoMember(_)

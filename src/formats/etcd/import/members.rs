@@ -1,6 +1,7 @@
 //! The members of an etcd cluster, as the log changes them.
 //!
-//! They also show whether etcd counted a change in v2's index, because it keeps its members in v2's store, too.
+//! They also show whether etcd counted a change in v2's index, because it keeps its members in v2's
+//! store, too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,6 @@ use crate::etcd::wal::message::ConfChange;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EtcdMembers {
-    /// The members of the imported etcd cluster, by id.
     pub members: BTreeMap<u64, EtcdMember>,
     /// Ids of removed members. Later configuration changes that name them are ignored.
     pub removed: BTreeSet<u64>,
@@ -29,7 +29,8 @@ struct Context {
 }
 
 impl EtcdMembers {
-    /// Updates the members from a node of etcd's v2 store. `path` is relative to `/0`, where etcd keeps its cluster data.
+    /// Updates the members from a node of etcd's v2 store. `path` is relative to `/0`, where etcd
+    /// keeps its cluster data.
     pub fn read(&mut self, path: &str, node: &EventNode) -> Result<(), serde_json::Error> {
         let parse_id = |digits| u64::from_str_radix(digits, 16).ok();
         if let Some(id) = path.strip_prefix("/removed_members/").and_then(parse_id) {
@@ -64,9 +65,10 @@ impl EtcdMembers {
         Some(member)
     }
 
-    /// Sets a member's name and client URLs from the JSON of a v2 request, and returns the member. `None` if it is unknown.
+    /// Like `set_attributes`, for the JSON of a v2 request.
     pub(crate) fn set_attributes_from_json(&mut self, id: u64, json: &[u8]) -> Option<&EtcdMember> {
-        // Malformed JSON clears both, and need not fail the import: a member publishes them again at each start.
+        // Malformed JSON clears both, and need not fail the import: a member publishes them again
+        // at each start.
         let EtcdMember { name, client_urls, .. } = serde_json::from_slice(json).unwrap_or_default();
         self.set_attributes(MemberAttributesSet {
             member: id,
@@ -74,8 +76,7 @@ impl EtcdMembers {
         })
     }
 
-    /// Changes the members, unless etcd rejects the change. Returns by how much etcd raises v2's index: 0 if it rejects. etcd
-    /// keeps its members in its v2 store.
+    /// Returns by how much etcd raises v2's index, which is 0 if it rejects the change.
     pub fn apply_conf_change(&mut self, change: &ConfChange) -> Result<u64, serde_json::Error> {
         let id = change.member;
         if self.removed.contains(&id) {
@@ -86,7 +87,8 @@ impl EtcdMembers {
                 return Ok(0);
             }
             self.removed.insert(id);
-            // A removal raises v2's index twice: etcd deletes the member's directory, and creates a node in `removed_members`.
+            // A removal raises v2's index twice: etcd deletes the member's directory, and creates a
+            // node in `removed_members`.
             return Ok(2);
         }
         let Context { member, is_promotion } = serde_json::from_slice(&change.context)?;

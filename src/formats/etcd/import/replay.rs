@@ -18,7 +18,6 @@ use crate::etcd::v2::{MalformedV2, NodeSpace, V2Contents};
 use crate::etcd::wal::EtcdLog;
 use crate::etcd::wal::message::{HardState, Position, WalEntry};
 
-/// Summary of the replay of etcd's log: the cluster's members, the number of applied entries, and the last entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplayReport {
     /// The etcd cluster's members after the last replayed log entry, by id.
@@ -33,25 +32,31 @@ pub struct ReplayReport {
 #[derive(Debug)]
 pub struct Replay<'a> {
     pub log: &'a EtcdLog,
-    /// The newest undamaged `.snap` file that etcd's WAL records at a committed index. `None` if there is no such file.
+    /// The newest undamaged `.snap` file that etcd's WAL records at a committed index. `None` if
+    /// there is no such file.
     pub snapshot: Option<EtcdRaftSnapshot>,
     /// The index after which the log's entries are applied to v2's store.
     pub begin: u64,
     /// Index of the last raft entry that etcd has applied to its bbolt database.
     pub consistent_index: u64,
-    /// The members listed in etcd's bbolt database. Left empty if the `.snap` file or the WAL gives the whole membership.
+    /// The members listed in etcd's bbolt database. Left empty if the `.snap` file or the WAL gives
+    /// the whole membership.
     pub known_members: Vec<EtcdMember>,
-    /// Whether the member is known to have run etcd 3.4 or earlier, which hashes even an empty password, unlike later releases.
+    /// Whether the member is known to have run etcd 3.4 or earlier, which hashes even an empty
+    /// password, unlike later releases.
     pub is_before_3_5: bool,
 }
 
-/// The settings of [`Replay::resume`], with which Urd takes over an etcd member's data and its place in the cluster.
+/// The settings of [`Replay::resume`], with which Urd takes over an etcd member's data and its
+/// place in the cluster.
 #[derive(Clone, Debug)]
 pub(super) struct Resumption {
-    /// Whether to import v2's keys and index from etcd's `.snap` file and WAL. If false, the store's v2 data stay unchanged.
+    /// Whether to import v2's keys and index from etcd's `.snap` file and WAL. If false, the
+    /// store's v2 data stay unchanged.
     pub(super) imports_v2_keys: bool,
     pub(super) learner_limit: LearnerLimit,
-    /// The removed members in etcd's bbolt database. Left empty if the `.snap` file or the WAL gives the whole membership.
+    /// The removed members in etcd's bbolt database. Left empty if the `.snap` file or the WAL
+    /// gives the whole membership.
     pub(super) known_removed: BTreeSet<u64>,
 }
 
@@ -59,26 +64,28 @@ pub(super) struct Resumption {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Continuation {
     pub state: HardState,
-    /// The entries of etcd's log that were not applied to the store, converted to Urd's format, each with its index and term.
+    /// The entries of etcd's log that were not applied to the store, converted to Urd's format,
+    /// each with its index and term.
     pub tail: Vec<(Position, Bytes)>,
 }
 
 impl<'a> Replay<'a> {
-    /// Loads v2's keys from the `.snap` file, whose index is `self.begin`, and applies all later entries of etcd's WAL to
-    /// `store`, which already has the content of etcd's bbolt database. `now_unix_nanos` only sets the remaining TTLs that v2's
-    /// events show: keys keep their expiry times.
+    /// Loads v2's keys from the `.snap` file, whose index is `self.begin`, and applies all later
+    /// entries of etcd's WAL to `store`, which already has the content of etcd's bbolt database.
+    /// `now_unix_nanos` only sets the remaining TTLs that v2's events show: keys keep their expiry
+    /// times.
     pub fn apply(
         self,
         store: &mut Store,
         now_unix_nanos: i64,
     ) -> Result<ReplayReport, ImportError> {
         let entries = self.entries_to_replay()?;
-        // The report names the last entry, by which operators find the member with the newest data. The hard state's term is only
-        // a fallback, since failed campaigns raise it without an entry.
+        // The report names the last entry, by which operators find the member with the newest data.
+        // The hard state's term is only a fallback, since failed campaigns raise it without an
+        // entry.
         let term = self.log.term(self.begin).unwrap_or(self.log.state.term);
         let before = Position { index: self.begin, term };
         let last = entries.last().map_or(before, |it| Position { index: it.index, term: it.term });
-        // `None`: the data go to a new cluster, which needs neither etcd's limit of learners nor its removed members.
         let mut import = self.begin_import(store, now_unix_nanos, None)?;
         for entry in entries {
             import.apply(entry)?;
@@ -91,10 +98,9 @@ impl<'a> Replay<'a> {
         })
     }
 
-    /// Applies the entries of etcd's log that are known to be committed to `store`, and returns the others in Urd's format. The
-    /// store also gets etcd's members, and the index and term of the last applied entry. `resumption` says how to treat v2's
-    /// keys, learners and removed members. `now_unix_nanos` only sets the remaining TTLs that v2's events show: keys keep their
-    /// expiry times.
+    /// Applies the entries that are known to be committed to `store`, and returns the others in
+    /// Urd's format. The store also gets etcd's members, and the index and term of the last applied
+    /// entry.
     pub(super) fn resume(
         self,
         store: &mut Store,
@@ -103,8 +109,8 @@ impl<'a> Replay<'a> {
     ) -> Result<Continuation, ImportError> {
         let entries = self.entries_to_replay()?;
         let (state, _) = self.hard_state_and_last_entry()?;
-        // Leave the empty entries of new leaders at the end of the WAL unapplied, so that they stay in Urd's raft log. A follower
-        // that lacks only those entries then needs no snapshot.
+        // Leave the empty entries of new leaders at the end of the WAL unapplied, so that they stay
+        // in Urd's raft log. A follower that lacks only those entries then needs no snapshot.
         let last_to_apply =
             entries.iter().rposition(|it| it.index <= state.commit && !it.data.is_empty());
         let (to_apply, tail) = entries.split_at(last_to_apply.map_or(0, |position| position + 1));
@@ -116,23 +122,25 @@ impl<'a> Replay<'a> {
         }
 
         let EtcdMembers { members, removed } = &import.decoder.members;
-        // `removed` may also have ids from etcd's database. If the replay has one as a member, the replay wins.
+        // `removed` may also have ids from etcd's database. If the replay has one as a member, the
+        // replay wins.
         let removed: Vec<_> =
             removed.iter().filter(|id| !members.contains_key(id)).map(|id| MemberId(*id)).collect();
         let members: Vec<_> = members.values().map(to_member_message).collect();
         import.store.continue_cluster(&members, &removed, Index(index), Term(term))?;
 
         let tail = tail.iter().map(|entry| {
-            // A lease checkpoint in Urd's format records the index at which its TTLs were read: take the previous one.
             let batch = import.decode(entry)?.into_batch_after_index(entry.index - 1);
             Ok((Position { index: entry.index, term: entry.term }, batch))
         });
         Ok(Continuation { state, tail: tail.collect::<Result<_, ImportError>>()? })
     }
 
-    /// The raft hard state with which the etcd member would restart, and the index and term of its last log entry.
+    /// The raft hard state with which the etcd member would restart, and the index and term of its
+    /// last log entry.
     pub(super) fn hard_state_and_last_entry(&self) -> Result<(HardState, Position), ImportError> {
-        // The entries in the database or in the `.snap` file (up to `begin`) are committed, even if the hard state lags.
+        // The entries in the database or in the `.snap` file (up to `begin`) are committed, even if
+        // the hard state lags.
         let commit = self.log.state.commit.max(self.consistent_index).max(self.begin);
         let mut last = Position { index: commit, term: self.term_at(commit)? };
         for entry in self.entries_to_replay()?.into_iter().filter(|entry| entry.index > commit) {
@@ -144,7 +152,8 @@ impl<'a> Replay<'a> {
             }
             last = Position { index: entry.index, term: entry.term };
         }
-        // If etcd crashed between writing a new term's entries and its hard state, use the last entry's term, with no vote.
+        // If etcd crashed between writing a new term's entries and its hard state, use the last
+        // entry's term, with no vote.
         let HardState { term, vote, .. } = self.log.state;
         let (term, vote) = if term < last.term { (last.term, 0) } else { (term, vote) };
         // Numbers from outside have a limit, so that incrementing them cannot overflow.
@@ -163,8 +172,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// The entries of etcd's log after `begin`, the index of its `.snap` file if there is one. Fails if they end before an entry
-    /// that is known to be committed.
+    /// The entries after `begin`. Fails if they end before an entry that is known to be committed.
     fn entries_to_replay(&self) -> Result<Vec<&'a WalEntry>, ImportError> {
         let entries = self.log.entries_after(self.begin)?;
         let last_index = entries.last().map_or(self.begin, |entry| entry.index);
@@ -175,8 +183,8 @@ impl<'a> Replay<'a> {
         Ok(entries)
     }
 
-    /// Loads the members and v2's keys as they were before the first entry to replay. `resumption` has the settings for
-    /// continuing etcd's cluster; it is `None` for an import into a new one.
+    /// Loads the members and v2's keys as of `begin`. `resumption` is `None` for an import into a
+    /// new cluster.
     fn begin_import(
         self,
         store: &mut Store,
@@ -230,15 +238,15 @@ impl Import<'_> {
         let V2Contents { index, events, counts: request_counts, root } =
             V2Contents::read(json).map_err(ImportError::V2)?;
         if self.decoder.imports_v2_keys {
-            // Each added event raises v2's index by one, so begin that far below the final index. `begin` returns false if the
-            // index is too large.
+            // Each added event raises v2's index by one, so begin that far below the final index.
+            // `begin` returns false if the index is too large.
             let index_before_events = index.saturating_sub(events.len() as u64);
             if !self.store.v2_importer().begin(index_before_events, request_counts)? {
                 return Err(ImportError::V2(MalformedV2::new(format!("its index is {index}"))));
             }
             for event in events {
-                // `None` is a change that clients cannot see. `refresh`: it only renewed a TTL, which the store records
-                // separately.
+                // `None` is a change that clients cannot see. `refresh`: it only renewed a TTL,
+                // which the store records separately.
                 let (event, refresh) = event.map_or((None, false), |(event, it)| (Some(event), it));
                 self.store.v2_importer().add_event(event, refresh)?;
             }
@@ -246,7 +254,8 @@ impl Import<'_> {
         root.read("/", &mut |node| self.import_node(node))
     }
 
-    /// Imports a node of etcd's v2 store. Keys, users and roles go to Urd's store; etcd's own nodes update the tracked members.
+    /// Imports a node of etcd's v2 store. Keys, users and roles go to Urd's store; etcd's own nodes
+    /// update the tracked members.
     fn import_node(&mut self, node: EventNode) -> Result<(), ImportError> {
         match NodeSpace::of(&node.key) {
             Some(NodeSpace::Store(path)) if path.is_root() || !self.decoder.imports_v2_keys => {
@@ -274,14 +283,13 @@ impl Import<'_> {
         self.decoder.decode(entry).map_err(|reason| ImportError::entry(entry.index, reason))
     }
 
-    /// Applies an entry of etcd's WAL; the store rejects the same requests as etcd did. A membership change does not update the
-    /// store's members here. It only raises v2's index, because etcd keeps its members in its v2 store.
+    /// The store rejects the same requests as etcd did. A membership change only raises v2's index
+    /// here, and leaves the store's members alone.
     fn apply(&mut self, entry: &WalEntry) -> Result<(), ImportError> {
         let effect = self.decode(entry)?;
         match &effect.command {
             Some(Command::V2(request)) => drop(self.store.v2_importer().apply(request)?),
             Some(Command::V2Expiry(expiry)) => self.store.v2_importer().expire(expiry)?,
-            // An entry without a command changes no data, like a new leader's empty entry.
             None
             | Some(
                 Command::MemberAdd(_)
@@ -290,14 +298,13 @@ impl Import<'_> {
                 | Command::MemberUpdate(_)
                 | Command::MemberPublish(_),
             ) => {
-                // An event that clients cannot see (`None`), and that is no TTL refresh (`false`), only raises v2's index.
+                // A hidden event only raises v2's index.
                 for _ in 0..effect.v2_changes {
                     self.store.v2_importer().add_event(None, false)?;
                 }
             }
             Some(_) => {
                 let applied = self.store.applied();
-                // Convert the effect to an Urd entry. A lease checkpoint needs the index at which its TTLs were read: `applied`.
                 let batch = Batch::decode(effect.into_batch_after_index(applied.0))
                     .map_err(|error| ImportError::entry(entry.index, error))?;
                 self.store.apply(applied.next(), self.store.term(), &batch)?;

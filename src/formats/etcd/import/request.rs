@@ -21,7 +21,8 @@ use urd_store::command::{Command, LeaseCheckpoints};
 
 use crate::etcd::v2::request::EtcdV2Request;
 
-/// The shortest TTL that etcd grants with its default election timeout, in seconds. Shorter ones in the log are raised.
+/// The shortest TTL that etcd grants with its default election timeout, in seconds. Shorter ones in
+/// the log are raised.
 const TTL_MIN: i64 = 2;
 /// The cost of a bcrypt hash that etcd makes by default.
 const BCRYPT_COST: u32 = 10;
@@ -91,7 +92,8 @@ struct Internal {
     member_attributes_set: Option<MemberAttributesSet>,
 }
 
-/// etcd's request to set its cluster version. It has no fields here, since the import ignores the version.
+/// etcd's request to set its cluster version. It has no fields here, since the import ignores the
+/// version.
 #[derive(Clone, Copy, PartialEq, Message)]
 struct ClusterVersionSet {}
 
@@ -124,7 +126,8 @@ pub enum EntryContent {
 }
 
 impl EntryContent {
-    /// Decodes an entry of etcd's raft log. `hashing` is for the passwords in v3 requests; without it, v3 requests are skipped.
+    /// Decodes an entry of etcd's raft log. `hashing` is for the passwords in v3 requests; without
+    /// it, v3 requests are skipped.
     pub fn decode(data: Bytes, hashing: Option<&Hashing<'_>>) -> Result<Self, String> {
         if let Some(request) = EtcdV2Request::decode_entry(data.clone()) {
             return Ok(Self::V2(request));
@@ -143,7 +146,8 @@ impl EntryContent {
         let header = request.header.clone().unwrap_or_default();
         Ok(match request.into_command(hashing)? {
             None => Self::None,
-            // Drop the caller of an alarm: etcd checks the permission before it proposes the request, and not at apply time.
+            // Drop the caller of an alarm: etcd checks the permission before it proposes the
+            // request, and not at apply time.
             Some(command @ Command::Alarm(_)) => Self::V3(command, None),
             Some(command) => {
                 let Header { user, auth_revision: revision } = header;
@@ -154,8 +158,8 @@ impl EntryContent {
     }
 }
 
-/// Encodes a request about keys, leases or alarms as the data of an entry of etcd. `None` for other requests, and for compressed
-/// ones, which the caller must decompress first.
+/// Encodes a request about keys, leases or alarms as the data of an entry of etcd. `None` for other
+/// requests, and for compressed ones, which the caller must decompress first.
 pub fn encode(command: &Command, caller: Option<&Caller>) -> Option<Vec<u8>> {
     let header_of = |it: &Caller| Header { user: it.user.to_string(), auth_revision: it.revision };
     // Write a header even without a caller: etcd 3.4 needs one in every request.
@@ -175,8 +179,7 @@ pub fn encode(command: &Command, caller: Option<&Caller>) -> Option<Vec<u8>> {
 }
 
 impl Internal {
-    /// Converts etcd's `InternalRaftRequest` to a command of Urd's store, with hashes in place of plain passwords. `None` for a
-    /// request that changes nothing.
+    /// Replaces plain passwords with hashes. `None` for a request that changes nothing.
     fn into_command(self, hashing: &Hashing<'_>) -> Result<Option<Command>, String> {
         let txn = self.txn.as_ref().map(urd_proto::txn::decode).transpose();
         let key_command = self
@@ -186,14 +189,14 @@ impl Internal {
             .or(txn.map_err(|error| error.to_string())?.map(Command::Txn))
             .or(self.compaction.map(Command::Compaction));
         let lease_command = self.lease_grant.map(|request| {
-            // etcd raises a TTL that is too short when it applies the entry, so its log has the requested one.
+            // etcd raises a TTL that is too short when it applies the entry, so its log has the
+            // requested one.
             let ttl = request.ttl.max(TTL_MIN);
             Command::LeaseGrant(LeaseGrantRequest { ttl, ..request })
         });
         let lease_command = lease_command.or(self.lease_revoke.map(Command::LeaseRevoke));
         let lease_command = lease_command.or(self.lease_checkpoint.map(|request| {
-            // etcd does not record `as_of`, the raft index at which the leader read the remaining TTLs. `EntryEffect::into_batch`
-            // later sets it to the index before this entry.
+            // `EntryEffect::into_batch_after_index` sets `as_of`.
             let checkpoints = request.checkpoints;
             Command::LeaseCheckpoints(LeaseCheckpoints { as_of: 0, checkpoints })
         }));
@@ -221,7 +224,8 @@ impl Internal {
 
 /// The inputs for hashing the plain passwords in an entry of etcd's log.
 pub struct Hashing<'a> {
-    /// A salt that depends only on the cluster and the entry, so that all members compute the same password hashes.
+    /// A salt that depends only on the cluster and the entry, so that all members compute the same
+    /// password hashes.
     pub salt: &'a [u8],
     /// Whether the member ran etcd 3.4 or earlier.
     pub is_before_3_5: bool,
@@ -245,8 +249,9 @@ impl Hashing<'_> {
         Ok(request)
     }
 
-    /// Clears the plain `password` of a request in etcd's log, and leaves the user's bcrypt hash in `hashed`. etcd up to 3.4 logs
-    /// plain passwords, and hashes even an empty one. Later releases log hashes, and an empty hash locks the user out.
+    /// Clears the plain `password` of a request in etcd's log, and leaves the user's bcrypt hash in
+    /// `hashed`. etcd up to 3.4 logs plain passwords, and hashes even an empty one. Later releases
+    /// log hashes, and an empty hash locks the user out.
     fn replace_password_by_hash(
         &self,
         hashed: &mut String,
@@ -257,18 +262,21 @@ impl Hashing<'_> {
         let must_hash = match (password.is_empty(), hashed.is_empty()) {
             (false, true) => true,
             (true, false) => false,
-            // etcd up to 3.4 knows only the field with the password. Later releases prefer the hash.
+            // etcd up to 3.4 knows only the field with the password. Later releases prefer the
+            // hash.
             (true, true) | (false, false) => self.is_before_3_5,
         };
         if !must_hash {
-            // Re-encode the password hash as canonical base64. etcd accepts laxer base64, such as with line breaks, for which
-            // Urd's store would reject the request and keep the user's former password.
+            // Re-encode the password hash as canonical base64. etcd accepts laxer base64, such as
+            // with line breaks, for which Urd's store would reject the request and keep the user's
+            // former password.
             if let Ok(hash) = GO_BASE64.decode(hashed.replace(['\r', '\n'], "")) {
                 *hashed = BASE64.encode(hash);
             }
             return Ok(());
         }
-        // Derive bcrypt's salt from the entry and the user alone, so that it reveals nothing about the password.
+        // Derive bcrypt's salt from the entry and the user alone, so that it reveals nothing about
+        // the password.
         let digest = Sha1::new().chain_update(self.salt).chain_update(user).finalize();
         let salt = *digest.first_chunk().expect("invariant: a SHA-1 is longer than a salt");
         let hash = bcrypt::hash_with_salt(password, BCRYPT_COST, salt);

@@ -18,12 +18,14 @@ use crate::etcd::wal::message::{HardState, Position};
 use crate::etcd::wal::{EtcdLog, EtcdWalError};
 use crate::etcd::{EtcdFileError, Unreadable, restore};
 
-/// The first version of etcd without the v2 API. From then on, a log that lacks its first entries needs no `.snap` file.
+/// The first version of etcd without the v2 API. From then on, a log that lacks its first entries
+/// needs no `.snap` file.
 const FIRST_WITHOUT_V2: (u64, u64) = (3, 6);
 /// The cluster version of a database that records none.
 const NO_VERSION: (u64, u64) = (0, 0);
 
-/// The database, log and `.snap` file of a stopped etcd member, opened and checked against each other.
+/// The database, log and `.snap` file of a stopped etcd member, opened and checked against each
+/// other.
 pub struct EtcdFiles {
     pub database: Database,
     /// The path of the database file.
@@ -32,13 +34,14 @@ pub struct EtcdFiles {
     snapshot: Option<EtcdRaftSnapshot>,
     /// Index of the last raft entry that etcd has applied to its database.
     consistent_index: u64,
-    /// The raft index after which etcd's log is replayed to rebuild its v2 store: the `.snap` file's index, if there is one.
+    /// The raft index after which etcd's log is replayed to rebuild its v2 store: the `.snap`
+    /// file's index, if there is one.
     replay_after: u64,
 }
 
 impl EtcdFiles {
-    /// Opens the data directory `from` of a stopped member, or the folder `member` in it. `wal_dir`: the log's directory, if it
-    /// is elsewhere.
+    /// Opens the data directory `from` of a stopped member, or the folder `member` in it.
+    /// `wal_dir`: the log's directory, if it is elsewhere.
     pub fn open(from: &Path, wal_dir: Option<&Path>) -> Result<Self, ImportError> {
         Self::open_with(from, wal_dir, Database::open)
     }
@@ -48,8 +51,6 @@ impl EtcdFiles {
         Self::open_with(from, wal_dir, Database::open_lazily)
     }
 
-    /// Opens the files of the stopped etcd member in `from`, its database with `open_database`, and finds where the replay of its
-    /// log begins. `wal_dir` is the log's directory, if it is elsewhere.
     fn open_with(
         from: &Path,
         wal_dir: Option<&Path>,
@@ -58,7 +59,8 @@ impl EtcdFiles {
         let member_dir = member_folder(from)?;
         let snap_dir = member_dir.join("snap");
         let path = snap_dir.join("db");
-        // Open etcd's database before its log, because the database's file lock shows whether etcd is still running.
+        // Open etcd's database before its log, because the database's file lock shows whether etcd
+        // is still running.
         let database =
             open_database(&path).map_err(|source| ImportError::database(&path, source))?;
         let log_folder = wal_dir.map_or_else(|| member_dir.join("wal"), Path::to_owned);
@@ -78,10 +80,12 @@ impl EtcdFiles {
         Ok(source)
     }
 
-    /// Finds the index at which the replay of etcd's log begins, and loads the newest committed `.snap` file, if there is one.
+    /// Finds the index at which the replay of etcd's log begins, and loads the newest committed
+    /// `.snap` file, if there is one.
     fn find_replay_start(&mut self, snap_dir: &Path) -> Result<(), ImportError> {
-        // Entries applied to etcd's database are committed, even beyond the commit index in its log: etcd may have stopped after
-        // it logged a snapshot, and before it logged the matching hard state.
+        // Entries applied to etcd's database are committed, even beyond the commit index in its
+        // log: etcd may have stopped after it logged a snapshot, and before it logged the matching
+        // hard state.
         let commit_index = self.log.state.commit.max(self.consistent_index);
         let positions: Vec<_> =
             self.log.snapshots.iter().copied().filter(|it| it.index <= commit_index).collect();
@@ -89,10 +93,10 @@ impl EtcdFiles {
         self.snapshot = snapshot;
         if let Some(snapshot) = &self.snapshot {
             self.replay_after = snapshot.position.index;
-            // If the leader sent this snapshot, etcd may have stopped before it installed the `.snap.db` that came with it.
             return self.switch_to_received_database(snap_dir);
         }
-        // Without a `.snap` file the log must begin at entry 1, unless the cluster's version has no v2 API.
+        // Without a `.snap` file the log must begin at entry 1, unless the cluster's version has no
+        // v2 API.
         match self.log.entries_after(0) {
             Ok(_) => {}
             Err(EtcdWalError::Entry { .. }) if self.is_3_6_or_later()? => {
@@ -106,7 +110,8 @@ impl EtcdFiles {
         Ok(())
     }
 
-    /// Switches to the `.snap.db` file that the leader sent, if etcd stopped before it replaced its database with that file.
+    /// Switches to the `.snap.db` file that the leader sent, if etcd stopped before it replaced its
+    /// database with that file.
     fn switch_to_received_database(&mut self, snap_dir: &Path) -> Result<(), ImportError> {
         let snapshot_index = self.replay_after;
         if self.consistent_index >= snapshot_index {
@@ -115,7 +120,8 @@ impl EtcdFiles {
         let path = snap_dir.join(format!("{snapshot_index:016x}.snap.db"));
         if !path.exists() {
             return match self.consistent_index {
-                // The cluster has only had v2 keys, so its database may be older than the `.snap` file.
+                // The cluster has only had v2 keys, so its database may be older than the `.snap`
+                // file.
                 0 => Ok(()),
                 found => Err(ImportError::Lags {
                     path: self.path.clone(),
@@ -131,22 +137,24 @@ impl EtcdFiles {
         Ok(())
     }
 
-    /// Applies etcd's `.snap` file and whole log to `store`, into which etcd's database must already be imported.
-    /// `now_unix_nanos` only sets the remaining TTLs that v2's events show: keys keep their expiry times.
+    /// Applies etcd's `.snap` file and whole log to `store`, into which etcd's database must
+    /// already be imported. `now_unix_nanos` only sets the remaining TTLs that v2's events show:
+    /// keys keep their expiry times.
     pub fn replay_log_into(
         &self,
         store: &mut Store,
         now_unix_nanos: i64,
     ) -> Result<ReplayReport, ImportError> {
-        // The database must list the member that wrote the log. The closure accepts no other member in its place.
+        // The database must list the member that wrote the log. The closure accepts no other member
+        // in its place.
         self.check_same_cluster(|_| false)?;
         self.replay()?.apply(store, now_unix_nanos)
     }
 
-    /// Prepares `store` to replace this etcd member in its cluster: adds the committed log entries, the members and the raft
-    /// position. Returns raft's hard state and the remaining entries. etcd's database must already be imported into `store`.
-    /// `learners_max` is the flag `--max-learners`. `now_unix_nanos` only sets the remaining TTLs that v2's events show: keys
-    /// keep their expiry times.
+    /// Prepares `store`, which must already have etcd's database, to replace this member in its
+    /// cluster: adds the committed entries, the members and the raft position. Returns the hard
+    /// state and the remaining entries. `learners_max` is `--max-learners`, and `now_unix_nanos` is
+    /// as in [`EtcdFiles::replay_log_into`].
     pub fn resume(
         &self,
         store: &mut Store,
@@ -154,17 +162,17 @@ impl EtcdFiles {
         learners_max: u64,
     ) -> Result<Continuation, ImportError> {
         let removed = self.member_ids(&[buckets::MEMBERS_REMOVED])?;
-        // etcd logs even those additions of learners that it rejects. The members in its database show which it has accepted.
         let accepted = self.member_ids(&[buckets::MEMBERS, buckets::MEMBERS_REMOVED])?;
-        // Detect a database restored from a backup of Urd, on which no etcd has run yet: it has Urd's bucket and no cluster
-        // version. Its v2 keys are in the database, not in a `.snap` file.
+        // Detect a database restored from a backup of Urd, on which no etcd has run yet: it has
+        // Urd's bucket and no cluster version. Its v2 keys are in the database, not in a `.snap`
+        // file.
         let is_urd_backup =
             self.cluster_version()? == NO_VERSION && self.bucket(buckets::URD)?.is_some();
         let resumption = Resumption {
-            // Ignore the v2 store of etcd 3.6 and later: it is made anew for each `.snap` file, so members' v2 indexes differ.
+            // Ignore the v2 store of etcd 3.6 and later: it is made anew for each `.snap` file, so
+            // members' v2 indexes differ.
             imports_v2_keys: !self.is_3_6_or_later()? && !is_urd_backup,
             learner_limit: LearnerLimit { max: learners_max, accepted },
-            // The replay finds the removed members itself, unless the log's start is gone and no `.snap` file replaces it.
             known_removed: if self.takes_members_from_database() {
                 removed
             } else {
@@ -172,8 +180,8 @@ impl EtcdFiles {
             },
         };
         let continuation = self.replay()?.resume(store, now_unix_nanos, resumption)?;
-        // etcd's database and log are of one cluster if a member id in the database also occurs in the replayed log. That proves
-        // nothing if the replay took its members from the database.
+        // etcd's database and log are of one cluster if a member id in the database also occurs in
+        // the replayed log. That proves nothing if the replay took its members from the database.
         let is_in_log = |id| store.members().get(id).is_some() || store.members().is_removed(id);
         self.check_same_cluster(|id| {
             !self.takes_members_from_database() && is_in_log(MemberId(id))
@@ -181,11 +189,12 @@ impl EtcdFiles {
         Ok(continuation)
     }
 
-    /// Fails if etcd's database and log are of different clusters: the database lists neither the member that wrote the log, nor
-    /// any other that the log's membership has or had (`is_in_log`).
+    /// Fails if etcd's database and log are of different clusters: the database lists neither the
+    /// member that wrote the log, nor any other that the log's membership has or had (`is_in_log`).
     fn check_same_cluster(&self, is_in_log: impl Fn(u64) -> bool) -> Result<(), ImportError> {
-        // Accept any members in a database that has applied no entry after the `.snap` file (`replay_after`): a restore by etcd
-        // 3.4 keeps the old cluster's. But check them if the replay has no other source of members.
+        // Accept any members in a database that has applied no entry after the `.snap` file,
+        // because a restore by etcd 3.4 keeps those of the old cluster. But check them if the
+        // replay has no other source of members.
         if self.consistent_index <= self.replay_after && !self.takes_members_from_database() {
             return Ok(());
         }
@@ -204,8 +213,6 @@ impl EtcdFiles {
         self.replay()?.hard_state_and_last_entry()
     }
 
-    /// Prepares the replay of etcd's log. If the log lacks its first entries, and no `.snap` file replaces them, the members come
-    /// from the database.
     fn replay(&self) -> Result<Replay<'_>, ImportError> {
         Ok(Replay {
             log: &self.log,
@@ -221,7 +228,8 @@ impl EtcdFiles {
         })
     }
 
-    /// Whether etcd's log lacks its first entries and no `.snap` file replaces them. Then the members come from the database.
+    /// Whether etcd's log lacks its first entries and no `.snap` file replaces them. Then the
+    /// members come from the database.
     fn takes_members_from_database(&self) -> bool {
         self.replay_after > 0 && self.snapshot.is_none()
     }
@@ -245,7 +253,6 @@ impl EtcdFiles {
         buckets::number(found).ok_or_else(|| ImportError::database(&self.path, refused()))
     }
 
-    /// The member ids in the buckets with these names, which are `members` or `members_removed`.
     fn member_ids(&self, bucket_names: &[&'static str]) -> Result<BTreeSet<u64>, ImportError> {
         let mut ids = BTreeSet::new();
         for &name in bucket_names {
@@ -258,13 +265,13 @@ impl EtcdFiles {
         Ok(ids)
     }
 
-    /// Whether the cluster version is that of an etcd without the v2 API.
     fn is_3_6_or_later(&self) -> Result<bool, ImportError> {
         Ok(self.cluster_version()? >= FIRST_WITHOUT_V2)
     }
 
-    /// Whether the member ran etcd 3.4 or earlier; false without a cluster version. A member upgraded to 3.5 may still have
-    /// cluster version 3.4, and is recognized by the key `term` in its database's bucket `meta`.
+    /// Whether the member ran etcd 3.4 or earlier; false without a cluster version. A member
+    /// upgraded to 3.5 may still have cluster version 3.4, and is recognized by the key `term` in
+    /// its database's bucket `meta`.
     fn is_before_3_5(&self) -> Result<bool, ImportError> {
         let has_term = self.read_value(buckets::META, meta::TERM)?.is_some();
         Ok(!has_term && ((3, 0)..(3, 5)).contains(&self.cluster_version()?))
@@ -278,7 +285,6 @@ impl EtcdFiles {
         Ok((numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)))
     }
 
-    /// The members in the database.
     fn members_in_database(&self) -> Result<Vec<EtcdMember>, ImportError> {
         restore::members(&self.database).map_err(|source| ImportError::database(&self.path, source))
     }

@@ -6,7 +6,8 @@ use urd_store::v2::{EventAction, EventNode, V2Event};
 
 use super::fields::{CLUSTER, IsRefresh, NodeSpace, etcd_path, parse_expiration};
 
-/// The field `WatcherHub` of etcd's v2 store. Its fields that follow from the others are written, but not read.
+/// The field `WatcherHub` of etcd's v2 store. Its fields that follow from the others are written,
+/// but not read.
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Hub {
@@ -62,7 +63,8 @@ struct StoredEventNode {
 }
 
 impl Hub {
-    /// etcd's ring buffer of `capacity` events, with `events` from its front on. The newest one has the v2 index `last_index`.
+    /// etcd's ring buffer of `capacity` events, with `events` from its front on. The newest one has
+    /// the v2 index `last_index`.
     pub(super) fn new(events: Vec<StoredEvent>, last_index: u64, capacity: usize) -> Self {
         let size = events.len();
         let slots = events.into_iter().map(Some).chain(std::iter::repeat_with(|| None));
@@ -77,8 +79,8 @@ impl Hub {
         Self { event_history: History { queue, start_index, last_index } }
     }
 
-    /// The v2 events in etcd's ring buffer, oldest first; `None` for one that clients do not see. Empty unless they reach
-    /// `last_index` without a gap.
+    /// The v2 events in etcd's ring buffer, oldest first; `None` for one that clients do not see.
+    /// Empty unless they reach `last_index` without a gap.
     pub(super) fn into_events(self, last_index: u64) -> Vec<Option<(V2Event, IsRefresh)>> {
         let Queue { mut events, size, front, .. } = self.event_history.queue;
         if front >= events.len() || size > events.len() {
@@ -91,13 +93,13 @@ impl Hub {
             let event = event.filter(|event| event.node.modified_index == index)?;
             Some(event.into_event())
         });
-        // Drop all events if one is missing or out of order. Watchers then get the error that the events are gone.
+        // Drop all events if one is missing or out of order. Watchers then get the error that the
+        // events are gone.
         events.collect::<Option<_>>().unwrap_or_default()
     }
 }
 
 impl StoredEvent {
-    /// Converts a v2 event to its form in the JSON of etcd's `.snap` file.
     pub(super) fn new(event: &V2Event, refresh: IsRefresh) -> Self {
         Self {
             action: event.action.name().to_owned(),
@@ -107,8 +109,7 @@ impl StoredEvent {
         }
     }
 
-    /// Converts the event to one of Urd's store. `None` for an unknown action, or if its node is no client's key, user or role:
-    /// etcd also keeps its members and its version in the v2 store.
+    /// `None` for an unknown action, or for one of etcd's internal nodes.
     fn into_event(self) -> Option<(V2Event, IsRefresh)> {
         let Self { action, node, prev_node, refresh } = self;
         let actions = [
@@ -129,8 +130,7 @@ impl StoredEvent {
 }
 
 impl StoredEventNode {
-    /// Converts the node of a v2 event to etcd's form. An event that is hidden from clients has the key `/` in Urd, and gets
-    /// `/0`, etcd's internal directory.
+    /// A hidden event has the key `/` in Urd, and gets etcd's internal directory `/0`.
     fn new(node: &EventNode) -> Self {
         let value = node.value.as_ref().map(|value| String::from_utf8_lossy(value).into_owned());
         Self {
@@ -144,7 +144,7 @@ impl StoredEventNode {
         }
     }
 
-    /// Converts the node of an event to Urd's form. `None` unless it is a client's key, a user or a role.
+    /// `None` unless the node is a client's key, a user or a role.
     fn into_node(self) -> Option<EventNode> {
         let NodeSpace::Store(path) = NodeSpace::of(&self.key)? else { return None };
         Some(EventNode {

@@ -1,4 +1,5 @@
-//! Common parts of v2's nodes, events and requests: paths, times, and the error of a malformed store.
+//! Common parts of v2's nodes, events and requests: paths, times, and the error of a malformed
+//! store.
 
 use std::fmt;
 
@@ -39,8 +40,7 @@ pub enum NodeSpace {
 }
 
 impl NodeSpace {
-    /// Classifies a path of etcd's v2 store: `/1` has clients' keys, `/2` users and roles, `/0` members and the cluster version.
-    /// `None` for other paths.
+    /// `None` for a path outside `/0`, `/1` and `/2`.
     pub fn of(path: &str) -> Option<Self> {
         let path_below = |directory: &str| {
             path.strip_prefix(directory).filter(|rest| rest.is_empty() || rest.starts_with('/'))

@@ -8,8 +8,9 @@
 //!        "Children": null or {name: NODE}}
 //! ```
 //!
-//! Clients' nodes are below `/1`, v2's users and roles below `/2`. Below `/0` etcd keeps its members and the cluster version.
-//! Their changes increment the index, too. The events are in a ring buffer, and `Front` is the index of the oldest one.
+//! Clients' nodes are below `/1`, v2's users and roles below `/2`. Below `/0` etcd keeps its
+//! members and the cluster version. Their changes increment the index, too. The events are in a
+//! ring buffer, and `Front` is the index of the oldest one.
 //!
 //! - [`nodes`]: its nodes. [`events`]: events. [`mod@write`]: writes a store.
 //! - [`request`]: v2 requests in the log.
@@ -31,7 +32,8 @@ pub use self::fields::{CLUSTER, IsRefresh, MalformedV2, NodeSpace};
 /// The v2 store in a `.snap` file.
 pub struct V2Contents<'a> {
     pub index: u64,
-    /// The newest v2 events, one for each v2 index up to `index`. `None` for a change of members or of the cluster version.
+    /// The newest v2 events, one for each v2 index up to `index`. `None` for a change of members or
+    /// of the cluster version.
     pub events: Vec<Option<(V2Event, IsRefresh)>>,
     pub counts: Counts,
     pub root: nodes::StoredNode<'a>,
@@ -45,7 +47,8 @@ struct Parts<'a> {
     root: nodes::StoredNode<'a>,
     watcher_hub: Option<events::Hub>,
     current_index: u64,
-    /// Counts of requests, by kind. Those of reads are not imported, since each member counts its own.
+    /// Counts of requests, by kind. Those of reads are not imported, since each member counts its
+    /// own.
     #[serde(default)]
     stats: BTreeMap<String, u64>,
     #[serde(skip_deserializing)]
@@ -53,7 +56,6 @@ struct Parts<'a> {
 }
 
 impl<'a> V2Contents<'a> {
-    /// Parses the JSON of etcd's v2 store, as a `.snap` file has it: its index, newest events, request counts and tree of nodes.
     pub fn read(json: &'a [u8]) -> Result<Self, MalformedV2> {
         let Parts { root, watcher_hub, current_index: index, stats, .. } =
             serde_json::from_slice(json).map_err(MalformedV2::new)?;

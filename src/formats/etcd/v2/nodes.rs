@@ -11,7 +11,8 @@ use urd_store::v2::EventNode;
 
 use super::fields::{MalformedV2, NEVER, parse_expiration};
 
-/// A key or directory in the JSON of etcd's v2 store. Paths and values borrow from the JSON text, to save memory.
+/// A key or directory in the JSON of etcd's v2 store. Paths and values borrow from the JSON text,
+/// to save memory.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct StoredNode<'a> {
@@ -53,7 +54,8 @@ impl StoredNode<'_> {
         self.children.get_or_insert_default().entry(name.to_owned()).or_insert_with(missing)
     }
 
-    /// Adds a node below this root directory. Its key is its full path. A directory must be added before its contents.
+    /// Adds a node below this root directory. Its key is its full path. A directory must be added
+    /// before its contents.
     pub(super) fn insert(&mut self, node: &EventNode) {
         let mut target = self;
         for name in node.key.split('/').skip(1) {
@@ -62,8 +64,9 @@ impl StoredNode<'_> {
         *target = Self::new(node);
     }
 
-    /// Calls `visit` for this v2 node and its descendants, children first, with their full paths as keys. Skips the root `/`.
-    /// Fails if this node's stored path is not `path`, or at the first error of `visit`.
+    /// Calls `visit` for this v2 node and its descendants, children first, with their full paths as
+    /// keys. Skips the root `/`. Fails if this node's stored path is not `path`, or at the first
+    /// error of `visit`.
     pub fn read<E: From<MalformedV2>>(
         self,
         path: &str,

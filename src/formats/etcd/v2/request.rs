@@ -1,7 +1,7 @@
 //! Requests of the v2 API in etcd's log.
 //!
-//! An entry holds either such a message (etcd 2, and v2 requests of etcd 3.0 to 3.5), or an `InternalRaftRequest`, which may
-//! contain one.
+//! An entry holds either such a message (etcd 2, and v2 requests of etcd 3.0 to 3.5), or an
+//! `InternalRaftRequest`, which may contain one.
 
 use prost::Message;
 use urd_store::v2::{V2Request, WriteAction};
@@ -31,7 +31,8 @@ pub struct EtcdV2Request {
     /// When the node expires, in nanoseconds of Unix time; 0: never.
     #[prost(int64, tag = "9")]
     pub expiration: i64,
-    // `wait` and `since` are decoded only to tell a v2 request from an `InternalRaftRequest` with the same first bytes.
+    // `wait` and `since` are decoded only to tell a v2 request from an `InternalRaftRequest` with
+    // the same first bytes.
     #[prost(bool, tag = "10")]
     pub wait: bool,
     #[prost(uint64, tag = "11")]
@@ -67,8 +68,9 @@ impl EtcdV2Request {
         Self::decode(data).ok().filter(|request| methods.contains(&request.method.as_str()))
     }
 
-    /// Converts etcd's v2 request to the change that Urd applies. `now` is the Unix time in nanoseconds from which v2 watch
-    /// events compute their remaining TTLs, and `history` is the number of such events to keep.
+    /// Converts etcd's v2 request to the change that Urd applies. `now` is the Unix time in
+    /// nanoseconds from which v2 watch events compute their remaining TTLs, and `history` is the
+    /// number of such events to keep.
     pub fn change(self, now: i64, history: u64) -> V2Effect {
         if self.method == "SYNC" {
             return V2Effect::Expire(self.time);
@@ -84,10 +86,12 @@ impl EtcdV2Request {
             return V2Effect::None;
         };
         V2Effect::Store(V2Request {
-            // Urd may reject a guest, a client without a v3 login. etcd has authorized this request already.
+            // Urd may reject a guest, a client without a v3 login. etcd has authorized this request
+            // already.
             is_guest: false,
             action: action.into(),
-            // The store keeps v2's users and roles below `2/`, and keys below `/`. A request omits the `2`, and sets `auth`.
+            // The store keeps v2's users and roles below `2/`, and keys below `/`. A request omits
+            // the `2`, and sets `auth`.
             auth: !path.as_str().starts_with('/'),
             path: path.as_str().trim_start_matches(|it| it != '/').to_owned(),
             value: self.value,
@@ -102,8 +106,7 @@ impl EtcdV2Request {
         })
     }
 
-    /// The effect of a request for etcd's own v2 directory `/0`, which has the members and the cluster version. `path` is below
-    /// it.
+    /// `path` is relative to [`CLUSTER`].
     fn cluster_effect(self, path: &str) -> V2Effect {
         let member = path.strip_prefix("/members/").and_then(|it| it.strip_suffix("/attributes"));
         match member.and_then(|id| u64::from_str_radix(id, 16).ok()) {
@@ -114,7 +117,8 @@ impl EtcdV2Request {
     }
 }
 
-/// The path of a member's node in etcd's v2 store. `record` is `attributes`, `raftAttributes`, or empty for their directory.
+/// The path of a member's node in etcd's v2 store. `record` is `attributes`, `raftAttributes`, or
+/// empty for their directory.
 pub(crate) fn member_path(id: u64, record: &str) -> String {
     format!("{CLUSTER}/members/{id:x}/{record}")
 }

@@ -10,9 +10,10 @@ use super::events::{Hub, StoredEvent};
 use super::fields::{CLIENTS, CLUSTER, etcd_path};
 use super::{Parts, nodes};
 
-/// Encodes `view` as the JSON of etcd's v2 store. `cluster` has the v2 nodes for members and cluster version, with full paths
-/// below [`CLUSTER`], parents first. Clients' keys, users and roles, and their events, are included only if `has_keys`. Invalid
-/// UTF-8 in values is replaced, as in etcd's own files. All nodes are in memory meanwhile, as they will be in etcd.
+/// Encodes `view` as the JSON of etcd's v2 store. `cluster` has the v2 nodes for members and
+/// cluster version, with full paths below [`CLUSTER`], parents first. Clients' keys, users and
+/// roles, and their events, are included only if `has_keys`. Invalid UTF-8 in values is replaced,
+/// as in etcd's own files. All nodes are in memory meanwhile, as they will be in etcd.
 pub fn store(view: &View, cluster: &[EventNode], has_keys: bool) -> Checked<Vec<u8>> {
     let mut root = nodes::StoredNode::directory("/");
     for key in [CLUSTER, CLIENTS] {
@@ -45,8 +46,8 @@ pub fn store(view: &View, cluster: &[EventNode], has_keys: bool) -> Checked<Vec<
     Ok(serde_json::to_vec(&parts).expect("invariant: numbers and texts"))
 }
 
-/// The newest v2 events, as etcd's fixed-size event history. An empty history starts at the next v2 index, so
-/// etcd answers a watch from an earlier index with the error that its events are cleared.
+/// The newest v2 events, as etcd's fixed-size event history. An empty history starts at the next v2
+/// index, so etcd answers a watch from an earlier index with the error that its events are cleared.
 fn event_history(view: &View) -> Checked<Hub> {
     let index = view.v2_index();
     let first_index = (index + 1).saturating_sub(CAPACITY).max(view.v2_first_event());

@@ -1,7 +1,7 @@
 //! The log of an etcd member: the files in `member/wal`.
 //!
-//! A file's name is `NUMBER-INDEX.wal`, both as 16 hexadecimal digits: files are numbered from 0, and INDEX is that of the
-//! first entry in it. A file is a list of records:
+//! A file's name is `NUMBER-INDEX.wal`, both as 16 hexadecimal digits: files are numbered from 0,
+//! and INDEX is that of the first entry in it. A file is a list of records:
 //!
 //! | part | bytes |
 //! |---|---|
@@ -9,11 +9,12 @@
 //! | record | a protobuf message: kind (1), checksum (2), data (3) |
 //! | padding | zeros up to a multiple of 8 |
 //!
-//! A length of 0 ends a file: etcd makes its files longer than their content. The checksum is the CRC-32C of the data of all
-//! records so far. Each file begins with a record that has the checksum of the file before.
+//! A length of 0 ends a file: etcd makes its files longer than their content. The checksum is the
+//! CRC-32C of the data of all records so far. Each file begins with a record that has the checksum
+//! of the file before.
 //!
-//! A crash may leave an incomplete record at the end of the last file. etcd removes it at its next start, and this reader
-//! skips it ([`EtcdLog::torn`]). Any other damage is an error.
+//! A crash may leave an incomplete record at the end of the last file. etcd removes it at its next
+//! start, and this reader skips it ([`EtcdLog::torn`]). Any other damage is an error.
 //!
 //! - [`message`]: the records' data. [`mod@write`]: writes a log.
 
@@ -39,7 +40,8 @@ const STATE: u64 = 3;
 const CHECKSUM: u64 = 4;
 const SNAPSHOT: u64 = 5;
 
-/// Size of the head before each WAL record, which holds the lengths of the record and of its padding.
+/// Size of the head before each WAL record, which holds the lengths of the record and of its
+/// padding.
 const HEAD_BYTES: usize = 8;
 /// Bit position of the byte in a record's head that has the padding's length.
 const PADDING_SHIFT: u32 = 56;
@@ -56,7 +58,6 @@ const SUFFIX: &str = ".wal";
 pub enum EtcdWalError {
     #[error(transparent)]
     Io(#[from] Unreadable),
-    /// The directory has no `.wal` files.
     #[error("{}: no log of etcd: there are no files that end in {SUFFIX}", .0.display())]
     Missing(PathBuf),
     #[error(
@@ -66,7 +67,6 @@ pub enum EtcdWalError {
     /// An invalid record before the end of the log.
     #[error("{file}: damaged at offset {offset}: {reason}")]
     Damaged { file: String, offset: usize, reason: &'static str },
-    /// The log has a gap: a raft entry has the index `found` where `expected` should follow.
     #[error("the log is not complete: entry {found} comes where entry {expected} should")]
     Entry { expected: u64, found: u64 },
 }
@@ -82,7 +82,8 @@ pub struct Torn {
 /// A verified log. Its entries' data stay in the files, which are mapped into memory.
 #[derive(Debug, Default)]
 pub struct EtcdLog {
-    /// All raft entries in the order of writing. Each replaces those written before it that have the same or a higher index.
+    /// All raft entries in the order of writing. Each replaces those written before it that have
+    /// the same or a higher index.
     entries: Vec<WalEntry>,
     pub owner: Owner,
     /// The last hard state in the log.
@@ -113,8 +114,9 @@ impl EtcdLog {
         Self::read(files.collect::<Result<_, Unreadable>>()?)
     }
 
-    /// The member id and the cluster id at the beginning of the newest WAL file in `directory`. The etcd that writes it may be
-    /// running. `None` if the ids are not written yet, or cannot be read.
+    /// The member id and the cluster id at the beginning of the newest WAL file in `directory`. The
+    /// etcd that writes it may be running. `None` if the ids are not written yet, or cannot be
+    /// read.
     pub fn owner(directory: &Path) -> Option<Owner> {
         const BEGINNING_BYTES: u64 = 4096;
         let path = list_files(directory, |name| sequence_number(name).is_some()).ok()?.pop()?;
@@ -123,7 +125,8 @@ impl EtcdLog {
         File::open(path).ok()?.take(BEGINNING_BYTES).read_to_end(&mut beginning).ok()?;
         let mut log = Self::default();
         let is_last = true;
-        // Ignore errors, since the last record may be cut off. After an error before the ids, they stay 0.
+        // Ignore errors, since the last record may be cut off. After an error before the ids, they
+        // stay 0.
         log.read_file(is_last, "", &beginning.into()).ok();
         Some(log.owner).filter(|owner| owner.member != 0)
     }
@@ -146,7 +149,8 @@ impl EtcdLog {
         Ok(log)
     }
 
-    /// The raft entries after index `after`, without those that a later leader has overwritten. Fails if they have a gap.
+    /// The raft entries after index `after`, without those that a later leader has overwritten.
+    /// Fails if they have a gap.
     pub(crate) fn entries_after(&self, after: u64) -> Result<Vec<&WalEntry>, EtcdWalError> {
         let mut entries: Vec<&WalEntry> = Vec::new();
         for entry in &self.entries {
@@ -162,7 +166,8 @@ impl EtcdLog {
             entries.truncate(usize::try_from(entry.index - after - 1).unwrap_or(usize::MAX));
             entries.push(entry);
         }
-        // Drop the entries after a snapshot if their term is below the snapshot's: the leader's snapshot has replaced them.
+        // Drop the entries after a snapshot if their term is below the snapshot's: the leader's
+        // snapshot has replaced them.
         let snapshot = self.snapshots.iter().rfind(|snapshot| snapshot.index == after);
         if entries.first().zip(snapshot).is_some_and(|(first, it)| first.term < it.term) {
             entries.clear();
@@ -170,15 +175,17 @@ impl EtcdLog {
         Ok(entries)
     }
 
-    /// The term of a committed entry, or of the snapshot that ends with it. `None` if the log has neither.
+    /// The term of a committed entry, or of the snapshot that ends with it. `None` if the log has
+    /// neither.
     pub(crate) fn term(&self, index: u64) -> Option<u64> {
         let snapshot = self.snapshots.iter().rfind(|snapshot| snapshot.index == index);
         let entry = || self.entries.iter().rfind(|entry| entry.index == index);
         snapshot.map(|snapshot| snapshot.term).or_else(|| entry().map(|entry| entry.term))
     }
 
-    /// Reads the records of one WAL file. In the last file, a record that is cut short, or is invalid and has a sector of zeros,
-    /// is a write that a crash has torn: it ends the log. Any other invalid record is an error.
+    /// Reads the records of one WAL file. In the last file, a record that is cut short, or is
+    /// invalid and has a sector of zeros, is a write that a crash has torn: it ends the log. Any
+    /// other invalid record is an error.
     fn read_file(&mut self, is_last: bool, name: &str, bytes: &Bytes) -> Result<(), EtcdWalError> {
         let mut offset = 0;
         loop {
@@ -206,7 +213,8 @@ impl EtcdLog {
         const NOT_READABLE: &str = "a record is not readable";
         let record = WalRecord::decode(message).map_err(|_| NOT_READABLE)?;
         if record.kind == CHECKSUM {
-            // Each WAL file begins with the previous file's final checksum. `self.checksum` is 0 if no file was read before.
+            // Each WAL file begins with the previous file's final checksum. `self.checksum` is 0 if
+            // no file was read before.
             if self.checksum != 0 && record.checksum != u64::from(self.checksum) {
                 return Err(
                     "the file does not follow the one before: the checksum at its beginning is another one",
@@ -225,8 +233,8 @@ impl EtcdLog {
         Ok(())
     }
 
-    /// Decodes a WAL record and adds it to the log. `None` if it is malformed, of an unknown kind, or the metadata of another
-    /// member or cluster.
+    /// Decodes a WAL record and adds it to the log. `None` if it is malformed, of an unknown kind,
+    /// or the metadata of another member or cluster.
     fn add_record(&mut self, kind: u64, data: Bytes) -> Option<()> {
         match kind {
             OWNER => {
@@ -244,7 +252,8 @@ impl EtcdLog {
     }
 }
 
-/// Parses the sequence number from a file name of the form `NUMBER-INDEX.wal`. `None` for other names.
+/// Parses the sequence number from a file name of the form `NUMBER-INDEX.wal`. `None` for other
+/// names.
 fn sequence_number(path: &str) -> Option<u64> {
     let name = path.rsplit('/').next()?.strip_suffix(SUFFIX)?;
     let (number, index) = name.split_once('-')?;
@@ -255,8 +264,6 @@ fn sequence_number(path: &str) -> Option<u64> {
     hex(index).and(hex(number))
 }
 
-/// Finds the record at `offset` of a WAL file. Its head has the length in the low 7 bytes, and the padding in the top one. A
-/// head of 0 ends the file, because etcd makes its files longer than their content.
 fn find_record(bytes: &[u8], offset: usize) -> Found {
     let rest = bytes.get(offset..).unwrap_or_default();
     if rest.is_empty() {
@@ -278,7 +285,8 @@ fn find_record(bytes: &[u8], offset: usize) -> Found {
     Found::Record { message: begin..end, next: end + padding as usize }
 }
 
-/// Whether `range` of a file, split at sector boundaries, has a part with only zeros. That shows a write which was interrupted.
+/// Whether `range` of a file, split at sector boundaries, has a part with only zeros. That shows a
+/// write which was interrupted.
 fn has_zero_sector(bytes: &[u8], range: Range<usize>) -> bool {
     let mut offset = range.start;
     while offset < range.end {

@@ -11,8 +11,7 @@ pub fn file_name(number: u64, index: u64) -> String {
     format!("{number:016x}-{index:016x}{SUFFIX}")
 }
 
-/// Appends a record to a file of etcd's WAL, and returns its checksum, which continues `previous_checksum`. The record is padded
-/// to a multiple of 8. Its head has the length in the low 7 bytes, and the padding with a flag in the top one.
+/// Appends a record to `file`, and returns its checksum, which continues `previous_checksum`.
 pub fn put_record(
     file: &mut Vec<u8>,
     previous_checksum: u32,
@@ -44,8 +43,7 @@ impl EtcdLogWriter {
         Self::continuing(0, owner)
     }
 
-    /// Begins a WAL file that continues the `checksum` of the previous file. Its first records are that checksum and the member's
-    /// ids.
+    /// Begins a file that continues the `checksum` of the previous one.
     fn continuing(checksum: u32, owner: Owner) -> Self {
         let mut writer = Self { bytes: Vec::new(), checksum };
         writer.append_record(CHECKSUM, None);
@@ -53,7 +51,8 @@ impl EtcdLogWriter {
         writer
     }
 
-    /// Returns the bytes of the current WAL file and begins the next one, as etcd does when a file has become long.
+    /// Returns the bytes of the current WAL file and begins the next one, as etcd does when a file
+    /// has become long.
     pub fn cut(&mut self, owner: Owner) -> Vec<u8> {
         let next = Self::continuing(self.checksum, owner);
         std::mem::replace(self, next).bytes
@@ -67,7 +66,8 @@ impl EtcdLogWriter {
         self.append_record(STATE, Some(state.encode_to_vec()));
     }
 
-    /// Records a snapshot, which must already be on disk. `conf_state` has the cluster's members as of the snapshot.
+    /// Records a snapshot, which must already be on disk. `conf_state` has the cluster's members as
+    /// of the snapshot.
     pub fn snapshot(&mut self, position: Position, conf_state: &ConfState) {
         /// The protobuf field of a snapshot record that has raft's configuration, since etcd 3.5.
         const CONF_STATE: u32 = 3;

@@ -1,8 +1,7 @@
-//! Random numbers of the disk in memory.
+//! The seeded random numbers of the simulated disk.
 
 use urd_base::random::SplitMix64;
 
-/// The random generator of the simulated disk. It has a seed, so that a test run can be reproduced.
 #[derive(Default)]
 pub(super) struct Random(SplitMix64);
 

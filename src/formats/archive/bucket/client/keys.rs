@@ -1,4 +1,5 @@
-//! The keys that sign S3's requests. Their sources and the order of those are as in AWS' tools. No metadata service is asked.
+//! The keys that sign S3's requests. Their sources and the order of those are as in AWS' tools. No
+//! metadata service is asked.
 
 use std::fs;
 
@@ -20,8 +21,6 @@ pub(super) enum AccessKeys {
 }
 
 impl AccessKeys {
-    /// The first source of AWS keys that the environment `variables` configure: keys in variables, a web identity, or else a
-    /// credentials file. `region` is the bucket's.
     pub(super) fn of(variables: &Variables, region: &str) -> Result<Self, HttpCause> {
         if let Some(keys) = credentials_from(|name| variables.get(&name.to_ascii_uppercase())) {
             return Ok(Self::Variables(keys));
@@ -49,7 +48,8 @@ impl AccessKeys {
         }
     }
 
-    /// Drops temporary keys that the server has refused. Returns whether the next request gets new ones.
+    /// Drops temporary keys that the server has refused. Returns whether the next request gets new
+    /// ones.
     pub(super) fn discard_if_temporary(&self) -> bool {
         let Self::WebIdentity(identity) = self else { return false };
         identity.discard();
@@ -63,9 +63,9 @@ fn read_profile(path: &str, profile: &str) -> Result<Credentials, String> {
         .ok_or_else(|| format!("no keys in [{profile}]"))
 }
 
-/// Builds AWS credentials from the values that `look_up` returns for their lower-case names. `None` without a key id or a secret.
+/// `look_up` is called with lower-case names.
 fn credentials_from<'a>(look_up: impl Fn(&str) -> Option<&'a str>) -> Option<Credentials> {
-    // Trim the AWS credentials, because a secret that was made from a file often ends with a line feed.
+    // A secret that was created from a file often ends with a newline.
     let look_up = |name| look_up(name).map(str::trim);
     let key = look_up("aws_access_key_id")?;
     let secret = look_up("aws_secret_access_key")?;
@@ -75,7 +75,6 @@ fn credentials_from<'a>(look_up: impl Fn(&str) -> Option<&'a str>) -> Option<Cre
     })
 }
 
-/// Looks up the value of the key `name` under `[section]` in the text of an INI file.
 fn ini_value<'a>(text: &'a str, section: &str, name: &str) -> Option<&'a str> {
     let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
     let is_section_header = |line: &&str| {

@@ -1,4 +1,4 @@
-//! Repeats a request after a transient failure, and keeps the pause that a server asks for with `Retry-After`.
+//! Retries a request after a transient failure, and honours `Retry-After`.
 
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -6,24 +6,24 @@ use std::{io, thread};
 use urd_base::mutex::Mutex;
 
 const ATTEMPTS_MAX: u32 = 4;
-/// The longest pause before the first retry of a request. It doubles with each retry; jitter shortens a pause by up to half.
+/// The longest pause before the first retry of a request. It doubles with each retry; jitter
+/// shortens a pause by up to half.
 const BACKOFF: Duration = Duration::from_millis(200);
-/// Time since a request has begun, after which no attempt begins.
+/// No attempt starts later than this after the first one.
 pub(super) const RETRY_TIME: Duration = Duration::from_secs(30);
-/// The longest pause that is granted to a server. One wrong header must not stop the backups for a day.
+/// The longest pause that is granted to a server. One wrong header must not stop the backups for a
+/// day.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
 /// Why one attempt of a request has failed, which decides whether the request is retried.
 pub(super) struct FailedAttempt {
-    /// The error text.
     pub(super) reason: String,
-    /// The error code in the body of the server's response, such as `NoSuchKey`. Empty if there is none.
+    /// The error code in the body of the server's response, such as `NoSuchKey`. Empty if there is
+    /// none.
     pub(super) code: String,
     /// The kind of the error that the caller gets.
     pub(super) kind: io::ErrorKind,
-    /// Whether a retry may succeed.
     pub(super) is_transient: bool,
-    /// The pause that the server asks for before a retry.
     pub(super) retry_after: Option<Duration>,
 }
 
@@ -32,7 +32,6 @@ impl FailedAttempt {
         Self { is_transient: true, ..Self::permanent(reason) }
     }
 
-    /// A failure that no retry can mend.
     pub(super) fn permanent(reason: String) -> Self {
         Self {
             reason,
@@ -52,13 +51,13 @@ struct Pause {
     reason: String,
 }
 
-/// The retries of all requests to one server. A pause also holds for the requests after the one that was refused.
+/// The retries of all requests to one server. A pause also holds for the requests after the one
+/// that was refused.
 #[derive(Default)]
 pub(super) struct Retries(Mutex<Option<Pause>>);
 
 impl Retries {
-    /// Calls `attempt` until it succeeds, fails permanently, or the attempts or the time are used up. Keeps a pause that the
-    /// server has asked for with `Retry-After`.
+    /// Calls `attempt` until it succeeds, fails permanently, or runs out of attempts or time.
     pub(super) fn run<T>(&self, attempt: impl Fn() -> Result<T, FailedAttempt>) -> io::Result<T> {
         let deadline = Instant::now() + RETRY_TIME;
         let mut attempts = 0;
@@ -78,19 +77,17 @@ impl Retries {
                 return Err(io::Error::new(failure.kind, failure.reason));
             }
             let longest_pause = BACKOFF * 2_u32.pow(attempts - 1);
-            // Jitter shortens the pause by up to half.
             thread::sleep(longest_pause.mul_f64(1.0 - fastrand::f64() / 2.0));
         }
     }
 
-    /// Delays all requests to this server by `pause_time`, up to a limit, as its `Retry-After` asks. `reason` is its error text.
     fn begin_pause(&self, pause_time: Duration, reason: &str) {
         let until = Instant::now() + pause_time.min(RETRY_AFTER_MAX);
         *self.0.lock() = Some(Pause { until, reason: reason.to_owned() });
     }
 
-    /// Sleeps for the rest of the pause that the server has asked for, if any. Fails at once if it ends after `deadline`, even if
-    /// it is over by now: the time for retries is then over too.
+    /// Sleeps for the rest of the pause that the server has asked for, if any. Fails at once if it
+    /// ends after `deadline`, even if it is over by now: the time for retries is then over too.
     fn wait_for_pause(&self, deadline: Instant) -> io::Result<()> {
         let pause = self.0.lock().clone();
         let Some(Pause { until, reason }) = pause else { return Ok(()) };

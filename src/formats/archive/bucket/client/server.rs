@@ -34,7 +34,8 @@ pub(super) struct BucketServer {
 }
 
 impl BucketServer {
-    /// The server of `url`, with the proxy and the CAs that `variables` name. The first request connects.
+    /// The server of `url`, with the proxy and the CAs that `variables` name. The first request
+    /// connects.
     pub(super) fn at(url: &str, variables: &Variables) -> Result<Self, HttpCause> {
         let parsed: Uri = url.parse()?;
         let scheme = parsed.scheme_str().filter(|scheme| ["http", "https"].contains(scheme));
@@ -52,7 +53,8 @@ impl BucketServer {
         Ok(Self { origin: format!("{scheme}://{authority}"), agent })
     }
 
-    /// Sends a request once. Any response is `Ok`, whatever its status. A failure to get one is transient.
+    /// Sends a request once. Any response is `Ok`, whatever its status. A failure to get one is
+    /// transient.
     pub(super) fn send(
         &self,
         method: &'static str,
@@ -71,7 +73,8 @@ impl BucketServer {
         exchange().map_err(|cause| FailedAttempt::transient(format!("{}: {cause}", self.origin)))
     }
 
-    /// The error that `answer` reports, if any. S3 may report one in the body of a response with the status 200.
+    /// The error that `answer` reports, if any. S3 may report one in the body of a response with
+    /// the status 200.
     pub(super) fn refusal(&self, answer: &HttpAnswer) -> Option<FailedAttempt> {
         let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY);
         let root = Element::parse(&answer.body).unwrap_or_default();
@@ -100,7 +103,8 @@ impl BucketServer {
     }
 }
 
-/// The server's time when it has sent `answer`, or else this machine's. A time in the response is relative to that clock.
+/// The server's time when it has sent `answer`, or else this machine's. A time in the response is
+/// relative to that clock.
 pub(super) fn server_time(answer: &HttpAnswer) -> DateTime<Utc> {
     answer.header("date").and_then(parse_http_date).unwrap_or_else(Utc::now)
 }
@@ -110,7 +114,7 @@ fn parse_http_date(text: &str) -> Option<DateTime<Utc>> {
     Some(parsed?.and_utc())
 }
 
-/// The pause that the header `Retry-After` asks for, in seconds or as a date. A date counts from the server's time.
+/// `Retry-After` is either a number of seconds, or a date by the server's clock.
 fn retry_after(answer: &HttpAnswer) -> Option<Duration> {
     let text = answer.header("retry-after")?;
     match text.parse() {
@@ -125,7 +129,8 @@ fn ca_certificates(variables: &Variables) -> Result<Vec<Vec<u8>>, String> {
         return Ok(pem::system_authorities());
     };
     let text = fs::read(path).map_err(|error| format!("read AWS_CA_BUNDLE {path}: {error}"))?;
-    // OpenSSL also reads the labels `X509 CERTIFICATE` and `TRUSTED CERTIFICATE`, and a file with a byte order mark.
+    // OpenSSL also reads the labels `X509 CERTIFICATE` and `TRUSTED CERTIFICATE`, and a file with a
+    // byte order mark.
     let blocks = pem::PemFile::parse(text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text)).blocks;
     let certificates = blocks.into_iter().filter(|block| block.label.ends_with(pem::CERTIFICATE));
     let encoded_certificates: Vec<_> = certificates.map(|block| block.contents).collect();

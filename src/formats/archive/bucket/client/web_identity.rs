@@ -1,6 +1,7 @@
 //! Temporary keys from STS' `AssumeRoleWithWebIdentity`, for the token that Kubernetes gives a pod.
 //!
-//! The keys are renewed when half of their life has passed. If that fails, they stay in use until they expire.
+//! The keys are renewed when half of their life has passed. If that fails, they stay in use until
+//! they expire.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -41,8 +42,7 @@ struct Session {
 }
 
 impl WebIdentity {
-    /// The settings for getting temporary keys from AWS' STS. `None` unless the environment `variables` name a role and a token
-    /// file.
+    /// `None` unless `variables` name a role and a token file.
     pub(super) fn of(variables: &Variables, region: &str) -> Result<Option<Self>, HttpCause> {
         let Some(role) = variables.get("AWS_ROLE_ARN") else { return Ok(None) };
         let Some(token_file) = variables.get("AWS_WEB_IDENTITY_TOKEN_FILE") else {
@@ -80,7 +80,8 @@ impl WebIdentity {
             return Err(failure);
         };
         let remaining_life = session.expires_at - now;
-        // The old keys still work. Try again after an eighth of their remaining life, and not with every request.
+        // The old keys still work. Try again after an eighth of their remaining life, and not with
+        // every request.
         session.renew_at = now + remaining_life / 8;
         tracing::warn!(
             error = failure.reason,
@@ -90,12 +91,11 @@ impl WebIdentity {
         Ok(session.keys.clone())
     }
 
-    /// Drops the cached temporary credentials, which S3 has refused. The next request fetches new ones.
+    /// Drops the cached keys, so that the next request fetches new ones.
     pub(super) fn discard(&self) {
         *self.session.lock() = None;
     }
 
-    /// Exchanges the pod's token for temporary keys, with `AssumeRoleWithWebIdentity` of AWS' STS.
     fn assume_role(&self) -> Result<Session, FailedAttempt> {
         let token = self.read_token()?;
         let fields = [
@@ -111,7 +111,6 @@ impl WebIdentity {
         let asked_at = Instant::now();
         let answer = self.server.send("POST", &self.url, Some(header), form.into())?;
         if let Some(mut refusal) = self.server.refusal(&answer) {
-            // The server's error text may quote the token, which must not be logged.
             let reason = cut_before_token(&refusal.reason, &token);
             refusal.reason = format!("assume the role {}: {reason}", self.role);
             refusal.is_transient |= TRANSIENT_CODES.contains(&refusal.code.as_str());
@@ -121,7 +120,6 @@ impl WebIdentity {
             .map_err(|what| FailedAttempt::transient(self.server.invalid_response(&what)))
     }
 
-    /// Reads the pod's token for STS from its file, which Kubernetes replaces from time to time.
     fn read_token(&self) -> Result<String, FailedAttempt> {
         let reason = match fs::read_to_string(&self.token_file) {
             Ok(text) if text.trim().is_empty() => "it is empty".to_owned(),
@@ -139,8 +137,8 @@ fn cut_before_token<'a>(text: &'a str, token: &str) -> &'a str {
     text.split_once(&mark).map_or(text, |(before, _)| before)
 }
 
-/// Reads the temporary keys in a response of AWS' STS. Their life is measured by the server's clock, and counts from `asked_at`,
-/// when the request was sent. They are renewed after half of it.
+/// The keys' lifetime is measured by the server's clock, and counts from `asked_at`, when the
+/// request was sent.
 fn read_session(answer: &HttpAnswer, asked_at: Instant) -> Result<Session, String> {
     let response = Element::parse(&answer.body)?;
     let result = response.child("AssumeRoleWithWebIdentityResult");

@@ -18,10 +18,12 @@ pub(super) struct Element {
 }
 
 impl Element {
-    /// The root of an XML document. Fails if the document is incomplete. No error quotes it, since it may have AWS keys.
+    /// The root of an XML document. Fails if the document is incomplete. No error quotes it, since
+    /// it may have AWS keys.
     pub(super) fn parse(body: &[u8]) -> Result<Self, String> {
         let text = String::from_utf8_lossy(body);
-        // A server may send spaces before the declaration, to keep the connection open while it works.
+        // A server may send spaces before the declaration, to keep the connection open while it
+        // works.
         let text = text.trim_start_matches('\u{feff}').trim_start();
         let mut open_elements: Vec<Self> = Vec::new();
         let mut element_count = 0;
@@ -60,7 +62,8 @@ impl Element {
         self.children(name).next()
     }
 
-    /// The text of the first child called `name`, without white space around it. `None` if it is missing or empty.
+    /// The text of the first child called `name`, without white space around it. `None` if it is
+    /// missing or empty.
     pub(super) fn value(&self, name: &'static str) -> Option<&str> {
         Some(self.child(name)?.text.trim()).filter(|text| !text.is_empty())
     }
