@@ -1,5 +1,6 @@
-//! The binary `urd`: starts a member, or a proxy if the first argument is `gateway` or `grpc-proxy`, as in etcd. It also
-//! writes its manual pages and completion scripts. `docs/architecture.md` describes the crates and the path of a request.
+//! The binary `urd`: starts a member, or a proxy if the first argument is `gateway` or
+//! `grpc-proxy`, as in etcd. It also writes its manual pages and completion scripts.
+//! `docs/architecture.md` describes the crates and the path of a request.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -26,7 +27,7 @@ fn main() -> ExitCode {
     if manual::is_subcommand(&arguments) {
         return manual::run(command(), &arguments);
     }
-    // A member that carries etcd (runs it as a child process) starts this binary again, which then becomes that etcd.
+    // A carrier spawns this binary again, and that child then becomes etcd.
     if let Err(error) = carrier::become_etcd_if_child() {
         output::complain(format_args!("urd: {error}"));
         return ExitCode::FAILURE;
@@ -58,10 +59,9 @@ fn command() -> clap::Command {
     manual::ManualCommand::add_to(urd_config::command().subcommands(proxy::commands()))
 }
 
-/// Sets up the log, and runs the member until it ends. With a `carrier`, the member runs etcd as a child process until the
-/// cluster switches to Urd. `warnings` are those of the configuration.
+/// Sets up logging and runs the member until it exits. `warnings` come from the configuration.
 fn run(config: &Config, warnings: &[String], carrier: Option<Carrier>) -> ExitCode {
-    // The guard lives until this function returns: dropping it writes the queued log lines.
+    // Dropping the guard flushes the queued log lines.
     let _log = match logging::init(&config.log) {
         Ok(guard) => guard,
         Err(error) => {
@@ -88,8 +88,8 @@ fn run(config: &Config, warnings: &[String], carrier: Option<Carrier>) -> ExitCo
     })
 }
 
-/// Makes a panic of any thread end the process, in every build profile. A panic means a broken invariant, so the other
-/// threads must stop too.
+/// Aborts the process on a panic in any thread, in every build profile. A panic means that an
+/// invariant is broken, so the other threads must stop too.
 fn end_on_panic() {
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

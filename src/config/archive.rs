@@ -13,7 +13,8 @@ use urd_formats::archive::{ArchiveSource, UtcTime};
 use super::failure::ConfigFailure;
 use super::settings::FlagValues;
 
-/// Minimum of `--archive-interval`, since the archive file written in each interval costs a disk flush.
+/// Minimum of `--archive-interval`, since the archive file written in each interval costs a disk
+/// flush.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,9 +28,9 @@ pub struct Archive {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Destination {
-    /// The archive is in the directory of `--archive-dir`.
+    /// `--archive-dir`.
     Directory(PathBuf),
-    /// The archive is in the bucket of `--archive-url`, encrypted for the public keys of `--archive-recipient`, if any.
+    /// `--archive-url`, encrypted to the public keys in `--archive-recipient`, if any.
     Bucket(BucketAddress, Recipients),
 }
 
@@ -43,20 +44,18 @@ impl fmt::Display for Destination {
     }
 }
 
-/// The backup from which a first start takes its data (`--restore-from`), and its private key (`--restore-identity`).
+/// The backup from which a first start takes its data (`--restore-from`), and its private key
+/// (`--restore-identity`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restore {
-    /// The directory or the URL of an archive, or the file of a snapshot.
+    /// An archive's directory or URL, or a snapshot file.
     pub location: String,
     pub identity: Option<PathBuf>,
     /// `--restore-timeline`: the name of the timeline to restore. `None` for the archive's default.
     pub timeline: Option<String>,
-    /// `--restore-to`: the state of the archive to restore.
     pub target: RestoreTarget,
 }
 
-/// Reads `--restore-from` and its options: the backup from which a new cluster takes its data. `None` without that flag. The
-/// backup is an archive's directory or URL, or a snapshot file. `identity` is the file with its private key.
 pub(super) fn read_restore(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -77,7 +76,6 @@ pub(super) fn read_restore(
             warnings,
         );
     }
-    // An archive may have several histories (timelines), as from before and after a restore. The flag names the one to take.
     let timeline = settings.read_optional("restore-timeline", |text| Ok(text.to_owned()))?;
     let target = settings
         .read_optional("restore-to", parse_restore_target)?
@@ -86,7 +84,6 @@ pub(super) fn read_restore(
     Ok(backup_location.map(|location| Restore { location, identity, timeline, target }))
 }
 
-/// Parses `--restore-to`: a positive revision, or else a time.
 fn parse_restore_target(text: &str) -> Result<RestoreTarget, String> {
     if let Ok(revision @ 1..) = text.parse() {
         return Ok(RestoreTarget::Revision(Revision(revision)));
@@ -95,8 +92,6 @@ fn parse_restore_target(text: &str) -> Result<RestoreTarget, String> {
     time.map_err(|_| "write a revision, or a time like 2026-03-01T12:00:00Z".to_owned())
 }
 
-/// Reads the flags of the archive for point-in-time restores. `None` without `--archive-dir` and `--archive-url`. Recipients are
-/// the public keys for which an archive in a bucket is encrypted.
 pub(super) fn build(
     settings: &FlagValues,
     warnings: &mut Vec<String>,

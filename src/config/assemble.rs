@@ -1,4 +1,5 @@
-//! Builds a [`Config`] from the settings and checks each value. `validate` checks combinations of values.
+//! Builds a [`Config`] from the settings and checks each value. `validate` checks combinations of
+//! values.
 
 use std::fmt::Display;
 use std::num::NonZeroUsize;
@@ -19,7 +20,6 @@ use super::{
 use crate::auth::{self, AuthOptions, BCRYPT_COST_DEFAULT, TokenOptions};
 use crate::{takeover, unattended};
 
-/// Builds the configuration from the values of the flags and their defaults. `Config::validate` checks it as a whole afterwards.
 pub(super) fn config(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -80,7 +80,6 @@ pub(super) fn config(
         cors: settings.read("cors", values::origins)?,
         enable_grpc_gateway: settings.read("enable-grpc-gateway", values::boolean)?,
         enable_v2: settings.read("enable-v2", values::boolean)?,
-        // Only an explicit `--enable-v2=true` lets the v2 API admit anonymous callers despite v3's authentication.
         is_v2_open: settings.is_set("enable-v2") && settings.read("enable-v2", values::boolean)?,
         v2_history: v2_history(settings)?,
         watch_progress_notify_interval: watch_progress_notify_interval(settings, warnings)?,
@@ -98,7 +97,6 @@ pub(super) fn config(
     })
 }
 
-/// Reads `--data-dir`. Without it, the directory is named after the member.
 fn data_dir(settings: &FlagValues) -> PathBuf {
     if settings.is_set_and_not_empty("data-dir") {
         return settings.text("data-dir").into();
@@ -110,8 +108,7 @@ fn parse_not_negative(text: &str) -> Result<u64, String> {
     u64::try_from(values::integer(text)?).map_err(|_| "must not be negative".to_owned())
 }
 
-/// Reads `--leader-priority`: the healthy member with the highest number leads. An arbiter has 0, and
-/// so leads only until another member can.
+/// An arbiter has priority 0, so that it leads only until another member can.
 fn leader_priority(settings: &FlagValues) -> Result<u32, ConfigFailure> {
     let is_arbiter = settings.read("arbiter", values::boolean)?;
     if is_arbiter && !settings.is_set("leader-priority") {
@@ -124,7 +121,6 @@ fn leader_priority(settings: &FlagValues) -> Result<u32, ConfigFailure> {
     })
 }
 
-/// Reads the flags for HTTP/2 pings on client connections. A duration of zero or less turns its check off.
 fn grpc_keepalive(settings: &FlagValues) -> Result<Keepalive, ConfigFailure> {
     Ok(Keepalive {
         min_time: settings.read("grpc-keepalive-min-time", values::duration_or_off)?,
@@ -133,7 +129,7 @@ fn grpc_keepalive(settings: &FlagValues) -> Result<Keepalive, ConfigFailure> {
     })
 }
 
-/// Reads `--quota-backend-bytes`. As in etcd, zero means the default.
+/// As in etcd, zero selects the default.
 fn quota_bytes(settings: &FlagValues) -> Result<i64, ConfigFailure> {
     match settings.read("quota-backend-bytes", values::integer)? {
         0 => Ok(limits::QUOTA_BYTES_DEFAULT),
@@ -141,7 +137,7 @@ fn quota_bytes(settings: &FlagValues) -> Result<i64, ConfigFailure> {
     }
 }
 
-/// Reads `--initial-cluster-state`. Values other than `new` and `existing` were rejected when the flag was set.
+/// Values other than `new` and `existing` were already rejected when the flag was set.
 fn initial_cluster_state(settings: &FlagValues) -> ClusterState {
     match settings.text("initial-cluster-state") {
         "existing" => ClusterState::Existing,
@@ -149,7 +145,7 @@ fn initial_cluster_state(settings: &FlagValues) -> ClusterState {
     }
 }
 
-/// Reads `--compact-hash-check-time`; zero means no checks. Unlike in etcd, the flag also works if its feature gate is not set.
+/// Unlike in etcd, the flag also works without its feature gate. Zero disables the checks.
 fn compact_hash_check_time(settings: &FlagValues) -> Result<Duration, ConfigFailure> {
     match features::gate_value(settings, gates::COMPACT_HASH_CHECK)? {
         Some(false) => Ok(Duration::ZERO),
@@ -160,7 +156,7 @@ fn compact_hash_check_time(settings: &FlagValues) -> Result<Duration, ConfigFail
     }
 }
 
-/// Reads `--max-request-bytes`. A value above Urd's maximum is capped with a warning, not refused: many etcd setups set it high.
+/// Caps a value above Urd's maximum instead of rejecting it, because many etcd setups set it high.
 fn max_request_bytes(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -173,7 +169,6 @@ fn max_request_bytes(
     Ok(bytes.min(limits::REQUEST_BYTES_MAX))
 }
 
-/// Warns that flag `name` is out of range, so that `bound` is used. `side` is "above the maximum" or "below the minimum".
 fn warn_that_bound_is_used(
     settings: &FlagValues,
     name: &'static str,
@@ -184,7 +179,7 @@ fn warn_that_bound_is_used(
     settings.warn_of_value(name, &format!("is {side} of {bound}, which is used instead"), warnings);
 }
 
-/// Reads `--watch-progress-notify-interval`. As in etcd, zero means the default, and there is a lower bound.
+/// As in etcd, zero selects the default, and there is a lower bound.
 fn watch_progress_notify_interval(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -197,7 +192,7 @@ fn watch_progress_notify_interval(
     Ok(interval.max(limits::WATCH_PROGRESS_INTERVAL_MIN))
 }
 
-/// Reads the flags for authentication. As in etcd, a token TTL of zero means the default.
+/// As in etcd, a token TTL of zero selects the default.
 fn auth(settings: &FlagValues, warnings: &mut Vec<String>) -> Result<AuthOptions, ConfigFailure> {
     let ttl_seconds = settings.read_zero_as_default("auth-token-ttl", values::unsigned)?;
     let tokens = settings
@@ -218,7 +213,7 @@ fn auth(settings: &FlagValues, warnings: &mut Vec<String>) -> Result<AuthOptions
     })
 }
 
-/// Reads `--bcrypt-cost`. As in etcd, a cost out of range means the default, with a warning.
+/// As in etcd, an out-of-range cost falls back to the default with a warning.
 fn bcrypt_cost(settings: &FlagValues, warnings: &mut Vec<String>) -> Result<u32, ConfigFailure> {
     let given_cost = settings.read("bcrypt-cost", values::unsigned)?;
     if let Ok(cost) = u32::try_from(given_cost)
@@ -233,7 +228,7 @@ fn bcrypt_cost(settings: &FlagValues, warnings: &mut Vec<String>) -> Result<u32,
     Ok(BCRYPT_COST_DEFAULT)
 }
 
-/// Reads `--v2-history`. The minimum is the number of events that etcd keeps, because clients rely on it.
+/// The minimum is the number of events that etcd keeps, because clients rely on it.
 fn v2_history(settings: &FlagValues) -> Result<u64, ConfigFailure> {
     let bounds = limits::V2_HISTORY_EVENTS_DEFAULT..=limits::V2_HISTORY_EVENTS_MAX;
     settings.read("v2-history", |text| match values::unsigned(text)? {
@@ -242,7 +237,7 @@ fn v2_history(settings: &FlagValues) -> Result<u64, ConfigFailure> {
     })
 }
 
-/// Reads `--auto-compaction-retention`. A plain number means hours or revisions, depending on the mode. 0 turns compaction off.
+/// A plain number means hours or revisions, depending on the mode.
 fn auto_compaction(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -269,11 +264,10 @@ fn auto_compaction(
             Ok(hours) => Ok(AutoCompaction::Periodic(HOUR * hours)),
             Err(_) => turn_off_with_warning("it is too long"),
         },
-        // The value is not a plain number, so read it as a duration with units, such as `30m`.
         (mode, None) => match settings.read("auto-compaction-retention", values::nanoseconds)? {
             0 => Ok(AutoCompaction::Off),
             ..0 => turn_off_with_warning("it is negative"),
-            // A duration in revision mode turns compaction off. etcd would read its nanoseconds as a number of revisions.
+            // etcd would read the duration's nanoseconds as a number of revisions.
             _ if mode == "revision" => turn_off_with_warning(
                 "write a number of revisions, or set --auto-compaction-mode=periodic",
             ),
@@ -284,7 +278,6 @@ fn auto_compaction(
     }
 }
 
-/// Reads the URLs of the flag `name`. Fails for one that cannot be bound, such as one with a host name other than `localhost`.
 fn read_listen_urls(
     settings: &FlagValues,
     name: &'static str,
@@ -297,8 +290,7 @@ fn read_listen_urls(
         .collect()
 }
 
-/// Reads `--advertise-client-urls`, which is required if `--listen-client-urls` is set. As in etcd, a configuration file may omit
-/// it. That gives a warning if the listen URLs differ from the default.
+/// As in etcd, the flag is required with `--listen-client-urls`, except in a configuration file.
 fn advertise_client_urls(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -325,7 +317,6 @@ fn advertise_client_urls(
     Ok(urls)
 }
 
-/// Reads `--initial-cluster`. Without it, the cluster has only this member, at `peer_urls`.
 fn initial_cluster(settings: &FlagValues, peer_urls: &[Url]) -> InitialCluster {
     match settings.text("initial-cluster") {
         "" => {
@@ -337,7 +328,8 @@ fn initial_cluster(settings: &FlagValues, peer_urls: &[Url]) -> InitialCluster {
 }
 
 impl InitialCluster {
-    /// Parses `NAME=URL,...`. An error is kept in `malformed` and not returned, because only a first start fails with it.
+    /// Parses `NAME=URL,...`. An error is kept in `malformed` and not returned, because only a
+    /// first start fails with it.
     pub fn parse(text: &str) -> InitialCluster {
         let mut cluster = InitialCluster::default();
         for part in text.split(',').filter(|part| !part.trim().is_empty()) {
@@ -358,7 +350,6 @@ fn read_milliseconds(settings: &FlagValues, name: &'static str) -> Result<Durati
     Ok(Duration::from_millis(settings.read(name, values::milliseconds)?))
 }
 
-/// Reads the flag `name` as a number without a sign. Fails if it does not fit in `T`.
 fn read_unsigned<T: TryFrom<u64>>(
     settings: &FlagValues,
     name: &'static str,
@@ -368,8 +359,8 @@ fn read_unsigned<T: TryFrom<u64>>(
     })
 }
 
-/// Reads `--max-concurrent-streams`; 0 and the default mean "no limit", `u32::MAX`. Another value above Urd's maximum gives a
-/// warning, and is returned unchanged: connections apply the maximum themselves.
+/// Returns `u32::MAX` for "no limit". A value above Urd's maximum is returned unchanged, because
+/// connections enforce the maximum themselves.
 fn max_concurrent_streams(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -388,7 +379,6 @@ fn max_concurrent_streams(
     Ok(if streams == 0 { u32::MAX } else { streams })
 }
 
-/// Parses `--memory-limit`, such as `512MiB`, to bytes.
 fn parse_memory_limit(text: &str) -> Result<u64, String> {
     match values::bytes(text)? {
         bytes if bytes >= limits::MEMORY_LIMIT_MIN => Ok(bytes),
@@ -396,7 +386,7 @@ fn parse_memory_limit(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Reads `--io`. `None` for `auto`.
+/// `None` for `auto`.
 fn io_interface(settings: &FlagValues) -> Option<Io> {
     match settings.text("io") {
         "uring" => Some(Io::Uring),
@@ -405,7 +395,7 @@ fn io_interface(settings: &FlagValues) -> Option<Io> {
     }
 }
 
-/// Parses `--shards`. Its maximum is the highest number of CPUs that `--cpus` can name.
+/// The maximum is the number of CPUs that `--cpus` can name.
 fn parse_shard_count(text: &str) -> Result<NonZeroUsize, String> {
     let shards = usize::try_from(values::unsigned(text)?).unwrap_or(usize::MAX);
     if shards > values::CPUS_MAX {
@@ -414,7 +404,6 @@ fn parse_shard_count(text: &str) -> Result<NonZeroUsize, String> {
     NonZeroUsize::new(shards).ok_or_else(|| "must be at least 1".to_owned())
 }
 
-/// Reads how many applied entries stay in memory for lagging members. A value out of range becomes the nearest bound.
 fn snapshot_catchup_entries(settings: &FlagValues) -> Result<usize, ConfigFailure> {
     let entries: usize = read_unsigned(settings, "snapshot-catchup-entries")?;
     Ok(entries.clamp(1, limits::WINDOW_ENTRIES_MAX))

@@ -1,4 +1,5 @@
-//! `--auth-token` with etcd's forms: `simple`, and `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`.
+//! `--auth-token` with etcd's forms: `simple`, and
+//! `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`.
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -8,18 +9,17 @@ use urd_base::values;
 
 /// The costs that bcrypt accepts.
 pub(crate) const BCRYPT_COSTS: RangeInclusive<u32> = 4..=31;
-/// Default of `--bcrypt-cost`: etcd's.
+/// etcd's default.
 pub const BCRYPT_COST_DEFAULT: u32 = 10;
 /// Lifetime of a JWT if `--auth-token` has no `ttl`, as in etcd.
 const JWT_TTL_DEFAULT: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthOptions {
-    /// `--auth-token`: the kind of token that a login returns.
     pub tokens: TokenOptions,
-    /// `--bcrypt-cost`: the work factor for hashing passwords.
     pub bcrypt_cost: u32,
-    /// `--initial-root-password-file`: the password with which the member enables authentication if it is disabled.
+    /// `--initial-root-password-file`: the password with which the member enables authentication if
+    /// it is disabled.
     pub root_password_file: Option<PathBuf>,
 }
 
@@ -37,18 +37,16 @@ pub enum TokenOptions {
     Jwt(JwtOptions),
 }
 
-/// The settings of signed tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JwtOptions {
-    /// The setting `sign-method` of `--auth-token`.
     pub algorithm: Algorithm,
-    /// `pub-key` of `--auth-token`: the file with the public key, which is enough to verify JWTs.
+    /// `pub-key`, which is enough to verify tokens.
     pub public_key: Option<PathBuf>,
-    /// `priv-key` of `--auth-token`: the file with the key that signs JWTs.
+    /// `priv-key`, which is needed to sign them.
     pub private_key: Option<PathBuf>,
-    /// `ttl` of `--auth-token`: how long a JWT is valid after it is signed.
+    /// How long a token is valid after it is signed.
     pub ttl: Duration,
-    /// Unknown settings in `--auth-token=jwt,...`. As in etcd, they are ignored with a warning.
+    /// As in etcd, unknown settings are ignored with a warning.
     pub unknown: Vec<String>,
 }
 
@@ -115,9 +113,8 @@ impl TokenOptions {
 }
 
 impl JwtOptions {
-    /// Reads the `name=value` settings of `--auth-token=jwt,...`. Unknown names are kept for a warning.
     fn parse(settings: &[(&str, &str)]) -> Result<Self, String> {
-        // As in etcd, a setting of `--auth-token` with an empty value, such as `ttl=`, counts as missing.
+        // As in etcd, an empty value such as `ttl=` counts as missing.
         let value_of = |name: &str| {
             let found = settings.iter().find(|(given_name, _)| *given_name == name);
             found.map(|(_, value)| *value).filter(|value| !value.is_empty())

@@ -5,7 +5,6 @@ use urd_base::tls;
 use super::failure::{ConfigFailure, invalid};
 use super::settings::FlagValues;
 
-/// Reads the TLS settings for connecting to another cluster from the three flags with the given names.
 pub(super) fn read(
     settings: &FlagValues,
     [cert_flag, key_flag, ca_flag]: [&'static str; 3],

@@ -1,4 +1,5 @@
-//! The flags of a member as a table of clap's, for the manual page and completion scripts. `parse` reads command lines.
+//! Describes the member's flags to clap, which generates the manual page and completion scripts.
+//! Command lines are parsed by `parse`, not by clap.
 
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, Command, ValueHint};
@@ -17,7 +18,6 @@ of --config-file has the names of flags as keys and replaces all other flags and
 A member ends with exit code 0 after SIGTERM or SIGINT, and when it was removed from its cluster; with 1 after an error; \
 and with 2 if the configuration is invalid.";
 
-/// Describes the flags of `urd` to clap, which generates the manual page and the completion scripts.
 #[must_use]
 pub fn command() -> Command {
     let flags = FLAGS.iter().enumerate().filter_map(|(order, flag)| clap_argument(flag, order));
@@ -29,7 +29,7 @@ pub fn command() -> Command {
         .args(flags)
 }
 
-/// The clap argument for `flag`. `None` for a flag without effect.
+/// `None` for a flag that has no effect.
 fn clap_argument(flag: &'static Flag, display_order: usize) -> Option<Arg> {
     let Support::Used { section, help } = flag.support else { return None };
     let arg = Arg::new(flag.name)
@@ -52,7 +52,6 @@ fn clap_argument(flag: &'static Flag, display_order: usize) -> Option<Arg> {
     Some(if flag.default.is_empty() { arg } else { arg.default_value(flag.default) })
 }
 
-/// The placeholder for a flag's value in the manual page, such as `NUMBER`.
 fn value_name(kind: FlagKind) -> &'static str {
     match kind {
         FlagKind::Bool => "BOOL",
@@ -67,7 +66,6 @@ fn value_name(kind: FlagKind) -> &'static str {
     }
 }
 
-/// Whether shells should complete a flag's value as a directory or a file, judging by the end of the flag's name.
 fn value_hint(flag_name: &str) -> ValueHint {
     let ends_with = |endings: &[&str]| endings.iter().any(|ending| flag_name.ends_with(ending));
     match flag_name {

@@ -30,7 +30,8 @@ const KEEPALIVE_TIMEOUT_FLAG: &str = "discovery-keepalive-timeout";
 /// The flags by which a first start finds the other members. They exclude each other.
 const BOOTSTRAP_FLAGS: [&str; 3] = ["initial-cluster", SRV_FLAG, ENDPOINTS_FLAG];
 
-/// Minimum of `--discovery-keepalive-time`, as in gRPC for Go. Servers disconnect clients that ping more often than every 5 s.
+/// Minimum of `--discovery-keepalive-time`, as in gRPC for Go. Servers disconnect clients that ping
+/// more often than every 5 s.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 
 /// Where a new cluster finds its members.
@@ -42,7 +43,6 @@ pub enum Discovery {
     Registry(Box<Registry>),
 }
 
-/// Settings for finding the initial members through SRV records in DNS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Domain {
     /// `--discovery-srv`: the domain whose SRV records name the members.
@@ -51,20 +51,17 @@ pub struct Domain {
     pub service: String,
 }
 
-/// Settings for the discovery cluster: a running cluster at which new members register and find each other.
+/// How to reach the discovery cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registry {
     /// `--discovery-token`, which identifies the new cluster.
     pub token: String,
     /// `--discovery-endpoints` and the settings for connecting to them.
     pub cluster: SourceCluster,
-    /// Dial and keepalive timeouts of the connection to the discovery cluster.
     pub timing: Timing,
     pub request_timeout: Duration,
 }
 
-/// Reads how a first start finds the other members: by SRV records in DNS, or at a running cluster where they register. `None` if
-/// neither is configured.
 pub(super) fn build(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -74,7 +71,6 @@ pub(super) fn build(
         settings.warn_no_effect_without(&[SRV_NAME_FLAG], SRV_FLAG, warnings);
     }
     let endpoints = values::list(settings.text(ENDPOINTS_FLAG));
-    // The token and the endpoints need each other: fail if only one of them is set.
     if is_given(TOKEN_FLAG) == endpoints.is_empty() {
         return invalid("both --discovery-token and --discovery-endpoints must be set");
     }
@@ -109,8 +105,9 @@ pub(super) fn build(
     Ok(None)
 }
 
-/// An error if the only flag for finding the members is unusable: `--discovery`, which etcd has removed, or
-/// `--discovery-srv-name` without `--discovery-srv`. If the flag were ignored, each member would create a separate cluster.
+/// An error if the only flag for finding the members is unusable: `--discovery`, which etcd has
+/// removed, or `--discovery-srv-name` without `--discovery-srv`. If the flag were ignored, each
+/// member would create a separate cluster.
 pub(super) fn first_start_error(settings: &FlagValues) -> Option<String> {
     let is_given = |name: &'static str| !trimmed_value(settings, name).is_empty();
     if BOOTSTRAP_FLAGS.into_iter().any(is_given) {
@@ -134,8 +131,8 @@ fn trimmed_value(settings: &FlagValues, name: &'static str) -> String {
     settings.text(name).trim().to_owned()
 }
 
-/// Reads the settings for the discovery cluster, a running cluster at which new members register and find each other. An endpoint
-/// without a scheme gets TLS if a TLS flag is set, or with `--discovery-insecure-transport=false`.
+/// An endpoint without a scheme uses TLS if any TLS flag is set, or with
+/// `--discovery-insecure-transport=false`.
 fn read_registry(settings: &FlagValues, endpoints: &[String]) -> Result<Registry, ConfigFailure> {
     let mut tls = client_tls::read(settings, [CERT_FLAG, KEY_FLAG, CA_FLAG])?;
     tls.skip_server_verification = settings.read(SKIP_VERIFY_FLAG, values::boolean)?;
@@ -161,7 +158,6 @@ fn read_registry(settings: &FlagValues, endpoints: &[String]) -> Result<Registry
         },
         timing: Timing {
             dial_timeout: read_duration(DIAL_TIMEOUT_FLAG)?,
-            // Do not ping too often: servers disconnect clients that ping more often than every 5 s.
             keepalive_interval: read_duration(KEEPALIVE_TIME_FLAG)?.max(KEEPALIVE_TIME_MIN),
             keepalive_timeout: read_duration(KEEPALIVE_TIMEOUT_FLAG)?,
         },
@@ -169,7 +165,7 @@ fn read_registry(settings: &FlagValues, endpoints: &[String]) -> Result<Registry
     })
 }
 
-/// Reads the login for the discovery cluster. As in etcd, `--discovery-user` may contain the password after a colon.
+/// As in etcd, `--discovery-user` may contain the password after a colon.
 fn read_login(settings: &FlagValues) -> Result<ClientCredentials, ConfigFailure> {
     let user = settings.text(USER_FLAG);
     let password = settings.text(PASSWORD_FLAG);

@@ -1,14 +1,9 @@
-//! Decodes a configuration file. It is UTF-8, or UTF-16 if some editors or shells of Windows saved it.
-//!
-//! A byte-order mark tells the encoding. Without it, a zero byte next to the first character means UTF-16.
+//! Decodes a configuration file: UTF-8, or the UTF-16 that some Windows editors and shells write.
 
 use super::yaml::{MalformedYaml, malformed};
 
-/// Decodes a configuration file from UTF-8 or UTF-16, and drops its byte-order mark: `ff fe` or `fe ff` for UTF-16, `ef bb bf`
-/// for UTF-8. Without such a mark, zero bytes around the first character reveal UTF-16 or UTF-32.
-///
-/// # Errors
-/// The line number of the first invalid bytes, and a text with advice.
+/// Detects the encoding from the byte-order mark, which is dropped. Without one, zero bytes around
+/// the first character indicate UTF-16 or UTF-32.
 pub(super) fn decode(bytes: &[u8]) -> Result<String, MalformedYaml> {
     match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, ..] | [_, 0, 0, 0, ..] => {
@@ -23,7 +18,6 @@ pub(super) fn decode(bytes: &[u8]) -> Result<String, MalformedYaml> {
     }
 }
 
-/// Decodes a configuration file from UTF-8. The error has the line number of the first invalid byte, and advice.
 fn decode_utf8(bytes: &[u8]) -> Result<String, MalformedYaml> {
     match str::from_utf8(bytes) {
         Ok(text) => Ok(text.to_owned()),
@@ -39,7 +33,6 @@ fn decode_utf8(bytes: &[u8]) -> Result<String, MalformedYaml> {
     }
 }
 
-/// Decodes UTF-16 in the byte order of `to_code_unit`. The error has the line number of the first invalid bytes, and advice.
 fn decode_utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String, MalformedYaml> {
     let (pairs, odd_byte) = bytes.as_chunks::<2>();
     let code_units = pairs.iter().map(|pair| to_code_unit(*pair));

@@ -9,22 +9,21 @@ use super::gates::{
 };
 use super::settings::FlagValues;
 
-/// The value of `gate` in `--feature-gates`, by name or through `AllAlpha`; `None` if unset. `gate` must be an alpha gate, as all
-/// are that Urd implements.
+/// The value of `gate` in `--feature-gates`, by name or through `AllAlpha`; `None` if unset. `gate`
+/// must be an alpha gate, as all are that Urd implements.
 pub(super) fn gate_value(settings: &FlagValues, gate: &str) -> Result<Option<bool>, ConfigFailure> {
     let gates = settings.read("feature-gates", parse)?;
-    // `AllAlpha` covers neither `AutoPromoteLearners`, which etcd 3.7 lacks, nor `LeaseCheckpoint`, which is on by default.
+    // `AllAlpha` covers neither `AutoPromoteLearners`, which etcd 3.7 lacks, nor `LeaseCheckpoint`,
+    // which is on by default.
     let is_covered = ![AUTO_PROMOTE, LEASE_CHECKPOINT].contains(&gate);
     let all_alpha = if is_covered { gates.get(ALL_ALPHA) } else { None };
     Ok(gates.get(gate).or(all_alpha).copied())
 }
 
-/// Whether `--feature-gates` turns on the alpha gate `gate`.
 pub(super) fn is_on(settings: &FlagValues, gate: &str) -> Result<bool, ConfigFailure> {
     Ok(gate_value(settings, gate)? == Some(true))
 }
 
-/// Warns of each feature gate that is set to a value that Urd ignores, because its behaviour is fixed.
 pub(super) fn warn_of_ignored_gates(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -42,7 +41,8 @@ pub(super) fn warn_of_ignored_gates(
 }
 
 impl Config {
-    /// Name and stage of each feature gate except `AllAlpha` and `AllBeta`, and whether this member behaves as if it is on.
+    /// Name and stage of each feature gate except `AllAlpha` and `AllBeta`, and whether this member
+    /// behaves as if it is on.
     pub fn features(&self) -> Vec<(&'static str, &'static str, bool)> {
         let features = GATES.iter().filter(|(gate, ..)| !gate.starts_with("All"));
         let is_on = |gate, effect| match (gate, effect) {
@@ -52,7 +52,8 @@ impl Config {
             (COMPACT_HASH_CHECK, _) => !self.compact_hash_check_time.is_zero(),
             (INITIAL_CORRUPT_CHECK, _) => self.initial_corrupt_check,
             (LOCAL_ADDRESS, _) => self.tls.peer.local_address.is_some(),
-            // Not reached: the only other gate with an effect is `AllAlpha`, which is left out above.
+            // Not reached: the only other gate with an effect is `AllAlpha`, which is left out
+            // above.
             (_, Used(_)) => false,
         };
         features.map(|&(gate, stage, effect)| (gate, stage, is_on(gate, effect))).collect()

@@ -1,12 +1,12 @@
 //! Reads `--config-file`: YAML with the names of flags as keys, and etcd's sections.
 //!
-//! Each key sets a flag and has the same checks: `peer-transport-security.cert-file` sets `--peer-cert-file`. As in etcd,
-//! empty values are ignored, the last of equal keys counts, keys are case-insensitive, a duration can be a number of
-//! nanoseconds, and `yes` and `on` are booleans. In addition, a duration can be a text (`5s`), and comma-separated texts can
-//! be lists.
+//! Each key sets a flag and has the same checks: `peer-transport-security.cert-file` sets
+//! `--peer-cert-file`. As in etcd, empty values are ignored, the last of equal keys counts, keys
+//! are case-insensitive, a duration can be a number of nanoseconds, and `yes` and `on` are
+//! booleans. In addition, a duration can be a text (`5s`), and comma-separated texts can be lists.
 //!
-//! etcd ignores unknown keys. Here they give a warning, or an error if ignoring the key could be harmful: if it is probably
-//! misspelt, or if its name has to do with security.
+//! etcd ignores unknown keys. Here they give a warning, or an error if ignoring the key could be
+//! harmful: if it is probably misspelt, or if its name has to do with security.
 
 use std::io;
 use std::path::Path;
@@ -20,7 +20,8 @@ use super::settings::FlagValues;
 use super::yaml::{self, YamlEntry, YamlNode, YamlValue};
 use super::{encoding, names};
 
-/// Keys of the configuration file, with their sections, that differ from the name of the flag that they set: (key, flag).
+/// Keys of the configuration file, with their sections, that differ from the name of the flag that
+/// they set: (key, flag).
 const KEYS_TO_FLAGS: &[(&str, &str)] = &[
     ("client-transport-security.cert-file", "cert-file"),
     ("client-transport-security.key-file", "key-file"),
@@ -37,7 +38,7 @@ const KEYS_TO_FLAGS: &[(&str, &str)] = &[
         "client-skip-client-san-verification",
     ),
     ("peer-transport-security.ca-file", "peer-ca-file"),
-    // The sample configuration file of etcd 3.3 spells the key with a `peer-` prefix, so that spelling is accepted.
+    // The spelling in etcd 3.3's sample configuration file.
     ("peer-transport-security.peer-client-cert-auth", "peer-client-cert-auth"),
     ("peer-transport-security.cert-file", "peer-cert-file"),
     ("peer-transport-security.key-file", "peer-key-file"),
@@ -71,10 +72,10 @@ const KEYS_TO_FLAGS: &[(&str, &str)] = &[
     ("experimental-snapshot-catch-up-entries", "experimental-snapshot-catchup-entries"),
 ];
 
-/// Substrings that mark a configuration key as relevant to security. An unknown key with one is an error, not a warning.
+/// Substrings that mark a configuration key as relevant to security. An unknown key with one is an
+/// error, not a warning.
 const SECURITY_WORDS: &[&str] = &["tls", "cert", "auth", "security", "key-file", "ca-file"];
 
-/// Reads the YAML of `--config-file` with `read_file`, and returns the values that it gives to flags.
 pub(super) fn read(
     path: &Path,
     read_file: impl FnOnce(&Path) -> io::Result<Vec<u8>>,
@@ -88,7 +89,6 @@ pub(super) fn read(
     let document = yaml::parse(&text)
         .map_err(|error| reader.error_at(error.line, with_advice(error.reason, &text)))?;
     match document.root.value {
-        // An empty file is valid and sets no flags.
         YamlValue::Null => {}
         YamlValue::Map(entries) => reader.read_section("", entries)?,
         YamlValue::Scalar(_) | YamlValue::List(_) => {
@@ -103,8 +103,8 @@ pub(super) fn read(
     Ok(reader.settings)
 }
 
-/// Adds advice to a YAML syntax error in the configuration file. The cause is often an invisible character: a tab at the start of
-/// a line, or a no-break space that was copied from a web page.
+/// Adds advice to a YAML syntax error in the configuration file. The cause is often an invisible
+/// character: a tab at the start of a line, or a no-break space that was copied from a web page.
 fn with_advice(reason: String, text: &str) -> String {
     const ERRORS_OF_SPECIAL_CHARACTERS: [&str; 3] =
         ["unexpected character", "anchor or alias", "mapping values"];
@@ -145,8 +145,9 @@ impl Reader<'_> {
         self.warnings.push(format!("configuration file {path}, line {line}: {}", text.as_ref()));
     }
 
-    /// Reads the top level of the file (with an empty prefix) or a section. A key sets the flag that `KEYS_TO_FLAGS` names for
-    /// it, or at the top level the flag with the same name. Any other key begins a section, or is unknown.
+    /// Reads the top level of the file (with an empty prefix) or a section. A key sets the flag
+    /// that `KEYS_TO_FLAGS` names for it, or at the top level the flag with the same name. Any
+    /// other key begins a section, or is unknown.
     fn read_section(&mut self, prefix: &str, entries: Vec<YamlEntry>) -> Result<(), ConfigFailure> {
         let keys: Vec<String> =
             entries.iter().map(|entry| entry.key.to_ascii_lowercase()).collect();
@@ -180,7 +181,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Sets `flag` to the YAML value of `key`, which is at `line` of the file. As in etcd, an empty value is ignored.
+    /// As in etcd, an empty value is ignored.
     fn set_flag(
         &mut self,
         flag: &'static Flag,
@@ -211,8 +212,9 @@ impl Reader<'_> {
         self.settings.set(flag, &value, FlagOrigin::File { path: self.path.to_owned(), key, line })
     }
 
-    /// Fails for an unknown key that looks misspelt or concerns security, and warns of any other. A key whose value is empty or
-    /// false only gives a warning, because old sample files have many of those.
+    /// Fails for an unknown key that looks misspelt or concerns security, and warns of any other. A
+    /// key whose value is empty or false only gives a warning, because old sample files have many
+    /// of those.
     fn report_unknown_key(
         &mut self,
         key: &str,
@@ -231,7 +233,8 @@ impl Reader<'_> {
     }
 }
 
-/// Whether a YAML value would turn on or set anything: it is neither empty nor false, or contains such a value.
+/// Whether a YAML value would turn on or set anything: it is neither empty nor false, or contains
+/// such a value.
 fn is_effective(value: &YamlValue) -> bool {
     match value {
         YamlValue::Null => false,
@@ -264,14 +267,16 @@ fn yaml_boolean(text: &str) -> Option<bool> {
     }
 }
 
-/// Parses a whole number as for a flag, or in one of YAML's further forms, such as `8e9` or `100.0`.
+/// Parses a whole number as for a flag, or in one of YAML's further forms, such as `8e9` or
+/// `100.0`.
 fn yaml_integer(text: &str) -> Option<i64> {
     values::integer(text).ok().or_else(|| hints::integer_from_float(&text.replace('_', "")))
 }
 
-/// The known key that is most similar to an unknown one, for "did you mean". A key with a dot is inside a section.
+/// The known key that is most similar to an unknown one, for "did you mean". A key with a dot is
+/// inside a section.
 fn most_similar_key(key: &str) -> Option<&'static str> {
-    /// A suggestion must be more similar than this, on a scale from 0 to 1, where 1 means equal.
+    /// On a scale from 0 to 1, where 1 means equal.
     const SIMILARITY_THRESHOLD: f64 = 0.7;
     if !key.contains('.') {
         return names::most_similar(key);
@@ -284,12 +289,12 @@ fn most_similar_key(key: &str) -> Option<&'static str> {
         .map(|(_, known_key)| known_key)
 }
 
-/// Whether `known_key`, such as `socket-options.reuse-port`, is in `section` or in one of its subsections.
 fn is_in_section(known_key: &str, section: &str) -> bool {
     known_key.strip_prefix(section).is_some_and(|rest| rest.starts_with('.'))
 }
 
-/// Joins a list to a comma-separated text. The error is the line of the first item that is not a plain value.
+/// Joins a list to a comma-separated text. The error is the line of the first item that is not a
+/// plain value.
 fn join_with_commas(items: Vec<YamlNode>) -> Result<String, usize> {
     let mut words = Vec::with_capacity(items.len());
     for item in items {

@@ -12,7 +12,7 @@ pub(super) enum FlagKind {
     Bool,
     Unsigned,
     Integer,
-    /// The flag's value is a plain number, such as `100`, which means milliseconds.
+    /// A plain number, such as `100`.
     Milliseconds,
     Duration,
     /// A duration that may begin with days, such as `7d`.
@@ -22,9 +22,8 @@ pub(super) enum FlagKind {
     List,
     /// Comma-separated URLs.
     Urls,
-    /// The value must be one of the listed words.
     Choice(&'static [&'static str]),
-    /// A comma-separated list. Each item must be one of the allowed words that the variant holds.
+    /// A comma-separated list of these words.
     Choices(&'static [&'static str]),
     /// A log level, in upper or lower case.
     Level,
@@ -35,7 +34,8 @@ pub(super) enum FlagKind {
 }
 
 impl FlagKind {
-    /// Checks the syntax of a flag's value, and returns the value, with a boolean spelled as `true` or `false`.
+    /// Checks the syntax of a flag's value, and returns the value, with a boolean spelled as `true`
+    /// or `false`.
     pub(super) fn check_syntax(self, value: &str) -> Result<String, String> {
         match self {
             FlagKind::Bool => return values::boolean(value).map(|value| value.to_string()),
@@ -67,7 +67,8 @@ impl FlagKind {
         Ok(value.to_owned())
     }
 
-    /// Whether a value must follow an equals sign. After `--flag` the next argument is then not its value.
+    /// Whether a value must follow an equals sign. After `--flag` the next argument is then not its
+    /// value.
     pub(super) fn needs_equals_sign(self) -> bool {
         matches!(self, FlagKind::Bool | FlagKind::Ignored)
     }
@@ -112,7 +113,7 @@ impl HelpSection {
     }
 }
 
-/// How Urd treats a flag: uses it, maps it to its replacement, ignores it with a warning, or refuses it.
+/// How Urd treats a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Support {
     Used {
@@ -148,7 +149,8 @@ pub(super) struct Flag {
     /// The default, which is parsed like a value that the user has set.
     pub(super) default: &'static str,
     pub(super) support: Support,
-    /// Values of an unsupported flag that give no warning or error, because they describe what Urd does anyway.
+    /// Values of an unsupported flag that give no warning or error, because they describe what Urd
+    /// does anyway.
     pub(super) values_without_warning: &'static [&'static str],
 }
 
@@ -158,13 +160,12 @@ impl Flag {
         format!("ETCD_{}", self.name.to_ascii_uppercase().replace('-', "_"))
     }
 
-    /// Whether only earlier versions of etcd have the flag.
     pub(super) fn is_removed_from_etcd(&self) -> bool {
         use Support::{Removed, Renamed, ReplacedByGate};
         matches!(self.support, Removed { .. } | Renamed { .. } | ReplacedByGate { .. })
     }
 
-    /// Exempts the values in `values_without_warning` from the warning or error of an unsupported flag.
+    /// Exempts these values from the warning or error for an unsupported flag.
     pub(super) const fn unless(self, values_without_warning: &'static [&'static str]) -> Flag {
         Flag { values_without_warning, ..self }
     }

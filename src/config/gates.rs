@@ -7,17 +7,17 @@ use urd_base::values;
 use self::GateEffect::{Fixed, Used};
 
 pub(super) const COMPACT_HASH_CHECK: &str = "CompactHashCheck";
-/// A feature gate that is proposed for etcd 3.8. `--feature-gates=AllAlpha=true` leaves it off, because etcd 3.7 lacks it.
+/// A feature gate that is proposed for etcd 3.8. `--feature-gates=AllAlpha=true` leaves it off,
+/// because etcd 3.7 lacks it.
 pub(super) const AUTO_PROMOTE: &str = "AutoPromoteLearners";
 pub(super) const INITIAL_CORRUPT_CHECK: &str = "InitialCorruptCheck";
 pub(super) const LEASE_CHECKPOINT: &str = "LeaseCheckpoint";
 pub(super) const LOCAL_ADDRESS: &str = "SetMemberLocalAddr";
 pub(super) const ALL_ALPHA: &str = "AllAlpha";
 
-/// The effect of a feature gate in Urd.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum GateEffect {
-    /// Urd implements the feature gate. The text describes the gate in the generated docs.
+    /// Urd implements the gate. The text describes it in the generated docs.
     Used(
         #[cfg_attr(not(test), expect(dead_code, reason = "the docs are generated from it"))]
         &'static str,
@@ -26,7 +26,8 @@ pub(super) enum GateEffect {
     Fixed(bool, &'static str),
 }
 
-/// The feature gates of etcd 3.7, and [`AUTO_PROMOTE`]: (name, maturity such as `ALPHA`, effect in Urd).
+/// The feature gates of etcd 3.7, and [`AUTO_PROMOTE`]: (name, maturity such as `ALPHA`, effect in
+/// Urd).
 #[rustfmt::skip] // Keeps the form of a table.
 pub(super) const GATES: &[(&str, &str, GateEffect)] = &[
     (ALL_ALPHA, "ALPHA", Used("Turns on CompactHashCheck, InitialCorruptCheck and SetMemberLocalAddr.")),
@@ -43,7 +44,8 @@ pub(super) const GATES: &[(&str, &str, GateEffect)] = &[
     ("TxnModeWriteWithSharedBuffer", "BETA", Fixed(true, "it configures bbolt, which Urd does not use")),
 ];
 
-/// Parses a list such as `A=true,B=false`. The last value of a repeated gate counts. Errors begin with etcd's texts.
+/// Parses a list such as `A=true,B=false`. The last value of a repeated gate counts. Errors begin
+/// with etcd's texts.
 pub(super) fn parse(text: &str) -> Result<HashMap<&'static str, bool>, String> {
     let mut gates = HashMap::new();
     for part in text.split(',').filter(|part| !part.is_empty()) {

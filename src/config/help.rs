@@ -23,8 +23,9 @@ Flags have the form --name=value or --name value. A boolean without a value is t
 Variables set flags too: ETCD_DATA_DIR sets --data-dir. The command line takes precedence.
 ";
 
-/// The text of `--version`. etcd's version comes first, because scripts use the third word of the first line with `Version`. The
-/// last line has the range of cluster versions that this release understands.
+/// The text of `--version`. etcd's version comes first, because scripts use the third word of the
+/// first line with `Version`. The last line has the range of cluster versions that this release
+/// understands.
 pub(super) fn version() -> String {
     format!(
         "etcd Version: {ETCD_VERSION}\nurd Version: {}\nCluster: {SUPPORTED_VERSIONS}\n",
@@ -32,7 +33,6 @@ pub(super) fn version() -> String {
     )
 }
 
-/// The text of `--help`: the flags that Urd uses, by section, and then etcd's refused, ignored and renamed flags.
 pub(super) fn help() -> String {
     let mut text = USAGE.to_owned();
     for section in HelpSection::ALL {
@@ -50,7 +50,7 @@ pub(super) fn help() -> String {
         "Refused, because ignoring them would cost security or data",
         |support| {
             match support {
-                // `why` has the form "reason; advice". `--help` shows only the reason why the flag is refused.
+                // `why` has the form "reason; advice".
                 Support::Refused { why } => why.split("; ").next(),
                 _ => None,
             }
@@ -84,8 +84,6 @@ pub(super) fn help() -> String {
     text
 }
 
-/// The default of a flag as `--help` shows it after the name. An empty default is shown as `''`, except for booleans, whole
-/// numbers and feature gates.
 fn shown_default(flag: &Flag) -> String {
     match (flag.kind, flag.default) {
         (FlagKind::Bool | FlagKind::Unsigned | FlagKind::Integer | FlagKind::Gates, "") => {
@@ -95,7 +93,8 @@ fn shown_default(flag: &Flag) -> String {
     }
 }
 
-/// Appends a section of `--help` with the flags for which `reason_for` returns an explanation, grouped by that explanation.
+/// Appends a section of `--help` with the flags for which `reason_for` returns an explanation,
+/// grouped by that explanation.
 fn append_section(text: &mut String, title: &str, reason_for: fn(Support) -> Option<&'static str>) {
     let mut flags_by_reason: Vec<(&str, Vec<&str>)> = Vec::new();
     for flag in FLAGS {

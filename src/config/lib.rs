@@ -1,17 +1,20 @@
 //! Reads the configuration of a member: etcd's flags, environment variables and configuration file.
 //!
 //! 1. `parse` (command line, environment) or `file` (YAML) finds the flag of each value in `table`.
-//! 2. `settings` stores the value with its origin. `values` checks its syntax, and `hints` suggests a correction.
+//! 2. `settings` stores the value with its origin. `values` checks its syntax, and `hints` suggests
+//!    a correction.
 //! 3. `assemble` makes a [`Config`] of the settings and the defaults.
 //! 4. [`Config::validate`] checks combinations of values.
 //!
 //! # What it may know
 //!
-//! `urd_base`, and the settings of `urd_formats` and `urd_runtime`. It knows nothing of the server that it configures.
+//! `urd_base`, and the settings of `urd_formats` and `urd_runtime`. It knows nothing of the server
+//! that it configures.
 //!
 //! # What always holds
 //!
-//! - A flag without effect gives a warning. It is an error if ignoring the flag would cost security or data.
+//! - A flag without effect gives a warning. It is an error if ignoring the flag would cost security
+//!   or data.
 //! - An unknown flag is an error that suggests a similar one.
 //! - Except for reading the configuration file, this crate has no side effects.
 
@@ -74,16 +77,17 @@ pub use self::tls::Tls;
 pub struct Config {
     /// Name of this member in the initial cluster.
     pub name: String,
-    /// Directory of all data.
     pub data_dir: PathBuf,
     /// Whether `--data-dir` is set. Otherwise the data directory is named after the member.
     pub is_data_dir_given: bool,
-    /// `--wal-dir`: the directory of the write-ahead log. `None` puts the log inside the data directory.
+    /// `--wal-dir`: the directory of the write-ahead log. `None` puts the log inside the data
+    /// directory.
     pub wal_dir: Option<PathBuf>,
 
     /// Addresses for clients: gRPC, and HTTP unless `listen_client_http_urls` is set. Not empty.
     pub listen_client_urls: Vec<ListenUrl>,
-    /// Addresses that serve only HTTP to clients. If there are any, `listen_client_urls` serve only gRPC.
+    /// Addresses that serve only HTTP to clients. If there are any, `listen_client_urls` serve only
+    /// gRPC.
     pub listen_client_http_urls: Vec<ListenUrl>,
     /// Addresses at which this member listens for its peers. Not empty.
     pub listen_peer_urls: Vec<ListenUrl>,
@@ -91,34 +95,34 @@ pub struct Config {
     pub listen_metrics_urls: Vec<ListenUrl>,
     /// URLs at which clients reach this member.
     pub advertise_client_urls: Vec<Url>,
-    /// URLs at which other members reach this one. In a new cluster, `initial_cluster` has the same ones.
+    /// URLs at which other members reach this one. In a new cluster, `initial_cluster` has the same
+    /// ones.
     pub initial_advertise_peer_urls: Vec<Url>,
 
-    /// Settings of TLS for clients and peers.
     pub tls: Tls,
 
     /// The initial members, this one included.
     pub initial_cluster: InitialCluster,
     /// How the first start finds the other members. If set, `initial_cluster` has only this member.
     pub discovery: Option<Discovery>,
-    /// The error for unusable discovery flags. Only a first start fails with it: a member with data needs no discovery.
+    /// The error for unusable discovery flags. Only a first start fails with it: a member with data
+    /// needs no discovery.
     pub first_start_error: Option<String>,
-    /// `--initial-cluster-token`: an input of the ids of the cluster and its members, see [`urd_base::identity`].
+    /// `--initial-cluster-token`: an input of the ids of the cluster and its members, see
+    /// [`urd_base::identity`].
     pub initial_cluster_token: String,
-    /// Whether the first start creates the cluster or joins it.
     pub initial_cluster_state: ClusterState,
-    /// Whether membership changes are rejected after which too few started members remain for a quorum.
+    /// Whether to reject membership changes that would leave too few started members for a quorum.
     pub strict_reconfig_check: bool,
     /// Whether learners become voters once they have caught up.
     pub promotes_learners: bool,
     /// The feature gate `LeaseCheckpoint`.
     pub checkpoints_leases: bool,
-    /// Maximum number of learners.
     pub max_learners: u64,
-    /// Whether this member removes all other members at its start.
+    /// Whether this member removes all other members at startup.
     pub force_new_cluster: bool,
 
-    /// The feature gate `InitialCorruptCheck`: a start compares this member's data with those of the others.
+    /// The feature gate `InitialCorruptCheck`: compare data with the other members at startup.
     pub initial_corrupt_check: bool,
     /// How often the members' hashes of the key history are compared; zero means never.
     pub corrupt_check_time: Duration,
@@ -129,20 +133,17 @@ pub struct Config {
     pub heartbeat_interval: Duration,
     /// Raft's election timeout; at least five heartbeat intervals.
     pub election_timeout: Duration,
-    /// Whether `--election-timeout` was set, and is not the default.
+    /// Whether `--election-timeout` was set explicitly.
     pub is_election_timeout_given: bool,
     /// `--leader-silence-timeout`. Zero selects the default of [`Config::silence_min`].
     pub leader_silence_timeout: Duration,
-    /// Whether a pre-vote precedes each election.
     pub pre_vote: bool,
 
     /// `--max-request-bytes`; at most [`urd_base::limits::REQUEST_BYTES_MAX`].
     pub max_request_bytes: usize,
-    /// Maximum number of operations in a transaction.
     pub max_txn_ops: usize,
-    /// Most concurrent HTTP/2 streams of a client connection. [`urd_base::limits::STREAMS_PER_CONNECTION_MAX`] applies too.
+    /// Per client connection. [`urd_base::limits::STREAMS_PER_CONNECTION_MAX`] also applies.
     pub max_concurrent_streams: u32,
-    /// Settings of HTTP/2 pings on client connections.
     pub grpc_keepalive: Keepalive,
 
     pub auto_compaction: AutoCompaction,
@@ -152,7 +153,8 @@ pub struct Config {
     pub auto_disarm: bool,
     /// `--scrub-interval`: how often all files are read to find damage; zero means only on request.
     pub scrub_interval: Duration,
-    /// `--auto-rejoin`: whether a member that starts with an empty data directory replaces its former membership.
+    /// `--auto-rejoin`: whether a member that starts with an empty data directory replaces its
+    /// former membership.
     pub auto_rejoin: bool,
     /// `--reinstate`: whether the member forgets at startup that it was superseded.
     pub reinstate: bool,
@@ -161,32 +163,29 @@ pub struct Config {
     pub leader_priority: u32,
     /// `--arbiter`: the member votes, but avoids leadership and the traffic of load balancers.
     pub is_arbiter: bool,
-    /// `--learner-serves-clients`.
     pub learner_serves_clients: bool,
     /// `--shed-clients`: whether a member that cannot keep up sends its clients to the others.
     pub sheds_clients: bool,
     /// `--shed-clients-delay`: how long such a member holds back a new gRPC connection.
     pub shed_delay: Duration,
-    /// `--compress-values`: whether this member compresses long values.
     pub compress_values: bool,
     /// `--snapshot-count`: log entries after which a checkpoint begins.
     pub snapshot_count: u64,
-    /// `--snapshot-catchup-entries`: applied entries that stay in memory; 1 to [`urd_base::limits::WINDOW_ENTRIES_MAX`].
+    /// `--snapshot-catchup-entries`: applied entries that stay in memory; 1 to
+    /// [`urd_base::limits::WINDOW_ENTRIES_MAX`].
     pub snapshot_catchup_entries: usize,
     /// Origins whose web pages may use this member, or `*` for all. Not empty.
     pub cors: Vec<String>,
-    /// Whether the JSON gateway is served.
     pub enable_grpc_gateway: bool,
-    /// Whether the v2 API is served.
     pub enable_v2: bool,
-    /// Whether `--enable-v2=true` was set explicitly. The v2 API then admits anonymous callers despite v3's authentication.
+    /// Whether `--enable-v2=true` was set explicitly. The v2 API then admits anonymous callers
+    /// despite v3's authentication.
     pub is_v2_open: bool,
     /// Number of v2 events that are kept; at most [`urd_base::limits::V2_HISTORY_EVENTS_MAX`].
     pub v2_history: u64,
     /// Interval of progress notifications for watchers without events.
     pub watch_progress_notify_interval: Duration,
 
-    /// Settings of tokens and password hashing for the v3 API's authentication.
     pub auth: auth::AuthOptions,
 
     /// The etcd to migrate from.
@@ -201,7 +200,8 @@ pub struct Config {
     /// The kernel's I/O interface. `None` means io_uring if it is available.
     pub io: Option<urd_runtime::Io>,
 
-    /// Memory that the member may use, in bytes. `None` means the limit of its cgroup, or what the machine has.
+    /// Memory that the member may use, in bytes. `None` means the limit of its cgroup, or what the
+    /// machine has.
     pub memory_limit: Option<u64>,
 
     /// Settings of logging (not of the write-ahead log).
@@ -209,12 +209,9 @@ pub struct Config {
 
     pub network: network::NetworkConfig,
 
-    /// Settings of profiles and warnings about slow requests.
     pub monitoring: monitoring::Monitoring,
 
-    /// The archive for point-in-time restores, if this member has one.
     pub archive: Option<archive::Archive>,
-    /// The archive from which a first start takes its data.
     pub restore: Option<archive::Restore>,
 }
 
@@ -230,42 +227,44 @@ pub enum ClusterState {
 /// How much history automatic compaction keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// There is no automatic compaction.
     Off,
     /// Compacts the revisions that are older than the duration.
     Periodic(Duration),
-    /// Automatic compaction keeps this many of the newest revisions.
+    /// Keeps this many revisions.
     Revision(i64),
 }
 
-/// Settings of HTTP/2 pings on client connections. As in etcd, a duration of zero turns its check off.
+/// Settings of HTTP/2 pings on client connections. As in etcd, a duration of zero turns its check
+/// off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keepalive {
     /// Minimum time between a client's pings. A client that pings more often is disconnected.
     pub min_time: Duration,
     /// The server pings a client that sends nothing for this long.
     pub interval: Duration,
-    /// How long the server waits for a client to acknowledge an HTTP/2 keepalive ping.
+    /// How long the server waits for the acknowledgement of its ping.
     pub timeout: Duration,
 }
 
 /// `--initial-cluster`: names of members and their peer URLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InitialCluster {
-    /// The sorted peer URLs of each member, by name. Duplicates are kept, so that they can be reported.
+    /// The sorted peer URLs of each member, by name. Duplicates are kept, so that they can be
+    /// reported.
     pub members: BTreeMap<String, Vec<Url>>,
-    /// The parse error of `--initial-cluster`, if any. Only a first start fails with it: see [`Config::validate_first_start`].
+    /// The parse error of `--initial-cluster`, if any. Only a first start fails with it: see
+    /// [`Config::validate_first_start`].
     pub malformed: Option<String>,
 }
 
 impl Config {
-    /// The election timeout in raft ticks.
     pub fn election_ticks(&self) -> u128 {
         self.election_timeout.as_millis() / self.heartbeat_interval.as_millis().max(1)
     }
 
-    /// The shortest time without a message from the leader after which a follower suspects that the leader is lost. Without
-    /// `--leader-silence-timeout`, an explicit `--election-timeout` sets it.
+    /// The shortest time without a message from the leader after which a follower suspects that the
+    /// leader is lost. Without `--leader-silence-timeout`, an explicit `--election-timeout` sets
+    /// it.
     pub fn silence_min(&self) -> Duration {
         if !self.leader_silence_timeout.is_zero() {
             return self.leader_silence_timeout;
@@ -282,7 +281,8 @@ impl Config {
         i64::try_from(milliseconds.div_ceil(1000)).unwrap_or(i64::MAX)
     }
 
-    /// The subdirectory `member/snap/urd` of the data directory, which has the member's files except its log.
+    /// The subdirectory `member/snap/urd` of the data directory, which has the member's files
+    /// except its log.
     pub fn state_dir(&self) -> PathBuf {
         state_dir(&self.data_dir)
     }
@@ -292,7 +292,6 @@ impl Config {
         log_dir(&self.data_dir, self.wal_dir.as_deref())
     }
 
-    /// The directory of the storage engine's files.
     pub fn engine_dir(&self) -> PathBuf {
         engine_dir(&self.state_dir())
     }
@@ -308,8 +307,9 @@ impl Config {
         MemberIdentity { member, cluster: identity::cluster_id(&member_ids) }
     }
 
-    /// The position of this member, in the order of peer ports, among the initial members with the same peer host. `None` if it
-    /// is the only one. By this position, members on one host choose different CPUs.
+    /// The position of this member, in the order of peer ports, among the initial members with the
+    /// same peer host. `None` if it is the only one. By this position, members on one host choose
+    /// different CPUs.
     pub fn index_on_host(&self) -> Option<usize> {
         let (_, own_host, own_port) =
             self.initial_cluster.members.get(&self.name)?.first()?.normalized();
@@ -354,22 +354,21 @@ impl fmt::Display for InitialCluster {
 /// The directory in `--data-dir` with the whole state of a member, as in etcd.
 pub const MEMBER: &str = "member";
 
-/// The directory that has all of a member but its log, as in etcd, for the value of `--data-dir`.
+/// Holds everything except the log, as in etcd.
 pub fn snap_dir(data_dir: &Path) -> PathBuf {
     data_dir.join(MEMBER).join("snap")
 }
 
-/// The directory with Urd's files in the [`snap_dir`], for the value of `--data-dir`.
+/// Holds Urd's own files, inside the [`snap_dir`].
 pub fn state_dir(data_dir: &Path) -> PathBuf {
     snap_dir(data_dir).join("urd")
 }
 
-/// The directory of the write-ahead log, for the values of `--data-dir` and `--wal-dir`.
+/// The directory of the write-ahead log.
 pub fn log_dir(data_dir: &Path, wal_dir: Option<&Path>) -> PathBuf {
     wal_dir.map_or_else(|| data_dir.join(MEMBER).join("wal"), Path::to_owned)
 }
 
-/// The directory of the storage engine's files, for a [`state_dir`].
 pub fn engine_dir(state_dir: &Path) -> PathBuf {
     state_dir.join("tree")
 }

@@ -12,10 +12,8 @@ pub struct ListenUrl {
     address: ListenAddress,
 }
 
-/// The address to bind.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ListenAddress {
-    /// A TCP port.
     Tcp(SocketAddr),
     /// The path of a unix socket. Relative to the working directory unless it begins with a slash.
     Unix(PathBuf),
@@ -27,12 +25,12 @@ impl ListenUrl {
         &self.address
     }
 
-    /// Whether connections use TLS.
     pub fn is_encrypted(&self) -> bool {
         self.url.is_encrypted()
     }
 
-    /// Whether both URLs have the same address, and only one of them uses TLS. A single socket serves both.
+    /// Whether both URLs have the same address, and only one of them uses TLS. A single socket
+    /// serves both.
     pub fn is_twin(&self, other: &ListenUrl) -> bool {
         self.address == other.address && self.is_encrypted() != other.is_encrypted()
     }

@@ -41,8 +41,9 @@ impl Config {
         Self::load_selected_flags(arguments, environment, read_file, |_| true)
     }
 
-    /// Loads a reduced configuration after Urd has refused the full one. It has only the flags that a member needs to run etcd,
-    /// which may accept all flags, as its child process, and to report the refusal. `None` if even these flags are invalid.
+    /// A fallback for when Urd rejects the full configuration, which etcd may still accept. Loads
+    /// only the flags needed to run etcd as a child process and report the problem. `None` if even
+    /// those are invalid.
     pub fn load_essential(
         arguments: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
@@ -58,8 +59,8 @@ impl Config {
         }
     }
 
-    /// Loads the configuration from the flags whose names `is_selected` accepts; the others keep their defaults. As in etcd, a
-    /// configuration file replaces the command line and the environment.
+    /// Flags that are not selected keep their defaults. As in etcd, a configuration file replaces
+    /// the command line and the environment.
     fn load_selected_flags(
         arguments: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
@@ -81,12 +82,10 @@ impl Config {
         }
         settings.retain(is_selected);
         let config = Self::assemble_and_check(&mut settings, &mut warnings)
-            // An error that names flags also gets the variables or the lines of the file that set them.
             .map_err(|failure| settings.with_origins(failure))?;
         Ok(LoadedCommand::Run { config: Box::new(config), warnings })
     }
 
-    /// Builds the configuration from the values of the flags, and runs all checks on it.
     fn assemble_and_check(
         settings: &mut FlagValues,
         warnings: &mut Vec<String>,
@@ -109,8 +108,8 @@ impl Default for Config {
     }
 }
 
-/// The path of `--config-file`, or else of its variable. The variable is taken out of `environment` in both cases, so that it is
-/// not reported as ignored.
+/// The path of `--config-file`, or else of its variable. The variable is taken out of `environment`
+/// in both cases, so that it is not reported as ignored.
 fn config_file_path(settings: &FlagValues, environment: &mut Environment) -> Option<PathBuf> {
     let variable = environment.take(names::known("config-file"));
     if settings.is_set("config-file") {
@@ -119,7 +118,8 @@ fn config_file_path(settings: &FlagValues, environment: &mut Environment) -> Opt
     variable.map(|(_, path)| path.into())
 }
 
-/// A warning that lists the flags and variables which the configuration file overrides, as in etcd. `None` if none is set.
+/// A warning that lists the flags and variables which the configuration file overrides, as in etcd.
+/// `None` if none is set.
 fn warning_of_overridden_flags(
     path: &Path,
     settings: &FlagValues,

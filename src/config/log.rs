@@ -23,14 +23,14 @@ pub enum Level {
     Debug,
     Info,
     Warn,
-    /// Errors. etcd's levels `panic` and `fatal` are read as this one, so that the log has the reason why a process ended.
+    /// Also stands for etcd's `panic` and `fatal`, so that the log always says why the process
+    /// exited.
     Error,
 }
 
 impl FromStr for Level {
     type Err = String;
 
-    /// Parses `--log-level`. Levels above `error` are read as `error`, so that the log has the reason why a process ended.
     fn from_str(text: &str) -> Result<Level, String> {
         match text.to_ascii_lowercase().as_str() {
             "debug" => Ok(Level::Debug),
@@ -55,7 +55,6 @@ impl From<Level> for LevelFilter {
     }
 }
 
-/// The format of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
     /// Each log line is a JSON object.
@@ -76,7 +75,6 @@ impl FromStr for LogFormat {
     }
 }
 
-/// Where lines are written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     Stderr,
@@ -86,7 +84,8 @@ pub enum Output {
 }
 
 impl From<&str> for Output {
-    /// Parses an item of `--log-outputs`. `systemd/journal` means standard error, which systemd adds to its journal.
+    /// Parses an item of `--log-outputs`. `systemd/journal` means standard error, which systemd
+    /// adds to its journal.
     fn from(text: &str) -> Output {
         match text {
             "default" | "stderr" | "systemd/journal" => Output::Stderr,

@@ -1,4 +1,4 @@
-//! The flags of the log.
+//! The logging flags.
 
 use std::time::Duration;
 
@@ -13,7 +13,6 @@ const ENABLE_ROTATION_FLAG: &str = "enable-log-rotation";
 const ROTATION_CONFIG_FLAG: &str = "log-rotation-config-json";
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Reads the flags of the process's log: level, format, outputs and rotation.
 pub(super) fn build(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -49,14 +48,14 @@ pub(super) fn build(
     })
 }
 
-/// Reads the flags for log rotation. `None` if the outputs are not rotated.
 fn read_rotation(
     settings: &FlagValues,
     outputs: &[Output],
     warnings: &mut Vec<String>,
 ) -> Result<Option<Rotation>, ConfigFailure> {
     if !settings.read(ENABLE_ROTATION_FLAG, values::boolean)? {
-        // Warn of unused rotation settings only if they differ from etcd's default, which many unit files contain.
+        // Warn of unused rotation settings only if they differ from etcd's default, which many unit
+        // files contain.
         if parse_rotation(settings.text(ROTATION_CONFIG_FLAG)).ok() != Some(Rotation::default()) {
             settings.warn(
                 ROTATION_CONFIG_FLAG,
@@ -66,7 +65,8 @@ fn read_rotation(
         }
         return Ok(None);
     }
-    // etcd rejects rotation without a log file. Urd only warns, because its earlier versions accepted that.
+    // etcd rejects rotation without a log file. Urd only warns, because its earlier versions
+    // accepted that.
     let has_file = outputs.iter().any(|output| matches!(output, Output::File(_)));
     // The audit log is rotated too, so it counts as a log file.
     if !has_file && settings.path("audit-log").is_none() {
@@ -80,8 +80,8 @@ fn read_rotation(
     settings.read(ROTATION_CONFIG_FLAG, parse_rotation).map(Some)
 }
 
-/// Parses the JSON settings of log rotation as etcd does: keys are case-insensitive, unknown keys are ignored, and `null` and
-/// numbers up to 0 mean the default.
+/// Parses the JSON settings of log rotation as etcd does: keys are case-insensitive, unknown keys
+/// are ignored, and `null` and numbers up to 0 mean the default.
 fn parse_rotation(text: &str) -> Result<Rotation, String> {
     let value: Value = serde_json::from_str(text)
         .map_err(|error| format!("improperly formatted log rotation config: {error}"))?;
@@ -116,7 +116,7 @@ fn parse_rotation(text: &str) -> Result<Rotation, String> {
     Ok(rotation)
 }
 
-/// Reads a number of the log rotation's settings. `None` for zero or less, which means the default.
+/// `None` for zero or less, which selects the default.
 fn positive_rotation_setting(name: &str, value: &Value) -> Result<Option<u64>, String> {
     match value.as_i64() {
         Some(number) => Ok(u64::try_from(number).ok().filter(|number| *number > 0)),

@@ -7,7 +7,6 @@ use super::names;
 use super::origin::FlagOrigin;
 use super::settings::FlagValues;
 
-/// The names of the flags of one login.
 pub(super) struct LoginFlagNames {
     pub(super) user: &'static str,
     pub(super) password: &'static str,
@@ -15,7 +14,6 @@ pub(super) struct LoginFlagNames {
 }
 
 impl LoginFlagNames {
-    /// Fails if the password is on the command line.
     pub(super) fn refuse_password_on_command_line(
         &self,
         settings: &FlagValues,
@@ -32,7 +30,7 @@ impl LoginFlagNames {
         ))
     }
 
-    /// Reads the user and the password from the flags that `self` names. Fails unless they give both or neither.
+    /// Fails unless both the user and the password are set, or neither.
     pub(super) fn read(&self, settings: &FlagValues) -> Result<ClientCredentials, ConfigFailure> {
         self.refuse_password_on_command_line(settings)?;
         let Self { user: user_flag, password_file: file_flag, .. } = self;

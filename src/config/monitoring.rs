@@ -9,7 +9,6 @@ use super::failure::ConfigFailure;
 use super::settings::FlagValues;
 use super::traces::{self, TraceOptions};
 
-/// Settings of the web console, CPU profiles, warnings about slow requests, traces and the audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Monitoring {
     /// `--enable-pprof`: whether CPU profiles are served at `/debug/pprof/`.
@@ -22,11 +21,9 @@ pub struct Monitoring {
     pub slow_request: Duration,
     /// `--audit-log`: the file that records which user changed what. `None` means no audit log.
     pub audit_log: Option<PathBuf>,
-    /// Settings of OpenTelemetry traces. `None` if no traces are sent.
     pub traces: Option<TraceOptions>,
 }
 
-/// Reads the flags for profiles, the web console, warnings about slow requests, the audit log and traces.
 pub(super) fn build(
     settings: &FlagValues,
     warnings: &mut Vec<String>,

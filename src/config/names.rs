@@ -12,13 +12,15 @@ pub(super) fn known(name: &str) -> &'static Flag {
     find(name).expect("invariant: the table has every flag that the code reads")
 }
 
-/// Whether `name` differs from `known` by at most two typos, and by at most one for every three of its characters.
+/// Whether `name` differs from `known` by at most two typos, and by at most one for every three of
+/// its characters.
 pub(super) fn is_misspelt(name: &str, known: &str) -> bool {
     let changes = strsim::damerau_levenshtein(name, known);
     changes <= 2 && 3 * changes <= name.len()
 }
 
-/// Returns the flag that is most similar to `name`, unless none is similar. Never suggests a flag that etcd has removed.
+/// Returns the flag that is most similar to `name`, unless none is similar. Never suggests a flag
+/// that etcd has removed.
 pub(super) fn most_similar(name: &str) -> Option<&'static str> {
     FLAGS
         .iter()

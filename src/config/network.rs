@@ -11,7 +11,6 @@ use super::settings::FlagValues;
 pub struct NetworkConfig {
     /// `--socket-reuse-port`: whether listeners set `SO_REUSEPORT`.
     pub reuses_ports: bool,
-    /// Timeouts of connections between members.
     pub peers: PeerTimeouts,
     /// `--host-whitelist`; empty if all hosts are allowed.
     pub allowed_hosts: Vec<String>,
@@ -20,13 +19,14 @@ pub struct NetworkConfig {
 /// How long a connection to another member may transfer no data. `None` means the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerTimeouts {
-    /// `--raft-read-timeout`: the connection to a member that sends nothing for this long is closed.
+    /// `--raft-read-timeout`: the connection to a member that sends nothing for this long is
+    /// closed.
     pub read: Option<Duration>,
-    /// `--raft-write-timeout`: the connection to a member that accepts no data for this long is closed.
+    /// `--raft-write-timeout`: the connection to a member that accepts no data for this long is
+    /// closed.
     pub write: Option<Duration>,
 }
 
-/// Reads the flags of the network. A timeout of zero means the default, and `*` among the hosts allows all.
 pub(super) fn build(settings: &FlagValues) -> Result<NetworkConfig, ConfigFailure> {
     let timeout = |name| {
         let timeout = settings.read(name, values::duration_or_off)?;
@@ -39,7 +39,6 @@ pub(super) fn build(settings: &FlagValues) -> Result<NetworkConfig, ConfigFailur
             read: timeout("raft-read-timeout")?,
             write: timeout("raft-write-timeout")?,
         },
-        // An empty list allows all hosts.
         allowed_hosts: if hosts.iter().any(|host| host == "*") { Vec::new() } else { hosts },
     })
 }

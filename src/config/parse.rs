@@ -1,10 +1,10 @@
 //! Parses the command line and the environment by the rules of Go's flag package, which etcd uses.
 //!
-//! Flags are `-flag`, `--flag`, `--flag=value` or `--flag value`. The value of a boolean must follow an equals sign. The
-//! last of several equal flags counts. Other arguments are errors.
+//! Flags are `-flag`, `--flag`, `--flag=value` or `--flag value`. The value of a boolean must
+//! follow an equals sign. The last of several equal flags counts. Other arguments are errors.
 //!
-//! A variable sets a flag that is not on the command line. An empty variable is ignored. If both are set, etcd fails, and
-//! Urd uses the flag with a warning.
+//! A variable sets a flag that is not on the command line. An empty variable is ignored. If both
+//! are set, etcd fails, and Urd uses the flag with a warning.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -18,8 +18,8 @@ use super::origin::FlagOrigin;
 use super::settings::FlagValues;
 use super::table::FLAGS;
 
-/// Variables that begin with `ETCD_` but set no flag. Container images of etcd set the first, and etcd reads the second on
-/// untested architectures.
+/// Variables that set no flag but are not reported as unknown. etcd's container images set the
+/// first, and etcd reads the second on untested architectures.
 const VARIABLES_WITHOUT_FLAG: [&str; 2] = ["ETCD_VERSION", "ETCD_UNSUPPORTED_ARCH"];
 
 #[derive(Debug)]
@@ -36,7 +36,8 @@ pub(super) fn command_line(
     let mut arguments = arguments.into_iter().map(require_utf8);
     let mut settings = FlagValues::default();
     let mut wants_version = false;
-    // The previous argument, if it was a boolean flag without `=`. The error for `--pre-vote false` names it.
+    // The previous argument, if it was a boolean flag without `=`. The error for `--pre-vote false`
+    // names it.
     let mut preceding_boolean = None;
     while let Some(argument) = arguments.next().transpose()? {
         // `--` ends the flags, and a member takes no other arguments.
@@ -84,7 +85,8 @@ fn parse_version_value(value: &str) -> Result<bool, ConfigFailure> {
     })
 }
 
-/// Splits a flag into its name without dashes and the value after the equals sign. Returns `None` if it is not a flag.
+/// Splits a flag into its name without dashes and the value after the equals sign. Returns `None`
+/// if it is not a flag.
 pub(super) fn split_flag(argument: &str) -> Result<Option<(&str, Option<&str>)>, ConfigFailure> {
     let Some(name) = argument.strip_prefix('-').filter(|name| !name.is_empty()) else {
         return Ok(None);
@@ -112,7 +114,6 @@ pub(super) struct Environment {
 }
 
 impl Environment {
-    /// Collects the variables that begin with `ETCD_`. Fails if the value for a flag is not UTF-8.
     pub(super) fn read(
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Environment, ConfigFailure> {
@@ -121,7 +122,7 @@ impl Environment {
             let Some(name) = name.to_str().filter(|name| name.starts_with("ETCD_")) else {
                 continue;
             };
-            // An `ETCD_` environment variable that matches no flag need not be UTF-8, since its value is not used.
+            // A variable that matches no flag need not be UTF-8, since its value is not used.
             let is_flag = FLAGS.iter().any(|flag| flag.variable_name() == name);
             let value = match value.into_string() {
                 Ok(value) => value,
@@ -132,12 +133,11 @@ impl Environment {
             };
             etcd_variables.insert(name.to_owned(), value);
         }
-        // Drop variables such as `ETCD_VERSION` of etcd's container images, so that they are not reported as unknown.
         etcd_variables.retain(|name, _| !VARIABLES_WITHOUT_FLAG.contains(&name.as_str()));
         Ok(Environment { variables: etcd_variables })
     }
 
-    /// Takes the name and value of `flag`'s `ETCD_` variable out of this copy of the environment. `None` if it is unset or empty.
+    /// Removes and returns the name and value of `flag`'s variable. `None` if it is unset or empty.
     pub(super) fn take(&mut self, flag: &Flag) -> Option<(String, String)> {
         self.variables.remove_entry(&flag.variable_name()).filter(|(_, value)| !value.is_empty())
     }
@@ -147,7 +147,8 @@ impl Environment {
         self.variables.keys().map(String::as_str)
     }
 
-    /// Sets flags from their `ETCD_` variables, unless the command line has set them. Warns of unknown variables.
+    /// Sets flags from their `ETCD_` variables, unless the command line has set them. Warns of
+    /// unknown variables.
     pub(super) fn apply(
         mut self,
         settings: &mut FlagValues,
@@ -156,7 +157,8 @@ impl Environment {
         for flag in FLAGS {
             let Some((variable, value)) = self.take(flag) else { continue };
             if settings.is_set(flag.name) {
-                // Do not warn if a flag and its environment variable agree: systemd units often have `--name=${ETCD_NAME}`.
+                // Do not warn if a flag and its environment variable agree: systemd units often
+                // have `--name=${ETCD_NAME}`.
                 if settings.text(flag.name) != value {
                     warnings
                         .push(format!("{variable} is ignored, because --{} is set too", flag.name));
@@ -171,8 +173,8 @@ impl Environment {
                 settings.set(flag, &value, FlagOrigin::Environment(variable))?;
             }
         }
-        // `take` has removed the variables of all flags, so the remaining ones are unknown. Warn of each by its name only: its
-        // value may be a secret.
+        // The remaining variables are unknown. Log only their names, because a value may be a
+        // secret.
         for name in self.names() {
             let flag_name = name["ETCD_".len()..].to_ascii_lowercase().replace('_', "-");
             let similar = names::most_similar(&flag_name)

@@ -1,6 +1,7 @@
 //! The values that were set, each with its origin.
 //!
-//! The syntax of each value is checked when it is added, also for flags without effect. So errors can name the origin.
+//! The syntax of each value is checked when it is added, also for flags without effect. So errors
+//! can name the origin.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -34,7 +35,8 @@ impl FlagValues {
     ) -> Result<(), ConfigFailure> {
         let value = match flag.kind.check_syntax(value) {
             Ok(value) => value,
-            // As in etcd, an invalid value of a removed flag is an error only on the command line, not in a variable or a file.
+            // As in etcd, an invalid value of a removed flag is an error only on the command line,
+            // not in a variable or a file.
             Err(_) if flag.is_removed_from_etcd() && origin != FlagOrigin::CommandLine => {
                 value.to_owned()
             }
@@ -48,12 +50,10 @@ impl FlagValues {
         self.values.contains_key(name)
     }
 
-    /// Whether flag `name` is set, and its value is not empty.
     pub(super) fn is_set_and_not_empty(&self, name: &'static str) -> bool {
         self.is_set(name) && !self.text(name).is_empty()
     }
 
-    /// Forgets the values of the flags whose names `is_kept` refuses.
     pub(super) fn retain(&mut self, is_kept: impl Fn(&str) -> bool) {
         self.values.retain(|name, _| is_kept(name));
     }
@@ -63,8 +63,8 @@ impl FlagValues {
         self.values.keys().copied()
     }
 
-    /// The value of flag `name`, or its default if it is not set. As in etcd, an empty list of URLs means the default too:
-    /// systemd units may contain a variable that is not set.
+    /// The value of flag `name`, or its default if it is not set. As in etcd, an empty list of URLs
+    /// means the default too: systemd units may contain a variable that is not set.
     pub(super) fn text(&self, name: &'static str) -> &str {
         let flag = names::known(name);
         match self.values.get(name) {
@@ -75,7 +75,7 @@ impl FlagValues {
         }
     }
 
-    /// The value of flag `name` as a path. `None` if it is empty.
+    /// `None` if the value is empty.
     pub(super) fn path(&self, name: &'static str) -> Option<PathBuf> {
         Some(self.text(name)).filter(|path| !path.is_empty()).map(PathBuf::from)
     }
@@ -84,7 +84,8 @@ impl FlagValues {
         self.values.get(name).map_or(FlagOrigin::Default, |setting| setting.origin.clone())
     }
 
-    /// Parses the value of flag `name` with `parse`. An error names the flag, the value and where it was set.
+    /// Parses the value of flag `name` with `parse`. An error names the flag, the value and where
+    /// it was set.
     pub(super) fn read<T, E: fmt::Display>(
         &self,
         name: &'static str,
@@ -96,7 +97,7 @@ impl FlagValues {
         })
     }
 
-    /// Parses the value of flag `name` with `parse`. As in etcd, zero means the flag's default.
+    /// As in etcd, zero selects the flag's default.
     pub(super) fn read_zero_as_default<T: Default + PartialEq>(
         &self,
         name: &'static str,
@@ -106,7 +107,7 @@ impl FlagValues {
         if value == T::default() { FlagValues::default().read(name, parse) } else { Ok(value) }
     }
 
-    /// Parses the value of flag `name` with `parse`. `None` if the value is empty.
+    /// `None` if the value is empty.
     pub(super) fn read_optional<T>(
         &self,
         name: &'static str,
@@ -115,12 +116,10 @@ impl FlagValues {
         self.read(name, |text| if text.is_empty() { Ok(None) } else { parse(text).map(Some) })
     }
 
-    /// Adds a warning that names the flag `name` and where it was set, followed by `text`.
     pub(super) fn warn(&self, name: &'static str, text: &str, warnings: &mut Vec<String>) {
         warnings.push(format!("--{name}{} {text}", self.origin(name).message_suffix()));
     }
 
-    /// Adds a warning that names the flag `name`, its value and where it was set, followed by `text`.
     pub(super) fn warn_of_value(&self, name: &'static str, text: &str, warnings: &mut Vec<String>) {
         warnings.push(format!(
             "--{name}={}{} {text}",
@@ -129,7 +128,7 @@ impl FlagValues {
         ));
     }
 
-    /// Warns that each flag in `names` that is set has no effect without flag `other`. Call it only if `other` is not set.
+    /// Warns about each of `names` that is set. Call it only if `other` is not set.
     pub(super) fn warn_no_effect_without(
         &self,
         names: &[&'static str],
@@ -143,7 +142,8 @@ impl FlagValues {
         }
     }
 
-    /// Moves the values of flags with old names to the flags and feature gates that replace them, as etcd 3.6 does.
+    /// Moves the values of flags with old names to the flags and feature gates that replace them,
+    /// as etcd 3.6 does.
     pub(super) fn apply_renames(
         &mut self,
         warnings: &mut Vec<String>,
@@ -158,8 +158,7 @@ impl FlagValues {
         Ok(())
     }
 
-    /// Gives the value of the flag `old`, if it has one, to the flag `to`. If that is set too, `old` is an error on the command
-    /// line. From a variable or a file, `take_value_of_old_flag` then drops it with a warning.
+    /// Fails if `old` is on the command line and `to` is set as well.
     fn move_to_flag(
         &mut self,
         old: &Flag,
@@ -180,8 +179,7 @@ impl FlagValues {
         Ok(())
     }
 
-    /// Adds the value of the flag `old`, if it has one, to `--feature-gates` as `gate`. If that list has the gate already, `old`
-    /// is an error on the command line. From a variable or a file, `take_value_of_old_flag` then drops it with a warning.
+    /// Fails if `old` is on the command line and `--feature-gates` already lists `gate`.
     fn move_to_gate(
         &mut self,
         old: &Flag,
@@ -211,8 +209,9 @@ impl FlagValues {
         Ok(())
     }
 
-    /// Removes and returns the value of the flag `old`. A value from a variable or a file is dropped with a warning if it is
-    /// invalid or the new name is set: etcd 3.7 ignores old names there altogether.
+    /// Removes and returns the value of the flag `old`. A value from a variable or a file is
+    /// dropped with a warning if it is invalid or the new name is set: etcd 3.7 ignores old names
+    /// there altogether.
     fn take_value_of_old_flag(
         &mut self,
         old: &Flag,
@@ -239,8 +238,9 @@ impl FlagValues {
         gates::parse(self.text("feature-gates")).is_ok_and(|gates| gates.contains_key(gate))
     }
 
-    /// Why ignoring the refused flag `name` does not reduce security, so that a warning is enough. `None` if it might. Only
-    /// etcd's removed `--ca-file` and `--peer-ca-file` can have such a reason.
+    /// Why ignoring the refused flag `name` does not reduce security, so that a warning is enough.
+    /// `None` if it might. Only etcd's removed `--ca-file` and `--peer-ca-file` can have such a
+    /// reason.
     fn why_safe_to_ignore(&self, name: &str) -> Option<String> {
         let (trusted_ca_flag, cert_flag, auto_tls_flag) = match name {
             "ca-file" => ("trusted-ca-file", "cert-file", "auto-tls"),
@@ -250,7 +250,8 @@ impl FlagValues {
         if self.path(trusted_ca_flag).is_some() {
             return Some(format!("--{trusted_ca_flag} replaces it"));
         }
-        // Without TLS, ignore the removed flag `ca-file` in a variable or a file, as etcd does. Refuse it on the command line.
+        // Without TLS, ignore the removed flag `ca-file` in a variable or a file, as etcd does.
+        // Refuse it on the command line.
         let is_on_command_line = self.values.get(name)?.origin == FlagOrigin::CommandLine;
         let has_tls = self.path(cert_flag).is_some() || self.text(auto_tls_flag) == "true";
         if is_on_command_line || has_tls {
@@ -259,7 +260,8 @@ impl FlagValues {
         Some(format!("there is no TLS without --{cert_flag}"))
     }
 
-    /// Appends to the text of `failure` where each flag that it names was set, such as in an environment variable.
+    /// Appends to the text of `failure` where each flag that it names was set, such as in an
+    /// environment variable.
     pub(super) fn with_origins(&self, failure: ConfigFailure) -> ConfigFailure {
         let ConfigFailure::Invalid(text) = failure else { return failure };
         let flags_in_text = self.values.iter().filter(|(name, _)| mentions_flag(&text, name));
@@ -268,7 +270,8 @@ impl FlagValues {
         ConfigFailure::Invalid(text + &origins)
     }
 
-    /// The flags that are set, except to a value that describes what Urd does anyway, such as `--unsafe-no-fsync=false`.
+    /// The flags that are set, except to a value that describes what Urd does anyway, such as
+    /// `--unsafe-no-fsync=false`.
     fn flags_without_harmless_value(&self) -> impl Iterator<Item = &'static Flag> {
         let flags = self.names().map(names::known);
         flags.filter(|flag| {
@@ -276,7 +279,6 @@ impl FlagValues {
         })
     }
 
-    /// Fails if a flag is refused, because ignoring it would cost security or data.
     pub(super) fn check_support(&self) -> Result<(), ConfigFailure> {
         let mut first_reason = None;
         let mut flags = Vec::new();
@@ -293,12 +295,10 @@ impl FlagValues {
         first_reason.map_or(Ok(()), |why| Err(ConfigFailure::Refused { flags, why }))
     }
 
-    /// Warns of each flag that is set and has no effect in Urd, unless its value is harmless: it asks for what Urd does anyway.
     pub(super) fn warn_of_ignored_flags(&self, warnings: &mut Vec<String>) {
         for flag in self.flags_without_harmless_value() {
             let text = match (flag.support, self.why_safe_to_ignore(flag.name).as_deref()) {
                 (Support::NoEffect { why }, _) => format!("has no effect: {why}"),
-                // Of the refused flags, only etcd's removed `--ca-file` and `--peer-ca-file` can be safe to ignore.
                 (Support::Removed { why }, _) | (Support::Refused { .. }, Some(why)) => {
                     format!("was removed from etcd and has no effect: {why}")
                 }

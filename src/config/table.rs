@@ -1,6 +1,8 @@
-//! The table of all flags: those of etcd 3.7, Urd's own, and flags that etcd has removed but unit files still contain.
+//! The table of all flags: those of etcd 3.7, Urd's own, and flags that etcd has removed but unit
+//! files still contain.
 //!
-//! The command line, the environment, the configuration file, `--help` and `docs/compatibility.md` use this table.
+//! The command line, the environment, the configuration file, `--help` and `docs/compatibility.md`
+//! use this table.
 
 use super::flag::FlagKind::{
     self, Bool, Choice, Choices, Days, Duration, Gates, Ignored, Integer, Level, List,
@@ -12,7 +14,6 @@ use super::flag::HelpSection::{
 use super::flag::{Flag, HelpSection, Support};
 use super::gates::COMPACT_HASH_CHECK;
 
-/// A row of the table for a flag that has an effect in Urd. `--help` lists it in `section`.
 const fn used(
     section: HelpSection,
     name: &'static str,
@@ -47,8 +48,7 @@ const fn renamed(name: &'static str, kind: FlagKind, to: &'static str) -> Flag {
     Flag { name, kind, default: "", support: Support::Renamed { to }, values_without_warning: &[] }
 }
 
-/// An old boolean flag `name`, whose value is passed to the feature gate that has replaced it. So it needs no default, and no
-/// values that are exempt from the warning of unsupported flags.
+/// An old boolean flag that a feature gate has replaced.
 const fn gate(name: &'static str, gate: &'static str) -> Flag {
     Flag {
         name,
@@ -368,11 +368,11 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Placement, "memory-limit", Text, "",
         "Memory that the member may use, such as 2GiB; if empty, the limit of its cgroup or all."),
 
-    // etcd's old flags for CA files are refused, because ignoring them would make the member insecure.
     refused("ca-file", Text, NO_CA_FILE),
     refused("peer-ca-file", Text, NO_CA_FILE),
 
-    // Flags of etcd's removed discovery by URL. `discovery::first_start_error` refuses a first start that needs them.
+    // Flags of etcd's removed discovery by URL. `discovery::first_start_error` refuses a first
+    // start that needs them.
     no_effect("discovery", Text, V2_DISCOVERY).unless(&[""]),
     no_effect("discovery-fallback", Choice(&["exit", "proxy"]), V2_DISCOVERY_DETAIL).unless(&["exit"]),
     no_effect("discovery-proxy", Text, V2_DISCOVERY_DETAIL),

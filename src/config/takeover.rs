@@ -1,4 +1,5 @@
-//! The flags of a member that carries etcd, and the arguments that this etcd gets.
+//! The flags of a carrier, a member that runs etcd as a child process until the takeover, and the
+//! arguments that it passes on to etcd.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -13,7 +14,8 @@ use super::settings::FlagValues;
 use super::table::URD_ONLY_FLAGS;
 use super::{client_tls, login, names, parse};
 
-/// The flags without which a member cannot find etcd's data and report to its cluster. Those of TLS count, too.
+/// The flags that a carrier needs to find etcd's data and report to its cluster. `is_essential`
+/// adds the TLS and takeover flags.
 const ESSENTIAL_FLAGS: [&str; 9] = [
     "name",
     "data-dir",
@@ -25,21 +27,22 @@ const ESSENTIAL_FLAGS: [&str; 9] = [
     "auto-tls",
     "peer-auto-tls",
 ];
-/// Flags of Urd that restrict access. etcd gets them and fails, instead of admitting more clients.
+/// Urd's own flags that restrict access. We pass them on, so that etcd fails rather than admitting
+/// more clients.
 const ACCESS_RESTRICTING_FLAGS: [&str; 1] = ["client-cert-allowed-cn"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Takeover {
     /// `--carried-etcd`. `None` means the file `carried-etcd` beside this binary, if there is one.
     pub etcd: Option<PathBuf>,
-    /// `--takeover-after`: how long all members must be ready before they switch by themselves. `None` means never.
+    /// `--takeover-after`: how long all members must be ready before they switch by themselves.
+    /// `None` means never.
     pub after: Option<Duration>,
-    /// The certificates that the flags give for connections to the cluster's client URLs.
+    /// For the carrier's connections to the cluster's client URLs.
     pub tls: urd_base::tls::Settings,
     pub login: ClientCredentials,
 }
 
-/// Reads the flags of a member that carries etcd: it runs etcd as a child process, until all members take over its data at once.
 pub(super) fn build(settings: &FlagValues) -> Result<Takeover, ConfigFailure> {
     let login_flags = login::LoginFlagNames {
         user: "takeover-user",
@@ -48,15 +51,12 @@ pub(super) fn build(settings: &FlagValues) -> Result<Takeover, ConfigFailure> {
     };
     Ok(Takeover {
         etcd: settings.path("carried-etcd"),
-        // How long all members must have been ready before they take over by themselves.
         after: settings.read_optional("takeover-after", values::duration)?,
-        // The member uses these two as a client of the etcd cluster, to which it reports its readiness.
         tls: client_tls::read(settings, ["takeover-cert", "takeover-key", "takeover-cacert"])?,
         login: login_flags.read(settings)?,
     })
 }
 
-/// Whether a member that runs etcd as its child process needs this flag to find etcd's data and to report to its cluster.
 pub(super) fn is_essential(flag_name: &str) -> bool {
     let is_tls_file = ["cert-file", "key-file", "trusted-ca-file"]
         .iter()
@@ -69,8 +69,7 @@ pub fn own_variables() -> impl Iterator<Item = String> {
     URD_ONLY_FLAGS.split_whitespace().filter_map(names::find).map(Flag::variable_name)
 }
 
-/// Removes Urd's own flags from a valid command line, for the etcd that this member runs as a child process. Flags that restrict
-/// access stay, so that etcd fails instead of admitting more clients.
+/// Removes Urd's own flags from a valid command line, except for `ACCESS_RESTRICTING_FLAGS`.
 pub fn arguments_of_etcd(arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut arguments = arguments.into_iter();
     let mut kept = Vec::new();

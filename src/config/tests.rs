@@ -1,4 +1,5 @@
-//! Tests of whole configurations. Expected errors are those of etcd 3.4 for the same arguments, up to the semicolon.
+//! Tests of whole configurations. Expected errors are those of etcd 3.4 for the same arguments, up
+//! to the semicolon.
 
 mod compatibility;
 mod file;

@@ -24,7 +24,8 @@ pub struct Tls {
     pub self_signed_years: u32,
 }
 
-/// The names of one set of TLS flags: those for clients (`cert-file`, ...) or those for peers (`peer-cert-file`, ...).
+/// The names of one set of TLS flags: those for clients (`cert-file`, ...) or those for peers
+/// (`peer-cert-file`, ...).
 struct TlsFlagNames {
     cert_file: &'static str,
     key_file: &'static str,
@@ -67,7 +68,6 @@ const PEER_FLAGS: TlsFlagNames = TlsFlagNames {
     auto_tls: "peer-auto-tls",
 };
 
-/// Reads the TLS flags for clients and for peers.
 pub(super) fn build(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -84,7 +84,7 @@ pub(super) fn build(
     })
 }
 
-/// Reads `--self-signed-cert-validity`. As in etcd, zero in the configuration file means one year.
+/// As in etcd, zero in the configuration file means one year.
 fn self_signed_years(settings: &FlagValues) -> Result<u32, ConfigFailure> {
     const NAME: &str = "self-signed-cert-validity";
     let is_in_file = matches!(settings.origin(NAME), FlagOrigin::File { .. });
@@ -94,8 +94,9 @@ fn self_signed_years(settings: &FlagValues) -> Result<u32, ConfigFailure> {
     })
 }
 
-/// The source address of peer connections: as in etcd, the first advertised peer IP address that is neither loopback nor
-/// unspecified. `None` without such an address, or without the feature gate `SetMemberLocalAddr`.
+/// The source address of peer connections: as in etcd, the first advertised peer IP address that is
+/// neither loopback nor unspecified. `None` without such an address, or without the feature gate
+/// `SetMemberLocalAddr`.
 fn local_address(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -114,7 +115,7 @@ fn local_address(
     Ok(address)
 }
 
-/// Reads the settings that clients and peers share: versions and cipher suites.
+/// The settings that clients and peers share.
 fn versions_and_cipher_suites(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -147,7 +148,8 @@ fn versions_and_cipher_suites(
         let names: Vec<&str> = unsupported.iter().map(|suite| suite.name()).collect();
         let names = names.join(",");
         if supported.is_empty() && max_version == TlsVersion::Tls13 {
-            // No listed cipher suite is supported, so turn TLS 1.2 off: an empty list of suites would allow all of them.
+            // No listed cipher suite is supported, so turn TLS 1.2 off: an empty list of suites
+            // would allow all of them.
             min_version = TlsVersion::Tls13;
             warnings
                 .push("--cipher-suites has no supported suite: only TLS 1.3 is used".to_owned());
@@ -164,12 +166,11 @@ fn versions_and_cipher_suites(
 }
 
 impl TlsFlagNames {
-    /// Reads the TLS flags that `self` names: those for clients or those for peers. `common` has the TLS versions and cipher
-    /// suites. As in etcd:
+    /// Reads this set of flags on top of the `common` versions and cipher suites. As in etcd:
     ///
-    /// - With certificate files all flags count. The member then uses the files, even if auto TLS is set.
-    /// - Without certificate files and auto TLS, the flags stay unless they contradict each other, which gives a warning.
-    /// - With auto TLS alone, the flags that verify the other side are dropped, with a warning.
+    /// - With certificate files, all flags apply, and the files take precedence over auto TLS.
+    /// - With neither files nor auto TLS, the flags are kept unless they contradict each other.
+    /// - With auto TLS alone, the flags that verify the other side are dropped with a warning.
     fn read(
         &self,
         settings: &FlagValues,
@@ -203,9 +204,8 @@ impl TlsFlagNames {
         Ok(common.clone())
     }
 
-    /// The TLS settings of clients or peers if they have no certificate: `given`, which has all their flags. Contradictory flags
-    /// give only a warning, because etcd does not check them. Then only the CA, the revocation list and `client_cert_auth` stay,
-    /// with the TLS versions and cipher suites in `common`.
+    /// Without a certificate, contradictory flags only cause a warning, because etcd does not check
+    /// them.
     fn settings_without_certificate(
         &self,
         given: tls::Settings,
@@ -218,7 +218,7 @@ impl TlsFlagNames {
         tls::Settings { trusted_ca_file, client_cert_auth, crl_file, ..common.clone() }
     }
 
-    /// A warning that lists the given flags for verifying certificates, which auto TLS ignores. `None` if none is set.
+    /// A warning about the verification flags that auto TLS ignores, if any is set.
     fn ignored_by_auto_tls(&self, given: &tls::Settings) -> Option<String> {
         let verifying_flags = [
             (self.client_cert_auth, given.client_cert_auth),
@@ -245,7 +245,6 @@ impl TlsFlagNames {
         ))
     }
 
-    /// Checks that a client certificate comes with its key, and that allowed common names and host names are not both set.
     fn validate(&self, settings: &tls::Settings) -> Result<(), String> {
         let TlsFlagNames { client_cert_file, client_key_file, .. } = self;
         if settings.client_cert_file.is_some() != settings.client_key_file.is_some() {
@@ -294,7 +293,6 @@ impl Config {
         urls.into_iter().flatten().any(ListenUrl::is_encrypted)
     }
 
-    /// Checks the TLS flags against each other and the URLs.
     pub(super) fn validate_tls(&self) -> Result<(), ConfigFailure> {
         let Tls { client, peer, client_auto, peer_auto, self_signed_years } = &self.tls;
         // Contradictory client flags are an error only if a URL uses them.
@@ -311,7 +309,8 @@ impl Config {
         self.require_certificates()
     }
 
-    /// Fails if a listen URL uses TLS, and the member has no certificate for it. The error texts are etcd's.
+    /// Fails if a listen URL uses TLS, and the member has no certificate for it. The error texts
+    /// are etcd's.
     fn require_certificates(&self) -> Result<(), ConfigFailure> {
         let has_client_certificate = self.tls.client.has_certificate() || self.tls.client_auto;
         let has_peer_certificate = self.tls.peer.has_certificate() || self.tls.peer_auto;

@@ -14,7 +14,6 @@ const SAMPLING_RATE_FLAG: &str = "distributed-tracing-sampling-rate";
 /// The denominator of sampling rates.
 pub const MILLION: u32 = 1_000_000;
 
-/// Settings for sampling traces and sending them to an OpenTelemetry collector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TraceOptions {
     /// `host:port` of the collector.
@@ -23,11 +22,11 @@ pub struct TraceOptions {
     pub service: String,
     /// The attribute `service.instance.id` of the spans.
     pub instance: Option<String>,
-    /// How many of a million calls without a parent span are traced. A call with a parent is traced if the parent is sampled.
+    /// How many of a million calls without a parent span are traced. A call with a parent is traced
+    /// if the parent is sampled.
     pub rate: u32,
 }
 
-/// Reads the flags for tracing. `None` without `--enable-distributed-tracing`, or if the collector's address is invalid.
 pub(super) fn build(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -40,7 +39,7 @@ pub(super) fn build(
         );
         return Ok(None);
     }
-    // As in etcd, an invalid collector address does not prevent the start: it turns tracing off with a warning.
+    // As in etcd, an invalid collector address does not prevent startup.
     let collector = match settings.read(ADDRESS_FLAG, parse_collector_address) {
         Ok(collector) => collector,
         Err(error) => {
@@ -52,7 +51,6 @@ pub(super) fn build(
         collector,
         service: settings.text(SERVICE_NAME_FLAG).to_owned(),
         instance: Some(settings.text(INSTANCE_ID_FLAG).to_owned()).filter(|id| !id.is_empty()),
-        // The rate is the number of traced calls per million.
         rate: settings.read(SAMPLING_RATE_FLAG, |text| {
             let rate = u32::try_from(values::integer(text)?).ok().filter(|rate| *rate <= MILLION);
             rate.ok_or_else(|| format!("must be from 0 to {MILLION}"))

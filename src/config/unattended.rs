@@ -1,4 +1,4 @@
-//! The flags with which a supervisor recovers members that nobody visits, such as pods.
+//! The flags that let a supervisor such as Kubernetes recover members without an operator.
 
 use std::path::PathBuf;
 
@@ -9,31 +9,28 @@ use super::settings::FlagValues;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unattended {
-    /// `--reset-when-removed`: whether a removed member moves its data aside.
+    /// `--reset-when-removed`: a removed member moves its data aside, so that it can be added
+    /// again.
     pub resets_when_removed: bool,
     /// `--survivor-file`: a file that may name the member which forces a new cluster.
     pub survivor_file: Option<PathBuf>,
-    /// `--require-empty-archive`: whether a cluster may begin without data only if its archive has no backup.
+    /// `--require-empty-archive`: refuse to bootstrap an empty cluster while the archive has a
+    /// backup.
     pub requires_empty_archive: bool,
 }
 
-/// Reads the flags with which a supervisor, such as Kubernetes, recovers members without an operator.
 pub(super) fn build(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
 ) -> Result<Unattended, ConfigFailure> {
     Ok(Unattended {
-        // `--reset-when-removed`: a removed member moves its data aside, so that it can be added again.
         resets_when_removed: resets_when_removed(settings, warnings)?,
-        // The file may name the member that forces a new cluster.
         survivor_file: settings.path("survivor-file"),
-        // `--require-empty-archive`: a cluster that has lost its data must not begin empty while its archive has a backup.
         requires_empty_archive: requires_empty_archive(settings)?,
     })
 }
 
-/// Reads `--reset-when-removed`: whether a removed member moves its data aside, so that it can be added again. Only `--data-dir`
-/// is cleared that way, so the flag is ignored with `--wal-dir`.
+/// A reset only clears `--data-dir`, so the flag is ignored with `--wal-dir`.
 fn resets_when_removed(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -52,7 +49,6 @@ fn resets_when_removed(
     Ok(resets)
 }
 
-/// Reads `--require-empty-archive`: whether a cluster refuses to begin without data while its archive has a backup.
 fn requires_empty_archive(settings: &FlagValues) -> Result<bool, ConfigFailure> {
     let has_archive = settings.is_set_and_not_empty("archive-url")
         || settings.is_set_and_not_empty("archive-dir");

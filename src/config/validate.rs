@@ -1,4 +1,5 @@
-//! Checks bounds and combinations of values of a [`Config`]. Errors have etcd's texts where etcd has the same check.
+//! Checks bounds and combinations of values of a [`Config`]. Errors have etcd's texts where etcd
+//! has the same check.
 
 use std::collections::HashSet;
 
@@ -23,15 +24,15 @@ impl Config {
         self.validate_limits()
     }
 
-    /// Checks the flags that only the first start uses: `--initial-cluster` must contain this member and, in a new cluster,
-    /// the URLs that it advertises.
+    /// Checks the flags that only the first start uses: `--initial-cluster` must contain this
+    /// member and, in a new cluster, the URLs that it advertises.
     ///
-    /// `are_same` returns whether two lists of URLs lead to the same addresses, or an error if it cannot resolve a name.
+    /// `are_same` returns whether two lists of URLs lead to the same addresses, or an error if it
+    /// cannot resolve a name.
     pub fn validate_first_start(
         &self,
         are_same: impl FnOnce(&[Url], &[Url]) -> Result<bool, String>,
     ) -> Result<(), ConfigFailure> {
-        // Errors of the discovery flags and of `--initial-cluster` were kept until now: a member with data does not need them.
         if let Some(error) = &self.first_start_error {
             return invalid(error);
         }
@@ -46,7 +47,8 @@ impl Config {
                 self.name
             ));
         };
-        // Compare peer URLs only for a new cluster: an existing one knows a joining member by the URLs it was added with.
+        // Compare peer URLs only for a new cluster: an existing one knows a joining member by the
+        // URLs it was added with.
         if self.initial_cluster_state == ClusterState::New {
             let comparison = are_same(listed_urls, &self.initial_advertise_peer_urls);
             if comparison != Ok(true) {
@@ -66,7 +68,6 @@ impl Config {
         Ok(())
     }
 
-    /// Describes the difference between this member's URLs in `--initial-cluster` and those that it advertises.
     fn describe_peer_url_mismatch(&self, listed_urls: &[Url]) -> String {
         let advertised = &self.initial_advertise_peer_urls;
         let missing = urls_not_in(listed_urls, advertised);
@@ -84,7 +85,6 @@ impl Config {
         )
     }
 
-    /// Checks that no two listeners have the same address, and that each advertised URL has a host.
     fn validate_urls(&self) -> Result<(), ConfigFailure> {
         self.validate_listen_addresses()?;
         if let Some(url) = first_without_host(&self.initial_advertise_peer_urls) {
@@ -105,7 +105,8 @@ impl Config {
         Ok(())
     }
 
-    /// Checks that no two listeners have the same address. Client URLs may have one address with and without TLS.
+    /// Checks that no two listeners have the same address. Client URLs may have one address with
+    /// and without TLS.
     ///
     /// Without this check, the error would be that another process uses the address.
     fn validate_listen_addresses(&self) -> Result<(), ConfigFailure> {
@@ -121,7 +122,6 @@ impl Config {
         {
             let conflicts = |(other_flag, other): &&(&str, &ListenUrl)| {
                 let is_same_client_flag = flag.starts_with("listen-client") && flag == *other_flag;
-                // Twins have the same address, and only one of them uses TLS. A single socket serves both.
                 addresses_conflict(url.address(), other.address())
                     && !(is_same_client_flag && url.is_twin(other))
             };
@@ -136,7 +136,6 @@ impl Config {
         Ok(())
     }
 
-    /// Checks the heartbeat interval and the election timeout, with etcd's bounds and error texts.
     fn validate_timing(&self) -> Result<(), ConfigFailure> {
         let heartbeat_ms = self.heartbeat_interval.as_millis();
         let election_ms = self.election_timeout.as_millis();
@@ -168,7 +167,6 @@ impl Config {
         Ok(())
     }
 
-    /// Checks the remaining flags for contradictions and bounds: the member's role, the request size, the archive and the shards.
     fn validate_limits(&self) -> Result<(), ConfigFailure> {
         if self.is_arbiter && self.learner_serves_clients {
             return invalid(
@@ -207,7 +205,8 @@ fn addresses_conflict(one: &ListenAddress, other: &ListenAddress) -> bool {
         return one == other;
     };
     let has_wildcard = one.ip().is_unspecified() || other.ip().is_unspecified();
-    // IPv4 and IPv6 never conflict: if both have a URL with one port, the member binds `[::]` with `IPV6_V6ONLY`.
+    // IPv4 and IPv6 never conflict: if both have a URL with one port, the member binds `[::]` with
+    // `IPV6_V6ONLY`.
     let ips_overlap = one.ip() == other.ip() || has_wildcard && one.is_ipv4() == other.is_ipv4();
     // Port 0 never conflicts, because the kernel chooses a free port.
     one.port() == other.port() && one.port() != 0 && ips_overlap

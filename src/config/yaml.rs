@@ -1,13 +1,15 @@
 //! Parses YAML to a tree of texts with their line numbers.
 //!
-//! Scalars are texts whatever type YAML gives them, because only the flag determines the type: `0012` and `12e4` may be
-//! names. Anchors, aliases and merge keys (`<<`) are resolved. As in etcd, only the first document counts.
+//! Scalars are texts whatever type YAML gives them, because only the flag determines the type:
+//! `0012` and `12e4` may be names. Anchors, aliases and merge keys (`<<`) are resolved. As in etcd,
+//! only the first document counts.
 
 use std::collections::HashMap;
 
 use granit_parser::{Event, Parser, ScalarStyle, Span, StrInput, Tag};
 
-/// Maximum number of nodes with aliases resolved. Without it, a few lines of nested aliases could use gigabytes of memory.
+/// Maximum number of nodes with aliases resolved. Without it, a few lines of nested aliases could
+/// use gigabytes of memory.
 const NODES_MAX: usize = 20_000;
 
 /// The value of a key in a map, or an item of a list.
@@ -30,7 +32,7 @@ pub(super) enum YamlValue {
 #[derive(Clone, Debug)]
 pub(super) struct YamlEntry {
     pub(super) key: String,
-    /// The line number of this map entry's key in the YAML text.
+    /// The line of the key.
     pub(super) line: usize,
     pub(super) node: YamlNode,
 }
@@ -81,7 +83,7 @@ struct TreeParser<'a> {
 }
 
 impl<'a> TreeParser<'a> {
-    /// The YAML parser's next event and its position. After the end of the text it is always `StreamEnd`.
+    /// Keeps returning `StreamEnd` after the end of the text.
     fn next_event(&mut self) -> Result<(Event<'a>, Span), MalformedYaml> {
         match self.events.next() {
             Some(Ok(next)) => Ok(next),
@@ -110,14 +112,12 @@ impl<'a> TreeParser<'a> {
         };
         let node = YamlNode { line, value };
         if let Some(anchor) = anchor {
-            // Keep the node for later aliases, with its number of nodes: each alias counts them against the limit again.
+            // Remember the size too, because each alias counts against the limit again.
             self.anchors.insert(anchor, (node.clone(), self.node_count - node_count_before));
         }
         Ok(node)
     }
 
-    /// Adds to the number of parsed nodes, and fails beyond a limit. Without it, a few nested aliases could use gigabytes of
-    /// memory.
     fn count_nodes(&mut self, line: usize, added_nodes: usize) -> Result<(), MalformedYaml> {
         self.node_count += added_nodes;
         if self.node_count > NODES_MAX {
@@ -126,7 +126,7 @@ impl<'a> TreeParser<'a> {
         Ok(())
     }
 
-    /// A copy of the node that has the anchor `anchor_id`. An anchor is stored only when its node is complete.
+    /// An anchor is stored only once its node is complete, so a recursive alias is not found.
     fn resolve_alias(&mut self, anchor_id: usize, line: usize) -> Result<YamlNode, MalformedYaml> {
         let Some((node, nodes_in_anchor)) = self.anchors.get(&anchor_id).cloned() else {
             return Err(malformed(line, "an alias must not be inside its own anchor".to_owned()));
@@ -135,7 +135,6 @@ impl<'a> TreeParser<'a> {
         Ok(node)
     }
 
-    /// Parses the items of a YAML list up to its end.
     fn parse_list(&mut self) -> Result<Vec<YamlNode>, MalformedYaml> {
         let mut items = Vec::new();
         loop {
@@ -146,7 +145,6 @@ impl<'a> TreeParser<'a> {
         }
     }
 
-    /// Parses the entries of a YAML map up to its end, and resolves the merge key `<<`.
     fn parse_map(&mut self) -> Result<Vec<YamlEntry>, MalformedYaml> {
         let mut entries = Vec::new();
         let mut merged = Vec::new();
@@ -174,7 +172,8 @@ impl<'a> TreeParser<'a> {
     }
 }
 
-/// Merges the maps of `<<: *one` or `<<: [*one, *other]`. The first map with a key takes precedence.
+/// Merges the maps of `<<: *one` or `<<: [*one, *other]`. The first map with a key takes
+/// precedence.
 fn merge_maps(node: YamlNode, merged: &mut Vec<YamlEntry>) -> Result<(), MalformedYaml> {
     match node.value {
         YamlValue::Map(entries) => {
@@ -190,8 +189,6 @@ fn merge_maps(node: YamlNode, merged: &mut Vec<YamlEntry>) -> Result<(), Malform
     }
 }
 
-/// The value of a YAML scalar: null if it is spelled so without quotes or a tag, and else its text. Numbers and booleans stay
-/// text too, and are parsed later like values on the command line.
 fn scalar_value(text: String, style: ScalarStyle, tag: Option<&Tag>) -> YamlValue {
     let is_plain = style == ScalarStyle::Plain && tag.is_none();
     if is_plain && matches!(text.as_str(), "" | "~" | "null" | "Null" | "NULL") {
@@ -203,7 +200,6 @@ fn scalar_value(text: String, style: ScalarStyle, tag: Option<&Tag>) -> YamlValu
     YamlValue::Scalar(text)
 }
 
-/// Whether a tag is one of YAML's standard types.
 fn is_standard_tag(tag: &Tag) -> bool {
     tag.is_yaml_core_schema() || tag.original() == "!"
 }

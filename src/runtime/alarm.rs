@@ -1,7 +1,7 @@
 //! Wakes an executor on epoll when its earliest timer expires.
 //!
-//! tokio's timers round up to the next millisecond, and large reads and background work wait for a timer before each slice. So
-//! the executor has a timerfd.
+//! tokio's timers round up to the next millisecond, and large reads and background work wait for a
+//! timer before each slice. So the executor has a timerfd.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -18,22 +18,25 @@ use urd_base::waker::WakerSlot;
 
 use super::polled::Polled;
 
-/// An executor does not sleep for a timer that expires within this time: the interrupt would take about as long.
+/// An executor does not sleep for a timer that expires within this time: the interrupt would take
+/// about as long.
 pub(super) const SLEEP_MIN: Duration = Duration::from_micros(10);
 
 pub(super) struct Alarm {
     timerfd: Polled<OwnedFd>,
-    /// When the timerfd expires; `None` if it is not armed. Dropping a timer does not re-arm it, which saves a system call.
+    /// When the timerfd expires; `None` if it is not armed. Dropping a timer does not re-arm it,
+    /// which saves a system call.
     armed_for: Cell<Option<Instant>>,
-    /// Whether a timer expires within [`SLEEP_MIN`], so that the timers are checked without waiting for the timerfd.
+    /// Whether a timer expires within [`SLEEP_MIN`], so that the timers are checked without waiting
+    /// for the timerfd.
     must_check_timers_now: Cell<bool>,
-    /// Waker of the task that expires timers. Empty while that task yields to let tokio poll the sockets: a wake-up would end
-    /// the yield too early.
+    /// Waker of the task that expires timers. Empty while that task yields to let tokio poll the
+    /// sockets: a wake-up would end the yield too early.
     timer_task_waker: RefCell<WakerSlot>,
 }
 
 impl Alarm {
-    /// Makes the timerfd that wakes an executor on epoll, and registers it. Must be called in the context of a tokio runtime.
+    /// Must be called in the context of a tokio runtime.
     pub(super) fn new() -> io::Result<Self> {
         let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
         let timerfd = Polled::new(timerfd_create(TimerfdClockId::Monotonic, flags)?);
@@ -53,7 +56,6 @@ impl Alarm {
         }
         let time_left = at.saturating_duration_since(Instant::now());
         if time_left <= SLEEP_MIN {
-            // The timerfd's interrupt would take about as long as this wait. Wake the task that expires timers at once instead.
             self.must_check_timers_now.set(true);
             self.timer_task_waker.borrow_mut().wake();
             return;
@@ -70,20 +72,20 @@ impl Alarm {
     pub(super) async fn wait(&self) {
         poll_fn(|context| self.poll_wait(context)).await;
         if self.must_check_timers_now.take() {
-            // A timer was due so soon that `schedule` has ended the wait directly, without arming the timerfd. So tokio may not
-            // have polled the sockets. It does so during this yield.
+            // `schedule` ended the wait without arming the timerfd, so tokio may not have polled
+            // the sockets. It does so during this yield.
             tokio::task::yield_now().await;
         }
     }
 
-    /// Ready once the timerfd has expired, or if a timer is so near that `schedule` has not armed the timerfd for it.
     fn poll_wait(&self, context: &mut Context<'_>) -> Poll<()> {
-        // The waker stays unset after `Ready`: `wait` may then yield to tokio, and a wake-up would end that yield too early.
+        // The waker must stay unset after `Ready`, because `wait` may then yield.
         self.timer_task_waker.borrow_mut().clear();
         let timerfd = self.timerfd.registration().expect("invariant: `new` has registered it");
         if let Poll::Ready(Ok(mut ready)) = timerfd.poll_read_ready(context) {
             ready.clear_ready();
-            // Ignore errors: the read fails if the timerfd was armed again after it expired. The caller schedules the next timer.
+            // Ignore errors: the read fails if the timerfd was armed again after it expired. The
+            // caller schedules the next timer.
             rustix::io::read(self.timerfd.file(), &mut [0; 8]).ok();
             self.armed_for.set(None);
             return Poll::Ready(());

@@ -1,18 +1,21 @@
 //! Lets mimalloc keep free memory for some seconds before it returns it to the kernel.
 //!
-//! Each checkpoint frees the changes since the last one, and the next changes need as much again. With mimalloc's default of one
-//! second, the log shard spends a tenth of its time on page faults for that memory.
+//! Each checkpoint frees the changes since the last one, and the next changes need as much again.
+//! With mimalloc's default of one second, the log shard spends a tenth of its time on page faults
+//! for that memory.
 
 use std::ffi::{c_int, c_long};
 
 // Links mimalloc's library, which has the `mi_option_*` functions.
 use mimalloc as _;
 
-/// The number of mimalloc's option `mi_option_purge_delay`, for which the Rust crate has no constant.
+/// The number of mimalloc's option `mi_option_purge_delay`, for which the Rust crate has no
+/// constant.
 const PURGE_DELAY: c_int = 15;
 const DELAY_MILLISECONDS: c_long = 10_000;
 
-// SAFETY: the signatures match `mimalloc.h`, and mimalloc checks that `option` is in range, so any argument is safe.
+// SAFETY: the signatures match `mimalloc.h`, and mimalloc checks that `option` is in range, so any
+// argument is safe.
 #[allow(unsafe_code)]
 unsafe extern "C" {
     safe fn mi_option_set_default(option: c_int, value: c_long);
@@ -20,7 +23,8 @@ unsafe extern "C" {
     safe fn mi_option_get(option: c_int) -> c_long;
 }
 
-/// Sets how long mimalloc keeps free memory before it returns it to the kernel. `MIMALLOC_PURGE_DELAY` overrides this.
+/// Sets how long mimalloc keeps free memory before it returns it to the kernel.
+/// `MIMALLOC_PURGE_DELAY` overrides this.
 pub fn keep_free_memory() {
     mi_option_set_default(PURGE_DELAY, DELAY_MILLISECONDS);
 }
@@ -29,7 +33,8 @@ pub fn keep_free_memory() {
 mod tests {
     use super::*;
 
-    /// Fails if an update of mimalloc numbers its options differently. Only this one has a default of 1000.
+    /// Fails if an update of mimalloc numbers its options differently. Only this one has a default
+    /// of 1000.
     #[test]
     fn the_option_is_the_delay() {
         assert_eq!(mi_option_get(PURGE_DELAY), 1000);

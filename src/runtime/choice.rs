@@ -84,7 +84,8 @@ impl From<io::Error> for NoRing {
     }
 }
 
-/// The sysctl `kernel.io_uring_disabled`: 1 forbids io_uring to most processes, 2 to all. `None` if it is 0 or unreadable.
+/// The sysctl `kernel.io_uring_disabled`: 1 forbids io_uring to most processes, 2 to all. `None` if
+/// it is 0 or unreadable.
 fn io_uring_disabled_sysctl() -> Option<u8> {
     let value = fs::read_to_string("/proc/sys/kernel/io_uring_disabled").ok()?;
     value.trim().parse().ok().filter(|value| *value != 0)
@@ -101,13 +102,12 @@ pub struct IoChoice {
 }
 
 impl IoChoice {
-    /// io_uring if it works for so many executors, or else epoll.
+    /// io_uring if it works for this many executors, otherwise epoll.
     fn best_for_executors(executors: usize) -> Self {
         check_rings(executors)
             .map_or_else(|uring_error| Self::epoll(Some(uring_error)), Self::uring)
     }
 
-    /// Chooses io_uring, and enables it in `urd_wal` too.
     fn uring(features: RingLevel) -> Self {
         urd_wal::disk::ring::enable();
         Self { io: Io::Uring, uring_error: None, uring_features: Some(features) }
@@ -128,7 +128,6 @@ impl IoChoice {
         }
     }
 
-    /// Logs whether the process runs on io_uring or on epoll. It is a warning if io_uring was tried and is unavailable.
     fn log(&self) {
         let io = self.io;
         let advice = self.advice();
@@ -144,8 +143,8 @@ impl IoChoice {
 
 static CHOICE: OnceLock<IoChoice> = OnceLock::new();
 
-/// Chooses io_uring or epoll for a process with `executors` executors, and logs the choice. Without `wanted`, prefers io_uring.
-/// Call it before the first executor is made: a choice is final.
+/// Chooses io_uring or epoll for a process with `executors` executors, and logs the choice. Without
+/// `wanted`, prefers io_uring. Call it before the first executor is made: a choice is final.
 ///
 /// # Errors
 /// `wanted` is io_uring, which this process cannot use.
@@ -159,13 +158,14 @@ pub fn choose(wanted: Option<Io>, executors: usize) -> Result<(), NoRing> {
     Ok(())
 }
 
-/// Whether this process uses io_uring or epoll. If [`choose`] was not called, io_uring is used if it works for one executor.
+/// Whether this process uses io_uring or epoll. If [`choose`] was not called, io_uring is used if
+/// it works for one executor.
 pub fn choice() -> &'static IoChoice {
     CHOICE.get_or_init(|| IoChoice::best_for_executors(1))
 }
 
-/// Checks that io_uring works, by making as many rings as all executors need: some kernels count rings as a user's locked memory.
-/// Returns the set of io_uring features that the kernel supports, which any of the rings shows.
+/// Checks that io_uring works, and returns the supported level. Creates as many rings as all
+/// executors need, because some kernels count rings as the user's locked memory.
 fn check_rings(executors: usize) -> Result<RingLevel, NoRing> {
     let ring = IoUring::new(GLOMMIO_RING_ENTRIES)?;
     let mut probe = Probe::new();
@@ -180,7 +180,8 @@ fn check_rings(executors: usize) -> Result<RingLevel, NoRing> {
         return Err(NoRing::TooOld);
     }
     raise_locked_memory_limit()?;
-    // Each executor has `GLOMMIO_RINGS` rings of glommio, and one `Ring`. All of them must exist at the same time.
+    // Each executor has `GLOMMIO_RINGS` rings of glommio, and one `Ring`. All of them must exist at
+    // the same time.
     let mut glommio_rings = vec![ring];
     while glommio_rings.len() < GLOMMIO_RINGS * executors {
         glommio_rings.push(IoUring::new(GLOMMIO_RING_ENTRIES)?);
@@ -189,7 +190,8 @@ fn check_rings(executors: usize) -> Result<RingLevel, NoRing> {
     Ok(rings.last().expect("invariant: the range is not empty").level())
 }
 
-/// Raises `RLIMIT_MEMLOCK` if it is too low for glommio. Only a privileged process can raise the hard limit.
+/// Raises `RLIMIT_MEMLOCK` if it is too low for glommio. Only a privileged process can raise the
+/// hard limit.
 fn raise_locked_memory_limit() -> Result<(), NoRing> {
     let Rlimit { current, maximum } = getrlimit(Resource::Memlock);
     let Some(allowed_bytes) = current.filter(|allowed_bytes| *allowed_bytes < LOCKED_BYTES_MIN)

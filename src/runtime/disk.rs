@@ -14,17 +14,20 @@ use super::ring::queue::{RING, Ring};
 use super::task::spawn_blocking;
 use super::threads::Pool;
 
-/// A disk's threads: one for each log write in flight, one more for a vote, and one that prepares the next segment.
+/// A disk's threads: one for each log write in flight, one more for a vote, and one that prepares
+/// the next segment.
 const THREADS_MAX: usize = limits::LOG_WRITES_IN_FLIGHT + 2;
 
-/// Writes up to this size, such as a lone client's, go to a thread even where io_uring works. Beside busy processes, a durable
-/// write through io_uring often takes until the scheduler's next tick, and that of a thread does not.
+/// Writes up to this size, such as a lone client's, go to a thread even where io_uring works.
+/// Beside busy processes, a durable write through io_uring often takes until the scheduler's next
+/// tick, and that of a thread does not.
 const THREAD_WRITE_BYTES_MAX: usize = 4096;
 
 /// A directory on a real file system.
 pub type Disk = RealDisk<DiskThreads>;
 
-/// Opens a directory, creating it if needed. Its I/O threads run on `cpus`, or on the caller's CPUs if `cpus` is empty.
+/// Opens a directory, creating it if needed. Its I/O threads run on `cpus`, or on the caller's CPUs
+/// if `cpus` is empty.
 pub async fn open_disk(path: &Path, cpus: &[usize]) -> io::Result<Disk> {
     let pool = Pool::new("urd-disk", THREADS_MAX, cpus.to_vec());
     RealDisk::open(path, DiskThreads { pool, ring: RING.with_borrow(Clone::clone) }).await
@@ -42,14 +45,13 @@ impl Threads for DiskThreads {
         self.ring.is_some()
     }
 
-    /// Writes through io_uring if there is a ring and the buffer is large, or else on a thread: beside busy processes, a small
-    /// durable write finishes sooner there.
     async fn write(&self, file: Arc<File>, offset: u64, buffer: RealBuffer) -> io::Result<usize> {
         if let Some(ring) = &self.ring
             && buffer.as_ref().len() > THREAD_WRITE_BYTES_MAX
         {
             match once::write(ring, Arc::clone(&file), offset, buffer.clone()).await {
-                // The kernel cancels a write if it cannot start a worker for it. A thread then does the write.
+                // The kernel cancels a write if it cannot start a worker for it. A thread then does
+                // the write.
                 Err(error) if error.raw_os_error() == Some(libc::ECANCELED) => {}
                 written => return written,
             }
@@ -57,7 +59,6 @@ impl Threads for DiskThreads {
         self.run(move || buffer.write_to(&file, offset)).await
     }
 
-    /// Runs a blocking file operation on one of the disk's threads.
     fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -65,7 +66,6 @@ impl Threads for DiskThreads {
         self.pool.run(work)
     }
 
-    /// Runs `work` on the executor's one thread for blocking work, after all earlier work there.
     fn run_in_order<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

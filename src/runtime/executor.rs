@@ -18,7 +18,8 @@ use super::task::BLOCKING_POOL;
 use super::threads::Pool;
 use super::timer::{TIMERS, Timers};
 
-/// The kernel frees the locked memory of closed io_uring rings with a delay. A new executor waits up to this long for it.
+/// The kernel frees the locked memory of closed io_uring rings with a delay. A new executor waits
+/// up to this long for it.
 const RING_RETRY_TIMEOUT: Duration = Duration::from_secs(1);
 const RING_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -36,7 +37,8 @@ enum ExecutorKind {
 }
 
 impl Executor {
-    /// Makes an executor on io_uring or epoll, as the process has chosen. Its thread for blocking work gets the caller's CPUs.
+    /// Makes an executor on io_uring or epoll, as the process has chosen. Its thread for blocking
+    /// work gets the caller's CPUs.
     ///
     /// # Errors
     /// The kernel refuses file descriptors or memory. The error's text explains how to fix that.
@@ -44,7 +46,7 @@ impl Executor {
         Self::of(choice().io)
     }
 
-    /// Makes an executor on io_uring or epoll as `io` specifies, regardless of which one the process uses by default.
+    /// Like `new`, but ignores the process-wide choice.
     pub fn of(io: Io) -> io::Result<Self> {
         let made = match io {
             Io::Uring => Self::on_uring().map_err(|error| error.to_string()),
@@ -53,8 +55,6 @@ impl Executor {
         made.map_err(io::Error::other)
     }
 
-    /// Makes an executor on io_uring. Retries for a while if memory is lacking: the kernel frees that of closed rings with a
-    /// delay.
     fn on_uring() -> Result<Self, NoRing> {
         let deadline = Instant::now() + RING_RETRY_TIMEOUT;
         loop {
@@ -67,14 +67,12 @@ impl Executor {
         }
     }
 
-    /// Makes an executor on io_uring that does its I/O on `ring`. Its timers need no timerfd: the ring's wait has a timeout.
     pub(super) fn with_ring(ring: Ring) -> io::Result<Self> {
         let timers = Rc::new(Timers::new(None));
         let executor = RingExecutor::new(ring, Rc::clone(&timers))?;
         Ok(Self::from_parts(ExecutorKind::Uring(Box::new(executor)), timers))
     }
 
-    /// Makes an executor on tokio. Its timers use a timerfd (`Alarm`), because tokio's own round up to a millisecond.
     fn on_epoll() -> io::Result<Self> {
         let runtime =
             Builder::new_current_thread().enable_io().build_local(LocalOptions::default())?;
@@ -87,29 +85,31 @@ impl Executor {
         Ok(Self::from_parts(ExecutorKind::Epoll(Box::new(runtime)), timers))
     }
 
-    /// Completes an executor with its thread for blocking work, which starts at its first use.
     fn from_parts(kind: ExecutorKind, timers: Rc<Timers>) -> Self {
-        // One thread that never ends: the work stays in order, and a scheduling priority that one job sets lasts for later ones.
-        // With an empty list of CPUs, the thread inherits the caller's.
+        // One thread that never ends: the work stays in order, and a scheduling priority that one
+        // job sets lasts for later ones. With an empty list of CPUs, the thread inherits the
+        // caller's.
         let blocking_pool = Rc::new(Pool::new("urd-blocking", 1, Vec::new()));
         Self { kind: Some(kind), timers, blocking_pool }
     }
 
     /// Runs `future`, and the tasks that it starts, until it completes.
     ///
-    /// On epoll each wake-up of `future` itself costs a system call, unlike that of a spawned task. So `future` should spawn
-    /// work that wakes often as a task, and await that task.
+    /// On epoll each wake-up of `future` itself costs a system call, unlike that of a spawned task.
+    /// So `future` should spawn work that wakes often as a task, and await that task.
     pub fn run<T>(&self, future: impl Future<Output = T>) -> T {
         let future: Pin<Box<dyn Future<Output = T> + '_>> = Box::pin(future);
         let _entered = self.make_current();
         match self.kind.as_ref().expect("invariant: only `drop` takes it") {
             ExecutorKind::Uring(executor) => executor.run(future),
-            // Opt out of tokio's cooperative budget, with which its channels would be pending although they have messages.
+            // Opt out of tokio's cooperative budget, with which its channels would be pending
+            // although they have messages.
             ExecutorKind::Epoll(runtime) => runtime.block_on(unconstrained(future)),
         }
     }
 
-    /// Makes this executor's timers and blocking thread the calling thread's current ones, until the result is dropped.
+    /// Makes this executor's timers and blocking thread the calling thread's current ones, until
+    /// the result is dropped.
     fn make_current(&self) -> (Entered<Timers>, Entered<Pool>) {
         (Entered::new(&TIMERS, &self.timers), Entered::new(&BLOCKING_POOL, &self.blocking_pool))
     }
@@ -117,10 +117,12 @@ impl Executor {
 
 impl Drop for Executor {
     fn drop(&mut self) {
-        // The executor stays current, since destructors in its tasks may spawn new tasks. Blocking work is not waited for.
+        // The executor stays current, since destructors in its tasks may spawn new tasks. Blocking
+        // work is not waited for.
         let _entered = self.make_current();
         match self.kind.take() {
-            // `drop_tasks` runs the executor, where a second panic would abort the process. tokio's shutdown polls no task.
+            // `drop_tasks` runs the executor, where a second panic would abort the process. tokio's
+            // shutdown polls no task.
             Some(ExecutorKind::Uring(executor)) if !thread::panicking() => executor.drop_tasks(),
             Some(ExecutorKind::Epoll(runtime)) => runtime.shutdown_background(),
             Some(ExecutorKind::Uring(_)) | None => {}
@@ -128,7 +130,7 @@ impl Drop for Executor {
     }
 }
 
-/// The task that wakes the tasks of expired timers on epoll, and then sets `alarm` for the next timer.
+/// The timer task of an executor on epoll.
 async fn expire_timers(alarm: Rc<Alarm>, timers: Rc<Timers>) {
     loop {
         alarm.wait().await;

@@ -1,7 +1,8 @@
 //! Executors, and what their tasks wait for: timers, sockets, blocking work and files.
 //!
-//! There are two kinds of executors ([`Io`]): glommio's on io_uring, and tokio's current-thread executor on epoll where io_uring
-//! is unavailable. A process chooses once ([`choose`]). The types here are enums over both.
+//! There are two kinds of executors ([`Io`]): glommio's on io_uring, and tokio's current-thread
+//! executor on epoll where io_uring is unavailable. A process chooses once ([`choose`]). The types
+//! here are enums over both.
 //!
 //! | modules | what they do |
 //! |---|---|
@@ -16,18 +17,22 @@
 //!
 //! # What it may know
 //!
-//! `urd_base`, and the disk of `urd_wal`. It knows nothing of requests, raft or the store. Only this crate names glommio.
+//! `urd_base`, and the disk of `urd_wal`. It knows nothing of requests, raft or the store. Only
+//! this crate names glommio.
 //!
 //! # What always holds
 //!
-//! The server relies on these rules, and glommio's API promises none of them.
-//! They were checked against glommio 0.9.0, the epoll side is built to match, and the tests show them for both.
+//! The server relies on these rules, and glommio's API promises none of them. They were checked
+//! against glommio 0.9.0, the epoll side is built to match, and the tests show them for both.
 //!
-//! - A new task runs at once, until it waits. A task that yields runs after all runnable tasks. So a shard yields before it sends
-//!   its batch, and the log shard before each pass: both then include what these tasks add.
-//! - A timer of a microsecond expires after the executor has looked for new packets, and takes microseconds. So background work
-//!   continues from such a timer. A task that only yields keeps an executor on io_uring from packets and timers for 5 ms.
-//! - An executor has one thread for [`spawn_blocking`]. Checkpoints run there, and everything else has a [`Pool`].
+//! - A new task runs at once, until it waits. A task that yields runs after all runnable tasks. So
+//!   a shard yields before it sends its batch, and the log shard before each pass: both then
+//!   include what these tasks add.
+//! - A timer of a microsecond expires after the executor has looked for new packets, and takes
+//!   microseconds. So background work continues from such a timer. A task that only yields keeps an
+//!   executor on io_uring from packets and timers for 5 ms.
+//! - An executor has one thread for [`spawn_blocking`]. Checkpoints run there, and everything else
+//!   has a [`Pool`].
 //! - Any thread may wake a task, so tokio's channels work between executors of either kind.
 
 mod alarm;

@@ -1,7 +1,8 @@
 //! Stream sockets on an executor.
 //!
-//! [`TcpStream`] and [`TcpListener`] only use operations that unix sockets have too. So unix sockets use these types, and need no
-//! other code for connections. They have no IP address, and setting `TCP_NODELAY` fails.
+//! [`TcpStream`] and [`TcpListener`] only use operations that unix sockets have too. So unix
+//! sockets use these types, and need no other code for connections. They have no IP address, and
+//! setting `TCP_NODELAY` fails.
 //!
 //! Direct calls of `send` and `recv` have `MSG_DONTWAIT`, so a stream is in blocking mode.
 
@@ -30,7 +31,6 @@ use super::ring::stream::RingStream;
 use super::timer::within;
 
 impl Polled<OwnedFd> {
-    /// Calls `recv` once epoll reports the socket as readable. Returns the number of bytes, which is 0 at EOF.
     fn poll_receive(
         &self,
         context: &mut Context<'_>,
@@ -43,7 +43,8 @@ impl Polled<OwnedFd> {
                 Err(Errno::AGAIN) => ready.clear_ready(),
                 Err(error) => return Poll::Ready(Err(error.into())),
                 Ok((received, _)) => {
-                    // A short read has emptied the socket. Clearing its readiness spares the next call a futile `recv`.
+                    // A short read has emptied the socket. Clearing its readiness spares the next
+                    // call a futile `recv`.
                     if (1..buffer.len()).contains(&received) && !flags.contains(RecvFlags::PEEK) {
                         ready.clear_ready();
                     }
@@ -53,7 +54,6 @@ impl Polled<OwnedFd> {
         }
     }
 
-    /// Sends a prefix of `bytes`, and returns its length. If the socket is full, waits until epoll reports it as writable.
     fn poll_send(&self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         loop {
             match send(self.file(), bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL) {
@@ -68,8 +68,8 @@ impl Polled<OwnedFd> {
 
 /// A connected socket on this thread's executor.
 ///
-/// Close it before it is dropped, unless the other side has confirmed all bytes: on io_uring, dropping it discards up to 8 KiB
-/// that a full socket has not taken yet.
+/// Close it before it is dropped, unless the other side has confirmed all bytes: on io_uring,
+/// dropping it discards up to 8 KiB that a full socket has not taken yet.
 pub struct TcpStream(Stream);
 
 enum Stream {
@@ -78,7 +78,7 @@ enum Stream {
 }
 
 impl From<OwnedFd> for TcpStream {
-    /// Binds a connected socket to this thread's executor. The thread has a `RING` only if that executor runs on io_uring.
+    /// Binds a connected socket to this thread's executor.
     fn from(socket: OwnedFd) -> Self {
         Self(match RING.with_borrow(Clone::clone) {
             Some(ring) => Stream::Uring(RingStream::new(ring, Rc::new(socket))),
@@ -91,7 +91,8 @@ impl TcpStream {
     /// Connects to `address`, with no timeout but the kernel's.
     pub async fn connect(address: SocketAddr) -> io::Result<Self> {
         let socket = crate::tcp::socket(address)?;
-        // The socket is non-blocking only for the call of `connect`: a stream on io_uring needs blocking mode.
+        // The socket is non-blocking only for the call of `connect`: a stream on io_uring needs
+        // blocking mode.
         ioctl_fionbio(&socket, true)?;
         match connect(&socket, &address) {
             Err(Errno::INPROGRESS) => {}
@@ -119,12 +120,12 @@ impl TcpStream {
         crate::unix::connect_unix(path).map(Self::from)
     }
 
-    /// Waits for bytes, and copies them to `buffer` without consuming them. Returns their number, which is 0 at EOF.
+    /// Waits for bytes, and copies them to `buffer` without consuming them. Returns their number,
+    /// which is 0 at EOF.
     pub async fn peek(&self, buffer: &mut [u8]) -> io::Result<usize> {
         poll_fn(|context| self.poll_receive(context, buffer, RecvFlags::PEEK)).await
     }
 
-    /// Receives into `buffer` as `recv` does, by io_uring or epoll. Returns the number of bytes, which is 0 at EOF.
     #[inline]
     fn poll_receive(
         &self,
@@ -142,7 +143,8 @@ impl TcpStream {
         Ok(sockopt::set_tcp_nodelay(self, is_on)?)
     }
 
-    /// The address of the other side. An IPv4 client of a listener for both families has `10.0.0.1`, not `::ffff:10.0.0.1`.
+    /// The address of the other side. An IPv4 client of a listener for both families has
+    /// `10.0.0.1`, not `::ffff:10.0.0.1`.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         let mut address = SocketAddr::try_from(getpeername(self)?.ok_or(Errno::NOTCONN)?)?;
         address.set_ip(address.ip().to_canonical());
@@ -190,7 +192,8 @@ impl AsyncWrite for TcpStream {
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // Written bytes leave without a flush: at once on epoll, and after the runnable tasks on io_uring.
+        // Written bytes leave without a flush: at once on epoll, and after the runnable tasks on
+        // io_uring.
         Poll::Ready(Ok(()))
     }
 
@@ -205,8 +208,8 @@ impl AsyncWrite for TcpStream {
 
 /// A listening socket on this thread's executor.
 ///
-/// On io_uring too, each connection takes a call of `accept`. A multishot request would take descriptors before the caller has
-/// checked that enough are left.
+/// On io_uring too, each connection takes a call of `accept`. A multishot request would take
+/// descriptors before the caller has checked that enough are left.
 pub struct TcpListener(Listener);
 
 enum Listener {
@@ -215,8 +218,8 @@ enum Listener {
 }
 
 impl From<OwnedFd> for TcpListener {
-    /// Binds a listening socket to this thread's executor, which has a `RING` only on io_uring. The socket becomes non-blocking,
-    /// so that `accept` does not block the executor.
+    /// Binds a listening socket to this thread's executor, and makes it non-blocking so that
+    /// `accept` cannot block the executor.
     fn from(socket: OwnedFd) -> Self {
         ioctl_fionbio(&socket, true).expect("invariant: any open socket has this flag");
         Self(match RING.with_borrow(Clone::clone) {
@@ -227,7 +230,6 @@ impl From<OwnedFd> for TcpListener {
 }
 
 impl TcpListener {
-    /// Waits for the next connection.
     pub async fn accept(&self) -> io::Result<AcceptedTcpStream> {
         // Yield first, so that a flood of connections does not keep other tasks from running.
         futures_lite::future::yield_now().await;

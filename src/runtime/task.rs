@@ -1,7 +1,8 @@
 //! Tasks, and blocking work.
 //!
-//! tokio queues a new task, while the server needs it to run at once. So on epoll [`spawn_local`] polls the future itself, and
-//! hands it to tokio only if it has to wait. A [`Relay`] is its waker before and after that.
+//! tokio queues a new task, while the server needs it to run at once. So on epoll [`spawn_local`]
+//! polls the future itself, and hands it to tokio only if it has to wait. A [`Relay`] is its waker
+//! before and after that.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -33,12 +34,11 @@ enum TaskKind<T> {
     Done(Option<T>),
 }
 
-/// Notifies the driver when it is dropped with its task, which glommio then schedules to drop its future.
+/// Calls `record_cancellation` when it is dropped with its task. If the task has completed or was
+/// detached, the executor's extra round does no harm.
 struct CancellationGuard;
 
 impl Drop for CancellationGuard {
-    /// Keeps the executor awake for one more round, in which glommio drops the future of a cancelled task. If the task has
-    /// completed or was detached, that round does no harm.
     fn drop(&mut self) {
         record_cancellation();
     }
@@ -61,22 +61,19 @@ pub fn spawn_local<T: 'static>(future: impl Future<Output = T> + 'static) -> Tas
     spawn_boxed(Box::pin(future))
 }
 
-/// Starts a task for a boxed future, so that the executors' task code is compiled once for each type of output. Without the box,
-/// each future would be compiled three times: twice for glommio, and once for tokio.
+/// Takes a boxed future, so that the executors' task code is instantiated once per output type
+/// rather than three times per future.
 fn spawn_boxed<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> Task<T> {
     // Only an executor on io_uring sets `WAKERS`.
     if WAKERS.with_borrow(Option::is_none) {
         return Task(spawn_on_epoll(future));
     }
-    // The executor must not sleep while a task is runnable, which glommio does not report. `TrackedFuture` reports the task's
-    // wake-ups, and `CancellationGuard` its cancellation.
     Task(TaskKind::Uring(glommio::spawn_local(TrackedFuture::new(future)), CancellationGuard))
 }
 
-/// Polls `future` once, and spawns it on tokio only if it is pending. tokio alone would queue it, but a new task must run at
-/// once. The future keeps one waker throughout, the `Relay`, which forwards wake-ups to the tokio task.
 fn spawn_on_epoll<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> TaskKind<T> {
-    // Opt out of tokio's cooperative budget, with which its channels would be pending although they have messages.
+    // Opt out of tokio's cooperative budget, with which its channels would be pending although they
+    // have messages.
     let mut future = unconstrained(future);
     let relay = Arc::new(Relay::default());
     let waker = Waker::from(Arc::clone(&relay));
@@ -93,7 +90,8 @@ fn spawn_on_epoll<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> TaskK
     TaskKind::Epoll(AbortOnDrop(Some(tokio::task::spawn_local(remaining_polls))))
 }
 
-/// The waker of a future that is polled once before it is spawned on tokio. It remembers a wake-up that comes in between.
+/// The waker of a future that is polled once before it is spawned on tokio. It remembers a wake-up
+/// that comes in between.
 #[derive(Default)]
 struct Relay {
     is_woken: AtomicBool,
@@ -105,9 +103,9 @@ impl Wake for Relay {
         self.wake_by_ref();
     }
 
-    /// Records a wake-up of the future, and passes it on to the tokio task that polls the future, if that has begun.
     fn wake_by_ref(self: &Arc<Self>) {
-        // No wake-up is lost if `self.tokio_waker` is not set yet: the tokio task sets it first, and then swaps `is_woken` too.
+        // No wake-up is lost if `self.tokio_waker` is not set yet: the tokio task sets it first,
+        // and then swaps `is_woken` too.
         if !self.is_woken.swap(true, AcqRel)
             && let Some(tokio_waker) = self.tokio_waker.get()
         {
@@ -132,8 +130,8 @@ impl<T> Task<T> {
     pub async fn cancel(self) {
         match self.0 {
             TaskKind::Uring(task, cancellation) => {
-                // The guard's `drop` sets the executor's flag that a task is runnable. Otherwise the executor might sleep before
-                // glommio has run the cancelled task to drop its future.
+                // Drop the guard first, or the executor might sleep before glommio has dropped the
+                // cancelled future.
                 drop(cancellation);
                 drop(task.cancel().await);
             }
@@ -168,8 +166,9 @@ impl<T> Future for Task<T> {
     }
 }
 
-/// The output of a joined task. If the task panicked, the panic continues in the caller. The error is never a cancellation: only
-/// dropping or consuming its `Task` cancels a task, or the end of the executor.
+/// The output of a joined task. If the task panicked, the panic continues in the caller. The error
+/// is never a cancellation: only dropping or consuming its `Task` cancels a task, or the end of the
+/// executor.
 fn output_or_resume_panic<T>(joined: Result<T, JoinError>) -> T {
     joined.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }

@@ -8,9 +8,11 @@ use std::time::Duration;
 use rustix::io::Errno;
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 
-/// Connections that the kernel completes before they are accepted: enough for thousands of clients that connect at once.
+/// Connections that the kernel completes before they are accepted: enough for thousands of clients
+/// that connect at once.
 pub const BACKLOG: i32 = 4096;
-/// Idle time before the first keepalive probe, as in etcd. It keeps quiet watches alive in NAT and load balancers.
+/// Idle time before the first keepalive probe, as in etcd. It keeps quiet watches alive in NAT and
+/// load balancers.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 /// Time between unanswered keepalive probes, as in Go.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
@@ -18,14 +20,17 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// How a listener shares its port with other listeners.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sharing {
-    /// `SO_REUSEPORT`: other sockets may listen on the same address, and each gets some of the connections.
+    /// `SO_REUSEPORT`: other sockets may listen on the same address, and each gets some of the
+    /// connections.
     pub reuses_port: bool,
-    /// Whether the port's other IP family is left to another listener, so that `0.0.0.0` means only IPv4 and `[::]` only IPv6.
+    /// Whether the port's other IP family is left to another listener, so that `0.0.0.0` means only
+    /// IPv4 and `[::]` only IPv6.
     pub is_single_family: bool,
 }
 
-/// Listens on `address`. As in Go, `0.0.0.0` and `[::]` both mean all addresses of IPv4 and, unless it is off, of IPv6. With
-/// `sharing.is_single_family`, they mean only their own family. Accepted connections inherit TCP keepalive.
+/// Listens on `address`. As in Go, `0.0.0.0` and `[::]` both mean all addresses of IPv4 and, unless
+/// it is off, of IPv6. With `sharing.is_single_family`, they mean only their own family. Accepted
+/// connections inherit TCP keepalive.
 ///
 /// # Errors
 /// The address is in use, is not of this machine, or is forbidden.
@@ -42,8 +47,7 @@ pub fn listen(address: SocketAddr, sharing: Sharing) -> io::Result<TcpListener> 
     }
 }
 
-/// Listens on exactly `address`, with TCP keepalive. `sharing` says whether other listeners may have the same address, or the
-/// same port in the other IP family.
+/// Listens on exactly `address`.
 fn listen_on(address: SocketAddr, sharing: Sharing) -> Result<TcpListener, Errno> {
     let socket = socket(address)?;
     sockopt::set_socket_reuseaddr(&socket, true)?;
@@ -51,10 +55,12 @@ fn listen_on(address: SocketAddr, sharing: Sharing) -> Result<TcpListener, Errno
         sockopt::set_socket_reuseport(&socket, true)?;
     }
     if address.is_ipv6() && address.ip().is_unspecified() {
-        // Set `IPV6_V6ONLY` explicitly, since its default depends on the sysctl net.ipv6.bindv6only.
+        // Set `IPV6_V6ONLY` explicitly, since its default depends on the sysctl
+        // net.ipv6.bindv6only.
         sockopt::set_ipv6_v6only(&socket, sharing.is_single_family)?;
     }
-    // Errors are ignored: a sandbox may lack the keepalive options, and connections work without them.
+    // Errors are ignored: a sandbox may lack the keepalive options, and connections work without
+    // them.
     sockopt::set_socket_keepalive(&socket, true).ok();
     sockopt::set_tcp_keepidle(&socket, KEEPALIVE_IDLE).ok();
     sockopt::set_tcp_keepintvl(&socket, KEEPALIVE_INTERVAL).ok();
@@ -63,7 +69,8 @@ fn listen_on(address: SocketAddr, sharing: Sharing) -> Result<TcpListener, Errno
     Ok(socket.into())
 }
 
-/// Connects from `local` to `remote`, which must be of the same family. Blocks for at most `timeout`.
+/// Connects from `local` to `remote`, which must be of the same family. Blocks for at most
+/// `timeout`.
 ///
 /// # Errors
 /// `local` is not of this machine, or there is no connection in time.

@@ -243,7 +243,8 @@ fn a_socket_carries_more_than_its_buffers_hold_and_then_its_end() {
         };
         let ((), (first, all)) = zip(sending, receiving).await;
         assert!(first == *b"01" && all == sent);
-        // A bound port that nothing listens at. At a port that is merely free, a socket may connect to itself.
+        // A bound port that nothing listens at. At a port that is merely free, a socket may connect
+        // to itself.
         let silent = socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
         bind(&silent, &SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let address = getsockname(&silent).unwrap().try_into().unwrap();

@@ -1,9 +1,11 @@
-//! Threads for work that would block an executor: reading pages from the disk, file operations, and long computations.
+//! Threads for work that would block an executor: reading pages from the disk, file operations, and
+//! long computations.
 //!
-//! A page fault blocks its thread, so several threads let the disk read several pages at once. They start when work finds
-//! none idle, and may run on any of the member's CPUs.
+//! A page fault blocks its thread, so several threads let the disk read several pages at once. They
+//! start when work finds none idle, and may run on any of the member's CPUs.
 //!
-//! The executor's own thread for blocking work does not suit such work: it writes checkpoints for seconds.
+//! The executor's own thread for blocking work does not suit such work: it writes checkpoints for
+//! seconds.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -16,7 +18,8 @@ use tokio::sync::oneshot;
 use urd_base::mutex::Mutex;
 use urd_base::thread::{self, BoxedOutput};
 
-/// Added to the nice value of a background thread. On a CPU that it shares with a busy shard, it gets a quarter of the time.
+/// Added to the nice value of a background thread. On a CPU that it shares with a busy shard, it
+/// gets a quarter of the time.
 const BACKGROUND_NICE_INCREMENT: i32 = 5;
 const NICE_MAX: i32 = 19;
 
@@ -42,7 +45,6 @@ struct Shared {
 #[derive(Default)]
 struct Queue {
     work: VecDeque<Work>,
-    /// Threads that wait for work.
     idle_threads: usize,
     is_closed: bool,
 }
@@ -67,7 +69,8 @@ impl Shared {
 }
 
 impl Pool {
-    /// A pool of up to `threads_max` threads, which run on `cpus`. If that is empty, they inherit the caller's CPUs.
+    /// A pool of up to `threads_max` threads, which run on `cpus`. If that is empty, they inherit
+    /// the caller's CPUs.
     pub fn new(name: &'static str, threads_max: usize, cpus: Vec<usize>) -> Self {
         Self {
             name,
@@ -80,14 +83,15 @@ impl Pool {
         }
     }
 
-    /// A pool of up to `threads_max` threads on `cpus`, with a lower scheduling priority than shards.
+    /// Like `new`, but the threads have a lower scheduling priority than shards.
     pub fn in_background(name: &'static str, threads_max: usize, cpus: Vec<usize>) -> Self {
         let mut pool = Self::new(name, threads_max, cpus);
         pool.is_background = true;
         pool
     }
 
-    /// Runs `work` on a thread of the pool. If no thread can be started, runs it at once on the caller's.
+    /// Runs `work` on a thread of the pool. If no thread can be started, runs it at once on the
+    /// caller's.
     pub fn run<T, F>(&self, work: F) -> impl Future<Output = T> + use<T, F>
     where
         T: Send + 'static,
@@ -99,12 +103,10 @@ impl Pool {
         async move { downcast(output.await.expect("invariant: work that panics ends the process")) }
     }
 
-    /// Queues `work`, and starts another thread if none is idle and the limit allows it. If the pool has no thread at all, runs
-    /// `work` on the caller's.
     fn enqueue(&self, work: thread::BoxedWork) -> oneshot::Receiver<BoxedOutput> {
         let (sender, receiver) = oneshot::channel();
         let work: Work = Box::new(move || {
-            // An error is ignored: it only means that the caller has stopped waiting for the output.
+            // The caller may have stopped waiting.
             sender.send(work()).ok();
         });
         if self.started_threads.get() < self.threads_max && !self.shared.has_idle_thread() {
@@ -119,14 +121,15 @@ impl Pool {
         receiver
     }
 
-    /// Starts one more thread of the pool. A failure is only logged, and only once: the work runs on the existing threads, or on
-    /// the caller's.
+    /// A failure is only logged, because the work can run on the existing threads or on the
+    /// caller's.
     fn start_thread(&self) {
         let shared = Arc::clone(&self.shared);
         let cpus = self.cpus.clone();
         let is_background = self.is_background;
         let thread = thread::spawn(self.name, move || {
-            // If the CPU affinity cannot be set, the thread works on the CPU of the executor that started it.
+            // If the CPU affinity cannot be set, the thread works on the CPU of the executor that
+            // started it.
             let affinity_result =
                 if is_background { make_background(&cpus) } else { set_affinity(&cpus) };
             affinity_result.ok();
@@ -162,7 +165,8 @@ pub fn set_affinity(cpus: &[usize]) -> io::Result<()> {
     Ok(sched_setaffinity(None, &set)?)
 }
 
-/// Runs `work` on this thread with its affinity widened to `cpus`, so that threads which `work` starts are not pinned.
+/// Runs `work` on this thread with its affinity widened to `cpus`, so that threads which `work`
+/// starts are not pinned.
 pub fn unpinned<T>(cpus: &[usize], work: impl FnOnce() -> T) -> T {
     let Ok(former_affinity) = sched_getaffinity(None) else { return work() };
     let is_widened = set_affinity(cpus).is_ok();
@@ -173,11 +177,12 @@ pub fn unpinned<T>(cpus: &[usize], work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Lets the calling thread run on any of `cpus`, with a lower priority than shards. Otherwise it would share the CPU of
-/// the executor that started it. After an error the thread still works.
+/// Lets the calling thread run on any of `cpus`, with a lower priority than shards. Otherwise it
+/// would share the CPU of the executor that started it. After an error the thread still works.
 pub fn make_background(cpus: &[usize]) -> io::Result<()> {
     set_affinity(cpus)?;
-    // On Linux the nice value belongs to a thread, so the `_process` calls affect only the calling thread.
+    // On Linux the nice value belongs to a thread, so the `_process` calls affect only the calling
+    // thread.
     let nice = getpriority_process(None)?;
     setpriority_process(None, (nice + BACKGROUND_NICE_INCREMENT).min(NICE_MAX))?;
     Ok(())

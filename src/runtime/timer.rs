@@ -23,12 +23,13 @@ pub async fn sleep(duration: Duration) {
     Timer::new(duration).await;
 }
 
-/// Completes at the next multiple of `interval` on a process-wide clock, so that periodic tasks share their wake-ups.
+/// Completes at the next multiple of `interval` on a process-wide clock, so that periodic tasks
+/// share their wake-ups.
 pub async fn tick(interval: Duration) {
     Timer::at(next_tick(interval)).await;
 }
 
-/// The next multiple of `interval` since the first call in this process. Periodic tasks that wait for it share their wake-ups.
+/// The next multiple of `interval` since the first call in this process.
 pub fn next_tick(interval: Duration) -> Instant {
     static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
     let ticks = EPOCH.elapsed().as_nanos().checked_div(interval.as_nanos()).unwrap_or(0) + 1;
@@ -40,7 +41,8 @@ pub async fn within<T>(duration: Duration, work: impl Future<Output = T>) -> Opt
     or(async { Some(work.await) }, after(sleep(duration), None)).await
 }
 
-/// A future that completes at its deadline, and stays ready from then on. Its first poll is always pending.
+/// A future that completes at its deadline, and stays ready from then on. Its first poll is always
+/// pending.
 pub struct Timer {
     timers: Rc<Timers>,
     deadline: Instant,
@@ -94,25 +96,22 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    /// An executor's empty set of timers. `alarm` is the timerfd that wakes an executor on epoll. It is `None` on io_uring, where
-    /// the wait for completions has a timeout.
     pub(super) fn new(alarm: Option<Rc<Alarm>>) -> Self {
         Self { pending_wakers: RefCell::default(), last_id: Cell::new(0), alarm }
     }
 
-    /// Registers `waker` to be woken at `deadline`. Returns an id that distinguishes timers with the same deadline.
+    /// Registers `waker` to be woken at `deadline`. Returns an id that distinguishes timers with
+    /// the same deadline.
     fn insert(&self, deadline: Instant, waker: Waker) -> u64 {
         let id = self.last_id.get() + 1;
         self.last_id.set(id);
         self.pending_wakers.borrow_mut().insert((deadline, id), waker);
         if let Some(alarm) = &self.alarm {
-            // Only an executor on epoll has an alarm: the timerfd that ends its sleep.
             alarm.schedule(deadline);
         }
         id
     }
 
-    /// When the earliest timer expires.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.pending_wakers.borrow().first_key_value().map(|((deadline, _), _)| *deadline)
     }

@@ -15,7 +15,8 @@ use urd_base::files::{if_present, parent};
 /// Connects to a unix socket. Does not wait if the backlog is full.
 ///
 /// # Errors
-/// The path is too long or does not exist, no process listens there, the backlog is full, or permission is denied.
+/// The path is too long or does not exist, no process listens there, the backlog is full, or
+/// permission is denied.
 pub fn connect_unix(path: &Path) -> io::Result<OwnedFd> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
@@ -25,7 +26,8 @@ pub fn connect_unix(path: &Path) -> io::Result<OwnedFd> {
     Ok(socket)
 }
 
-/// The file of a listening unix socket. Dropping it removes the file, unless another file is at the path by then.
+/// The file of a listening unix socket. Dropping it removes the file, unless another file is at the
+/// path by then.
 ///
 /// Drop it before the socket: another process replaces the file once the socket is closed.
 #[derive(Debug)]
@@ -35,7 +37,6 @@ pub struct SocketFile {
 }
 
 impl Drop for SocketFile {
-    /// Removes the socket's file, unless another file has replaced it.
     fn drop(&mut self) {
         if device_and_inode(&self.path).is_ok_and(|found| found == self.device_and_inode) {
             // An error is ignored: the next start replaces a leftover socket file.
@@ -51,10 +52,12 @@ fn device_and_inode(path: &Path) -> io::Result<(u64, u64)> {
 /// Listens on a unix socket. Replaces the file if the process that listened there has ended.
 ///
 /// # Errors
-/// `AddrInUse` if a process listens there or is binding beside it, `AlreadyExists` for a file of another type, I/O errors.
+/// `AddrInUse` if a process listens there or is binding beside it, `AlreadyExists` for a file of
+/// another type, I/O errors.
 pub fn bind_unix(path: &Path) -> io::Result<(OwnedFd, SocketFile)> {
-    // Two processes that start at the same time must not replace each other's socket. The lock for the socket's directory is an
-    // abstract socket, and not `flock`, because a member already holds that lock of its data directory.
+    // Two processes that start at the same time must not replace each other's socket. The lock for
+    // the socket's directory is an abstract socket, and not `flock`, because a member already holds
+    // that lock of its data directory.
     let directory = fs::metadata(parent(path))?;
     let name = format!("urd/bind/{}/{}", directory.dev(), directory.ino());
     let _lock = UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?)?;
@@ -62,7 +65,8 @@ pub fn bind_unix(path: &Path) -> io::Result<(OwnedFd, SocketFile)> {
         Some(file) if !file.file_type().is_socket() => {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        // A refused connection shows that the file is left over. `EAGAIN` means a listener whose backlog is full.
+        // A refused connection shows that the file is left over. `EAGAIN` means a listener whose
+        // backlog is full.
         Some(_) => match connect_unix(path).map_err(|error| Errno::from_io_error(&error)) {
             Ok(_) | Err(Some(Errno::AGAIN)) => return Err(io::ErrorKind::AddrInUse.into()),
             Err(Some(Errno::CONNREFUSED)) => fs::remove_file(path)?,

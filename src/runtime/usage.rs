@@ -1,6 +1,7 @@
 //! Page faults and reads from disks, as `getrusage(2)` counts them.
 //!
-//! rustix lacks the call. `/proc` has the numbers in two files, which would have to be read before and after each prefetch.
+//! rustix lacks the call. `/proc` has the numbers in two files, which would have to be read before
+//! and after each prefetch.
 
 use std::ffi::c_int;
 use std::mem::MaybeUninit;
@@ -8,7 +9,8 @@ use std::mem::MaybeUninit;
 /// Blocks in a page of 4 KiB: `getrusage` counts reads in blocks of 512 bytes.
 const BLOCKS_PER_PAGE: u64 = 8;
 
-/// The major page faults and disk reads of a process or a thread since its start, from `getrusage(2)`.
+/// The major page faults and disk reads of a process or a thread since its start, from
+/// `getrusage(2)`.
 #[derive(Clone, Copy, Debug)]
 pub struct Usage {
     /// Page faults that had to wait for a disk.
@@ -18,17 +20,14 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// The major page faults and disk reads of the whole process. `None` if `getrusage` fails.
     pub fn of_process() -> Option<Self> {
         Self::of(libc::RUSAGE_SELF)
     }
 
-    /// The major page faults and disk reads of the calling thread. `None` if `getrusage` fails.
     pub fn of_thread() -> Option<Self> {
         Self::of(libc::RUSAGE_THREAD)
     }
 
-    /// Calls `getrusage` for `who`: `RUSAGE_SELF` or `RUSAGE_THREAD`. `None` if the call fails.
     #[allow(unsafe_code)]
     fn of(who: c_int) -> Option<Self> {
         let mut usage = MaybeUninit::<libc::rusage>::zeroed();
@@ -39,7 +38,8 @@ impl Usage {
         // SAFETY: `usage` has only integers, so any bytes are valid.
         let usage = unsafe { usage.assume_init() };
         let major_faults = usage.ru_majflt.cast_unsigned();
-        // Assume at least one page read for each major fault, since some kernels do not count reads in `ru_inblock`.
+        // Assume at least one page read for each major fault, since some kernels do not count reads
+        // in `ru_inblock`.
         let pages_read = major_faults.max(usage.ru_inblock.cast_unsigned() / BLOCKS_PER_PAGE);
         Some(Self { major_faults, pages_read })
     }

@@ -1,4 +1,4 @@
-//! Starts the executors of a member's shards, and waits for their end.
+//! Starts the shards' executors and waits for them to exit.
 
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
@@ -31,8 +31,8 @@ impl Drop for FlushOnDrop<'_> {
     }
 }
 
-/// Starts the executors of the other shards, then the archive's thread, and then the executor of the log shard, which runs raft.
-/// Waits until the member has ended.
+/// Runs the member until it stops. The log shard starts last, after the other shards and the
+/// archiver.
 pub fn serve(member: PreparedMember, manager: &ServiceManager) -> Result<MemberEnd, RunError> {
     let shared = Arc::new(options::member_shared(&member)?);
     let raft_options = options::raft_options(&member.config, shared.identity.member)?;
@@ -57,7 +57,7 @@ pub fn serve(member: PreparedMember, manager: &ServiceManager) -> Result<MemberE
     let (report_sender, report_receiver) = mpsc::channel();
     let body = move || async move {
         let ended = log_executor.run(log_shard_channels, archive_queue, &report_sender).await;
-        // Sending fails only if the main thread has given up the start, so the error is ignored.
+        // Sending fails only if the main thread has abandoned startup.
         report_sender.send(LogShardReport::Ended(ended)).ok();
     };
     threads.push(spawn_shard("urd-log", LOG_SHARD, cpus, body)?);
@@ -72,7 +72,7 @@ pub fn serve(member: PreparedMember, manager: &ServiceManager) -> Result<MemberE
     Ok(ended)
 }
 
-/// Starts the executor of shard `id` on its CPU. The extra shard for metrics and health probes shares the last one.
+/// Starts the executor of shard `id` on its CPU. The probe shard shares the last CPU.
 fn spawn_shard<T: Future<Output = ()> + 'static>(
     name: &str,
     id: usize,
@@ -83,8 +83,7 @@ fn spawn_shard<T: Future<Output = ()> + 'static>(
     spawn(name, cpu, body)
 }
 
-/// Runs a shard that serves connections and nothing else. `to_log` and `from_log` are its channels with the log shard, which runs
-/// raft and the store on another thread. Such channels between threads are called the mesh.
+/// Runs any shard other than the log shard.
 async fn run_shard(
     id: usize,
     shared: Arc<MemberShared>,

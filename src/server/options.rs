@@ -1,4 +1,4 @@
-//! Options of a member's parts, from its configuration.
+//! Derives the options of a member's components from its configuration.
 
 use std::sync::Arc;
 
@@ -20,11 +20,11 @@ use urd_shard::startup::Startup;
 use urd_shard::table::ShardTable;
 use urd_start::{PreparedMember, RunError};
 
-/// Builds the state that all shards of the member share, and starts the threads of the audit log and the tracer.
+/// Also starts the threads of the audit log and the tracer.
 pub fn member_shared(member: &PreparedMember) -> Result<MemberShared, RunError> {
     let PreparedMember { config, cpus, .. } = member;
     let identity = member.claim.identity.ids();
-    // An extra shard serves only metrics and health probes, so that they are answered while the others wait for the disk.
+    // The probe shard answers metrics and health probes while the others wait for the disk.
     let has_probe_shard = !config.listen_metrics_urls.is_empty();
     let shards = ShardTable::new(cpus, has_probe_shard);
     let metrics = Arc::new(Metrics::new(shards.count(), config.features()));
@@ -49,7 +49,6 @@ pub fn member_shared(member: &PreparedMember) -> Result<MemberShared, RunError> 
     })
 }
 
-/// The flags that the API's services on each shard need: limits of requests, and which services are enabled.
 fn api_limits(config: &Config) -> ServiceLimits {
     ServiceLimits {
         request_bytes: config.max_request_bytes,
@@ -66,25 +65,22 @@ fn api_limits(config: &Config) -> ServiceLimits {
         election_timeout: config.election_timeout,
         gateway: config.enable_grpc_gateway,
         v2: config.enable_v2,
-        // An explicit `--enable-v2=true` admits anonymous v2 clients even while v3's authentication is enabled.
         is_v2_open: config.is_v2_open,
-        // With a root password, the member enables authentication itself, and serves no client until then.
+        // With a root password, the member enables authentication itself, and serves no client
+        // until then.
         requires_auth: config.auth.root_password_file.is_some(),
-        // The number of events that are kept for v2 watches.
         v2_history: config.v2_history,
         serves_profiles: config.monitoring.serves_profiles,
         console: config.monitoring.console,
     }
 }
 
-/// The settings of raft for this start, with timeouts in ticks of the heartbeat interval.
 pub fn raft_options(config: &Config, member: MemberId) -> Result<raft::DriverOptions, RunError> {
     Ok(raft::DriverOptions {
         member,
         // raft-rs needs an election timeout above the heartbeat's one tick.
         election_ticks: usize::try_from(config.election_ticks()).unwrap_or(usize::MAX).max(2),
         pre_vote: config.pre_vote,
-        // A member with leader priority 0 draws longer election timeouts, so that others campaign first.
         has_priority_zero: config.leader_priority == 0,
         force_new_cluster: config.force_new_cluster,
         // Keeps the ids of proposals and reads unique across restarts.
@@ -94,13 +90,11 @@ pub fn raft_options(config: &Config, member: MemberId) -> Result<raft::DriverOpt
                 / config.heartbeat_interval.as_nanos().max(1),
         )
         .unwrap_or(u64::MAX),
-        // The applied entries that stay in memory for lagging members.
         window_entries: config.snapshot_catchup_entries,
         flow: raft::Flow::default(),
     })
 }
 
-/// The settings of clients' connections. `memory` is the budget for requests and responses that all shards share.
 pub fn connection_options(config: &Config, memory: &Arc<MemoryBudget>) -> net::Options {
     net::Options {
         memory: Arc::clone(memory),

@@ -1,5 +1,5 @@
-//! The main thread's work while the executors run: it passes the log shard's reports on to the service manager, and ends a start
-//! after a signal.
+//! The main thread's work while the executors run: it relays the log shard's reports to the service
+//! manager, and aborts startup on a signal.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -13,25 +13,28 @@ use urd_system::SystemError;
 use urd_system::service_manager::ServiceManager;
 use urd_system::stop::{POLL_INTERVAL, Stop};
 
-/// How long the main thread waits at a time for a report of the log shard, once the member is ready and has no watchdog to ping.
+/// How long to wait for a report once the member is ready, if there is no watchdog to ping.
 const IDLE_WAIT: Duration = Duration::from_secs(3600);
 
-/// A change of the log shard's state, reported to the main thread. Reports arrive in the order of the variants.
+/// A change of the log shard's state, reported to the main thread. Reports arrive in the order of
+/// the variants.
 pub enum LogShardReport {
-    /// The checkpoint and the log are open. From now on the log shard, not the main thread, reacts to SIGTERM and SIGINT.
+    /// The checkpoint and the log are open. From now on the log shard, not the main thread, reacts
+    /// to SIGTERM and SIGINT.
     Opened,
     Changed(ServingState),
-    /// The log shard is stopping, after a signal or because this member was removed from the cluster.
+    /// The log shard is stopping, after a signal or because this member was removed from the
+    /// cluster.
     Stopping,
     Ended(Result<MemberEnd, RunError>),
 }
 
-/// Runs on the main thread until the log shard ends: passes its reports on to the service manager (systemd), and pings that
-/// manager's watchdog while all shards and the disk make progress.
+/// Runs until the log shard exits. Pings the watchdog as long as all shards and the disk make
+/// progress.
 ///
 /// # Errors
-/// The log shard's error, or [`RunError::Stopped`] if a signal came before the log was open. In that case the log
-/// shard's thread still runs.
+/// The log shard's error, or [`RunError::Stopped`] if a signal arrived before the log was open. In
+/// that case the log shard's thread is still running.
 pub fn run(
     reports: &Receiver<LogShardReport>,
     manager: &ServiceManager,
@@ -66,14 +69,16 @@ pub fn run(
                 manager.set_status(&state.to_string());
             }
             Ok(LogShardReport::Changed(_)) => {}
-            // The process itself has asked to stop, or to end its clients' calls first (drain). It is about to restart, which the
-            // service manager must not see as a stop.
+            // The process itself asked to stop or drain. It is about to restart, which the service
+            // manager must not see as a stop.
             Ok(LogShardReport::Stopping)
                 if (stop.must_stop() || stop.is_draining()) && !stop.is_signalled() => {}
             Ok(LogShardReport::Stopping) => {
-                // A signal always sets `must_stop`. Without it, the only cause left is the member's removal from the cluster.
+                // A signal always sets `must_stop`. Without it, the only cause left is the member's
+                // removal from the cluster.
                 if !stop.must_stop() {
-                    // A removed member exits successfully. Report it ready first, or systemd may count a failed start.
+                    // A removed member exits successfully. Report it ready first, or systemd may
+                    // count a failed start.
                     manager.ready("removed from the cluster");
                 }
                 manager.stopping("answering calls in flight");
@@ -85,11 +90,13 @@ pub fn run(
                 return Err(SystemError::Executor { what }.into());
             }
         }
-        // The watchdog keeps running while a member restarts itself for a repair. `had_opened_data` is about the run before that.
+        // The watchdog keeps running while a member restarts itself for a repair. `had_opened_data`
+        // is about the run before that.
         if !is_ready() && restarter.had_opened_data() {
             manager.ping_watchdog();
         }
-        // `starting` does nothing once the member is ready. After the data are open, the log shard handles signals.
+        // `starting` does nothing once the member is ready. After the data are open, the log shard
+        // handles signals.
         if is_open() {
             let state = shared.publication.load().serving;
             if !state.may_serve() {

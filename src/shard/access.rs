@@ -12,13 +12,12 @@ pub struct ClientAccess {
     pub origins: Origins,
     /// The host names of `--host-whitelist`. If it is empty, all are allowed.
     pub allowed_hosts: Vec<String>,
-    /// The kind of authentication tokens (`--auth-token`), with the keys that sign them.
     tokens: Arc<Tokens>,
     bcrypt_cost: u32,
 }
 
 impl ClientAccess {
-    /// Collects the settings with which shards admit and authenticate clients. Reads the keys that `--auth-token` names.
+    /// Reads the key files that `--auth-token` names.
     pub fn load(config: &Config) -> Result<Self, KeyError> {
         Ok(Self {
             origins: Origins::new(config.cors.clone()),

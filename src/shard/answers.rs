@@ -1,4 +1,5 @@
-//! Measures the last stage of writes: from the time that an entry was published until the shard has sent the responses.
+//! Measures the last stage of writes: from the time that an entry was published until the shard has
+//! sent the responses.
 
 use std::cell::RefCell;
 use std::time::Instant;
@@ -9,21 +10,20 @@ use urd_monitoring::metrics::Metrics;
 /// Entries whose responses wait in the send buffers of connections.
 #[derive(Default)]
 pub(crate) struct Answers {
-    /// For each raft entry, when readers first saw it, and how many of its responses this shard sends.
+    /// For each entry, when it was published and how many of its responses this shard sends.
     entries: RefCell<Vec<(Instant, usize)>>,
     entry_added: Signal,
 }
 
 impl Answers {
-    /// Records that the `responses` to a raft entry are in the send buffers. `measure` then adds their latency to the metrics,
-    /// counted from `published`, when readers first saw the entry's changes.
+    /// Call this once an entry's `responses` are in the send buffers.
     pub(crate) fn push(&self, published: Instant, responses: usize) {
         self.entries.borrow_mut().push((published, responses));
         self.entry_added.set();
     }
 
-    /// A task that records, for each entry, the time from its publication until its responses were sent. It takes its own wake-up
-    /// as the time of sending: tasks run in wake-up order, and the connections' sending tasks are woken before it.
+    /// The task that records the latencies. It takes its own wake-up as the time of sending,
+    /// because tasks run in wake-up order and the connections' sending tasks are woken first.
     pub(crate) async fn measure(&self, metrics: &Metrics) {
         loop {
             self.entry_added.wait().await;

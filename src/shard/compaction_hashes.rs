@@ -1,9 +1,11 @@
-//! Hashes of the last compacted revisions, as the data were before the compaction. As in etcd, a member still answers
-//! `HashKV` for these revisions, so that members can be compared there much later.
+//! Hashes of the last compacted revisions, as the data were before the compaction. As in etcd, a
+//! member still answers `HashKV` for these revisions, so that members can be compared there much
+//! later.
 //!
-//! Hashing takes longer the larger the data are. So a background thread, which yields to the shards, hashes the view
-//! that was published with the compaction. The hashes are in memory only. A compaction is not hashed if `HASHES_MAX` others are
-//! already waiting, or if there are more than `STORE_BYTES_MAX` of data: reading them would cost more than the compaction itself.
+//! Hashing takes longer the larger the data are. So a background thread, which yields to the
+//! shards, hashes the view that was published with the compaction. The hashes are in memory only. A
+//! compaction is not hashed if `HASHES_MAX` others are already waiting, or if there are more than
+//! `STORE_BYTES_MAX` of data: reading them would cost more than the compaction itself.
 
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, OnceLock};
@@ -21,7 +23,6 @@ const STORE_BYTES_MAX: u64 = 512 << 20;
 /// Bytes of the store that the background thread hashes in one call of `HashScan::step`.
 const STEP_BYTES: usize = 1 << 20;
 
-/// The hashes of the last compacted revisions, for `HashKV`, and the thread that computes them.
 #[derive(Debug, Default)]
 pub struct CompactionHashes {
     scan_queue: OnceLock<SyncSender<HashScan>>,
@@ -29,9 +30,7 @@ pub struct CompactionHashes {
 }
 
 impl CompactionHashes {
-    /// Lets a thread on one of `cpus` compute the `HashKV` of the compacted revision. `view` is the first one that is published
-    /// with the compaction. Skipped if `store_bytes` exceeds `STORE_BYTES_MAX`. If the thread reads damaged data, `restarter`
-    /// restarts the process for a repair.
+    /// `view` must be the first one published with the compaction.
     pub fn hash_in_background(
         &self,
         view: &View,
@@ -44,7 +43,8 @@ impl CompactionHashes {
         if compacted == 0 || store_bytes > STORE_BYTES_MAX {
             return;
         }
-        // There is no scan if the compaction is from before this start, or may have removed superseded changes already.
+        // There is no scan if the compaction is from before this start, or may have removed
+        // superseded changes already.
         let Some(scan) = HashScan::before_compaction(view.clone()) else { return };
         let sent =
             self.scan_queue.get_or_init(|| self.start_thread(cpus, restarter)).try_send(scan);
@@ -53,8 +53,7 @@ impl CompactionHashes {
         }
     }
 
-    /// Starts the thread that hashes compacted revisions, and returns its queue. It runs on any of `cpus`, and reports damaged
-    /// data to `restarter`, for a repair. If it cannot start, no hashes are saved.
+    /// If the thread cannot start, no hashes are saved.
     fn start_thread(&self, cpus: &[usize], restarter: &Arc<Restarter>) -> SyncSender<HashScan> {
         let (sender, receiver) = sync_channel(HASHES_MAX);
         let hashes = Arc::clone(&self.hashes);
@@ -68,14 +67,12 @@ impl CompactionHashes {
         sender
     }
 
-    /// The `HashKV` result saved for the compaction at `revision`. `None` unless that compaction is recent and has been hashed.
+    /// `None` unless the compaction at `revision` is recent and has been hashed.
     pub fn get(&self, revision: Revision) -> Option<HashKv> {
         self.hashes.lock().iter().find(|hash| hash.revision == revision).copied()
     }
 }
 
-/// Completes each of the `scans` at a low priority, and keeps the newest `HASHES_MAX` hashes. Damage restarts the process for a
-/// repair.
 fn hash_scans(
     scans: &Receiver<HashScan>,
     hashes: &Mutex<Vec<HashKv>>,
@@ -93,7 +90,6 @@ fn hash_scans(
                 Err(damage) => return restarter.restart_after_failed_read(&damage),
             }
         };
-        // Release the scan's view of the store, which is no longer needed.
         drop(scan);
         let mut hashes = hashes.lock();
         hashes.push(hash);

@@ -17,7 +17,6 @@ pub struct ConsoleData {
 }
 
 impl ConsoleData {
-    /// Creates empty data. Only if the web console `is_enabled` do the `shards` track the busiest key prefixes and clients.
     pub fn new(is_enabled: bool, shards: usize) -> Self {
         let busiest = if is_enabled { Some(Arc::new(Busiest::new(shards))) } else { None };
         Self { busiest, member_reports: MemberReports::default(), samples: LoadSamples::default() }

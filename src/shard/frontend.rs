@@ -20,7 +20,6 @@ use crate::service::{ServerShard, ShardService, start_shard};
 /// Interval at which a shard adds the counters of its connections to the member's metrics.
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A shard together with its client connections.
 pub struct Frontend {
     shard: Rc<ServerShard>,
     service: Rc<ShardService>,
@@ -30,11 +29,10 @@ pub struct Frontend {
 }
 
 impl Frontend {
-    /// Starts the tasks of `shard`, and prepares it to serve connections and to count them in the metrics.
+    /// Starts the shard's tasks.
     pub fn start(shard: Rc<ServerShard>, options: net::Options) -> Rc<Self> {
         start_shard(&shard);
         let connections = net::Connections::new(options);
-        // Register this shard's counters of calls with the member's metrics.
         shard
             .host()
             .shared
@@ -59,7 +57,6 @@ impl Frontend {
                 self.shard.host().spawn(Rc::clone(self).serve_accepted(accepted, listener))
             }
             ToShard::Listeners(listeners) => {
-                // The probe shard is an extra one that serves only `--listen-metrics-urls`.
                 assert!(self.is_probe_shard(), "invariant: only the probe shard gets listeners");
                 self.accept_tasks.replace(net::accept_all(
                     listeners,
@@ -67,20 +64,19 @@ impl Frontend {
                     &self.connections,
                 ));
             }
-            // The member's end does not wait for probes.
+            // Shutdown does not wait for probes.
             ToShard::Drain if self.is_probe_shard() => {
                 // Dropping the tasks cancels them.
                 self.accept_tasks.take();
                 self.connections.drain();
             }
-            // The member begins or ceases to send its clients to other members.
             ToShard::Shed(sheds_clients) => self.connections.set_shedding(sheds_clients),
             ToShard::Gate(gate) => self.connections.set_gate(gate),
             ToShard::Drain => self.shard.host().spawn(Rc::clone(self).drain()),
-            // Nothing to do here: `End` only stops the loop in which a shard receives the log shard's messages.
+            // Nothing to do here: `End` only stops the loop in which a shard receives the log
+            // shard's messages.
             ToShard::End => {}
             ToShard::Response(response) => self.shard.receive(response),
-            // The auth tokens of new logins. If authentication was disabled before them, all older tokens become invalid.
             ToShard::Tokens(created) => {
                 self.shard.state().authenticator.learn(&created.tokens, created.invalidate_earlier)
             }
@@ -88,7 +84,7 @@ impl Frontend {
         }
     }
 
-    /// Serves a connection that the log shard has placed on this shard. Once it has ended, it no longer counts as a load here.
+    /// Serves a connection that the log shard has placed on this shard.
     async fn serve_accepted(
         self: Rc<Self>,
         accepted: AcceptedTcpStream,
@@ -98,7 +94,8 @@ impl Frontend {
         self.shard.host().shared.shards.placement.release(self.shard.host().id);
     }
 
-    /// Refuses new calls, and waits for those in flight, for `SHUTDOWN_TIMEOUT` at most. Then notifies the log shard.
+    /// Refuses new calls, and waits for those in flight, for `SHUTDOWN_TIMEOUT` at most. Then
+    /// notifies the log shard.
     async fn drain(self: Rc<Self>) {
         self.shard.drain();
         self.connections.drain();
@@ -108,17 +105,14 @@ impl Frontend {
         self.shard.host().post(ShardRequest::Drained);
     }
 
-    /// Serves a connection until it ends.
     async fn serve(&self, stream: TcpStream, listener: ListenerOptions) {
         net::serve(stream, listener, Rc::clone(&self.service), Rc::clone(&self.connections)).await;
     }
 
-    /// Whether this is the extra shard that serves only metrics and health probes, at `--listen-metrics-urls`.
     fn is_probe_shard(&self) -> bool {
         self.shard.host().shared.shards.probe_shard() == Some(self.shard.host().id)
     }
 
-    /// A task that adds the counters of this shard and of its connections to the member's metrics.
     async fn update_metrics_periodically(self: Rc<Self>) {
         let mut previous_counts = ConnectionCounts::default();
         loop {
@@ -130,7 +124,6 @@ impl Frontend {
                 bytes_received: statistics.message_received_bytes.get(),
                 bytes_sent: statistics.message_sent_bytes.get(),
             };
-            // This adds the difference to the totals of all shards.
             self.shard.host().shared.metrics.add_network_counts(previous_counts, current_counts);
             previous_counts = current_counts;
         }

@@ -30,14 +30,12 @@ use crate::slices;
 const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const READ_THREADS: usize = 8;
 
-/// The surroundings of one shard of the server.
 pub struct ServerHost {
     /// The shard's number.
     pub id: usize,
     pub shared: Arc<MemberShared>,
     uplink: Uplink,
     answers: Answers,
-    /// Served `Range` requests that have not been added to the metrics yet.
     ranges_since_metrics_update: Cell<u64>,
     /// The thread for work that takes much CPU time.
     compute_pool: Pool,
@@ -46,7 +44,6 @@ pub struct ServerHost {
 }
 
 impl ServerHost {
-    /// Creates the host of shard `id`, with its helper threads. `uplink` carries its requests to the log shard.
     pub(crate) fn new(id: usize, shared: Arc<MemberShared>, uplink: Uplink) -> Self {
         assert_eq!(
             id == 0,
@@ -64,13 +61,11 @@ impl ServerHost {
         }
     }
 
-    /// Updates the metrics with the `Range` requests that this shard has served, and with its current watchers.
     pub fn update_metrics(&self, state: &ShardState) {
         self.shared.metrics.count_ranges(self.ranges_since_metrics_update.take());
         self.shared.metrics.set_watch_counts(self.id, state.watchers.borrow().watched());
     }
 
-    /// A task that measures the time from when readers first see a write until this shard has sent its response.
     pub(crate) async fn measure_answers(&self) {
         self.answers.measure(&self.shared.metrics).await;
     }
@@ -97,13 +92,11 @@ impl ShardHost for ServerHost {
         runtime::sleep(duration)
     }
 
-    /// Yields until the shard's other runnable tasks have run, and the executor has polled for new packets.
     fn pause(&self) -> impl Future<Output = ()> {
         slices::pause()
     }
 
-    /// Waits until the next check for timed-out requests is due, and returns the time. Also records for the watchdog that this
-    /// shard still runs.
+    /// Also tells the watchdog that this shard is still running.
     async fn tick(&self) -> Instant {
         runtime::tick(TIMEOUT_CHECK_INTERVAL).await;
         let now = Instant::now();
@@ -111,8 +104,7 @@ impl ShardHost for ServerHost {
         now
     }
 
-    /// Runs `read` on a helper thread if reads of the store may wait for the disk, as under memory pressure, so that the shard
-    /// goes on. Otherwise runs it on the shard's thread.
+    /// Uses a helper thread only while reads may block on the disk, as under memory pressure.
     fn aside<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
@@ -127,7 +119,6 @@ impl ShardHost for ServerHost {
         }
     }
 
-    /// Runs a long computation on a low-priority thread, so that the shard goes on.
     fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -147,15 +138,12 @@ impl ShardHost for ServerHost {
         &self.shared.publication
     }
 
-    /// Whether this shard has watchers, and the next revision that they need. The log shard reads it to notify them of changes,
-    /// and to delay compactions.
     fn watching(&self) -> &WatcherProgress {
         self.shared.shards.watching.get(self.id).expect("invariant: every shard has a place there")
     }
 }
 
 impl HostUpkeep for ServerHost {
-    /// Returns `call` with a wrapped reply, so that the tracer and the audit log record the call and its response.
     fn observe(&self, call: Call) -> Call {
         self.shared.monitors.observe(call)
     }
@@ -164,23 +152,18 @@ impl HostUpkeep for ServerHost {
         self.shared.monitors.tracer.is_some()
     }
 
-    /// Records for the latency metrics that the `responses` to a raft entry are in the send buffers. Readers first saw the
-    /// entry's changes at the time `published`.
     fn record_responses(&self, published: Instant, responses: usize) {
         self.answers.push(published, responses);
     }
 
-    /// The time since the least recently active shard last ran. A long time means that this shard hangs.
     fn longest_stop(&self) -> Duration {
         self.shared.shards.progress.longest_stop(Instant::now())
     }
 
-    /// Requests a defragmentation of the store. Returns the request's number, for `defragmentation_status`.
     fn add_defragmentation(&self) -> u64 {
         self.shared.defragmentations.ask()
     }
 
-    /// The progress of the request for which `add_defragmentation` has returned `number`.
     fn defragmentation_status(&self, number: u64) -> DefragmentationStatus {
         self.shared.defragmentations.status(number)
     }
@@ -189,7 +172,6 @@ impl HostUpkeep for ServerHost {
         self.shared.compaction_hashes.get(revision)
     }
 
-    /// The peers that this member refuses because their data conflict with its own, each with an explanation for the operator.
     fn conflicts(&self) -> Vec<(MemberId, String)> {
         self.shared.metrics.conflicts.get()
     }
@@ -198,7 +180,6 @@ impl HostUpkeep for ServerHost {
         self.shared.metrics.peers.load_full()
     }
 
-    /// Counts a served `Range` request in this shard's own counter, which `update_metrics` moves to the shared metrics.
     fn count_range(&self) {
         self.ranges_since_metrics_update.set(self.ranges_since_metrics_update.get() + 1);
     }
@@ -207,12 +188,10 @@ impl HostUpkeep for ServerHost {
         self.shared.metrics.record_read_duration(self.id, read, took);
     }
 
-    /// Records that a client has begun to download a snapshot. Returns the download's id, for `snapshot_ended`.
     fn snapshot_begun(&self) -> u64 {
         self.shared.metrics.snapshot_begun()
     }
 
-    /// Records the duration of a client's snapshot download, complete or not. `number` is its id from `snapshot_begun`.
     fn snapshot_ended(&self, number: u64) {
         self.shared.metrics.snapshot_ended(number);
     }
@@ -221,17 +200,14 @@ impl HostUpkeep for ServerHost {
         self.shared.metrics.health_checked(endpoint, check, passes);
     }
 
-    /// The newest status of each member of the cluster (raft indexes, sizes, version), or why it is missing, for the web console.
     fn member_reports(&self) -> Arc<Vec<Reported>> {
         self.shared.console.member_reports.get()
     }
 
-    /// The request rates and put latencies sampled later than `after` (Unix time in milliseconds), the oldest first.
     fn samples(&self, after: i64) -> Vec<LoadSample> {
         self.shared.console.samples.after(after)
     }
 
-    /// The member's metrics as the text of `/metrics`, after adding this shard's newest counts.
     fn metrics(&self, state: &ShardState) -> String {
         self.update_metrics(state);
         let MemberShared { metrics, identity, limits, publication, memory, monitors, .. } =

@@ -1,12 +1,14 @@
 //! A shard of the server: the API's [shard](urd_api::shard) on an executor, with its connections.
 //!
-//! - A [`frontend`] serves the connections of one shard, and `host` gives the API the executor's tasks, timers and threads.
+//! - A [`frontend`] serves the connections of one shard, and `host` gives the API the executor's
+//!   tasks, timers and threads.
 //! - The [`mesh`] carries the messages between the shards and the log shard, which runs the member.
 //! - [`MemberShared`] has the data that all shards share.
 //!
 //! # What it may know
 //!
-//! The messages of `urd_member`, and what it publishes. It calls neither the member, nor the log, nor the peers.
+//! The messages of `urd_member`, and what it publishes. It calls neither the member, nor the log,
+//! nor the peers.
 
 pub mod access;
 mod answers;

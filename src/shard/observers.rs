@@ -1,4 +1,5 @@
-//! The monitors of calls beside the metrics: the audit log, traces, warnings about slow requests, and the statistics of v2.
+//! The monitors of calls beside the metrics: the audit log, traces, warnings about slow requests,
+//! and the statistics of v2.
 
 use std::sync::Arc;
 
@@ -28,10 +29,9 @@ pub struct CallMonitors {
 impl CallMonitors {
     /// Starts the threads of the audit log and the tracer on `cpus`, if they are enabled.
     pub fn start(config: &Config, metrics: &Metrics, cpus: &[usize]) -> Result<Self, RunError> {
-        // Makes the function that each of the threads runs first.
         let thread_setup = || {
             let cpus = cpus.to_vec();
-            // Ignore a failure to lower the priority of the audit and trace threads: they then run at normal priority.
+            // If this fails, the thread runs at normal priority.
             move || drop(runtime::make_background(&cpus))
         };
         let monitoring = &config.monitoring;

@@ -1,8 +1,8 @@
 //! Chooses the shard for a new connection.
 //!
-//! A put on the log shard needs no message between threads, so a few connections are faster there. More connections are spread
-//! over all shards. The log shard gets fewer of them, since it also drives raft, the log and the store. From four
-//! shards on, it gets only those first few.
+//! A put on the log shard needs no message between threads, so a few connections are faster there.
+//! More connections are spread over all shards. The log shard gets fewer of them, since it also
+//! drives raft, the log and the store. From four shards on, it gets only those first few.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
@@ -41,8 +41,6 @@ impl Placement {
     }
 }
 
-/// The shard for a new connection, given the number of open connections of each. The first few go to shard 0, the log shard,
-/// where a put needs no message between threads. Later ones go to the least loaded shard; raft counts as a load of the log shard.
 fn choose_shard(open_connections: &[usize]) -> usize {
     if open_connections.iter().sum::<usize>() < FEW_CONNECTIONS {
         return 0;

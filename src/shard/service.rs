@@ -1,4 +1,5 @@
-//! One shard of the server: the API's [shard](urd_api::shard) on an executor, with the services that its connections call.
+//! One shard of the server: the API's [shard](urd_api::shard) on an executor, with the services
+//! that its connections call.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -36,8 +37,6 @@ pub fn new_shard(id: usize, shared: Arc<MemberShared>, uplink: Uplink) -> Rc<Ser
     ServerShard::new(ServerHost::new(id, shared, uplink), state, seed)
 }
 
-/// Spawns a shard's own tasks, and two more: one lets large reads run slice by slice, and one measures how long responses take to
-/// be sent.
 pub fn start_shard(shard: &Rc<ServerShard>) {
     shard.start();
     shard.spawn(slices::grant_turns(Rc::clone(shard)));
@@ -45,7 +44,6 @@ pub fn start_shard(shard: &Rc<ServerShard>) {
     shard.spawn(async move { task_shard.host().measure_answers().await });
 }
 
-/// Builds the state of the API's services for the shard with this number: its own watchers and logins, and shared settings.
 fn new_shard_state(shard_id: usize, shared: &MemberShared) -> ShardState {
     // Watch responses above this size can be sent in fragments.
     let mut hub = WatchHub::new(shared.limits.request_bytes + limits::REQUEST_OVERHEAD_BYTES);
@@ -59,7 +57,6 @@ fn new_shard_state(shard_id: usize, shared: &MemberShared) -> ShardState {
         origins: shared.access.origins.clone(),
         migration: Arc::clone(&shared.migration),
         authenticator: shared.access.authenticator(),
-        // Samples requests, so that the web console can show the busiest key prefixes and clients.
         sampler: shared.console.busiest.as_ref().map(|busiest| busiest.sampler(shard_id)),
         slow_calls: Rc::new(SlowCalls::new(Arc::clone(&shared.monitors.slow))),
         listings_in_progress: Cell::new(0),
@@ -67,9 +64,7 @@ fn new_shard_state(shard_id: usize, shared: &MemberShared) -> ShardState {
         v2_watchers: RefCell::default(),
         // As in etcd, `--bcrypt-cost` applies only to v3's users.
         v2_logins: v2::logins::Logins::with_cost(urd_config::auth::BCRYPT_COST_DEFAULT),
-        // The counters for the statistics pages of the v2 API.
         v2_tally: Arc::clone(&shared.monitors.v2_tally),
-        // The queue in which large reads take turns.
         turns: Turns::new(Arc::clone(&shared.memory)),
     }
 }
@@ -82,7 +77,6 @@ impl Service for ShardService {
         self.0.call(call);
     }
 
-    /// Serves an HTTP request on this shard, and records it and its response in the audit log, if there is one.
     async fn http(
         self: &Rc<Self>,
         scope: Scope,
@@ -103,7 +97,6 @@ impl Service for ShardService {
         &self.0.host().shared.access.allowed_hosts
     }
 
-    /// The settings of the JSON gateway to the gRPC services. `None` if it is disabled.
     fn gateway(&self) -> Option<gateway::GatewaySettings<'_>> {
         if !self.0.host().shared.limits.gateway {
             return None;

@@ -20,7 +20,6 @@ use crate::observers::CallMonitors;
 use crate::startup::Startup;
 use crate::table::ShardTable;
 
-/// The data that all shards of a member share.
 pub struct MemberShared {
     pub identity: MemberIdentity,
     pub limits: ServiceLimits,
@@ -35,9 +34,9 @@ pub struct MemberShared {
     pub console: ConsoleData,
     /// The migration from an etcd, if one is under way.
     pub migration: Arc<Migration>,
-    /// Counts the defragmentations of the store that shards have requested, and those that are done.
+    /// Counts the defragmentations of the store that shards have requested, and those that are
+    /// done.
     pub defragmentations: Arc<DefragmentationRequests>,
-    /// The `HashKV` results at the revisions of the latest compactions.
     pub compaction_hashes: CompactionHashes,
     pub restarter: Arc<Restarter>,
 }

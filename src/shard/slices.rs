@@ -1,7 +1,8 @@
 //! When the slices of large reads run: after everything else that is ready.
 //!
-//! A shard that is always at work has no claim to its CPU when another process needs it too, and then a put has to wait
-//! for the scheduler. So while the CPU is contended and there are writes, large reads pause after each slice ([`Pace`]).
+//! A shard that is always at work has no claim to its CPU when another process needs it too, and
+//! then a put has to wait for the scheduler. So while the CPU is contended and there are writes,
+//! large reads pause after each slice ([`Pace`]).
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -12,21 +13,23 @@ use urd_api::node::StateAccess;
 use urd_base::ids::Index;
 use urd_runtime as runtime;
 
-/// The shortest pause between slices of a large read. A sleep, however short, ends only when no task can run and the executor has
-/// polled for new packets. Yielding instead would delay that poll for milliseconds (see `runtime`).
+/// The shortest pause between slices of a large read. A sleep, however short, ends only when no
+/// task can run and the executor has polled for new packets. Yielding instead would delay that poll
+/// for milliseconds (see `runtime`).
 const PAUSE_MIN: Duration = Duration::from_micros(1);
-/// The initial pause between slices of a large read when writes are being committed and another process competes for the shard's
-/// CPU. The pause doubles up to `PAUSE_MAX` as long as that is the case.
+/// The initial pause under contention. It doubles up to `PAUSE_MAX` while the contention lasts.
 const PAUSE_CONTENDED_MIN: Duration = Duration::from_micros(250);
 const PAUSE_MAX: Duration = Duration::from_millis(1);
 /// Interval at which a shard checks how long it had to wait for its CPU.
 const ADAPT_INTERVAL: Duration = Duration::from_millis(20);
-/// The shard counts as sharing its CPU if it has waited for the CPU more than `1 / CPU_WAIT_DIVISOR` of the time.
+/// The shard counts as sharing its CPU if it has waited for the CPU more than
+/// `1 / CPU_WAIT_DIVISOR` of the time.
 const CPU_WAIT_DIVISOR: u32 = 20;
 /// Interval at which a waiting large read checks whether there is memory for its response.
 const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Yields until the shard's other runnable tasks have run, and the executor has polled for new packets.
+/// Yields until the shard's other runnable tasks have run, and the executor has polled for new
+/// packets.
 pub(crate) async fn pause() {
     runtime::sleep(PAUSE_MIN).await;
 }
@@ -38,14 +41,12 @@ pub(crate) async fn grant_turns<N: StateAccess>(shard: Rc<N>) {
     let mut pace = Pace::new(Instant::now());
     loop {
         turns.wanted().await;
-        // A sleep, however short, ends only when no task can run and the executor has polled for new packets.
         runtime::sleep(pace.pause).await;
         if !turns.grant() {
             // No waiting read has memory for its response yet, so try again later.
             runtime::sleep(MEMORY_RETRY_INTERVAL).await;
         }
         let now = Instant::now();
-        // Pause longer while another process competes for the CPU and there are writes.
         if now.duration_since(pace.adapted_at) >= ADAPT_INTERVAL {
             pace.adapt(now, cpu_wait_time.read(), shard.published().committed);
         }
@@ -56,13 +57,11 @@ pub(crate) async fn grant_turns<N: StateAccess>(shard: Rc<N>) {
 struct CpuWaitTime(Option<File>);
 
 impl CpuWaitTime {
-    /// Opens the calling thread's `schedstat`, in which the kernel counts the time spent waiting for a CPU.
     fn open() -> Self {
-        // On a kernel without `schedstat`, the time spent waiting for a CPU counts as zero.
         Self(File::open("/proc/thread-self/schedstat").ok())
     }
 
-    /// The total time for which this thread has waited for a CPU, from its `schedstat`. Zero if that cannot be read.
+    /// The total so far, or zero if `schedstat` is missing or unreadable.
     fn read(&self) -> Duration {
         let mut bytes = [0; 128];
         let len = self.0.as_ref().and_then(|file| file.read_at(&mut bytes, 0).ok()).unwrap_or(0);
@@ -86,20 +85,19 @@ struct Pace {
 }
 
 impl Pace {
-    /// Begins with the shortest pause between the slices of a large read.
     fn new(now: Instant) -> Self {
         Self {
             pause: PAUSE_MIN,
             adapted_at: now,
-            // The first `adapt` subtracts this and saturates at zero, so earlier waits for the CPU do not count.
+            // The first `adapt` subtracts this and saturates at zero, so earlier waits for the CPU
+            // do not count.
             total_cpu_wait: Duration::MAX,
-            // The pause grows only while there are writes, which `adapt` detects by a rise of raft's commit index.
             committed: Index(0),
         }
     }
 
-    /// Adapts the pause between slices of large reads. It doubles while writes are committed and the thread has to wait for its
-    /// CPU, so that puts are not delayed, and else shrinks. `committed` is raft's commit index.
+    /// Doubles the pause while writes are being committed and the thread has to wait for its CPU,
+    /// and shrinks it otherwise.
     fn adapt(&mut self, now: Instant, total_cpu_wait: Duration, committed: Index) {
         let elapsed = now.duration_since(self.adapted_at);
         let is_cpu_contended =

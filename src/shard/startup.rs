@@ -1,4 +1,4 @@
-//! The values that a member chooses at its start and then keeps.
+//! Values that a member chooses at startup and keeps until it exits.
 
 use std::io;
 
@@ -8,21 +8,17 @@ use urd_config::Config;
 use urd_proto::etcdserverpb::Member;
 use urd_system::clock::unix_nanoseconds;
 
-/// This start of the member.
 pub struct Startup {
-    /// The id, the name and the client URLs of this member, which it publishes in the table of members.
+    /// The id, the name and the client URLs of this member, which it publishes in the table of
+    /// members.
     pub advertised: Member,
     /// A random number, from which the shards derive the ids of new leases.
     pub lease_id_seed: u64,
-    /// When this member started, in nanoseconds of Unix time.
     pub started_unix_nanoseconds: i64,
 }
 
 impl Startup {
-    /// Fixes the values that last for this start: the name and URLs to publish, a seed for lease ids, and the time.
-    ///
-    /// # Errors
-    /// The kernel gives no random number.
+    /// Fails if the kernel provides no random number.
     pub fn begin(config: &Config, own_id: MemberId) -> io::Result<Self> {
         let advertised = Member {
             id: own_id.0,

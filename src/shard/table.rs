@@ -13,15 +13,12 @@ pub struct ShardTable {
     /// The CPU of each shard that serves clients.
     pub cpus: Vec<usize>,
     pub placement: Placement,
-    /// For each shard, whether it has watchers, and up to which revision they have read.
     pub watching: Vec<WatcherProgress>,
     /// The progress of shards and log writes, for the service manager's watchdog.
     pub progress: ShardProgress,
 }
 
 impl ShardTable {
-    /// The shared state of one shard for each of `cpus`, and of the [probe shard](Self::probe_shard), which serves only metrics
-    /// and health probes, if there is one.
     pub fn new(cpus: &[usize], has_probe_shard: bool) -> Self {
         let count = cpus.len() + usize::from(has_probe_shard);
         Self {
@@ -32,13 +29,14 @@ impl ShardTable {
         }
     }
 
-    /// The number of shards, including the extra one for metrics and health probes. `watching` has an element for each.
+    /// The number of shards, including the probe shard.
     pub fn count(&self) -> usize {
         self.watching.len()
     }
 
-    /// The number of the shard that serves only `--listen-metrics-urls`, if that flag is set. It reads nothing from files, so it
-    /// responds even while the other shards wait for a mapped page. It shares the last CPU.
+    /// The number of the shard that serves only `--listen-metrics-urls`, if that flag is set. It
+    /// reads nothing from files, so it responds even while the other shards wait for a mapped page.
+    /// It shares the last CPU.
     pub fn probe_shard(&self) -> Option<usize> {
         let id = self.cpus.len();
         if id < self.count() { Some(id) } else { None }

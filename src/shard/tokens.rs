@@ -31,8 +31,9 @@ pub fn created_by(changes: Vec<TokenChange>, auth: &Auth, now: Instant) -> NewTo
                     )));
                 }
             }
-            // The user was deleted or has a new password. Older tokens become invalid because they store an outdated password
-            // hash. Tokens from logins in the same list of changes store the newest hash, so drop those explicitly.
+            // The user was deleted or has a new password. Older tokens become invalid because they
+            // store an outdated password hash. Tokens from logins in the same list of changes store
+            // the newest hash, so drop those explicitly.
             TokenChange::Logout { user } => created.tokens.retain(|token| token.user() != &*user),
             TokenChange::Disabled => {
                 created = NewTokens { tokens: Vec::new(), invalidate_earlier: true }

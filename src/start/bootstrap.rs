@@ -1,10 +1,11 @@
 //! A member's identity and data at its first start.
 //!
-//! | start | identity | data |
-//! |---|---|---|
-//! | in a new cluster | from the flags: all initial members compute the same | the initial members, as after a snapshot at index 1 |
-//! | in a running cluster | from its members, at their peer URLs | none: the leader sends a snapshot |
-//! | later ones | `identity.json` | the newest checkpoint; without one, as at the first start |
+//! - In a new cluster, all initial members compute the same identity from the flags. The store
+//!   begins with the initial members, as if after a snapshot at index 1.
+//! - A member that joins a running cluster gets its identity from the other members, and has no
+//!   data until the leader sends a snapshot.
+//! - Later starts read `identity.json` and the newest checkpoint. Without a checkpoint, the store
+//!   begins as it did at the first start.
 
 use urd_base::identity::InitialMember;
 use urd_base::ids::{Index, MemberId};
@@ -20,8 +21,9 @@ use crate::error::RunError;
 use crate::member_list::{MemberList, peer_urls};
 use crate::resolver::CachingResolver;
 
-/// Adds the initial members to a store that has none: a new cluster's, or one written by a release that did not store members.
-/// `entries`, the log that will be applied to the store, distinguishes the two cases.
+/// Adds the initial members to a store that has none: a new cluster's, or one written by a release
+/// that did not store members. `entries`, the log that will be applied to the store, distinguishes
+/// the two cases.
 pub fn add_initial_members<D: ReadDisk>(
     store: &mut Store,
     identity: &StoredIdentity,
@@ -32,7 +34,8 @@ pub fn add_initial_members<D: ReadDisk>(
     if initial_members.is_empty() || !store.members().is_empty() {
         return Ok(());
     }
-    // Only an earlier release's log has an entry 1. Bootstrapping would put the store at index 1, and so skip that entry.
+    // Only an earlier release's log has an entry 1. Bootstrapping would put the store at index 1,
+    // and so skip that entry.
     let is_log_of_earlier_release = entries.first() == 1 && entries.last() > 0;
     if store.applied() == Index(0) && !is_log_of_earlier_release {
         store.bootstrap(&initial_members)
@@ -41,7 +44,6 @@ pub fn add_initial_members<D: ReadDisk>(
     }
 }
 
-/// Converts an initial member from `identity.json` to etcd's `Member` message.
 pub fn to_member_message(initial_member: &InitialMember) -> Member {
     Member {
         id: initial_member.id,
@@ -58,7 +60,8 @@ pub fn of_new_cluster(config: &Config) -> StoredIdentity {
     StoredIdentity::new(identity.cluster.0, identity.member.0, config.initial_members())
 }
 
-/// The id of a member that joins a running cluster. Its peer URLs in `--initial-cluster` identify it.
+/// The id of a member that joins a running cluster. Its peer URLs in `--initial-cluster` identify
+/// it.
 ///
 /// # Errors
 /// `--initial-cluster` has other members than the cluster. The error texts are etcd's.
@@ -87,8 +90,8 @@ pub(crate) fn find_own_id(
     Ok(MemberId(own_member.id))
 }
 
-/// The name under which `--initial-cluster` lists the peer URLs of `member`. The error has etcd's text, and the last failure of
-/// DNS.
+/// The name under which `--initial-cluster` lists the peer URLs of `member`. The error has etcd's
+/// text, and the last failure of DNS.
 fn name_in_flags<'a>(
     member: &Member,
     config: &'a Config,
@@ -96,7 +99,8 @@ fn name_in_flags<'a>(
 ) -> Result<&'a str, String> {
     let flag_members = &config.initial_cluster.members;
     let member_urls = peer_urls(member);
-    // Compare peer URLs as text first, and use DNS only if none match: a stopped member's host name may not resolve.
+    // Compare peer URLs as text first, and use DNS only if none match: a stopped member's host name
+    // may not resolve.
     if let Some((name, _)) =
         flag_members.iter().find(|(_, urls)| url::are_equivalent(&member_urls, urls))
     {

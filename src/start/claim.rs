@@ -1,8 +1,8 @@
-//! The identity of this member, from its data directory. A first start derives it from the flags and from the members that
-//! run already.
+//! The identity of this member, from its data directory. A first start derives it from the flags
+//! and from the members that run already.
 //!
-//! `identity.json` never changes. So a first start writes it only after it has opened its ports (`contents::create`): if a port
-//! is in use, the next start is a first one again.
+//! `identity.json` never changes. So a first start writes it only after it has opened its ports
+//! (`contents::create`): if a port is in use, the next start is a first one again.
 
 use urd_base::identity::MemberIdentity;
 use urd_base::url;
@@ -21,13 +21,15 @@ use crate::member_list::MemberList;
 use crate::resolver::CachingResolver;
 use crate::{bootstrap, discovery};
 
-/// This member's identity as found at startup, with the members of the cluster that it joins, if any.
+/// This member's identity as found at startup, with the members of the cluster that it joins, if
+/// any.
 pub struct IdentityClaim {
-    /// The ids of the cluster and this member, and the initial members.
     pub identity: StoredIdentity,
-    /// `None` in a directory of an earlier release or of etcd. At a first start it is not stored yet.
+    /// `None` in a directory of an earlier release or of etcd. At a first start it is not stored
+    /// yet.
     pub directory_identity: Option<DirectoryIdentity>,
-    /// The members of the running cluster that this member joins. `None` in a new cluster, or if this member has data.
+    /// The members of the running cluster that this member joins. `None` in a new cluster, or if
+    /// this member has data.
     pub running_members: Option<MemberList>,
     /// The `--initial-...` flags of a restart, kept to warn if they differ from the member's data.
     pub first_flags: FirstFlags,
@@ -36,15 +38,14 @@ pub struct IdentityClaim {
 }
 
 impl IdentityClaim {
-    /// Reads the member's identity from the data directory. A first start derives it from the flags and the other members.
+    /// Reads the member's identity from the data directory. A first start derives it from the flags
+    /// and the other members.
     pub(crate) fn find(
         config: &Config,
         data_dir: &DataDir,
         start: StartContext<'_>,
     ) -> Result<Self, RunError> {
-        // Set the status text that systemd shows during a slow start.
         start.manager.starting(session::STATUS);
-        // The random ids of this data directory (its disk) and of its raft log, if a former start has stored them.
         let directory_identity = disk_file::read(&config.state_dir())?;
         let claim = match data_dir.stored_identity()? {
             Some(identity) => Self::of_later_start(config, identity, directory_identity, start)?,
@@ -59,21 +60,19 @@ impl IdentityClaim {
         self.is_first_start && self.running_members.is_none()
     }
 
-    /// Whether the directory has data with which `--force-new-cluster` can go on. A member that has joined and still waits for
-    /// its first snapshot has none. Only such a member has fetched `running_members` from a peer.
+    /// Whether the directory has data with which `--force-new-cluster` can go on. A member that has
+    /// joined and still waits for its first snapshot has none. Only such a member has fetched
+    /// `running_members` from a peer.
     pub(crate) fn has_data(&self) -> bool {
         !self.is_first_start && self.running_members.is_none()
     }
 
-    /// Finds a restarting member's identity and cluster, from its stored `identity`. `directory_identity` has the random ids of its data
-    /// directory and its raft log.
     fn of_later_start(
         config: &Config,
         mut identity: StoredIdentity,
         mut directory_identity: Option<DirectoryIdentity>,
         start: StartContext<'_>,
     ) -> Result<Self, RunError> {
-        // Keep `--name` and the `--initial-...` flags, to warn later if they differ from the member's data.
         let first_flags = FirstFlags::new(config, &identity);
         if config.discovery.is_some() {
             tracing::info!("ignoring the flags for discovery, which count for a first start only");
@@ -86,7 +85,7 @@ impl IdentityClaim {
         {
             tracing::warn!(by = %verdict.by, "--reinstate: this member is no longer superseded");
         }
-        // A `restored_from` marks restored data whose members have not agreed on their new cluster yet. They do that now.
+        // The members of a restored cluster have yet to bootstrap it.
         if let Some(restored) =
             directory_identity.take_if(|it| it.restored_from.is_some() && !config.force_new_cluster)
         {
@@ -112,9 +111,8 @@ impl IdentityClaim {
         })
     }
 
-    /// Finds the identity of an empty data directory: this member joins the cluster if that runs, or founds it with the other
-    /// initial members. `directory_identity` is from an interrupted attempt, if any: the directory's random id, and its state in the
-    /// Paxos by which those members agree on their new cluster.
+    /// Joins the cluster if it is running, or bootstraps it with the other initial members.
+    /// `directory_identity` is left over from an interrupted attempt, if any.
     fn of_first_start(
         config: &Config,
         directory_identity: Option<DirectoryIdentity>,
@@ -126,8 +124,8 @@ impl IdentityClaim {
         if matches!(config.discovery, Some(Discovery::Registry(_)))
             && start.listeners.get().is_none()
         {
-            // No earlier step has opened the ports, so try them. A member that cannot listen must not register at the discovery
-            // cluster, where it would take another one's place.
+            // No earlier step has opened the ports, so try them. A member that cannot listen must
+            // not register at the discovery cluster, where it would take another one's place.
             drop(listen::open(Scope::Peers, config, start.certificates, start.stop)?);
         }
         let resolver = CachingResolver::new(start.stop);
@@ -157,13 +155,12 @@ impl IdentityClaim {
                 admitted => admitted?,
             };
         let MemberIdentity { cluster, member } = admitted.identity;
-        // A member that joins gets the list of the running members, one of which will send it a snapshot. A founder needs none.
+        // Only a joining member needs the running members, one of which will send it a snapshot.
         let running_members =
             admitted.snapshot_sources.map(|members| MemberList { cluster, members });
         let identity = match running_members {
             Some(_) => {
                 tracing::info!(%member, "joining the cluster");
-                // A member that joins stores no initial members.
                 StoredIdentity::new(cluster.0, member.0, Vec::new())
             }
             None => identity_in_new_cluster(config),
@@ -172,16 +169,13 @@ impl IdentityClaim {
             identity,
             directory_identity: Some(directory_identity),
             running_members,
-            // Only later starts warn of `--initial-...` flags that differ from the member's data.
             first_flags: FirstFlags::default(),
             is_first_start: true,
         })
     }
 }
 
-/// Asks the other members until this one has joined or founded a cluster. `plan` says which peers to ask, and whether founding is
-/// allowed. Returns the member's ids, and the updated `record` for the caller to store: the random ids of the data directory and
-/// of the cluster's raft log.
+/// The caller must store the returned directory identity.
 fn join_or_found(
     config: &Config,
     plan: NewcomerPlan,
@@ -196,7 +190,8 @@ fn join_or_found(
     }
 }
 
-/// Waits for a peer's list of members, which a member needs that has joined the cluster and has no data yet.
+/// Waits for a peer's list of members, which a member needs that has joined the cluster and has no
+/// data yet.
 fn await_members(config: &Config, start: StartContext<'_>) -> Result<MemberList, RunError> {
     let config = match config.discovery {
         Some(Discovery::Dns(_)) => discovery::with_discovered_cluster(
@@ -204,19 +199,18 @@ fn await_members(config: &Config, start: StartContext<'_>) -> Result<MemberList,
             &CachingResolver::new(start.stop),
             start.stop,
         )?,
-        // Without DNS discovery, a joining member finds its peers by `--initial-cluster`: `--discovery-token` works only for a
-        // new cluster.
+        // Without DNS discovery, a joining member finds its peers by `--initial-cluster`:
+        // `--discovery-token` works only for a new cluster.
         _ => config.clone(),
     };
     discovery::await_members(&config, &start.certificates.peer, start.stop)
 }
 
-/// The identity of this member in a new cluster, from the flags.
 fn identity_in_new_cluster(config: &Config) -> StoredIdentity {
     let mut identity = bootstrap::of_new_cluster(config);
     if let Some(Discovery::Dns(_)) = config.discovery {
-        // All members must start with the same member list, but with DNS discovery each knows only its own name. So clear all
-        // names: each member publishes its own later.
+        // All members must start with the same member list, but with DNS discovery each knows only
+        // its own name. So clear all names: each member publishes its own later.
         for member in &mut identity.initial_members {
             member.name.clear();
         }

@@ -1,11 +1,13 @@
 //! Finds out what a data directory holds, and prepares it for a start.
 //!
-//! As in etcd, `member/snap` and the log are the whole state of a member, and other files in the data directory do not count. A
-//! start never ignores data in `member`: they would seem to be lost, or a restore would have no effect.
+//! As in etcd, `member/snap` and the log are the whole state of a member, and other files in the
+//! data directory do not count. A start never ignores data in `member`: they would seem to be lost,
+//! or a restore would have no effect.
 //!
-//! A later start must find the log. Without the earlier `--wal-dir`, or before its disk is mounted, the directory is empty,
-//! and a new log there would forget every write since the last checkpoint, and the member's votes. A member makes its first
-//! checkpoint file before it serves: without one, an earlier start has failed, and there is nothing to find.
+//! A later start must find the log. Without the earlier `--wal-dir`, or before its disk is mounted,
+//! the directory is empty, and a new log there would forget every write since the last checkpoint,
+//! and the member's votes. A member makes its first checkpoint file before it serves: without one,
+//! an earlier start has failed, and there is nothing to find.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,13 +26,16 @@ use crate::error::RunError;
 use crate::listeners::certificates;
 use crate::repair::known::KnownMembers;
 
-/// Names in `member` that a first start accepts. `etcd` and `urd.reverted` are kept by a take-over and by a revert.
+/// Names in `member` that a first start accepts. `etcd` and `urd.reverted` are kept by a take-over
+/// and by a revert.
 const KNOWN_NAMES_IN_MEMBER: [&str; 5] = ["snap", "wal", "urd", "etcd", "urd.reverted"];
-/// Paths in `member` that `mv restored/member/snap DATA/member/snap` and the like create if their target exists.
+/// Paths in `member` that `mv restored/member/snap DATA/member/snap` and the like create if their
+/// target exists.
 const MISPLACED_RESTORE_PATHS: [&str; 2] = ["snap/snap", "wal/wal"];
 
-/// Chooses the data directory if `--data-dir` is not given. Urd's default directory wins if it holds a member's data. Otherwise
-/// etcd's default, `NAME.etcd`, is used if it exists or this binary is called `etcd`.
+/// Chooses the data directory if `--data-dir` is not given. Urd's default directory wins if it
+/// holds a member's data. Otherwise etcd's default, `NAME.etcd`, is used if it exists or this
+/// binary is called `etcd`.
 pub fn with_default_data_dir(config: &Config) -> Config {
     let mut config = config.clone();
     if config.is_data_dir_given {
@@ -49,9 +54,10 @@ pub fn with_default_data_dir(config: &Config) -> Config {
     config
 }
 
-/// Checks that this start may use the data directory, and moves an earlier release's files to their places. Those files are
-/// checked before they move, so that release can still run after their refusal. Also restores a lost `identity.json` and
-/// completes an interrupted move of the log, even if a later check fails. Data of an etcd must be converted before this call.
+/// Checks that this start may use the data directory, and moves an earlier release's files to their
+/// places. Those files are checked before they move, so that release can still run after their
+/// refusal. Also restores a lost `identity.json` and completes an interrupted move of the log, even
+/// if a later check fails. Data of an etcd must be converted before this call.
 pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirError> {
     let wal_dir = config.wal_dir.as_deref();
     let layout = data_dir.update_layout()?;
@@ -70,14 +76,12 @@ pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirErr
             || config.restore.is_some();
         return check_first_start(config, may_get_data);
     }
-    // A misplaced restore is a backup that `mv` has put inside the directory which it was to replace, as `member/member`.
     if let Some(foreign_path) = find_etcd_data_or_misplaced_restore(&config.data_dir) {
         return Err(DataDirError::BesideMember { state: config.state_dir(), other: foreign_path });
     }
-    // An upgrade, a restore and a conversion of etcd's data install the log inside the state directory, to need only one rename.
-    // Move it to its default place, `member/wal`.
     log_move::move_out_of_state_dir(&config.data_dir, wal_dir)?;
-    // The member was restored without `--wal-dir`, so its log will move there. That place must be free.
+    // The member was restored without `--wal-dir`, so its log will move there. That place must be
+    // free.
     if let Some(log) = wal_dir.filter(|log| log_move::must_move_to_wal_dir(&config.data_dir, log)) {
         if log_owner::is_log_of_member(&config.state_dir(), log) {
             // An earlier start was killed while it copied the log there.
@@ -101,14 +105,16 @@ pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirErr
     }
 }
 
-/// Checks that the files of an earlier release, which have `layout`, are complete, and that their new places are free.
+/// Checks that the files of an earlier release, which have `layout`, are complete, and that their
+/// new places are free.
 fn check_layout_upgrade(
     config: &Config,
     data_dir: &DataDir,
     layout: DataDirLayout,
 ) -> Result<(), DataDirError> {
     check_new_places(config, data_dir, layout)?;
-    // `Moving` is an interrupted upgrade from release 0.1.0, which has passed the remaining checks before it began.
+    // `Moving` is an interrupted upgrade from release 0.1.0, which has passed the remaining checks
+    // before it began.
     if layout == DataDirLayout::Moving {
         return Ok(());
     }
@@ -118,8 +124,9 @@ fn check_layout_upgrade(
         Err(DataDirError::Identity { .. }) if KnownMembers::read(&state).is_some() => {}
         stored => drop(stored?),
     }
-    // A member that was restored without `--wal-dir` has its own log in the default place, whatever that flag says now. It has
-    // never run, so no file `log-end` records how far that log is durable.
+    // A member that was restored without `--wal-dir` has its own log in the default place, whatever
+    // that flag says now. It has never run, so no file `log-end` records how far that log is
+    // durable.
     let owns_default_log = log_owner::is_log_of_member(&state, &data_dir.log_dir(None));
     if owns_default_log && log_end::read(&state) == Ok(urd_wal::KnownEnd::default()) {
         return Ok(());
@@ -127,8 +134,7 @@ fn check_layout_upgrade(
     check_own_log(config, data_dir)
 }
 
-/// Checks that no other data lie where the files of an earlier release, which have `layout`, will move. Release 0.2.0 (`Nested`)
-/// has them in `member/urd`, and release 0.1.0 (flat) directly in the data directory.
+/// Checks that there are no other data where an earlier release's files will move.
 fn check_new_places(
     config: &Config,
     data_dir: &DataDir,
@@ -154,16 +160,17 @@ fn check_new_places(
     }
 }
 
-/// Creates and locks the member's directories. `first_identity` is the identity to store at a first start, in which case an error
-/// removes the empty directories again.
+/// Creates and locks the member's directories. `first_identity` is the identity to store at a first
+/// start, in which case an error removes the empty directories again.
 pub fn create(
     config: &Config,
     data_dir: &mut DataDir,
     first_identity: Option<&StoredIdentity>,
 ) -> Result<(), DataDirError> {
     if let Some(identity) = first_identity {
-        // Check again that the data directory has no member's data: files may have appeared while this start waited for peers.
-        // A member without initial members joins a cluster, and gets its data from there.
+        // Check again that the data directory has no member's data: files may have appeared while
+        // this start waited for peers. A member without initial members joins a cluster, and gets
+        // its data from there.
         check_first_start(config, identity.initial_members.is_empty())?;
     }
     let created = create_directories(config, data_dir, first_identity);
@@ -171,16 +178,15 @@ pub fn create(
         remove_empty_directories(&config.data_dir);
     }
     created?;
-    // A directory named `.touch` makes etcd exit if it is started on these data. The link leads to Urd's checkpoint, for scripts
-    // that look for etcd's database.
     if let Err(error) = etcd_paths::block_etcd_and_link_db(&config.data_dir) {
         tracing::warn!(%error, "cannot create member/snap/.touch and the link member/snap/db");
     }
     Ok(())
 }
 
-/// Creates and locks the directories of the log and the store. At a first start, sets a former log aside and stores
-/// `first_identity`. At a later one, moves the log of a member that was restored without `--wal-dir` to that directory.
+/// Creates and locks the directories of the log and the store. At a first start, sets a former log
+/// aside and stores `first_identity`. At a later one, moves the log of a member that was restored
+/// without `--wal-dir` to that directory.
 fn create_directories(
     config: &Config,
     data_dir: &mut DataDir,
@@ -211,8 +217,8 @@ fn remove_empty_directories(data_dir: &Path) {
     }
 }
 
-/// Wraps the `error` of a start in an explanation, if it is about missing or damaged data and the file `log-end` shows that the
-/// data directory was copied from a running member.
+/// Wraps the `error` of a start in an explanation, if it is about missing or damaged data and the
+/// file `log-end` shows that the data directory was copied from a running member.
 pub fn explain_incomplete_copy(config: &Config, error: RunError) -> RunError {
     let is_about_data = matches!(
         error,
@@ -227,15 +233,16 @@ pub fn explain_incomplete_copy(config: &Config, error: RunError) -> RunError {
     error
 }
 
-/// Whether the data directory or `--wal-dir` has data of an etcd, and there is no member of Urd yet.
+/// Whether the data directory or `--wal-dir` has data of an etcd, and there is no member of Urd
+/// yet.
 pub fn is_of_etcd(config: &Config, data_dir: &DataDir) -> bool {
     let has_urd_member = data_dir.is_of_earlier_release() || has_member(&config.state_dir());
     let has_etcd_log = config.wal_dir.as_deref().is_some_and(etcd_paths::has_log);
     !has_urd_member && (has_etcd_log || etcd_paths::find_data(&config.data_dir).is_some())
 }
 
-/// Data of etcd in `member`, or a misplaced restore: `mv restored/member DATA/member` creates `member/member` if its target
-/// exists.
+/// Data of etcd in `member`, or a misplaced restore: `mv restored/member DATA/member` creates
+/// `member/member` if its target exists.
 fn find_etcd_data_or_misplaced_restore(data_dir: &Path) -> Option<PathBuf> {
     let member = data_dir.join(MEMBER);
     let mut misplaced =
@@ -243,8 +250,9 @@ fn find_etcd_data_or_misplaced_restore(data_dir: &Path) -> Option<PathBuf> {
     etcd_paths::find_data(data_dir).or(misplaced.find(|path| path.exists()))
 }
 
-/// Names in `DATA/member` that neither Urd nor etcd uses, except hidden files, `lost+found` and the like, and a directory that
-/// contains `--wal-dir`. Includes `snap/snap` and `wal/wal`, which `mv` creates if a backup is moved onto an existing directory.
+/// Names in `DATA/member` that neither Urd nor etcd uses, except hidden files, `lost+found` and the
+/// like, and a directory that contains `--wal-dir`. Includes `snap/snap` and `wal/wal`, which `mv`
+/// creates if a backup is moved onto an existing directory.
 fn unknown_in_member(config: &Config) -> Result<Vec<String>, DataDirError> {
     let member = config.data_dir.join(MEMBER);
     let mut found = names_without_system_files(&member)?;
@@ -257,8 +265,9 @@ fn unknown_in_member(config: &Config) -> Result<Vec<String>, DataDirError> {
     Ok(found)
 }
 
-/// Checks that the directories have no part of a member. `gets_data` says whether the data come from a cluster or an archive.
-/// Only then may the former log in `--wal-dir` be set aside: otherwise a lost `member` would become an empty cluster.
+/// Checks that the directories have no part of a member. `gets_data` says whether the data come
+/// from a cluster or an archive. Only then may the former log in `--wal-dir` be set aside:
+/// otherwise a lost `member` would become an empty cluster.
 fn check_first_start(config: &Config, gets_data: bool) -> Result<(), DataDirError> {
     let data_dir = &config.data_dir;
     let state = config.state_dir();
@@ -269,8 +278,9 @@ fn check_first_start(config: &Config, gets_data: bool) -> Result<(), DataDirErro
     if has_log(&default_log) {
         return Err(DataDirError::LogWithoutIdentity(default_log));
     }
-    // Urd links `member/snap/db` to its checkpoint, and release 0.2.0 also `member/wal` to its log. The checks above have found
-    // neither a member nor a log, so such a link shows an incomplete backup.
+    // Urd links `member/snap/db` to its checkpoint, and release 0.2.0 also `member/wal` to its log.
+    // The checks above have found neither a member nor a log, so such a link shows an incomplete
+    // backup.
     let database = etcd_paths::database(data_dir);
     if etcd_paths::is_urd_checkpoint(&database) {
         return Err(DataDirError::OnlyLink(database));
@@ -278,8 +288,9 @@ fn check_first_start(config: &Config, gets_data: bool) -> Result<(), DataDirErro
     if fs::read_link(&default_log).is_ok_and(|target| target == Path::new("urd/wal")) {
         return Err(DataDirError::OnlyLink(default_log));
     }
-    // Release 0.1.0 kept its files directly in the data directory. Such files prevent a first start, unless they are leftovers:
-    // an upgrade moves the files to `member`, but cannot move a mount point.
+    // Release 0.1.0 kept its files directly in the data directory. Such files prevent a first
+    // start, unless they are leftovers: an upgrade moves the files to `member`, but cannot move a
+    // mount point.
     if let Some(directory) = flat::find_data(data_dir, config.wal_dir.as_deref())
         && !flat::was_moved(data_dir)
     {
@@ -301,12 +312,14 @@ fn check_first_start(config: &Config, gets_data: bool) -> Result<(), DataDirErro
     log_owner::check_no_foreign_log(&log, data_dir)
 }
 
-/// Checks that the directory of the log belongs to this member, and has segments if the member has ever served.
+/// Checks that the directory of the log belongs to this member, and has segments if the member has
+/// ever served.
 fn check_own_log(config: &Config, data_dir: &DataDir) -> Result<(), DataDirError> {
     let wal_dir = config.wal_dir.as_deref();
     let state = data_dir.state_dir();
     let store_dir = engine_dir(&state);
-    // A missing log is no error if a repair was interrupted while it replaced all of this member's files.
+    // A missing log is no error if a repair was interrupted while it replaced all of this member's
+    // files.
     let is_being_replaced = store_dir.join(Marker::Replace.file_name()).exists();
     let has_served = store_dir.join(CHECKPOINT_FILE).exists() || state.join(MEMBERS).exists();
     // An earlier release's first start may have failed before it created a log.
@@ -320,19 +333,20 @@ fn check_own_log(config: &Config, data_dir: &DataDir) -> Result<(), DataDirError
     Ok(())
 }
 
-/// Sorted names of the files that block a restore to `data_dir`. Leftovers of a deleted member or a failed start do not. Nor do
-/// hidden files, `lost+found` and the like.
+/// Sorted names of the files that block a restore to `data_dir`. Leftovers of a deleted member or a
+/// failed start do not. Nor do hidden files, `lost+found` and the like.
 pub fn names_blocking_restore(data_dir: &Path) -> Result<Vec<String>, DataDirError> {
     let mut found = names_without_system_files(data_dir)?;
     let member = data_dir.join(MEMBER);
     let is_leftover = |name: &String| {
         let inner_names = names_without_system_files(&member.join(name));
         match name.as_str() {
-            // A failed first start leaves `snap/urd`. `has_member` below checks that it has no data.
+            // A failed first start leaves `snap/urd`. `has_member` below checks that it has no
+            // data.
             "snap" => inner_names.is_ok_and(|names| names.iter().all(|name| name == "urd")),
             "wal" => inner_names.is_ok_and(|names| names.is_empty()),
-            // `etcd` and `urd.reverted` only keep old files from a switch between etcd and Urd. `urd`, the state directory of
-            // release 0.2.0, is checked below.
+            // `etcd` and `urd.reverted` only keep old files from a switch between etcd and Urd.
+            // `urd`, the state directory of release 0.2.0, is checked below.
             name => KNOWN_NAMES_IN_MEMBER.contains(&name),
         }
     };
@@ -350,8 +364,9 @@ pub fn names_blocking_restore(data_dir: &Path) -> Result<Vec<String>, DataDirErr
     Ok(found)
 }
 
-/// Sorted names of the files in `wal_dir` that block a restore to `data_dir`. Hidden files, `lost+found` and the like do not, nor
-/// does a log that belonged to `data_dir`, with the token file that marks its owner.
+/// Sorted names of the files in `wal_dir` that block a restore to `data_dir`. Hidden files,
+/// `lost+found` and the like do not, nor does a log that belonged to `data_dir`, with the token
+/// file that marks its owner.
 pub fn log_names_blocking_restore(
     data_dir: &Path,
     wal_dir: &Path,
@@ -363,7 +378,8 @@ pub fn log_names_blocking_restore(
     Ok(found)
 }
 
-/// Whether `name` is one that file systems, volumes, network storage, editors or backup tools leave in any directory.
+/// Whether `name` is one that file systems, volumes, network storage, editors or backup tools leave
+/// in any directory.
 fn is_system_file(name: &str) -> bool {
     name.starts_with(['.', '#'])
         || name.ends_with('~')

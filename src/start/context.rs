@@ -1,4 +1,5 @@
-//! The parts of a start that its steps share, and a way to run a step that talks to other members before any shard exists.
+//! The state that the startup steps share, and a way to run a step that talks to other members
+//! before any shard exists.
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -14,11 +15,11 @@ use crate::listeners::certificates::Certificates;
 use crate::listeners::listen::Listeners;
 use crate::repair::restart::Restarter;
 
-/// The parts of a start that admission, restores and repairs need.
 #[derive(Clone, Copy)]
 pub struct StartContext<'a> {
     pub certificates: &'a Certificates,
-    /// The ports for clients and peers, which the first admission opens. As in etcd, clients' connections wait there.
+    /// The ports for clients and peers, which the first admission opens. As in etcd, clients'
+    /// connections wait there.
     pub listeners: &'a OnceCell<Listeners>,
     pub cpus: &'a [usize],
     pub stop: &'a Stop,
@@ -27,7 +28,8 @@ pub struct StartContext<'a> {
 }
 
 impl StartContext<'_> {
-    /// Runs `step` on a new executor with the thread `name`, and calls `report` at intervals until it has ended.
+    /// Runs `step` on a new executor with the thread `name`, and calls `report` at intervals until
+    /// it has ended.
     ///
     /// # Errors
     /// The step's error, or [`RunError::Stopped`] after a signal. The executor is abandoned then.
@@ -37,7 +39,7 @@ impl StartContext<'_> {
         step: impl FnOnce() -> F + Send + 'static,
         report: impl Fn(),
     ) -> Result<T, RunError> {
-        // The result is not sent, because a channel would be compiled for each `T`. The channel only closes when the step ends.
+        // The channel carries nothing. It closes when the step ends.
         let outcome = Arc::new(Mutex::new(None));
         let thread_outcome = Arc::clone(&outcome);
         let (end_sender, end_receiver) = mpsc::channel::<()>();

@@ -1,8 +1,10 @@
-//! The data directory: its locks, the member's identity, and the known end of its log ([`log_end`]).
+//! The data directory: its locks, the member's identity, and the known end of its log
+//! ([`log_end`]).
 //!
-//! As in etcd, a member is two directories. `member/wal` or `--wal-dir` has its log. `member/snap` has all else, in the *state
-//! directory* `member/snap/urd`, and what scripts know from etcd (`etcd_paths`). A token pairs the two ([`log_owner`]). Earlier
-//! releases have other layouts (`flat`, `nested`), which a start converts.
+//! As in etcd, a member is two directories. `member/wal` or `--wal-dir` has its log. `member/snap`
+//! has all else, in the *state directory* `member/snap/urd`, and what scripts know from etcd
+//! (`etcd_paths`). A token pairs the two ([`log_owner`]). Earlier releases have other layouts
+//! (`flat`, `nested`), which a start converts.
 //!
 //! A running server holds these locks (flock), which the kernel releases when the process ends:
 //!
@@ -12,8 +14,9 @@
 //! | `member/snap/urd/LOCK` | servers on other machines: NFS locks directories only locally |
 //! | `LOCK` and `member/urd/LOCK`, if they exist | earlier releases |
 //!
-//! `identity.json` is written once, before the log. Later starts use its ids, not the flags, since the log belongs to these ids.
-//! In a new cluster it also has the first members, with which the store begins ([`bootstrap`](super::bootstrap)).
+//! `identity.json` is written once, before the log. Later starts use its ids, not the flags, since
+//! the log belongs to these ids. In a new cluster it also has the first members, with which the
+//! store begins ([`bootstrap`](super::bootstrap)).
 
 mod error;
 pub(super) mod etcd_paths;
@@ -66,24 +69,27 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Creates the data directory if necessary, and locks it. Does not create its subdirectory `member`.
+    /// Creates the data directory if necessary, and locks it. Does not create its subdirectory
+    /// `member`.
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         create_private_dir(path)?;
         Self::lock(path, LockMode::Exclusive)
     }
 
-    /// Takes shared locks on an existing data directory of this or an earlier release, to keep out servers. Writes nothing.
+    /// Takes shared locks on an existing data directory of this or an earlier release, to keep out
+    /// servers. Writes nothing.
     pub fn open_read_only(path: &Path) -> Result<Self, DataDirError> {
         Self::lock_existing(path, LockMode::Shared)
     }
 
-    /// Takes exclusive locks on an existing data directory of this or an earlier release, for a tool that changes its files.
+    /// Takes exclusive locks on an existing data directory of this or an earlier release, for a
+    /// tool that changes its files.
     pub fn open_existing(path: &Path) -> Result<Self, DataDirError> {
         Self::lock_existing(path, LockMode::Exclusive)
     }
 
-    /// Locks a data directory that must exist. Refuses one whose move from release 0.1.0 was interrupted: a server must finish
-    /// that.
+    /// Locks a data directory that must exist. Refuses one whose move from release 0.1.0 was
+    /// interrupted: a server must finish that.
     fn lock_existing(path: &Path, lock_mode: LockMode) -> Result<Self, DataDirError> {
         fs::read_dir(path).map_err(|source| io_error("read the directory", path, source))?;
         let data_dir = Self::lock(path, lock_mode)?;
@@ -93,7 +99,8 @@ impl DataDir {
         }
     }
 
-    /// Locks the directory and the lock files of all releases in it, and then finds out which release's layout it has.
+    /// Locks the directory and the lock files of all releases in it, and then finds out which
+    /// release's layout it has.
     fn lock(path: &Path, lock_mode: LockMode) -> Result<Self, DataDirError> {
         // A placeholder: the layout is read last, when no other process can change it.
         let layout = DataDirLayout::Current;
@@ -109,7 +116,8 @@ impl DataDir {
         Ok(data_dir)
     }
 
-    /// Locks `directory` in addition to the locks held, if it exists and its file system supports locks.
+    /// Locks `directory` in addition to the locks held, if it exists and its file system supports
+    /// locks.
     pub(super) fn lock_directory(&mut self, directory: &Path) -> Result<(), DataDirError> {
         match File::open(directory).and_then(|file| self.lock_and_keep(file)) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -124,7 +132,8 @@ impl DataDir {
         self.lock_file(&state_dir(&self.path))
     }
 
-    /// Locks the file `LOCK` in `directory`, which on NFS also excludes other machines. Only an exclusive lock creates the file.
+    /// Locks the file `LOCK` in `directory`, which on NFS also excludes other machines. Only an
+    /// exclusive lock creates the file.
     fn lock_file(&mut self, directory: &Path) -> Result<(), DataDirError> {
         let path = directory.join(LOCK);
         let is_exclusive = self.lock_mode == LockMode::Exclusive;
@@ -141,8 +150,8 @@ impl DataDir {
         })
     }
 
-    /// Locks `file` with `flock`, unless this `DataDir` has already locked the same inode through another path. Keeps the file
-    /// open, since closing it would release the lock.
+    /// Locks `file` with `flock`, unless this `DataDir` has already locked the same inode through
+    /// another path. Keeps the file open, since closing it would release the lock.
     fn lock_and_keep(&mut self, file: File) -> io::Result<()> {
         let inode_of = |file: &File| file.metadata().map(|found| (found.dev(), found.ino()));
         let new_inode = inode_of(&file)?;
@@ -168,14 +177,16 @@ impl DataDir {
         self.layout != DataDirLayout::Current
     }
 
-    /// The directory with all of the member's state except its log, such as `identity.json` and the store's files.
+    /// The directory with all of the member's state except its log, such as `identity.json` and the
+    /// store's files.
     pub fn state_dir(&self) -> PathBuf {
         self.layout.state_dir(&self.path)
     }
 
     /// The directory of the member's log, for the value of `--wal-dir`.
     pub fn log_dir(&self, wal_dir: Option<&Path>) -> PathBuf {
-        // Earlier releases keep the log inside the state directory, and so does a member until its log is moved out.
+        // Earlier releases keep the log inside the state directory, and so does a member until its
+        // log is moved out.
         let inner_log = log_move::inner_log_dir(&self.state_dir());
         if wal_dir.is_none() && (self.is_of_earlier_release() || inner_log.exists()) {
             return inner_log;
@@ -183,15 +194,15 @@ impl DataDir {
         log_dir(&self.path, wal_dir)
     }
 
-    /// Checks that the directory of the log belongs to the member. If its token proves that, it may have lost all its segments.
+    /// Checks that the directory of the log belongs to the member. If its token proves that, it may
+    /// have lost all its segments.
     ///
     /// # Errors
-    /// The member has had a log, and that directory has no trace of it. Or its log belongs to another member, or to a copy of
-    /// this one that was taken before another start.
+    /// The member has had a log, and that directory has no trace of it. Or its log belongs to
+    /// another member, or to a copy of this one that was taken before another start.
     pub fn check_log(&self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
         let state_dir = self.state_dir();
         let log_dir = self.log_dir(wal_dir);
-        // Both directories have a random token in a file name, which pairs them.
         log_owner::check(&state_dir, &log_dir)?;
         // A directory without the member's token counts as its log only if it has segments.
         if log_owner::has_had_log(&state_dir) && !log_owner::is_log_of_member(&state_dir, &log_dir)
@@ -201,8 +212,8 @@ impl DataDir {
         Ok(())
     }
 
-    /// Fails if the directory of the log has no segment. A directory that cannot be read passes, since opening the log reports
-    /// that.
+    /// Fails if the directory of the log has no segment. A directory that cannot be read passes,
+    /// since opening the log reports that.
     pub(super) fn check_segments(&self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
         let directory = self.log_dir(wal_dir);
         let is_unreadable =
@@ -215,17 +226,17 @@ impl DataDir {
         Err(DataDirError::NoLog { directory, other: default_with_log })
     }
 
-    /// Moves the files of an earlier release to the state directory, or continues an interrupted move. The log is then inside
-    /// that directory, until `log_move::move_out_of_state_dir` moves it out.
+    /// Moves the files of an earlier release to the state directory, or continues an interrupted
+    /// move. The log is then inside that directory, until `log_move::move_out_of_state_dir` moves
+    /// it out.
     pub(super) fn upgrade_layout(&mut self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
         let path = self.path.clone();
-        // Release 0.1.0 has the files in the data directory itself (`flat`). They first move to `member/urd` (`nested`), where
-        // release 0.2.0 has them. The `LOCK` there keeps 0.1.0 from starting meanwhile.
+        // A flat directory first becomes a nested one. The `LOCK` keeps release 0.1.0 from starting
+        // meanwhile.
         if self.layout != DataDirLayout::Nested {
             self.lock_file(&path)?;
             flat::move_files(&path, wal_dir)?;
         }
-        // Remove any links from the paths of release 0.1.0 into `member/urd`.
         flat::remove_old_links(&path)?;
         nested::move_files(&path)?;
         self.layout = DataDirLayout::Current;
@@ -233,18 +244,19 @@ impl DataDir {
         self.lock_state_dir()
     }
 
-    /// Moves the member's files to `member/urd` (`Nested`), where release 0.2.0 finds them, and links them into the data
-    /// directory if release 0.1.0 (`flat`) has had them there. The next start of this release moves them again.
+    /// Moves the member's files to `member/urd` (`Nested`), where release 0.2.0 finds them, and
+    /// links them into the data directory if release 0.1.0 (`flat`) has had them there. The next
+    /// start of this release moves them again.
     ///
     /// # Errors
-    /// A file cannot be moved. This release still opens the directory, and the call can be repeated.
+    /// A file cannot be moved. This release still opens the directory, and the call can be
+    /// repeated.
     pub fn move_back(&mut self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
         if self.layout == DataDirLayout::Current {
             nested::move_back(&self.path, wal_dir)?;
             self.layout = DataDirLayout::Nested;
         }
         if self.layout == DataDirLayout::Nested {
-            // Release 0.2.0 has links at `member/wal` and `member/snap/db`.
             nested::link_back(&self.path)?;
             let failed = |source| io_error("create links in", &self.path, source);
             // This does nothing unless release 0.1.0 has used the directory.
@@ -253,7 +265,6 @@ impl DataDir {
         Ok(())
     }
 
-    /// Writes `identity.json` at a member's first start.
     pub fn write_first_identity(&self, identity: &StoredIdentity) -> Result<(), DataDirError> {
         create_private_dir(&self.state_dir())?;
         store_identity(&self.state_dir(), identity)
@@ -272,7 +283,8 @@ pub(super) fn read_identity(state_dir: &Path) -> Result<Option<StoredIdentity>, 
     identity::parse(&path, &bytes).map(Some)
 }
 
-/// Free bytes in a directory's file system. Practically unlimited if the file system does not report them.
+/// Free bytes in a directory's file system. Practically unlimited if the file system does not
+/// report them.
 pub fn free_bytes(directory: &Path) -> u64 {
     let found = rustix::fs::statvfs(directory).ok().filter(|found| found.f_blocks > 0);
     found.map_or(u64::MAX / 2, |found| found.f_bavail.saturating_mul(found.f_frsize))

@@ -1,5 +1,6 @@
-//! Finds the other members of the cluster at a first start: by `--initial-cluster`, by DNS ([`dns`]), or by a token with which
-//! they register at another cluster ([`token`]). Running members send the list of members.
+//! Finds the other members of the cluster at a first start: by `--initial-cluster`, by DNS
+//! ([`dns`]), or by a token with which they register at another cluster ([`token`]). Running
+//! members send the list of members.
 
 mod dns;
 pub(crate) mod error;
@@ -24,7 +25,8 @@ use crate::resolver::CachingResolver;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// A copy of `config` whose initial cluster is found by DNS or at a discovery cluster. An exact copy without discovery.
+/// A copy of `config` whose initial cluster is found by DNS or at a discovery cluster. An exact
+/// copy without discovery.
 ///
 /// # Errors
 /// The members cannot be found, or a signal ended the start.
@@ -62,8 +64,8 @@ pub fn request_members(
     ask_each_peer(config, certificate, stop)
 }
 
-/// Requests the member list from the peers, when this member has joined a cluster but has no data yet. Retries until a peer
-/// responds, since all members may be starting at the same time.
+/// Requests the member list from the peers, when this member has joined a cluster but has no data
+/// yet. Retries until a peer responds, since all members may be starting at the same time.
 ///
 /// # Errors
 /// `--initial-cluster` has no other member, or a signal ended the start.
@@ -91,7 +93,6 @@ pub fn await_members(
     found
 }
 
-/// The peer URLs of the other members in `--initial-cluster`.
 fn other_peer_urls(config: &Config) -> impl Iterator<Item = &Url> {
     let others = config.initial_cluster.members.iter().filter(|(name, _)| **name != config.name);
     others.flat_map(|(_, urls)| urls)
@@ -107,7 +108,8 @@ fn ask_each_peer(
     for url in other_peer_urls(config) {
         let address_text = peer_address(url).to_string();
         let url = url.to_string();
-        // The request runs on a thread that can be abandoned, because a signal cannot interrupt a DNS lookup.
+        // The request runs on a thread that can be abandoned, because a signal cannot interrupt a
+        // DNS lookup.
         let certificate = Arc::clone(certificate);
         let responded = stop.run_until_stopped(wire::REQUEST_TIMEOUT, move || {
             request_members_at(url, &certificate)
@@ -122,7 +124,8 @@ fn ask_each_peer(
     Err(RunError::NothingToJoin { reasons: reasons.join("; ") })
 }
 
-/// Asks the other members in `--initial-cluster` whether they run etcd, which would explain why none responds as a member.
+/// Asks the other members in `--initial-cluster` whether they run etcd, which would explain why
+/// none responds as a member.
 ///
 /// # Errors
 /// One of them runs etcd, or a signal ended the start.
@@ -145,7 +148,6 @@ pub fn refuse_etcd_peers(
     Ok(())
 }
 
-/// Asks the process at `url` for its list of members, and blocks until it has responded.
 fn request_members_at(url: String, certificate: &TlsIdentity) -> Result<MemberList, String> {
     let executor = runtime::Executor::new().map_err(|error| error.to_string())?;
     executor.run(wire::ask_members(&[url], certificate))

@@ -1,7 +1,9 @@
-//! Serves `--listen-metrics-urls` while a start has no data yet: it waits for discovery or for other members, or replays the log.
+//! Serves `--listen-metrics-urls` while a start has no data yet: it waits for discovery or for
+//! other members, or replays the log.
 //!
-//! The shards do not exist then, or the log shard is busy. A separate executor answers until the log shard takes the listeners.
-//! A start that is faster than [`START_DELAY`] does not need that executor: probes wait in the listen backlog.
+//! The shards do not exist then, or the log shard is busy. A separate executor answers until the
+//! log shard takes the listeners. A start that is faster than [`START_DELAY`] does not need that
+//! executor: probes wait in the listen backlog.
 
 use std::io;
 use std::rc::Rc;
@@ -18,25 +20,26 @@ use urd_system::stop::POLL_INTERVAL;
 
 use crate::listeners::listen::{self, Listening};
 
-/// Time after which a member that is still starting begins to answer health probes: half of Kubernetes' default probe timeout.
+/// Time after which a member that is still starting begins to answer health probes: half of
+/// Kubernetes' default probe timeout.
 const START_DELAY: Duration = Duration::from_millis(500);
 
-/// How long open health probe connections get to finish when the startup thread passes `--listen-metrics-urls` to the log shard.
-/// An idle connection delays the start by this whole time.
+/// How long open connections get to finish when the listeners are handed over. An idle connection
+/// delays startup by this whole time.
 const CLOSE_GRACE: Duration = Duration::from_millis(250);
 
-/// A thread that answers health probes while the member starts. Dropping this blocks until the thread has closed its listeners.
+/// A thread that answers health probes while the member starts. Dropping this blocks until the
+/// thread has closed its listeners.
 pub struct EarlyProbes(Option<(Sender<()>, JoinHandle<()>)>);
 
 impl EarlyProbes {
-    /// Starts the thread that answers health probes while the member starts; a failed probe shows `reason`. It waits for
-    /// `START_DELAY` first, so a quick start needs no executor. `None` without listeners, or if creating a descriptor or the
-    /// thread fails.
+    /// Failed probes show `reason`. `None` if there are no listeners, or if the thread or its
+    /// descriptors cannot be created.
     pub fn start(listeners: &[Listening], reason: &'static str, cpus: &[usize]) -> Option<Self> {
         if listeners.is_empty() {
             return None;
         }
-        // Answer health probes on the member's last CPU, since the log shard is busy on the first one.
+        // The log shard is busy on the first CPU.
 
         let cpu = *cpus.last()?;
         let start_thread = || -> io::Result<Self> {
@@ -60,7 +63,6 @@ impl EarlyProbes {
 }
 
 impl Drop for EarlyProbes {
-    /// Stops the thread that answers probes, by dropping its channel's sender, and waits until it has closed its listeners.
     fn drop(&mut self) {
         if let Some((stop_sender, thread)) = self.0.take() {
             drop(stop_sender);
@@ -70,8 +72,8 @@ impl Drop for EarlyProbes {
     }
 }
 
-/// Answers health probes with `reason` until the sender of `stop_receiver` is dropped. Open connections then get `grace` to
-/// finish.
+/// Answers health probes with `reason` until the sender of `stop_receiver` is dropped. Open
+/// connections then get `grace` to finish.
 async fn serve(
     listeners: Vec<Listening>,
     reason: &'static str,
@@ -86,7 +88,8 @@ async fn serve(
     drop(accept_tasks);
     // Let the task of the last accepted connection run, so that the connection counts as open.
     yield_now().await;
-    // Let open probe connections finish first: `drain` would close those whose request has not been read yet.
+    // Let open probe connections finish first: `drain` would close those whose request has not been
+    // read yet.
     within(grace, connections.drained()).await;
     connections.drain();
     within(POLL_INTERVAL, connections.drained()).await;

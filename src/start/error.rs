@@ -149,7 +149,6 @@ impl From<urd_config::ConfigFailure> for RunError {
     }
 }
 
-/// Formats `reasons` as the end of an error message: `: REASONS`, or nothing.
 fn because(reasons: &str) -> String {
     if reasons.is_empty() { String::new() } else { format!(": {reasons}") }
 }

@@ -1,5 +1,5 @@
-//! Warns at later starts if the flags that only a first start uses differ from the member's data. Flags with default values cause
-//! no warning.
+//! Warns at later starts if the flags that only a first start uses differ from the member's data.
+//! Flags with default values cause no warning.
 
 use std::fmt;
 
@@ -12,7 +12,8 @@ use urd_proto::etcdserverpb::Member;
 use crate::data_dir::StoredIdentity;
 use crate::member_list::peer_urls;
 
-/// `--name` and the `--initial-...` flags of a restart, kept to warn if they differ from the member's data.
+/// `--name` and the `--initial-...` flags of a restart, kept to warn if they differ from the
+/// member's data.
 #[derive(Debug, Default)]
 pub struct FirstFlags {
     name: String,
@@ -27,7 +28,8 @@ pub struct FirstFlags {
 #[derive(Debug, PartialEq, Eq)]
 enum Difference {
     Token,
-    /// `--initial-cluster` lists other members than at the first start. Both lists have the syntax of that flag.
+    /// `--initial-cluster` lists other members than at the first start. Both lists have the syntax
+    /// of that flag.
     Members {
         given: String,
         first: String,
@@ -46,8 +48,6 @@ impl fmt::Display for Difference {
 }
 
 impl FirstFlags {
-    /// Keeps `--name` and the `--initial-...` flags for later warnings, and compares them with the identity that the first start
-    /// `stored`.
     pub fn new(config: &Config, stored: &StoredIdentity) -> Self {
         let advertised = &config.initial_advertise_peer_urls;
         let is_given = *advertised != Config::default().initial_advertise_peer_urls;
@@ -66,7 +66,8 @@ impl FirstFlags {
         }
     }
 
-    /// Warnings about `--name` and `--initial-...` flags that disagree with `members`. Call it once the member had a quorum.
+    /// Warnings about `--name` and `--initial-...` flags that disagree with `members`. Call it once
+    /// the member had a quorum.
     pub fn warnings(&self, own_id: MemberId, members: &[Member]) -> Vec<String> {
         let mut warnings = Vec::new();
         if let Some(own_member) = members.iter().find(|member| member.id == own_id.0) {
@@ -90,7 +91,6 @@ impl FirstFlags {
             }
         }
         let all_peer_urls: Vec<Url> = members.iter().flat_map(peer_urls).collect();
-        // How the present `--initial-cluster` or its token differs from the one that the first start has stored.
         if let Some(difference) = &self.difference
             // Do not warn if `--initial-cluster` was updated to list the current members.
             && (*difference == Difference::Token || !are_equivalent(&all_peer_urls, &self.initial_cluster_urls))
@@ -100,8 +100,9 @@ impl FirstFlags {
         warnings
     }
 
-    /// A warning for a member that has never been in a quorum, if its `--initial-...` flags have changed since its first start.
-    /// The first start's values still apply, and may be why it finds no quorum.
+    /// A warning for a member that has never been in a quorum, if its `--initial-...` flags have
+    /// changed since its first start. The first start's values still apply, and may be why it finds
+    /// no quorum.
     pub fn warning_without_quorum(&self) -> Option<String> {
         let difference = self.difference.as_ref()?;
         Some(format!(
@@ -111,8 +112,9 @@ impl FirstFlags {
     }
 }
 
-/// How `--initial-cluster` or its token differs from the first start's. `None` if nothing does, if the flag has its default, or
-/// if this member has joined a running cluster and so stores no initial members.
+/// How `--initial-cluster` or its token differs from the first start's. `None` if nothing does, if
+/// the flag has its default, or if this member has joined a running cluster and so stores no
+/// initial members.
 fn difference(config: &Config, stored: &StoredIdentity) -> Option<Difference> {
     let given_members = config.initial_members();
     let stored_members = &stored.initial_members;
@@ -123,7 +125,8 @@ fn difference(config: &Config, stored: &StoredIdentity) -> Option<Difference> {
     }
     let stored_text = as_flag(stored_members);
     let given_text = as_flag(&given_members);
-    // With equal names and URLs, only the ids differ, and they are hashes of the URLs and the token.
+    // With equal names and URLs, only the ids differ, and they are hashes of the URLs and the
+    // token.
     Some(if stored_text == given_text {
         Difference::Token
     } else {

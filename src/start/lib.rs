@@ -1,16 +1,17 @@
-//! All that a member does before its shards run, and the files of its data directory. The profile `quick` does not optimize
-//! this crate, so the requests of clients must not run its code. A running member uses it only beside them: to accept peers, to
-//! update the files `disk`, `members` and `log-end`, and to restart for a repair.
+//! Everything that a member does before its shards run, and the files in its data directory. A
+//! running member uses this crate only off the request path: to accept peers, to update the files
+//! `disk`, `members` and `log-end`, and to restart for a repair.
 //!
-//! `steps` has the steps of a start in their order. A signal ends each of their waits.
+//! `steps` performs these steps in order. A signal interrupts any of their waits.
 //!
-//! 1. The system: limits and CPUs ([`system`](urd_system)), and io_uring or epoll ([`runtime`](urd_runtime)).
+//! 1. The system: limits and CPUs ([`system`](urd_system)), and io_uring or epoll
+//!    ([`runtime`](urd_runtime)).
 //! 2. The data directory: its locks (`data_dir`), and whether this start may use it (`contents`).
-//! 3. The certificates (`certificates`), and the listeners for metrics, which answer probes from now on (`early_probes`).
-//!    Data of an etcd are converted then ([`takeover`]), damaged files are repaired (`repair`), or an archive is restored
-//!    (`restoring`).
-//! 4. The member's identity (`claim`). A first start finds the other members (`discovery`), and founds or joins their
-//!    cluster ([`admission`]).
+//! 3. The certificates (`certificates`), and the listeners for metrics, which answer probes from
+//!    now on (`early_probes`). Data of an etcd are converted then ([`takeover`]), damaged files are
+//!    repaired (`repair`), or an archive is restored (`restoring`).
+//! 4. The member's identity (`claim`). A first start finds the other members (`discovery`), and
+//!    bootstraps or joins their cluster ([`admission`]).
 //! 5. The other listeners (`listen`). After that a first start creates `member`, with the identity.
 //!
 //! The result is a [`PreparedMember`], which the crate `urd-server` serves.

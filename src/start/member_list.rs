@@ -1,4 +1,5 @@
-//! Lists of a cluster's members, as a running member sends them to one that starts. Non-members may request them.
+//! Lists of a cluster's members, as a running member sends them to one that starts. Non-members may
+//! request them.
 //!
 //! ```text
 //! request    FORMAT u8
@@ -28,7 +29,6 @@ pub struct MemberList {
     pub members: Vec<Member>,
 }
 
-/// A response that is not a valid list of members.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("not a list of members: {0}")]
 pub struct MalformedList(String);
@@ -39,7 +39,6 @@ pub fn is_request(bytes: &[u8]) -> bool {
     bytes == REQUEST
 }
 
-/// Encodes the list of members for a process that starts: a format byte, and etcd's `MemberListResponse`.
 #[must_use]
 pub fn encode_response(cluster: ClusterId, members: Vec<Member>) -> Bytes {
     let header = Some(ResponseHeader { cluster_id: cluster.0, ..ResponseHeader::default() });
@@ -101,7 +100,6 @@ pub fn peers<'a>(members: impl Iterator<Item = &'a Member>, own_id: MemberId) ->
         .collect()
 }
 
-/// Converts a peer URL to the TCP address or unix socket that the transport connects to.
 pub(crate) fn peer_address(url: &Url) -> PeerAddress {
     let endpoint = match url.scheme() {
         Scheme::Http | Scheme::Https => {

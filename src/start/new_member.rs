@@ -1,12 +1,13 @@
-//! Makes the data directory of a member that begins with existing data, for example with those of a backup.
+//! Creates the data directory of a member that begins with existing data, such as a backup.
 //!
-//! The directory is built as `NAME.incomplete`, synced and then renamed, so that `NAME` is never incomplete. An empty directory
-//! that exists may be a mount point, which cannot be renamed. Then the files are built in a hidden directory in it. At the end,
-//! one rename moves the state directory with the log packed in it.
+//! The directory is built as `NAME.incomplete`, synced and then renamed, so that `NAME` is never
+//! incomplete. An existing empty directory may be a mount point, which cannot be renamed. In that
+//! case the files are built in a hidden directory inside it, and a single rename installs the state
+//! directory with the log packed in it.
 //!
-//! All initial members of the cluster begin with the same data at the same raft index and term, and their logs continue from
-//! there. They [found](urd_member::admission) their cluster at their first start. An initial member without these data gets a
-//! snapshot from the others.
+//! All initial members begin with the same data at the same raft index and term, and their logs
+//! continue from there. They [bootstrap](urd_member::admission) their cluster at their first start.
+//! An initial member without these data gets a snapshot from the others.
 
 pub(crate) mod error;
 
@@ -45,7 +46,8 @@ pub struct NewMemberTarget {
     pub identity: StoredIdentity,
 }
 
-/// Checks that `data_dir` and `wal_dir` are empty or absent, so that a caller can fail before long work.
+/// Checks that `data_dir` and `wal_dir` are empty or absent, so that a caller can fail before long
+/// work.
 ///
 /// # Errors
 /// One of the directories has files, or cannot be listed.
@@ -55,7 +57,6 @@ pub fn check_place(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), NewMem
     require_empty(wal_dir, contents::log_names_blocking_restore(data_dir, wal_dir)?)
 }
 
-/// Fails if there are `names`, the entries of `directory` that prevent a restore.
 fn require_empty(directory: &Path, names: Vec<String>) -> Result<(), NewMemberError> {
     if names.is_empty() {
         return Ok(());
@@ -63,12 +64,12 @@ fn require_empty(directory: &Path, names: Vec<String>) -> Result<(), NewMemberEr
     Err(NewMemberError::NotEmpty { directory: directory.to_owned(), names })
 }
 
-/// A data directory that is being made. If it is dropped before [`NewMember::finish`], its files are removed.
+/// A data directory that is being made. If it is dropped before [`NewMember::finish`], its files
+/// are removed.
 #[derive(Debug)]
 pub struct NewMember {
     target: NewMemberTarget,
     build_dir: PathBuf,
-    /// The lock that keeps other processes out of the temporary directory in which the data directory is built.
     locked_build_dir: DataDir,
 }
 
@@ -80,12 +81,13 @@ impl NewMember {
     pub fn begin(target: NewMemberTarget) -> Result<Self, NewMemberError> {
         check_place(&target.data_dir, target.wal_dir.as_deref())?;
         let target_dir = &target.data_dir;
-        // Build in the innermost directory that exists: it may be a mount point, which a rename cannot replace.
+        // Build in the innermost directory that exists: it may be a mount point, which a rename
+        // cannot replace.
         let parents = [snap_dir(target_dir), target_dir.join(MEMBER), target_dir.clone()];
         let build_dir = match parents.iter().find(|path| path.exists()) {
             Some(existing) => existing.join(".incomplete"),
             None => {
-                // Drop a trailing slash from the data directory's path before `.incomplete` is appended.
+                // Drop a trailing slash first.
                 let mut name = target_dir.components().collect::<PathBuf>().into_os_string();
                 name.push(".incomplete");
                 PathBuf::from(name)
@@ -93,7 +95,8 @@ impl NewMember {
         };
         let locked_build_dir = DataDir::open(&build_dir)?;
         for name in data_dir::names(&build_dir) {
-            // Remove what an interrupted attempt has left in the build directory. The lock is on the directory itself, and stays.
+            // Remove what an interrupted attempt has left in the build directory. The lock is on
+            // the directory itself, and stays.
             let path = build_dir.join(name);
             let removed = fs::remove_dir_all(&path).or_else(|_| fs::remove_file(&path));
             removed.map_err(|source| io_error("remove", &path, source))?;
@@ -113,8 +116,8 @@ impl NewMember {
         engine_dir(&self.state_dir())
     }
 
-    /// Builds the store by calling `build`. That gets a function to call after each change, which writes a checkpoint if the
-    /// engine's memory is full.
+    /// Builds the store by calling `build`. That gets a function to call after each change, which
+    /// writes a checkpoint if the engine's memory is full.
     ///
     /// # Errors
     /// `build` fails, or the disk does.
@@ -142,7 +145,8 @@ impl NewMember {
         Ok(PlainDisk::open(&directory).map_err(|source| io_error("open", &directory, source))?)
     }
 
-    /// Completes the data directory and moves it into place. The members in `store` are replaced by those of the new cluster.
+    /// Completes the data directory and moves it into place. The members in `store` are replaced by
+    /// those of the new cluster.
     ///
     /// # Errors
     /// For example, the disk is full.
@@ -150,15 +154,17 @@ impl NewMember {
         let members = &self.target.identity.initial_members;
         store
             .begin_cluster(&members.iter().map(bootstrap::to_member_message).collect::<Vec<_>>())?;
-        // This marks the data as restored, so that the members agree on their new cluster at their first start.
+        // Mark the data as restored, so that the members bootstrap a new cluster at their first
+        // start.
         disk_file::write_restored::<NewMemberError>(&self.state_dir(), &store)?;
         let hard_state =
             HardState { term: store.term().0, commit: store.applied().0, ..HardState::default() };
         self.finish_with(Some(store), &hard_state, &[])
     }
 
-    /// Completes the data directory of a member of an existing cluster. `entries` are the raft entries that `store` has not
-    /// applied yet. If `store` is `None`, the member starts without data, like one that joins the cluster.
+    /// Completes the data directory of a member of an existing cluster. `entries` are the raft
+    /// entries that `store` has not applied yet. If `store` is `None`, the member starts without
+    /// data, like one that joins the cluster.
     ///
     /// # Errors
     /// For example, the disk is full.
@@ -172,28 +178,29 @@ impl NewMember {
         data_dir::create_private_dir(&new_log_dir)?;
         // `--wal-dir` may still have the log of a former member of this data directory.
         log_move::set_aside(&new_log_dir)?;
-        // Give both directories the same random token, by which a start sees that this log belongs to this member.
         log_owner::renew_token(&self.state_dir(), &new_log_dir, &self.target.data_dir)?;
         let written = block_on(self.write(store, hard_state, entries, &new_log_dir))
             .and_then(|()| self.install());
-        // The log may be outside the temporary directory. Remove it after a failure, unless the member is already in place.
+        // The log may be outside the temporary directory. Remove it after a failure, unless the
+        // member is already in place.
         if written.is_err() && !data_dir::has_member(&state_dir(&self.target.data_dir)) {
             log_move::discard(&new_log_dir);
         }
         written
     }
 
-    /// Where to write the new log: in the temporary data directory, or directly in `--wal-dir` if renaming the temporary
-    /// directory would not bring the log there.
+    /// Where to write the new log: in the temporary data directory, or directly in `--wal-dir` if
+    /// renaming the temporary directory would not bring the log there.
     fn log_directory(&self) -> PathBuf {
         let default_log = log_dir(&self.target.data_dir, None);
         let Some(wal_dir) = self.target.wal_dir.as_ref().filter(|log| **log != default_log) else {
-            // Write the log inside the state directory, so that one rename installs both. `install` then moves it to
-            // `default_log`.
+            // Write the log inside the state directory, so that one rename installs both. `install`
+            // then moves it to `default_log`.
             return log_move::inner_log_dir(&self.state_dir());
         };
-        // A `--wal-dir` inside `--data-dir` arrives with the rename of the whole temporary directory. There is no such rename if
-        // `--data-dir` existed: then only the state directory is moved.
+        // A `--wal-dir` inside `--data-dir` arrives with the rename of the whole temporary
+        // directory. There is no such rename if `--data-dir` existed: then only the state directory
+        // is moved.
         match wal_dir.strip_prefix(&self.target.data_dir) {
             Ok(relative_path) if !self.is_built_inside_target() => {
                 self.build_dir.join(relative_path)
@@ -202,13 +209,13 @@ impl NewMember {
         }
     }
 
-    /// Whether the new member's files are built inside `--data-dir`, which already existed, instead of beside it.
+    /// True if `--data-dir` already existed.
     fn is_built_inside_target(&self) -> bool {
         self.build_dir.starts_with(&self.target.data_dir)
     }
 
-    /// Writes the checkpoint of `store`, a log with the `entries` after it, and last the member's identity. Without a `store`,
-    /// removes the files that building one has written.
+    /// Writes the checkpoint of `store`, a log with the `entries` after it, and last the member's
+    /// identity. Without a `store`, removes the files that building one has written.
     async fn write(
         &self,
         mut store: Option<Store>,
@@ -230,17 +237,15 @@ impl NewMember {
             NewMemberError::Log { directory: log_directory.to_owned(), reason }
         })?;
         self.locked_build_dir.write_first_identity(&self.target.identity)?;
-        // Urd's first release cannot read this checkpoint, and must ask for an upgrade instead of reporting damage.
         if needs_newer_release {
             data_dir::refuse_first_release(&self.state_dir())?;
         }
         Ok(())
     }
 
-    /// Renames the finished temporary directory to `--data-dir`. If that exists, moves only the state directory into it. Also
-    /// keeps etcd from starting there, and links `member/snap/db` to the checkpoint, for scripts. A log that was built inside the
-    /// state directory moves to `member/wal`. With `--wal-dir` it was built in its place, and `move_out_of_state_dir` finds
-    /// nothing to move.
+    /// Renames the build directory to `--data-dir` or, if that exists, moves only the state
+    /// directory into it. With `--wal-dir` the log was built in place, so `move_out_of_state_dir`
+    /// finds nothing to move.
     fn install(&self) -> Result<(), NewMemberError> {
         let target_dir = &self.target.data_dir;
         let rename = |from: &Path, to: &Path| {
@@ -248,7 +253,8 @@ impl NewMember {
         };
         if self.is_built_inside_target() {
             let state = state_dir(target_dir);
-            // A member may have appeared meanwhile. Without one, the directory has only what a first start has left.
+            // A member may have appeared meanwhile. Without one, the directory has only what a
+            // first start has left.
             if data_dir::has_member(&state) {
                 let names = vec![MEMBER.to_owned()];
                 return Err(NewMemberError::NotEmpty { directory: target_dir.clone(), names });
@@ -268,7 +274,6 @@ impl NewMember {
 }
 
 impl Drop for NewMember {
-    /// Removes the temporary directory in which the data directory is built. After `finish`, it has no files left.
     fn drop(&mut self) {
         fs::remove_dir_all(&self.build_dir).ok();
     }

@@ -1,8 +1,8 @@
-//! Compares peer URLs by their addresses: `--initial-cluster` may have a member's host name, and `--initial-advertise-peer-urls`
-//! its IP address or another name.
+//! Compares peer URLs by their addresses: `--initial-cluster` may have a member's host name, and
+//! `--initial-advertise-peer-urls` its IP address or another name.
 //!
-//! Names are resolved only if the URLs differ as text. The DNS records of a new member may come late, so lookups are repeated,
-//! for [`LOOKUPS_TIMEOUT`] in all, as in etcd.
+//! Names are resolved only if the URLs differ as text. The DNS records of a new member may come
+//! late, so lookups are repeated, for [`LOOKUPS_TIMEOUT`] in all, as in etcd.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -15,7 +15,6 @@ use urd_system::stop::Stop;
 const LOOKUPS_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Resolves host names, and remembers their addresses.
 pub struct CachingResolver {
     stop: Stop,
     deadline: Instant,
@@ -63,7 +62,7 @@ impl CachingResolver {
         Ok(true)
     }
 
-    /// Whether two URLs have the same address. A failed lookup is retried until the resolver gives up.
+    /// Retries failed lookups until the deadline.
     fn is_same(&self, url: &Url, other: &Url) -> Result<bool, String> {
         loop {
             match self.is_same_without_retry(url, other) {
@@ -73,7 +72,6 @@ impl CachingResolver {
         }
     }
 
-    /// Whether two URLs have the same address. A failed lookup is not retried.
     fn is_same_without_retry(&self, url: &Url, other: &Url) -> Result<bool, String> {
         if url.normalized() == other.normalized() {
             return Ok(true);
@@ -87,7 +85,8 @@ impl CachingResolver {
         Ok(addresses.iter().any(|address| other_addresses.contains(address)))
     }
 
-    /// The IP addresses of the URL's host. Makes at most one lookup, and caches only a successful one.
+    /// The IP addresses of the URL's host. Makes at most one lookup, and caches only a successful
+    /// one.
     fn addresses(&self, url: &Url) -> Result<Vec<IpAddr>, String> {
         let (_, host, _) = url.normalized();
         if let Ok(address) = host.parse() {
@@ -101,11 +100,11 @@ impl CachingResolver {
         Ok(addresses)
     }
 
-    /// Asks the system's resolver once for the addresses of `host`.
     fn look_up(&self, host: &str) -> Result<Vec<IpAddr>, String> {
         let time_left = self.deadline.saturating_duration_since(Instant::now());
         let name = host.to_owned();
-        // The lookup cannot be interrupted, so it runs on a thread that is abandoned at the deadline or after a signal.
+        // The lookup cannot be interrupted, so it runs on a thread that is abandoned at the
+        // deadline or after a signal.
         let found = self.stop.run_until_stopped(time_left, move || {
             let addresses = (name.as_str(), 0).to_socket_addrs()?;
             std::io::Result::Ok(addresses.map(|address| address.ip().to_canonical()).collect())
@@ -119,20 +118,22 @@ impl CachingResolver {
         }
     }
 
-    /// Sleeps before a failed DNS lookup is retried. Fails with `reason` after the resolver's deadline, or after a signal.
+    /// Sleeps before a failed DNS lookup is retried. Fails with `reason` after the resolver's
+    /// deadline, or after a signal.
     fn pause_before_retry(&self, reason: &str) -> Result<(), String> {
         let time_left = self.deadline.saturating_duration_since(Instant::now());
         if time_left.is_zero() || self.stop.must_stop() {
             return Err(reason.to_owned());
         }
         tracing::warn!(reason, "a peer URL does not resolve yet, trying again");
-        // Ignore the error of a shutdown signal: the next DNS lookup sees the signal too, and fails.
+        // Ignore the error of a shutdown signal: the next DNS lookup sees the signal too, and
+        // fails.
         self.stop.sleep(RETRY_PAUSE.min(time_left)).ok();
         Ok(())
     }
 
-    /// The elements of `urls` that have the same address as one of `others`. If some are equal as text, returns only those,
-    /// without DNS. Failed lookups are retried while no URL matches.
+    /// The elements of `urls` that have the same address as one of `others`. If some are equal as
+    /// text, returns only those, without DNS. Failed lookups are retried while no URL matches.
     ///
     /// # Errors
     /// No URL matches, and a name cannot be resolved.

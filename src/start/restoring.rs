@@ -1,5 +1,5 @@
-//! `--restore-from`: a first start makes its data from an archive or from a snapshot. `--require-empty-archive`: it refuses to
-//! begin without the data that its own archive has.
+//! `--restore-from`: a first start makes its data from an archive or from a snapshot.
+//! `--require-empty-archive`: it refuses to begin without the data that its own archive has.
 
 use std::error::Error;
 use std::path::Path;
@@ -31,12 +31,13 @@ enum Backup {
     Snapshot(Box<Database>),
 }
 
-/// Restores the data directory from `--restore-from`, unless the cluster runs already. An error leaves no files.
+/// Restores the data directory from `--restore-from`, unless the cluster runs already. An error
+/// leaves no files.
 pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
     let stop = start.stop;
     let Some(restore) = config.restore.clone() else { return Ok(()) };
-    // List the archive first, and then ask the peers whether the cluster already runs. If it does not, the listing cannot contain
-    // files that the restored cluster has uploaded.
+    // List the archive first, and then ask the peers whether the cluster already runs. If it does
+    // not, the listing cannot contain files that the restored cluster has uploaded.
     let thread_restore = restore.clone();
     let backup = stop.run_on_thread(move || open_backup(&thread_restore))?;
     if joins_running_cluster(config, start)? {
@@ -67,9 +68,9 @@ pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
     stop.run_on_thread(work)?
 }
 
-/// With `--require-empty-archive`, refuses to begin an empty cluster unless the archive is known to have no backup. Call it if
-/// the data directory is empty. A member that has restarted itself for a repair (`had_opened_data`), or that joins a running
-/// cluster, begins no cluster and passes.
+/// With `--require-empty-archive`, refuses to begin an empty cluster unless the archive is known to
+/// have no backup. Call it if the data directory is empty. A member that has restarted itself for a
+/// repair (`had_opened_data`), or that joins a running cluster, begins no cluster and passes.
 pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
     let Some(archive) = &config.archive else { return Ok(()) };
     if !config.unattended.requires_empty_archive || start.restarter.had_opened_data() {
@@ -96,7 +97,6 @@ pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result
     }
 }
 
-/// Whether this member gets its data from a running cluster.
 fn joins_running_cluster(config: &Config, start: StartContext<'_>) -> Result<bool, RunError> {
     Ok(config.initial_cluster_state == ClusterState::Existing
         || session::is_cluster_running(config, start)?)
@@ -133,7 +133,6 @@ fn open_backup(restore: &Restore) -> Result<Backup, RunError> {
     Ok(Backup::Snapshot(Box::new(database)))
 }
 
-/// Builds the store of the new `member` from an archive: a copy of the data, and the log after it up to the `wanted` moment.
 fn from_archive(
     member: &NewMember,
     source: &ArchiveSource,
@@ -145,8 +144,8 @@ fn from_archive(
     {
         return Err(RunError::Restore(format!("--restore-to {time} lies in the future")));
     }
-    // An archive may have several timelines, as after an earlier restore. This only logs which one is taken: `restore` below
-    // chooses again, and reports any error.
+    // An archive may have several timelines, as after an earlier restore. This only logs which one
+    // is taken: `restore` below chooses again, and reports any error.
     if let Ok(choice) = source.choice() {
         tracing::info!(timeline = %choice.series.id(), "chose a timeline of the archive");
         for skipped in &choice.skipped {
@@ -156,7 +155,8 @@ fn from_archive(
     let disk = PlainDisk::open(&member.engine_dir());
     let disk = disk.map_err(|source| io_error("open", &member.engine_dir(), source))?;
     let restored = block_on(restore::restore(source, wanted.target, disk));
-    // The errors' texts are written for `urdutl restore`, so add the advice that fits a server's flags.
+    // The errors' texts are written for `urdutl restore`, so add the advice that fits a server's
+    // flags.
     let restored = restored.map_err(|error| match error {
         restore::RestoreError::NotArchived(error @ NotArchived::Incomplete { .. }) => {
             RunError::Restore(format!(
@@ -177,7 +177,7 @@ fn from_archive(
     Ok(restored.store)
 }
 
-/// Builds the store of the new `member` from a snapshot in etcd's format, after verifying its hash. `file` is only for errors.
+/// `file` is only used in errors.
 fn from_snapshot(member: &NewMember, database: &Database, file: &str) -> Result<Store, RunError> {
     let file_error = |error: EtcdFileError| RunError::Restore(format!("{file}: {error}"));
     if !snapshot::has_hash(database) {
@@ -188,7 +188,8 @@ fn from_snapshot(member: &NewMember, database: &Database, file: &str) -> Result<
     let mut store = member.build(|checkpoint_if_full| {
         etcd::restore::build(database, revision_bump, checkpoint_if_full).map_err(file_error)
     })?;
-    // If Urd took the snapshot, record where the restored data branch off from their cluster's history.
+    // If Urd took the snapshot, record where the restored data branch off from their cluster's
+    // history.
     history::restore(database, &mut store).map_err(file_error)?;
     Ok(store)
 }

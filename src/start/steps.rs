@@ -1,4 +1,4 @@
-//! The steps of a start. The [crate's page](crate) lists them in their order.
+//! The startup sequence. The [crate documentation](crate) lists its steps.
 
 use std::cell::OnceCell;
 use std::sync::{Arc, Once};
@@ -30,14 +30,14 @@ use crate::takeover::ahead::LiveConversion;
 use crate::takeover::{self, LockedEtcdData};
 use crate::{contents, restoring, survivor};
 
-/// A member whose start has taken all steps. Its data directory is locked, but its checkpoint and log are not open yet.
+/// A member that is ready to be served. Its data directory is locked, but its checkpoint and log
+/// are not open yet.
 pub struct PreparedMember {
     pub config: Config,
     pub claim: IdentityClaim,
     /// One CPU for each shard that serves clients.
     pub cpus: Vec<usize>,
     pub listeners: Listeners,
-    /// The listeners of `--listen-metrics-urls`.
     pub metrics_listeners: Vec<Listening>,
     /// Answers health probes until the checkpoint and the log are open.
     pub early_probes: Option<EarlyProbes>,
@@ -82,8 +82,8 @@ impl DataStep<'_> {
     }
 }
 
-/// Runs a member until SIGTERM or SIGINT, or until it is removed from its cluster. A member that carries an etcd binary, to run
-/// it first and convert its data, is started by `Carrier::run` instead.
+/// Runs a member until SIGTERM or SIGINT, or until it is removed from its cluster. A carrier uses
+/// `Carrier::run` instead.
 pub fn run(config: &Config, serve: Serve<'_>) -> Result<(), RunError> {
     if config.takeover.after.is_some() {
         tracing::warn!("--takeover-after has no effect: this member carries no etcd");
@@ -92,19 +92,17 @@ pub fn run(config: &Config, serve: Serve<'_>) -> Result<(), RunError> {
     run_with(config, &stop, /* converted_data */ None, serve)
 }
 
-/// Runs a member until it ends, and restarts the process if its files need a repair. If this process has run etcd as its child
-/// before, `converted_data` has the keys that it has converted meanwhile.
+/// Runs a member until it stops, and restarts the process if its files need a repair.
+/// `converted_data` is what a carrier converted while etcd was running.
 pub(crate) fn run_with(
     config: &Config,
     stop: &Stop,
     converted_data: Option<LiveConversion>,
     serve: Serve<'_>,
 ) -> Result<(), RunError> {
-    // Set how long the allocator keeps free memory before it returns it to the kernel.
     runtime::keep_free_memory();
     let manager = ServiceManager::of_environment();
     let mut config = contents::with_default_data_dir(config);
-    // `--survivor-file` may name this member as the one that continues the cluster alone.
     config.force_new_cluster |= survivor::must_force_new_cluster(&config);
     let restarter = Restarter::start(config.engine_dir(), stop).map_err(SystemError::Signals)?;
     // A restart for a repair must not force a new cluster again.
@@ -118,7 +116,8 @@ pub(crate) fn run_with(
     conclude(&config, stop, &manager, ended)
 }
 
-/// Logs how the member has `ended`, prepares its directory for the next start, and returns the result of the process.
+/// Logs how the member has `ended`, prepares its directory for the next start, and returns the
+/// result of the process.
 fn conclude(
     config: &Config,
     stop: &Stop,
@@ -126,8 +125,8 @@ fn conclude(
     ended: Result<MemberEnd, RunError>,
 ) -> Result<(), RunError> {
     match ended {
-        // `--survivor-file` names this leaderless member as the one to go on alone. Exit with an error, so that its supervisor
-        // starts it again, which forces a new cluster.
+        // Exit with an error, so that the supervisor restarts the survivor, which then forces a new
+        // cluster.
         Ok(MemberEnd::Stopped)
             if !stop.is_signalled() && survivor::must_force_new_cluster(config) =>
         {
@@ -146,24 +145,24 @@ fn conclude(
             "the member has been permanently removed from the cluster: its data directory can be deleted; to come back, add \
              it as a new member"
         ),
-        // A signal during the start is a clean stop: the log is not open yet, so nothing has to be closed.
+        // A signal during the start is a clean stop: the log is not open yet, so nothing has to be
+        // closed.
         Err(RunError::Stopped) => {
             manager.stopping("stopped during the start");
             tracing::info!("stopped during the start");
         }
-        // The cluster runs without this member. Ignore its name in `--survivor-file`, so that the next start is a normal one.
+        // The cluster runs without this member. Ignore its name in `--survivor-file`, so that the
+        // next start is a normal one.
         Err(RunError::MajorityRuns) if survivor::must_force_new_cluster(config) => {
             survivor::mark_name_used(config);
             return Err(RunError::SurvivorBesideMajority);
         }
-        // An error about missing data gets a hint if the directory was copied from a running member.
         Err(error) => return Err(contents::explain_incomplete_copy(config, error)),
     }
     Ok(())
 }
 
-/// Takes all steps of a start in their order, and then runs the member until it ends. If this process has run etcd as its child
-/// before, `converted_data` has the keys that it has converted meanwhile.
+/// Performs the startup steps, and then serves until the member stops.
 fn start(
     config: &Config,
     stop: &Stop,
@@ -179,14 +178,16 @@ fn start(
     manager.starting("waiting for another process that uses the data directory");
     let (mut data_dir, data_step) = open_data_dir(config, stop, restarter)?;
 
-    // Step 3: load the certificates, open the listeners for metrics, and convert, restore or repair the data.
+    // Step 3: load the certificates, open the listeners for metrics, and convert, restore or repair
+    // the data.
     let takes_over = matches!(data_step, DataStep::TakeOver(_));
     let is_first_start = matches!(data_step, DataStep::Restore | DataStep::BeginEmpty);
     let certificates = Certificates::load(config, is_first_start)?;
     let migration_client = migration_client(config)?;
     let metrics_listeners = listen::open(Scope::Metrics, config, &certificates, stop)?;
     let early_probes = EarlyProbes::start(&metrics_listeners, data_step.probe_status(), &cpus);
-    // A step that has to ask the other members may open the listeners early, and leaves them here for step 5.
+    // A step that has to ask the other members may open the listeners early, and leaves them here
+    // for step 5.
     let opened_listeners = OnceCell::new();
     let start = StartContext {
         certificates: &certificates,
@@ -196,7 +197,8 @@ fn start(
         manager,
         restarter,
     };
-    // The ports are tried first, so that a start that cannot listen leaves the data directory unchanged.
+    // The ports are tried first, so that a start that cannot listen leaves the data directory
+    // unchanged.
     let try_ports = || Listeners::open(config, &certificates, stop).map(drop);
     match data_step {
         DataStep::TakeOver(etcd_data) => {
@@ -243,17 +245,18 @@ fn start(
         stop: stop.clone(),
         has_taken_over: takes_over,
     };
-    // This thread stops the member if it has no leader and `--survivor-file` names it as the one to go on alone.
     survivor::watch(config, &member.publication, stop)
         .map_err(|error| SystemError::Executor { what: error.to_string() })?;
     serve(member, manager)
 }
 
-/// Starts a client for the etcd of `--migrate-from`. `None` without that flag, or if the flag is ignored.
+/// Starts a client for the etcd of `--migrate-from`. `None` without that flag, or if the flag is
+/// ignored.
 ///
 /// # Errors
-/// A certificate or the password cannot be read. If the marker file `migrated` shows that a migration has begun
-/// earlier, this is only a warning: the credentials are not needed once the migration is finished.
+/// A certificate or the password cannot be read. If the marker file `migrated` shows that a
+/// migration has begun earlier, this is only a warning: the credentials are not needed once the
+/// migration is finished.
 fn migration_client(config: &Config) -> Result<Option<Client>, RunError> {
     let Some(source) = &config.migrate_from else { return Ok(None) };
     match Client::start(source) {
@@ -266,8 +269,9 @@ fn migration_client(config: &Config) -> Result<Option<Client>, RunError> {
     }
 }
 
-/// Locks and checks the data directory, and chooses what to do with its data. Those of an etcd are locked too. If it has a
-/// member, records in `restarter` whether that has peers to repair files from.
+/// Locks and checks the data directory, and chooses what to do with its data. Those of an etcd are
+/// locked too. If it has a member, records in `restarter` whether that has peers to repair files
+/// from.
 fn open_data_dir<'a>(
     config: &'a Config,
     stop: &Stop,
@@ -298,8 +302,8 @@ fn create_member(
     data_dir: &mut DataDir,
     claim: &IdentityClaim,
 ) -> Result<(), DataDirError> {
-    // Store the random id by which peers recognize this data directory before `identity.json` makes it a member. A directory from
-    // etcd or from an earlier release has no such record yet.
+    // Store the directory identity before `identity.json` makes this a member. A directory from
+    // etcd or an earlier release has none yet.
     if let Some(record) = &claim.directory_identity {
         disk_file::write(&config.state_dir(), record)?;
     }
@@ -307,8 +311,8 @@ fn create_member(
     contents::create(config, data_dir, first_identity)
 }
 
-/// Answers probes with `reason` after the member has stopped, until the result is dropped. `None` without
-/// `--listen-metrics-urls`, and after any failure.
+/// Answers probes with `reason` after the member has stopped, until the result is dropped. `None`
+/// without `--listen-metrics-urls`, and after any failure.
 pub(crate) fn answer_probes(config: &Config, reason: &'static str) -> Option<EarlyProbes> {
     // Use a new `Stop`: the member's own is set, and would end the wait for a port at once.
     let stop = Stop::default();
@@ -318,18 +322,21 @@ pub(crate) fn answer_probes(config: &Config, reason: &'static str) -> Option<Ear
     EarlyProbes::start(&metrics, reason, &cpus::of(config).ok()?)
 }
 
-/// Raises and checks the process's limits, and chooses io_uring or epoll. Returns the CPUs of the shards.
+/// Raises and checks the process's limits, and chooses io_uring or epoll. Returns the CPUs of the
+/// shards.
 pub(crate) fn prepare_system(config: &Config) -> Result<Vec<usize>, SystemError> {
     resources::raise_limits();
     let cpus = cpus::of(config)?;
     resources::check(cpus.len())?;
-    // Count an executor for each CPU, one that answers probes during the start, and the shard that does so afterwards.
+    // Count an executor for each CPU, one that answers probes during the start, and the shard that
+    // does so afterwards.
     let has_probe_shard = !config.listen_metrics_urls.is_empty();
     runtime::choose(config.io, cpus.len() + 1 + usize::from(has_probe_shard))?;
     Ok(cpus)
 }
 
-/// Opens and locks the data directory. Waits up to `LOCK_TIMEOUT` for the lock, since a killed process takes some time to end.
+/// Opens and locks the data directory. Waits up to `LOCK_TIMEOUT` for the lock, since a killed
+/// process takes some time to end.
 pub(crate) fn lock_data_dir(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
     let open = || {
         let mut data_dir = DataDir::open(&config.data_dir)?;

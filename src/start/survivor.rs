@@ -1,8 +1,10 @@
-//! `--survivor-file`: `--force-new-cluster` for members that all have the same flags, and that a supervisor restarts.
+//! `--survivor-file`: `--force-new-cluster` for members that all have the same flags and are
+//! restarted by a supervisor.
 //!
-//! A member that the file names ends if it has no leader, and its next start forces a new cluster. The name counts once. As soon
-//! as the member has forced a cluster or has a leader, it records that the name is spent, until the file names it no longer. So a
-//! name that stays in the file cannot split the cluster at a later fault.
+//! The member that the file names exits if it has no leader, and forces a new cluster on its next
+//! start. The name takes effect only once: as soon as the member has forced a cluster or has a
+//! leader, it marks the name as used until it is removed from the file. Otherwise a forgotten name
+//! could split the cluster in a later partition.
 
 use std::fs;
 use std::io;
@@ -17,28 +19,26 @@ use urd_system::stop::Stop;
 
 use crate::data_dir;
 
-/// The file in the state directory that records that the name is spent.
+/// The marker in the state directory that says that the name has been used.
 const NAME_USED_FILE: &str = "survived";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A named member ends after so many checks in a row without a leader. An election takes less.
+/// The named member exits after this many consecutive checks without a leader. An election takes
+/// less time.
 const CHECKS_WITHOUT_LEADER_MAX: u32 = 5;
 
-/// Whether an operator has written this member's name into `--survivor-file`, to let it continue the cluster alone. `None`
-/// without that flag, or if the file exists and cannot be read.
+/// `None` without the flag, or if the file exists but cannot be read.
 fn file_names_this_member(config: &Config) -> Option<bool> {
     let text = if_present(fs::read_to_string(config.unattended.survivor_file.as_ref()?)).ok()?;
     Some(text.is_some_and(|text| text.trim() == config.name))
 }
 
-/// Whether a start must force a new cluster: `--survivor-file` is readable and names this member. The name counts only until the
-/// cluster has a majority again, which `NAME_USED_FILE` records.
+/// Whether the file names this member, and the name has not been used yet.
 pub fn must_force_new_cluster(config: &Config) -> bool {
     file_names_this_member(config) == Some(true)
         && !config.state_dir().join(NAME_USED_FILE).exists()
 }
 
-/// Records that this member's name in `--survivor-file` must not force a new cluster any more. Otherwise, in a later partition,
-/// this member would go on alone beside the majority.
+/// Keeps the name from forcing another cluster.
 pub fn mark_name_used(config: &Config) {
     match data_dir::replace(&config.state_dir(), NAME_USED_FILE, b"") {
         Ok(()) => tracing::warn!(
@@ -50,9 +50,7 @@ pub fn mark_name_used(config: &Config) {
     }
 }
 
-/// Starts a thread that reads `--survivor-file`. If the file names this member and there is no leader for some seconds, the
-/// thread stops the member, whose next start forces a new cluster. Once there is a leader, the name is spent: it has no effect. A
-/// start that already forces a new cluster is not stopped before its first leader.
+/// Starts the thread that polls the file and stops the member when necessary.
 pub(crate) fn watch(
     config: &Config,
     publication: &Arc<Publication>,
@@ -77,7 +75,6 @@ pub(crate) fn watch(
     urd_base::thread::spawn("urd-survivor", watch).map(drop)
 }
 
-/// The state of the periodic checks of `--survivor-file`.
 struct Checks {
     /// The checks in a row at which the file has named this member, and there was no leader.
     named_without_leader: u32,
@@ -86,8 +83,7 @@ struct Checks {
 }
 
 impl Checks {
-    /// Reads `--survivor-file`, and returns whether the member must stop, so that its next start forces a new cluster. If the
-    /// file names a member that has a leader, a marker file makes the name ineffective until it is removed.
+    /// Returns whether the member must stop.
     fn run(&mut self, config: &Config, has_leader: bool) -> bool {
         if file_names_this_member(config) == Some(false) {
             // Usually there is no marker to remove.
@@ -99,7 +95,8 @@ impl Checks {
         }
         self.named_without_leader =
             if is_named && !has_leader { self.named_without_leader + 1 } else { 0 };
-        // A start that forces a new cluster may take long to open its data, so it is not stopped before its first leader.
+        // A start that forces a new cluster may take long to open its data, so it is not stopped
+        // before its first leader.
         self.is_forcing &= !has_leader;
         self.named_without_leader >= CHECKS_WITHOUT_LEADER_MAX && !self.is_forcing
     }

@@ -11,8 +11,9 @@ use urd_wal::disk::make_directory;
 
 use super::error::{FileError, SystemError};
 
-/// Loads this server's self-signed certificate for `hosts`, and its key, from `directory`. Generates them, valid for `years`, if
-/// they are missing or expired. `purpose`, such as "client", is only for the log.
+/// Loads this server's self-signed certificate for `hosts`, and its key, from `directory`.
+/// Generates them, valid for `years`, if they are missing or expired. `purpose`, such as "client",
+/// is only for the log.
 pub fn own_certificate(
     directory: &Path,
     purpose: &str,
@@ -35,7 +36,8 @@ pub fn own_certificate(
     };
     if certificate.exists() && key.exists() {
         match TlsIdentity::load(&settings) {
-            // Generate both files again if the key does not match the certificate, as after a kill between their writes.
+            // Generate both files again if the key does not match the certificate, as after a kill
+            // between their writes.
             Err(tls::Error::File { cause: TlsFileCause::OtherKey { .. }, .. }) => {}
             Ok(identity) if identity.warnings().iter().any(is_expired) => {}
             loaded => return Ok(loaded?),

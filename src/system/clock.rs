@@ -2,7 +2,6 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The current time, in nanoseconds of Unix time.
 #[inline]
 pub fn unix_nanoseconds() -> i64 {
     // A clock before 1970 is wrong, and counts as 0.

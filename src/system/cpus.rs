@@ -15,14 +15,14 @@ use super::resources::BYTES_PER_SHARD;
 #[error("{0}")]
 pub struct CpuError(String);
 
-/// The CPU of each shard, a thread pinned to one CPU. The first is the log shard, which runs raft. By default each allowed CPU
-/// gets a shard; there are fewer shards if the cgroup's limits are too low. `--shards` overrides the number of shards, and
-/// `--cpus` the CPUs.
+/// The CPU of each shard, the log shard's first. By default each allowed CPU gets a shard, unless
+/// the cgroup's limits are too low. `--shards` and `--cpus` override that.
 pub fn of(config: &Config) -> Result<Vec<usize>, CpuError> {
     let allowed = allowed_cpus()?;
     let client_addresses: Vec<_> =
         config.listen_client_urls.iter().map(ListenUrl::address).collect();
-    // Members on one host start at different CPUs: by the order of their peer ports, or else by a hash.
+    // Members on one host start at different CPUs: by the order of their peer ports, or else by a
+    // hash.
     let first_cpu_index = config
         .index_on_host()
         .map_or_else(|| stable_hash(&(&config.name, client_addresses)), |index| index as u64);
@@ -40,31 +40,33 @@ pub fn of(config: &Config) -> Result<Vec<usize>, CpuError> {
     Ok(assign(config.shards, chosen_cpus, first_cpu_index))
 }
 
-/// Chooses the CPU of a server with one shard. Servers with different `salt` tend to get different CPUs.
+/// Chooses the CPU of a server with one shard. Servers with different `salt` tend to get different
+/// CPUs.
 pub fn one(salt: &impl Hash) -> Result<usize, CpuError> {
     let cpus = assign(NonZeroUsize::new(1), &allowed_cpus()?, stable_hash(salt));
     cpus.first().copied().ok_or_else(no_cpu_error)
 }
 
-/// The error for an empty list of CPUs.
 pub fn no_cpu_error() -> CpuError {
     CpuError("no CPU to run on".to_owned())
 }
 
-/// How many CPUs the affinity mask and the cgroups' quotas (`cpu.max`, `cpu.cfs_quota_us`) let this process keep busy: rounded
-/// down, but at least one. `None` if unknown.
+/// How many CPUs the affinity mask and the cgroups' quotas (`cpu.max`, `cpu.cfs_quota_us`) let this
+/// process keep busy: rounded down, but at least one. `None` if unknown.
 fn usable_cpu_count() -> Option<NonZeroUsize> {
     std::thread::available_parallelism().ok()
 }
 
-/// Reduces `shards` until they need at most a third of `memory` bytes, but not below one. The rest stays for data and requests.
+/// Reduces `shards` until they need at most a third of `memory` bytes, but not below one. The rest
+/// stays for data and requests.
 fn shards_within_memory(shards: NonZeroUsize, memory: u64) -> NonZeroUsize {
     let fitting = usize::try_from(memory / (3 * BYTES_PER_SHARD)).unwrap_or(usize::MAX);
     NonZeroUsize::new(fitting).unwrap_or(NonZeroUsize::MIN).min(shards)
 }
 
-/// Assigns `cpus` to the shards round robin; without `shards`, each CPU gets one. Servers on one machine differ in
-/// `first_cpu_index`, so that their first shards, which run raft and are the busiest, get different CPUs.
+/// Assigns `cpus` to the shards round robin; without `shards`, each CPU gets one. Servers on one
+/// machine differ in `first_cpu_index`, so that their first shards, which run raft and are the
+/// busiest, get different CPUs.
 fn assign(shards: Option<NonZeroUsize>, cpus: &[usize], first_cpu_index: u64) -> Vec<usize> {
     let shard_count = shards.map_or(cpus.len(), NonZeroUsize::get);
     let first_cpu_index = first_cpu_index % (cpus.len().max(1) as u64);
@@ -79,10 +81,12 @@ fn allowed_cpus() -> Result<Vec<usize>, CpuError> {
     Ok((0..CpuSet::MAX_CPU).filter(|cpu| affinity.is_set(*cpu)).collect())
 }
 
-/// An FNV-1a hash for choosing CPUs. Unlike the standard library's hasher, it gives the same result at every start.
+/// An FNV-1a hash for choosing CPUs. Unlike the standard library's hasher, it gives the same result
+/// at every start.
 fn stable_hash(value: &impl Hash) -> u64 {
     let hash = FnvBuildHasher::default().hash_one(value);
-    // Fold the high bits into the low bits: the low bits choose the CPU, and FNV distributes them badly.
+    // Fold the high bits into the low bits: the low bits choose the CPU, and FNV distributes them
+    // badly.
     hash ^ (hash >> 32)
 }
 

@@ -43,9 +43,11 @@ pub enum FileError {
 impl FileError {
     /// The error for a failed operation on `path`. `context` names the operation, such as "write".
     pub fn new(context: &'static str, path: &Path, source: io::Error) -> Self {
-        // `AlreadyExists` comes from creating a directory: callers that create a file or a link free its name first.
+        // `AlreadyExists` comes from creating a directory: callers that create a file or a link
+        // free its name first.
         if matches!(source.kind(), io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory)
-        // Look for a file where a directory should be: at `path` itself, or at its nearest parent that exists.
+        // Look for a file where a directory should be: at `path` itself, or at its nearest parent
+        // that exists.
         && let Some(existing) = path.ancestors().find(|ancestor| fs::symlink_metadata(ancestor).is_ok())
         && !existing.is_dir()
         {

@@ -9,10 +9,10 @@ use urd_runtime::{self as runtime, Executor};
 
 use super::error::SystemError;
 
-/// The number in the name of the next executor's thread.
 static NEXT_THREAD_NUMBER: AtomicUsize = AtomicUsize::new(1);
 
-/// Starts a thread that is pinned to `cpu` and runs `body` on a new async executor. Returns once the executor exists.
+/// Starts a thread that is pinned to `cpu` and runs `body` on a new async executor. Returns once
+/// the executor exists.
 ///
 /// # Errors
 /// The system refuses the thread or its executor.
@@ -41,7 +41,6 @@ where
     error_receiver.recv().map_or(Ok(thread), |error| Err(start_error(error)))
 }
 
-/// Waits for the end of an executor's thread.
 pub fn join(thread: JoinHandle<()>) -> Result<(), SystemError> {
     thread.join().map_err(|_| SystemError::Executor { what: "an executor has panicked".to_owned() })
 }

@@ -1,4 +1,5 @@
-//! The process and its machine: CPUs, memory, threads, signals, the log and the service manager. Members and proxies use it.
+//! The process and its machine: CPUs, memory, threads, signals, the log and the service manager.
+//! Members and proxies use it.
 
 pub mod certificate;
 pub mod clock;

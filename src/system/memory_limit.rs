@@ -16,14 +16,16 @@ fn machine_memory_bytes() -> Option<u64> {
     Some(kib << 10)
 }
 
-/// The smallest limit of this process's cgroups and of those above them, in bytes. `None` if there is none.
+/// The smallest limit of this process's cgroups and of those above them, in bytes. `None` if there
+/// is none.
 pub fn of_this_process() -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     smallest_cgroup_limit(&groups, |file| fs::read_to_string(file).ok())
 }
 
-/// The smallest memory limit of `cgroups` and their ancestors, in bytes. `cgroups` is the text of a `/proc/PID/cgroup`: lines of
-/// a number, the controllers (none in version 2) and the cgroup's path.
+/// The smallest memory limit of `cgroups` and their ancestors, in bytes. `cgroups` is the text of a
+/// `/proc/PID/cgroup`: lines of a number, the controllers (none in version 2) and the cgroup's
+/// path.
 fn smallest_cgroup_limit(
     cgroups: &str,
     read_file: impl Fn(&Path) -> Option<String>,
@@ -33,21 +35,23 @@ fn smallest_cgroup_limit(
         let mut parts = line.splitn(3, ':').skip(1);
         let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { continue };
         let (root, limit_files): (_, &[_]) = if controllers.is_empty() {
-            // `memory.high` counts as a limit, because above it the kernel throttles a process until it hardly runs.
+            // `memory.high` counts as a limit, because above it the kernel throttles a process
+            // until it hardly runs.
             ("/sys/fs/cgroup", &["memory.max", "memory.high"])
         } else if controllers.split(',').any(|controller| controller == "memory") {
             ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
         } else {
             continue;
         };
-        // Try the cgroup and all its ancestors. In a container, `path` may exist only on the host: the container's own cgroup is
-        // mounted as the root.
+        // Try the cgroup and all its ancestors. In a container, `path` may exist only on the host:
+        // the container's own cgroup is mounted as the root.
         let cgroup_and_ancestors = Path::new(path.trim_start_matches('/')).ancestors();
         for cgroup in cgroup_and_ancestors {
             files.extend(limit_files.iter().map(|name| Path::new(root).join(cgroup).join(name)));
         }
     }
-    // The limit file of an unlimited cgroup contains either `max`, which does not parse and is skipped, or a huge number.
+    // The limit file of an unlimited cgroup contains either `max`, which does not parse and is
+    // skipped, or a huge number.
     files.iter().filter_map(|file| read_file(file)?.trim().parse().ok()).min()
 }
 

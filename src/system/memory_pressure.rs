@@ -3,9 +3,10 @@
 //! The member's part is in `member::prefetch`. Under memory pressure, the reads of clients are made
 //! by threads, too, and the kernel must not read ahead: that would push out pages that are needed.
 //!
-//! Memory pressure begins after some major page faults, and lasts while the process reads pages from the disk. Prefetching looks
-//! up the keys of every write a second time, so it is on only while their look-ups often read the disk ([`REVISIONS_PER_READ`]).
-//! Disk reads of merges and backups are on other threads, and do not turn prefetching on.
+//! Memory pressure begins after some major page faults, and lasts while the process reads pages
+//! from the disk. Prefetching looks up the keys of every write a second time, so it is on only
+//! while their look-ups often read the disk ([`REVISIONS_PER_READ`]). Disk reads of merges and
+//! backups are on other threads, and do not turn prefetching on.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -19,20 +20,24 @@ use urd_runtime::{Pool, Usage};
 
 /// Shortest interval between two readings of the kernel's counters of page faults and disk reads.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
-/// Number of major page faults within [`WINDOW`] that signals memory pressure. It is low, because with much read-ahead a fault
-/// may take 10 ms. Fewer faults are normal, for example at the first use of a page of the binary.
+/// Number of major page faults within [`WINDOW`] that signals memory pressure. It is low, because
+/// with much read-ahead a fault may take 10 ms. Fewer faults are normal, for example at the first
+/// use of a page of the binary.
 const FAULTS_THAT_BEGIN_PRESSURE: u64 = 4;
-/// Under memory pressure, prefetching is on while applying writes takes more than one disk read per this many revisions. With
-/// fewer reads it does not pay: its extra key look-ups for this many writes take 1 ms, about as long as one read of a slow disk.
+/// Under memory pressure, prefetching is on while applying writes takes more than one disk read per
+/// this many revisions. With fewer reads it does not pay: its extra key look-ups for this many
+/// writes take 1 ms, about as long as one read of a slow disk.
 const REVISIONS_PER_READ: u64 = 250;
 /// The period over which major page faults and disk reads are counted to detect memory pressure.
 const WINDOW: Duration = Duration::from_secs(1);
-/// Memory pressure ends after this long without a disk read, and prefetching after this long without frequent reads.
+/// Memory pressure ends after this long without a disk read, and prefetching after this long
+/// without frequent reads.
 const QUIET_PERIOD: Duration = Duration::from_secs(2);
 /// Threads that read the pages of raft entries' keys from disk before the entries are applied.
 const PREFETCH_THREADS: usize = 16;
 
-/// A sample of the counters of page faults and disk reads, which count from the start of the process.
+/// A sample of the counters of page faults and disk reads, which count from the start of the
+/// process.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     at: Instant,
@@ -40,21 +45,21 @@ struct Sample {
     faults: u64,
     /// Pages that were read from a disk, including read-ahead, which causes no fault.
     reads: u64,
-    /// Major page faults of the log shard's thread, plus the pages that the prefetch threads have read from disk.
+    /// Major page faults of the log shard's thread, plus the pages that the prefetch threads have
+    /// read from disk.
     apply_reads: u64,
     revision: Revision,
 }
 
 impl Sample {
-    /// Samples page faults and disk reads; call it on the thread that applies entries. `None` if the kernel does not report them.
+    /// Samples page faults and disk reads; call it on the thread that applies entries. `None` if
+    /// the kernel does not report them.
     fn now(at: Instant, revision: Revision, prefetched_pages: u64) -> Option<Self> {
         let Usage { major_faults: faults, pages_read: reads } = Usage::of_process()?;
-        // Disk reads for applying writes: this thread's own major faults, and the pages that were prefetched for it.
         let apply_reads = Usage::of_thread()?.major_faults + prefetched_pages;
         Some(Self { at, faults, reads, apply_reads, revision })
     }
 
-    /// The time, page faults, disk reads and revisions between the sample `earlier` and this one.
     fn since(self, earlier: Self) -> CounterGrowth {
         CounterGrowth {
             time: self.at.saturating_duration_since(earlier.at),
@@ -75,7 +80,6 @@ struct CounterGrowth {
 }
 
 impl CounterGrowth {
-    /// Whether applying entries has taken more than one disk read per `REVISIONS_PER_READ` revisions.
     fn has_frequent_reads(&self) -> bool {
         self.apply_reads > self.revisions / REVISIONS_PER_READ
     }
@@ -85,11 +89,11 @@ impl CounterGrowth {
 #[derive(Clone, Copy, Debug, Default)]
 struct Pressure {
     last_sampled_at: Option<Instant>,
-    /// The counters of page faults and disk reads at the start of the current one-second measuring window.
+    /// The first sample of the current `WINDOW`.
     window_start: Option<Sample>,
-    /// The last sample of the kernel's I/O counters that showed a disk read; `None` without memory pressure.
+    /// The last sample that showed a disk read. `None` without memory pressure.
     last_disk_read: Option<Sample>,
-    /// The last sample of the kernel's I/O counters that showed frequent disk reads; `None` if prefetching is off.
+    /// The last sample that showed frequent disk reads. `None` if prefetching is off.
     last_frequent_reads: Option<Sample>,
 }
 
@@ -98,14 +102,12 @@ impl Pressure {
         self.last_sampled_at.is_none_or(|at| now.saturating_duration_since(at) >= SAMPLE_INTERVAL)
     }
 
-    /// Decides with a new sample of the kernel's counters whether there is memory pressure, and whether to prefetch. Pressure
-    /// begins with several major page faults in one window of time, and lasts while the disk is read. Prefetching begins under
-    /// pressure if applying writes often reads the disk, and lasts while it does. Each ends after `QUIET_PERIOD` without its
-    /// cause.
+    /// Updates the two states, pressure and prefetching, as the module documentation describes.
     fn update(&mut self, sample: Sample) {
         self.last_sampled_at = Some(sample.at);
         let in_window = sample.since(*self.window_start.get_or_insert(sample));
-        // Each of the two states is kept as the last sample that showed its cause, or as `None` while it is off.
+        // Each of the two states is kept as the last sample that showed its cause, or as `None`
+        // while it is off.
         let last_with_cause =
             |last: Option<Sample>, begins: bool, lasts: fn(&CounterGrowth) -> bool| match last {
                 None if begins => Some(sample),
@@ -129,14 +131,10 @@ impl Pressure {
         }
     }
 
-    /// Whether there is memory pressure. `last_disk_read` is set by a burst of major page faults, and cleared once the disk was
-    /// not read for `QUIET_PERIOD`.
     fn is_on(&self) -> bool {
         self.last_disk_read.is_some()
     }
 
-    /// Whether to read the pages of entries' keys before the entries are applied. `last_frequent_reads` is set while applying
-    /// entries has often read the disk within the last `QUIET_PERIOD`.
     fn is_worth_prefetching(&self) -> bool {
         self.last_frequent_reads.is_some()
     }
@@ -145,15 +143,13 @@ impl Pressure {
 /// Detects memory pressure, and has the threads that prefetch pages for the log shard.
 pub struct Prefetcher {
     pressure: Cell<Pressure>,
-    /// Threads that prefetch pages for the log shard.
     threads: Pool,
     /// Number of pages that the prefetch threads have read from the disk.
     prefetched_pages: Arc<AtomicU64>,
 }
 
 impl Prefetcher {
-    /// Creates the threads that read pages from disk before the log shard, the thread that applies entries, needs them. `cpus`
-    /// has the CPU of each shard, the log shard's first.
+    /// `cpus` has the CPU of each shard, the log shard's first.
     pub fn new(cpus: &[usize]) -> Self {
         // If the log shard is the bottleneck for writes, keep these threads off its CPU.
         let pool_cpus = if limits::is_log_shard_dedicated(cpus.len()) { &cpus[1..] } else { cpus };
@@ -179,17 +175,18 @@ impl Prefetcher {
         })
     }
 
-    /// Whether there is memory pressure.
     pub fn is_under_pressure(&self) -> bool {
         self.pressure.get().is_on()
     }
 
-    /// Whether applying writes reads the disk so often, under memory pressure, that their keys' pages should be prefetched.
+    /// Whether applying writes reads the disk so often, under memory pressure, that their keys'
+    /// pages should be prefetched.
     pub fn is_worth_prefetching(&self) -> bool {
         self.pressure.get().is_worth_prefetching()
     }
 
-    /// Samples page faults and disk reads, if due. `revision` is the store's. Returns whether memory pressure began or ended.
+    /// Samples page faults and disk reads, if due. `revision` is the store's. Returns whether
+    /// memory pressure began or ended.
     pub fn sample_pressure(&self, now: Instant, revision: Revision) -> bool {
         let mut pressure = self.pressure.get();
         if !pressure.is_due(now) {

@@ -6,14 +6,14 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-/// Time that the logging thread gets to write its queued lines before the process exits or restarts.
 const LAST_LINES: Duration = Duration::from_millis(50);
 
 /// A command for this binary, with this process's name and arguments.
 pub fn again() -> Command {
     let mut arguments = env::args_os();
     let name = arguments.next().unwrap_or_default();
-    // Prefer the binary's path. `/proc/self/exe` also works for a replaced binary, but names the process `exe`.
+    // Prefer the binary's path. `/proc/self/exe` also works for a replaced binary, but names the
+    // process `exe`.
     let binary = match env::current_exe() {
         Ok(path) if path.exists() => path,
         Ok(_) => "/proc/self/exe".into(),
@@ -24,7 +24,8 @@ pub fn again() -> Command {
     command
 }
 
-/// Sleeps briefly, so that the logging thread can write its queued lines before the process exits or restarts.
+/// Sleeps briefly, so that the logging thread can write its queued lines before the process exits
+/// or restarts.
 pub fn wait_for_last_lines() {
     thread::sleep(LAST_LINES);
 }

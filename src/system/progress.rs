@@ -3,12 +3,14 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// When each shard last ran, and since when a log write is pending. systemd's watchdog is pinged only while neither hangs.
+/// When each shard last ran, and since when a log write is pending. systemd's watchdog is pinged
+/// only while neither hangs.
 pub struct ShardProgress {
     start: Instant,
     /// When each shard last ran, in milliseconds since `start`.
     shard_last_run_ms: Vec<AtomicU64>,
-    /// When the oldest incomplete write to the log began, in milliseconds since `start`; [`u64::MAX`] if there is none.
+    /// When the oldest incomplete write to the log began, in milliseconds since `start`;
+    /// [`u64::MAX`] if there is none.
     pending_write_begin_ms: AtomicU64,
 }
 
@@ -23,7 +25,6 @@ impl ShardProgress {
         }
     }
 
-    /// Records that the thread of `shard` was running at `now`. The watchdog is pinged only while all shards keep running.
     pub fn record_shard(&self, shard: usize, now: Instant) {
         if let Some(time) = self.shard_last_run_ms.get(shard) {
             time.store(self.millis_since_start(now), Ordering::Relaxed);
@@ -36,7 +37,8 @@ impl ShardProgress {
         self.pending_write_begin_ms.store(begun, Ordering::Relaxed);
     }
 
-    /// Whether each shard ran within the last `period`, and no write to the log has been pending for longer than `period`.
+    /// Whether each shard ran within the last `period`, and no write to the log has been pending
+    /// for longer than `period`.
     pub fn is_steady(&self, now: Instant, period: Duration) -> bool {
         // Without a pending write, its time is `u64::MAX`, which is never the oldest.
         let times = self.shard_last_run_ms.iter().chain([&self.pending_write_begin_ms]);
@@ -48,8 +50,6 @@ impl ShardProgress {
         self.age_of_oldest(self.shard_last_run_ms.iter(), now)
     }
 
-    /// How long before `now` the oldest of `times` was. They are milliseconds since `self.start`. Without any, returns the time
-    /// since `self.start`.
     fn age_of_oldest<'a>(
         &self,
         times: impl Iterator<Item = &'a AtomicU64>,

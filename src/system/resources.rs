@@ -1,7 +1,7 @@
 //! Checks that the system has what a member needs: memory, descriptors, threads and address space.
 //!
-//! [`check`] runs before the start opens or writes any file. Its errors have the missing resource and the remedy; glommio would
-//! panic, or hide the reason.
+//! [`check`] runs before the start opens or writes any file. Its errors have the missing resource
+//! and the remedy; glommio would panic, or hide the reason.
 
 use std::io;
 use std::sync::Arc;
@@ -14,7 +14,8 @@ use super::memory_limit;
 
 /// File descriptors of an executor: its rings or its epoll instance, and those that wake it.
 const DESCRIPTORS_PER_SHARD: u64 = 8;
-/// File descriptors needed besides those of the executors: for the data files, the listeners and the first connections.
+/// File descriptors needed besides those of the executors: for the data files, the listeners and
+/// the first connections.
 const DESCRIPTORS_BESIDES_SHARDS: u64 = 64;
 /// Threads of an executor: the one that runs it, and one for its blocking calls.
 const THREADS_PER_SHARD: usize = 2;
@@ -27,7 +28,8 @@ const BYTES_BESIDES_SHARDS: u64 = 1 << 20;
 /// Virtual address space for the allocator, the stacks of threads and a small checkpoint file.
 const ADDRESS_SPACE_BYTES_MIN: u64 = 4 << 30;
 
-/// A system resource of which there is too little to start a member. The message says how to provide more.
+/// A system resource of which there is too little to start a member. The message says how to
+/// provide more.
 #[derive(Debug, Error)]
 pub enum MissingResource {
     #[error(
@@ -91,10 +93,11 @@ pub fn check(shards: usize) -> Result<(), MissingResource> {
     check_threads(shards)
 }
 
-/// Checks that enough threads can be started by starting them: the limits alone do not tell, since other processes count too.
+/// Checks that enough threads can be started by starting them: the limits alone do not tell, since
+/// other processes count too.
 fn check_threads(shards: usize) -> Result<(), MissingResource> {
     let needed = THREADS_BESIDES_SHARDS + THREADS_PER_SHARD * shards;
-    // To probe the thread limit, all threads must exist at once, so each waits for a lock that this thread holds.
+    // All threads must exist at once, so each waits for a lock that we hold.
     let lock = Arc::new(Mutex::new(()));
     let guard = lock.lock();
     let mut threads = Vec::new();
@@ -109,7 +112,7 @@ fn check_threads(shards: usize) -> Result<(), MissingResource> {
     drop(guard);
     let started = threads.len();
     for thread in threads {
-        // Joining cannot fail: the threads that probe the thread limit only wait, and never panic.
+        // These threads only wait, and never panic.
         thread.join().ok();
     }
     spawn_error

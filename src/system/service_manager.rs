@@ -1,7 +1,8 @@
-//! Notifies the service manager that started this process, as `sd_notify(3)` describes: when the member is ready, when it
-//! stops, and for a watchdog that it makes progress.
+//! Notifies the service manager that started this process, as `sd_notify(3)` describes: when the
+//! member is ready, when it stops, and for a watchdog that it makes progress.
 //!
-//! A start that takes longer than [`SLOW_START`] also sends what it waits for, so that `systemctl status` shows it.
+//! A start that takes longer than [`SLOW_START`] also sends what it waits for, so that
+//! `systemctl status` shows it.
 
 use std::cell::{Cell, RefCell};
 use std::env;
@@ -31,8 +32,7 @@ impl ServiceManager {
         Self::new(|name| env::var_os(name))
     }
 
-    /// Reads systemd's settings through `variable`, which looks up an environment variable. The watchdog counts only if there is
-    /// a socket to ping it at, and `WATCHDOG_PID` names no other process.
+    /// `variable` looks up an environment variable.
     fn new(variable: impl Fn(&str) -> Option<OsString>) -> Self {
         let socket = variable("NOTIFY_SOCKET").and_then(|name| match parse_notify_socket(&name) {
             Ok(address) => Some(address),
@@ -61,8 +61,8 @@ impl ServiceManager {
         self.watchdog
     }
 
-    /// Logs what the starting member waits for, and sends it to systemd as `STATUS=`. Does so only once the start has taken
-    /// `SLOW_START`, and only if the text has changed.
+    /// Logs what the starting member waits for, and sends it to systemd as `STATUS=`. Does so only
+    /// once the start has taken `SLOW_START`, and only if the text has changed.
     pub fn starting(&self, status: &str) {
         let is_slow = self.started.elapsed() >= SLOW_START;
         if is_slow && !self.is_ready.get() && *self.last_status.borrow() != status {
@@ -84,24 +84,24 @@ impl ServiceManager {
         }
     }
 
-    /// Sends `STOPPING=1` with `status`, once. systemd counts a service that was never ready as failed, so call [`Self::ready`]
-    /// first if the end is a success.
+    /// Sends `STOPPING=1` with `status`, once. systemd counts a service that was never ready as
+    /// failed, so call [`Self::ready`] first if the end is a success.
     pub fn stopping(&self, status: &str) {
         if !self.is_stopping.replace(true) {
             self.send(&format!("STOPPING=1\nSTATUS={status}"));
         }
     }
 
-    /// Sends `WATCHDOG=1` if systemd's watchdog is on. A member that restarts itself for a repair must call this during its
-    /// startup too, because systemd keeps the watchdog running.
+    /// Sends `WATCHDOG=1` if systemd's watchdog is on. A member that restarts itself for a repair
+    /// must call this during its startup too, because systemd keeps the watchdog running.
     pub fn ping_watchdog(&self) {
         if self.watchdog.is_some() {
             self.send("WATCHDOG=1");
         }
     }
 
-    /// Sends a notification as `sd_notify(3)` does, if there is a service manager. The call blocks a thread that also serves
-    /// requests, so it has a timeout.
+    /// Sends a notification as `sd_notify(3)` does, if there is a service manager. The call blocks
+    /// a thread that also serves requests, so it has a timeout.
     fn send(&self, state: &str) {
         let Some(address) = &self.socket else { return };
         let sent = UnixDatagram::unbound().and_then(|socket| {

@@ -1,8 +1,9 @@
 //! SIGTERM and SIGINT, and waits that these signals interrupt.
 //!
-//! A start can take long: it waits for another process's lock or port, for host names, for members that do not respond, and for
-//! the replay of the log. A signal ends each of these waits. Work that cannot be interrupted runs on a separate thread
-//! ([`Stop::run_until_stopped`]), which is abandoned after a signal.
+//! A start can take long: it waits for another process's lock or port, for host names, for members
+//! that do not respond, and for the replay of the log. A signal ends each of these waits. Work that
+//! cannot be interrupted runs on a separate thread ([`Stop::run_until_stopped`]), which is
+//! abandoned after a signal.
 
 use std::io;
 use std::sync::Arc;
@@ -17,11 +18,12 @@ use urd_base::thread::{BoxedOutput, BoxedWork};
 
 use super::error::SystemError;
 
-/// Interval at which waiting threads and tasks check whether the process must stop, as after SIGTERM.
+/// Interval at which waiting threads and tasks check whether the process must stop, as after
+/// SIGTERM.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Stop signals within this time after the first one do not force an exit. The command `timeout`, for example, sends its signal
-/// twice: to its child, and to the process group.
+/// Stop signals within this time after the first one do not force an exit. The command `timeout`,
+/// for example, sends its signal twice: to its child, and to the process group.
 const FORCED_EXIT_DELAY: Duration = Duration::from_secs(1);
 
 /// Flags that all threads share.
@@ -36,25 +38,24 @@ pub struct Stop {
 }
 
 impl Stop {
-    /// Handles SIGTERM and SIGINT. Another signal after [`FORCED_EXIT_DELAY`] ends the process at once, with exit code 1, in case
-    /// the shutdown hangs.
+    /// Handles SIGTERM and SIGINT. Another signal after [`FORCED_EXIT_DELAY`] ends the process at
+    /// once, with exit code 1, in case the shutdown hangs.
     pub fn on_signals() -> io::Result<Self> {
         let stop = Self::default();
         let next_signal_exits = Arc::new(AtomicBool::new(false));
         let mut signals = Signals::new([SIGTERM, SIGINT])?;
         for signal in [SIGTERM, SIGINT] {
             flag::register_conditional_shutdown(signal, 1, Arc::clone(&next_signal_exits))?;
-            // Record both that a signal has arrived and that the process must stop, which it can also request itself.
             flag::register(signal, Arc::clone(&stop.is_signalled))?;
             flag::register(signal, Arc::clone(&stop.must_stop))?;
         }
-        // After the first signal and a pause, let any further signal end the process.
         let enable_forced_exit = move || {
             signals.forever().next();
             std::thread::sleep(FORCED_EXIT_DELAY);
             next_signal_exits.store(true, Ordering::SeqCst);
         };
-        // Ignore a failure to spawn this thread: the startup checks resource limits next, and reports which one is exhausted.
+        // Ignore a failure to spawn this thread: the startup checks resource limits next, and
+        // reports which one is exhausted.
         urd_base::thread::spawn("urd-signals", enable_forced_exit).ok();
         Ok(stop)
     }
@@ -85,12 +86,14 @@ impl Stop {
         self.must_stop.store(true, Ordering::Relaxed);
     }
 
-    /// Fails with [`SystemError::Stopped`] after a signal, or after the member has requested its own stop.
+    /// Fails with [`SystemError::Stopped`] after a signal, or after the member has requested its
+    /// own stop.
     pub fn check(&self) -> Result<(), SystemError> {
         if self.must_stop() { Err(SystemError::Stopped) } else { Ok(()) }
     }
 
-    /// Repeats `attempt` while it fails with an error that `is_temporary`, for `timeout` at most. Returns its last result.
+    /// Repeats `attempt` while it fails with an error that `is_temporary`, for `timeout` at most.
+    /// Returns its last result.
     ///
     /// # Errors
     /// [`SystemError::Stopped`] after a signal or a requested stop.
@@ -127,7 +130,8 @@ impl Stop {
     /// Runs `work` on a separate thread and waits for its result, however long that takes.
     ///
     /// # Errors
-    /// [`SystemError::Stopped`] after a signal or a requested stop; another error if the thread cannot be started, or panics.
+    /// [`SystemError::Stopped`] after a signal or a requested stop; another error if the thread
+    /// cannot be started, or panics.
     pub fn run_on_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -136,11 +140,12 @@ impl Stop {
             .ok_or_else(|| SystemError::Executor { what: "a thread has panicked".to_owned() })
     }
 
-    /// Runs `work` on a separate thread and waits for its result. `None` if it panics or takes longer than `timeout`. After a
-    /// timeout or a stop, the thread is left running.
+    /// Runs `work` on a separate thread and waits for its result. `None` if it panics or takes
+    /// longer than `timeout`. After a timeout or a stop, the thread is left running.
     ///
     /// # Errors
-    /// [`SystemError::Stopped`] after a signal or a requested stop; the system's error if the thread cannot be started.
+    /// [`SystemError::Stopped`] after a signal or a requested stop; the system's error if the
+    /// thread cannot be started.
     pub fn run_until_stopped<T: Send + 'static>(
         &self,
         timeout: Duration,
@@ -150,8 +155,6 @@ impl Stop {
         Ok(self.run_boxed_until_stopped(timeout, work)?.map(unbox_result))
     }
 
-    /// Runs `work` on a new thread, and waits for its output. `None` if it panics or takes longer than `timeout`. Fails with
-    /// [`SystemError::Stopped`] after a signal or a requested stop. The work is boxed so that this function is compiled once.
     fn run_boxed_until_stopped(
         &self,
         timeout: Duration,

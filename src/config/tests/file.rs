@@ -5,7 +5,6 @@ use std::time::Duration;
 use super::{file, run};
 use crate::{Config, ConfigFailure};
 
-/// Loads a configuration file.
 #[track_caller]
 fn load(text: impl AsRef<[u8]>) -> (Config, Vec<String>) {
     let (_directory, path) = file(text);

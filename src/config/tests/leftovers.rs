@@ -1,4 +1,4 @@
-//! Settings that are left over or odd, and with which etcd starts.
+//! Obsolete or odd settings that etcd tolerates at startup.
 
 use super::{failure, first_start, run};
 use crate::{AutoCompaction, Config};

@@ -9,7 +9,8 @@ use super::{file, run};
 use crate::log::Level;
 use crate::{AutoCompaction, Config};
 
-/// The lines of the sample files, each with the first and the last minor version of etcd 3 that has it.
+/// The lines of the sample files, each with the first and the last minor version of etcd 3 that has
+/// it.
 const LINES: &[(u32, u32, &str)] = &[
     (2, 7, "name: 'default'"),
     (2, 7, "data-dir:"),

@@ -60,7 +60,6 @@ const ETCD_IGNORED: &str = "
     max-retry-attempts peer-election-timeout peer-heartbeat-interval retry-interval snapshot
     test.coverprofile test.outputdir v vv";
 
-/// Returns the names of the flags of etcd 3.7.
 pub(super) fn etcds_flags() -> impl Iterator<Item = &'static str> {
     ETCD_3_7.split_whitespace()
 }

@@ -1,4 +1,4 @@
-//! Follows the calls that change something.
+//! Observes the gRPC calls that change something.
 
 use std::sync::Arc;
 
@@ -10,8 +10,9 @@ use urd_rpc::{Call, CallEvent, Method};
 use super::record::{Actor, AuditOutcome, AuditRecord, AuditedRequest};
 use super::{AuditLog, changes};
 
-/// Requests up to this size are copied for the audit log's thread. For a larger one, the shard builds the audit record's JSON
-/// fields itself. Sharing the request's bytes would keep the connection's whole receive buffer in memory.
+/// Requests up to this size are copied for the audit log's thread. For a larger one, the shard
+/// builds the audit record's JSON fields itself. Sharing the request's bytes would keep the
+/// connection's whole receive buffer in memory.
 const COPIED_BYTES_MAX: usize = 4096;
 
 /// Whether a method may change something. Logins and renewed leases do not count.
@@ -19,7 +20,7 @@ fn is_change(method: Method) -> bool {
     match method {
         Method::Put
         | Method::DeleteRange
-        // Every `Txn` counts as a change here. Read-only ones are dropped from the audit log once their request is decoded.
+        // Read-only transactions are filtered out once the request is decoded.
         | Method::Txn
         | Method::Compact
         | Method::LeaseGrant
@@ -81,7 +82,7 @@ fn is_change(method: Method) -> bool {
     }
 }
 
-/// Attaches an observer to a call that may change something. The observer records the call in the audit log at its end.
+/// If the call may change something, arranges for it to be logged when it ends.
 pub fn observe(log: &Arc<AuditLog>, mut call: Call) -> Call {
     if !is_change(call.method) {
         return call;
@@ -105,16 +106,13 @@ struct AuditedCall {
 }
 
 impl CallObserver for AuditedCall {
-    /// Remembers the user once the call is authenticated, for its audit record.
     fn observe(&mut self, step: CallStep<'_>) {
         if let CallStep::Event(CallEvent::Identified(caller)) = step {
             self.actor.user = Some(Arc::clone(&caller.user));
         }
     }
 
-    /// Queues the audit record of a finished call. A small request is copied, and decoded later by the writer thread. A large one
-    /// is decoded here. A read-only request gets no line: `describe` returns `None` for it. A failed call gets one with the
-    /// error, which does not prove that its write was not applied.
+    /// A failed call is logged with its error, which does not prove that its write was not applied.
     fn ended(self, end: CallEnding<'_>) {
         let Self { log, actor, method, message } = self;
         let outcome = match end {
@@ -125,7 +123,6 @@ impl CallObserver for AuditedCall {
         let request = if message.len() <= COPIED_BYTES_MAX {
             AuditedRequest::Call(method, Bytes::copy_from_slice(&message))
         } else {
-            // The response's first bytes have what the call has produced, such as the revision.
             match changes::describe(method, &message, outcome.response_prefix()) {
                 Some(fields) => AuditedRequest::Described(method, fields),
                 None => return,

@@ -14,19 +14,20 @@ use urd_store as store;
 
 use super::fields::JsonFields;
 
-/// The JSON fields of a call's audit line; `None` for a read-only call. `response` has the response's first bytes, if any.
+/// The JSON fields of a call's audit line; `None` for a read-only call. `response` has the
+/// response's first bytes, if any.
 pub(super) fn describe(method: Method, message: &Bytes, response: &[u8]) -> Option<String> {
     let mut fields = JsonFields::default();
     match add_call_fields(&mut fields, method, message.clone(), response) {
         Ok(true) => Some(fields.json),
         Ok(false) => None,
-        // A request that cannot be decoded still gets an audit line, with its error but without details.
+        // A request that cannot be decoded still gets an audit line, with its error but without
+        // details.
         Err(_) => Some(String::new()),
     }
 }
 
-/// Adds the JSON fields that describe a call to `fields`. `message` is its request. `response` has the first bytes of its
-/// response, and is empty if it failed. Returns whether the call may have changed something.
+/// Returns whether the call may have changed something. `response` is empty if it failed.
 fn add_call_fields(
     fields: &mut JsonFields,
     method: Method,
@@ -38,7 +39,6 @@ fn add_call_fields(
         Method::DeleteRange => {
             let request = pb::DeleteRangeRequest::decode(message)?;
             fields.range(&request.key, &request.range_end);
-            // `deleted` is field 2 of the response.
             if let Some(deleted) = varint_field_2(response) {
                 fields.unquoted("deleted", deleted);
             }
@@ -94,7 +94,7 @@ fn add_call_fields(
     Ok(true)
 }
 
-/// Adds the audit line's JSON fields for a call that changes members, users or roles.
+/// For calls that change members, users or roles.
 fn add_administration(
     fields: &mut JsonFields,
     method: Method,
@@ -152,7 +152,6 @@ fn add_administration(
     Ok(())
 }
 
-/// Adds a put's key and lease to an audit line's JSON fields. The audit log never has values.
 fn add_put(fields: &mut JsonFields, request: &pb::PutRequest) {
     fields.bytes("key", &request.key);
     if request.lease != 0 {
@@ -160,13 +159,13 @@ fn add_put(fields: &mut JsonFields, request: &pb::PutRequest) {
     }
 }
 
-/// Adds a transaction's writes to an audit line: those of the branch taken, or of both if `response` is empty because the call
-/// failed. False if the transaction certainly wrote nothing.
+/// Adds a transaction's writes to an audit line: those of the branch taken, or of both if
+/// `response` is empty because the call failed. False if the transaction certainly wrote nothing.
 fn add_txn(fields: &mut JsonFields, request: &pb::TxnRequest, response: &[u8]) -> bool {
     if !store::has_writes(request) {
         return false;
     }
-    // `succeeded` is field 2 of a `TxnResponse`. Protobuf omits it if it is false, so a missing field means failure.
+    // Protobuf omits `succeeded` if it is false.
     let succeeded =
         if response.is_empty() { None } else { Some(varint_field_2(response) == Some(1)) };
     let mut writes = String::new();
@@ -183,7 +182,8 @@ fn add_txn(fields: &mut JsonFields, request: &pb::TxnRequest, response: &[u8]) -
     succeeded.is_none() || !writes.is_empty()
 }
 
-/// Appends a JSON object for each write to `writes`, separated by commas. Both branches of a nested transaction are included.
+/// Appends a JSON object for each write to `writes`, separated by commas. Both branches of a nested
+/// transaction are included.
 fn add_writes(writes: &mut String, operations: &[pb::RequestOp]) {
     for operation in operations {
         let mut fields = JsonFields::default();
@@ -209,24 +209,26 @@ fn add_writes(writes: &mut String, operations: &[pb::RequestOp]) {
     }
 }
 
-/// The protobuf tag of `header` in etcd's responses: field 1, length-delimited. `FIELD_2_TAG` is field 2 as a varint.
+/// The protobuf tag of `header` in etcd's responses: field 1, length-delimited. `FIELD_2_TAG` is
+/// field 2 as a varint.
 const HEADER_TAG: u8 = 0x0a;
 const FIELD_2_TAG: u8 = 0x10;
 
-/// Splits an encoded response into its header and the bytes after it. `None` if it does not begin with a valid header.
+/// Splits an encoded response into its header and the bytes after it. `None` if it does not begin
+/// with a valid header.
 fn split_header(response: &[u8]) -> Option<(pb::ResponseHeader, &[u8])> {
     let mut rest = response.strip_prefix(&[HEADER_TAG])?;
     let header = pb::ResponseHeader::decode_length_delimited(&mut rest).ok()?;
     Some((header, rest))
 }
 
-/// The revision in the header of an encoded response. `None` if it has no valid header.
 pub(super) fn revision(response: &[u8]) -> Option<Revision> {
     let (header, _) = split_header(response)?;
     Some(Revision(header.revision))
 }
 
-/// Decodes protobuf field 2 of a response as a varint: `deleted`, a lease's `ID`, or `succeeded`. `None` if it is absent or 0.
+/// Decodes protobuf field 2 of a response as a varint: `deleted`, a lease's `ID`, or `succeeded`.
+/// `None` if it is absent or 0.
 fn varint_field_2(response: &[u8]) -> Option<u64> {
     decode_varint(&mut split_header(response)?.1.strip_prefix(&[FIELD_2_TAG])?).ok()
 }

@@ -12,7 +12,7 @@ pub(super) struct JsonFields {
 }
 
 impl JsonFields {
-    /// Adds a JSON field whose value is written without quotes or escapes: a number, a boolean, or JSON text.
+    /// For a number, a boolean or JSON text, which need no quotes or escapes.
     pub(super) fn unquoted(&mut self, name: &str, value: impl Display) -> &mut Self {
         if !self.json.is_empty() {
             self.json.push(',');
@@ -26,12 +26,12 @@ impl JsonFields {
         self.unquoted(name, serde_json::Value::from(value))
     }
 
-    /// Adds a JSON field with `id` as a hexadecimal string, as etcdctl prints it. JSON's numbers cannot hold all 64-bit ids.
+    /// Writes a hexadecimal string, as etcdctl does. JSON numbers cannot hold all 64-bit ids.
     pub(super) fn id(&mut self, name: &str, id: u64) -> &mut Self {
         self.unquoted(name, format_args!("\"{id:x}\""))
     }
 
-    /// Adds a JSON field with `value` as a string. A value that is not UTF-8 is written in base64, and `_base64` ends the name.
+    /// A value that is not UTF-8 is written in base64, with `_base64` appended to the name.
     pub(super) fn bytes(&mut self, name: &str, value: &[u8]) -> &mut Self {
         match std::str::from_utf8(value) {
             Ok(text) => self.text(name, text),
@@ -39,7 +39,6 @@ impl JsonFields {
         }
     }
 
-    /// Adds the field `key`, and for a range of keys also `range_end`.
     pub(super) fn range(&mut self, key: &[u8], range_end: &[u8]) -> &mut Self {
         self.bytes("key", key);
         if !range_end.is_empty() {

@@ -9,7 +9,7 @@ use super::changes;
 use super::fields::JsonFields;
 use super::record::{AuditOutcome, AuditRecord, AuditedRequest};
 
-/// Appends the JSON line of an audited request, unless the request has only read.
+/// Appends the record's JSON line, unless the request was read-only.
 pub(super) fn append(lines: &mut String, record: &AuditRecord) {
     let (method, details) = match &record.request {
         AuditedRequest::Call(method, message) => {
@@ -56,7 +56,7 @@ pub(super) fn append(lines: &mut String, record: &AuditRecord) {
     lines.extend(["{", &fields.json, "}\n"]);
 }
 
-/// Formats a notice that `lost` audit lines were dropped. `error` is the write error, or `None` if writing was too slow.
+/// `error` is the write error, or `None` if writing was too slow.
 pub(super) fn lost_lines_notice(lost: u64, error: Option<&io::Error>) -> String {
     let mut fields = JsonFields::default();
     fields.text("ts", &timestamp(SystemTime::now())).unquoted("lost", lost);

@@ -7,9 +7,10 @@
 //!
 //! Values and passwords are left out.
 //!
-//! [`calls`] follows the calls of gRPC and of the gateway, [`requests`] those of the v2 API. They record the request as it came;
-//! a thread decodes it (`changes`), formats the line (`line`), and writes it (`writer`). Nobody waits for that thread: if it does
-//! not keep up, or the file cannot be written, lines are lost, counted, and reported in the file.
+//! [`calls`] follows the calls of gRPC and of the gateway, [`requests`] those of the v2 API. They
+//! record the request as it came; a thread decodes it (`changes`), formats the line (`line`), and
+//! writes it (`writer`). Nobody waits for that thread: if it does not keep up, or the file cannot
+//! be written, lines are lost, counted, and reported in the file.
 
 pub mod calls;
 mod changes;
@@ -45,11 +46,7 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// Opens the file for appending, and starts the thread that writes to it. That thread calls `on_thread_start` first, and
-    /// counts written and lost lines in `counts`.
-    ///
-    /// # Errors
-    /// The file cannot be opened, or the thread cannot be started.
+    /// Opens the file for appending and starts the writer thread.
     pub fn start(
         path: &Path,
         rotation: Option<&Rotation>,
@@ -79,7 +76,6 @@ impl AuditLog {
     }
 }
 
-/// The file of the audit log cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("open the audit log {}: {error}{}", path.display(), ownership::explain(path, error))]
 pub struct OpenError {

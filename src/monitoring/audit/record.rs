@@ -8,7 +8,8 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use urd_rpc::{ClientInfo, Method};
 
-/// Bytes kept from the start of a response: enough for its header and its second field, such as a lease id or `succeeded`.
+/// Bytes kept from the start of a response: enough for its header and its second field, such as a
+/// lease id or `succeeded`.
 const RESPONSE_PREFIX_BYTES: usize = 64;
 
 /// The sender of a request.
@@ -32,7 +33,8 @@ impl From<&ClientInfo> for Actor {
 pub(super) enum AuditedRequest {
     /// A gRPC call with its encoded request, which the audit log's writer thread decodes.
     Call(Method, Bytes),
-    /// A gRPC call whose request is too large to queue. Holds the request's JSON fields for the audit line instead.
+    /// A gRPC call whose request is too large to queue. Holds the request's JSON fields for the
+    /// audit line instead.
     Described(Method, String),
     /// A request to the v2 API: method and path.
     V2(http::Method, String),
@@ -40,17 +42,15 @@ pub(super) enum AuditedRequest {
 
 #[derive(Debug)]
 pub(super) enum AuditOutcome {
-    /// A gRPC call has succeeded: a buffer with the first bytes of its response, and the length used.
+    /// A gRPC call has succeeded: a buffer with the first bytes of its response, and the length
+    /// used.
     Done([u8; RESPONSE_PREFIX_BYTES], usize),
     /// A v2 request has succeeded, with this v2 index after its change.
     DoneV2(u64),
-    /// The request has failed with this error text.
     Failed(Cow<'static, str>),
 }
 
 impl AuditOutcome {
-    /// The outcome of a successful gRPC call. It keeps only the first bytes of the encoded response: enough for the header and
-    /// the second field, such as a lease id or `succeeded`.
     pub(super) fn from_response(response: &[u8]) -> Self {
         let mut prefix = [0; RESPONSE_PREFIX_BYTES];
         prefix.iter_mut().zip(response).for_each(|(prefix, byte)| *prefix = *byte);
@@ -75,12 +75,11 @@ pub(super) struct AuditRecord {
 }
 
 impl AuditRecord {
-    /// Creates the record of a finished request, with the current time.
     pub(super) fn new(actor: Actor, request: AuditedRequest, outcome: AuditOutcome) -> Self {
         Self { time: SystemTime::now(), actor, request, outcome }
     }
 
-    /// Bytes of memory that this record takes while it is queued for the audit log's writer thread.
+    /// The memory that this record occupies in the queue.
     pub(super) fn queued_bytes(&self) -> usize {
         let request_bytes = match &self.request {
             AuditedRequest::Call(_, message) => message.len(),

@@ -1,4 +1,4 @@
-//! Follows requests to the v2 API that change something.
+//! Observes the v2 requests that change something.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -12,15 +12,17 @@ use urd_rpc::{Body, ClientInfo};
 use super::AuditLog;
 use super::record::{Actor, AuditOutcome, AuditRecord, AuditedRequest};
 
-/// An audited v2 request in progress. Dropping it logs "there was no response": the change may still have been made.
+/// An audited v2 request in progress. Dropping it logs "there was no response": the change may
+/// still have been made.
 pub struct AuditedV2Request {
     log: Arc<AuditLog>,
-    /// The v2 request and the client that sent it. `None` once their record is queued for the audit log.
+    /// `None` once the record has been queued.
     request: Option<(Actor, AuditedRequest)>,
     user: v2::ProvenUser,
 }
 
-/// Begins the audit record of a v2 request that may change something. `None` for any other HTTP request.
+/// Begins the audit record of a v2 request that may change something. `None` for any other HTTP
+/// request.
 pub fn begin(
     log: &Arc<AuditLog>,
     client: &Rc<ClientInfo>,
@@ -40,7 +42,6 @@ pub fn begin(
 }
 
 impl AuditedV2Request {
-    /// Queues the audit record of a v2 request, with the outcome that `response` shows.
     pub fn end(mut self, response: &Response<Body>) {
         let outcome = if response.status().is_success() {
             AuditOutcome::DoneV2(v2_index(response.headers()))
@@ -50,7 +51,6 @@ impl AuditedV2Request {
         self.queue_record(outcome);
     }
 
-    /// Queues the audit record of this v2 request with `outcome`, unless it was queued before.
     fn queue_record(&mut self, outcome: AuditOutcome) {
         if let Some((actor, request)) = self.request.take() {
             let actor = Actor { user: self.user.0.get().cloned(), ..actor };

@@ -25,20 +25,15 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Numbers of written and of lost audit lines, for the metrics.
 #[derive(Debug, Default)]
 pub struct AuditCounts {
-    /// Lines written to the file.
     pub written: AtomicU64,
-    /// Lines that are missing in the file.
     pub lost: AtomicU64,
 }
 
-/// The state of the thread that writes the audit log.
 pub(super) struct AuditWriter {
     path: PathBuf,
     sink: Sink,
     counts: Arc<AuditCounts>,
-    /// Limits the warnings about lost audit lines.
     warning_throttle: Throttle,
-    /// Formatted audit lines that are not yet written to the file.
     unwritten_lines: String,
 }
 
@@ -53,15 +48,15 @@ impl AuditWriter {
         }
     }
 
-    /// The loop of the audit log's thread: formats the queued records, and writes them to the file. Their bytes count against the
-    /// queue's limit until they are written and released. A line reports how many records the full queue has dropped.
+    /// Records count against the queue's limit until they have been written.
     pub(super) fn run(mut self, queue: &WriterQueue<AuditRecord>) {
         loop {
             let mut records = Vec::new();
             let mut unreleased_bytes = 0;
             // `wait_for_items` returns true if the queue was empty.
             if queue.wait_for_items() {
-                // Let records accumulate, so that a busy shard seldom has to wake the writer thread.
+                // Let records accumulate, so that a busy shard seldom has to wake the writer
+                // thread.
                 queue.pause_until_size(GATHER_TIME, usize::MAX);
             }
             let lost = queue.take(&mut records);
@@ -82,13 +77,12 @@ impl AuditWriter {
         }
     }
 
-    /// Writes the buffered lines to the audit file, and counts them as written or lost. Lost lines are not retried.
+    /// Lost lines are counted, but not retried.
     fn write_lines(&mut self) {
         if self.unwritten_lines.is_empty() {
             return;
         }
         let lines = self.unwritten_lines.bytes().filter(|byte| *byte == b'\n').count() as u64;
-        // If earlier lines were lost, the sink first writes a notice, which the given function formats.
         let lost = self.sink.write(self.unwritten_lines.as_bytes(), &line::lost_lines_notice);
         self.unwritten_lines.clear();
         self.counts.written.fetch_add(lines.saturating_sub(lost), Relaxed);
@@ -97,7 +91,6 @@ impl AuditWriter {
         }
     }
 
-    /// Counts `lost` audit lines for the metrics, and logs a warning, at most one in each `WARNING_INTERVAL`.
     fn record_lost(&mut self, lost: u64, reason: &str) {
         self.counts.lost.fetch_add(lost, Relaxed);
         if self.warning_throttle.admit() {

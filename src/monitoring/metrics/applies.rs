@@ -1,6 +1,7 @@
 //! The durations of applying requests, by operation: `etcd_server_apply_duration_seconds`.
 //!
-//! Requests are applied in batches, and readers see a whole batch at once. So each request counts the duration of its batch.
+//! Requests are applied in batches, and readers see a whole batch at once. So each request counts
+//! the duration of its batch.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use urd_store::{CommandOutcome, CommandResponse};
 
 use super::page::MetricsPage;
 
-/// etcd's bucket bounds for the durations of applying requests.
+/// etcd's bucket bounds.
 const BOUNDS: [Duration; 20] = doubling(Duration::from_micros(100));
 
 /// The operations that etcd measures, in the order of [`OPERATION_NAMES`].
@@ -41,15 +42,13 @@ const OPERATION_NAMES: [&str; 9] = [
     "Alarm",
 ];
 
-/// The operation under which an applied request counts in `etcd_server_apply_duration_seconds`. `None` if etcd does not measure
-/// it.
+/// `None` if etcd does not measure the request.
 fn measured_operation(outcome: &CommandOutcome) -> Option<MeasuredOperation> {
     match outcome {
         Err(_) => Some(MeasuredOperation::Failed),
         Ok(CommandResponse::Put(_)) => Some(MeasuredOperation::Put),
         Ok(CommandResponse::DeleteRange(_)) => Some(MeasuredOperation::DeleteRange),
         Ok(CommandResponse::Txn(_)) => Some(MeasuredOperation::Txn),
-        // A draft is a response whose key-values are read later.
         Ok(CommandResponse::Draft(draft)) => match draft.response() {
             Operation::ResponsePut(_) => Some(MeasuredOperation::Put),
             Operation::ResponseDeleteRange(_) => Some(MeasuredOperation::DeleteRange),
@@ -78,7 +77,7 @@ fn measured_operation(outcome: &CommandOutcome) -> Option<MeasuredOperation> {
     }
 }
 
-/// Histograms of the time that applying a request takes, one for each of [`OPERATION_NAMES`].
+/// One histogram for each of [`OPERATION_NAMES`].
 #[derive(Debug)]
 pub(super) struct ApplyDurations {
     by_operation: [Histogram<20>; OPERATION_NAMES.len()],
@@ -91,7 +90,8 @@ impl Default for ApplyDurations {
 }
 
 impl ApplyDurations {
-    /// Records `took`, the duration of a batch, once for each of its requests, by operation. Returns the number of requests.
+    /// Records `took`, the duration of a batch, once for each of its requests, by operation.
+    /// Returns the number of requests.
     pub(super) fn record<'a>(
         &self,
         outcomes: impl Iterator<Item = &'a CommandOutcome>,
@@ -113,7 +113,6 @@ impl ApplyDurations {
         requests
     }
 
-    /// Renders the durations of applying requests, for each operation that has occurred. Failed requests count as one operation.
     pub(super) fn render(&self, page: &mut MetricsPage) {
         page.begin_metric(
             "etcd_server_apply_duration_seconds",

@@ -6,8 +6,6 @@ use urd_formats::archive::ArchiveStatus;
 
 use super::page::MetricsPage;
 
-/// Renders the metrics of the backup archive, if this member has one. It holds full copies of the data (bases) and the log
-/// entries since then.
 pub(super) fn render(page: &mut MetricsPage, status: &ArchiveStatus) {
     if !status.is_on.load(Relaxed) {
         return;

@@ -1,7 +1,8 @@
-//! The metrics of gRPC calls: `grpc_server_*`, and those of `etcd_server_*` that count calls. They are sums over all shards.
+//! The metrics of gRPC calls: `grpc_server_*`, and those of `etcd_server_*` that count calls. They
+//! are sums over all shards.
 //!
-//! Names, labels and buckets are those of go-grpc-middleware, which etcd uses. As there, the series of all methods exist
-//! from the start.
+//! Names, labels and buckets are those of go-grpc-middleware, which etcd uses. As there, the series
+//! of all methods exist from the start.
 
 use std::fmt;
 
@@ -13,7 +14,6 @@ use urd_rpc::method::Streaming;
 
 use super::page::{Labels, MetricsPage};
 
-/// Renders the metrics of gRPC calls, summed over all shards.
 pub(super) fn render<'a>(
     page: &mut MetricsPage,
     shards: impl Iterator<Item = &'a CallCounters> + Clone,
@@ -55,7 +55,8 @@ pub(super) fn render<'a>(
     render_client_versions(page, shards);
 }
 
-/// Renders the metrics of calls that a member has and a proxy lacks: durations of requests, and failed promotions.
+/// Renders the metrics of calls that a member has and a proxy lacks: durations of requests, and
+/// failed promotions.
 pub(super) fn render_requests<'a>(
     page: &mut MetricsPage,
     shards: impl Iterator<Item = &'a CallCounters> + Clone,
@@ -92,7 +93,8 @@ pub(super) fn render_requests<'a>(
     }
 }
 
-/// The label `type` of `method` in `etcd_server_request_duration_seconds`. `None` if etcd does not measure the method.
+/// The label `type` of `method` in `etcd_server_request_duration_seconds`. `None` if etcd does not
+/// measure the method.
 fn request_type(method: Method) -> Option<String> {
     use Method::{Alarm, Compact, DeleteRange, LeaseGrant, LeaseRevoke, Put, Range, Txn};
     let (service, name) = method.names();
@@ -106,7 +108,6 @@ fn request_type(method: Method) -> Option<String> {
     }
 }
 
-/// Calls `render` with the labels that go-grpc-middleware, and so etcd, gives the metrics of `method`.
 fn with_labels(method: Method, render: impl FnOnce(Labels<'_>)) {
     let (service, name) = method.names();
     let kind = match method.streaming() {
@@ -117,7 +118,6 @@ fn with_labels(method: Method, render: impl FnOnce(Labels<'_>)) {
     render(&[("grpc_method", &name), ("grpc_service", &service), ("grpc_type", &kind)]);
 }
 
-/// Renders the numbers of calls by the API version that their clients report, summed over all shards.
 fn render_client_versions<'a>(
     page: &mut MetricsPage,
     shards: impl Iterator<Item = &'a CallCounters>,

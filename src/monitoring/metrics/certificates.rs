@@ -4,7 +4,6 @@ use urd_client::tls;
 
 use super::page::MetricsPage;
 
-/// Renders when each certificate file that this process watches expires.
 pub(super) fn render(page: &mut MetricsPage) {
     let help = "Unix time at which the certificate in a file expires. For a CA file: the last of its certificates.";
     page.begin_metric("urd_certificate_expiry_timestamp_seconds", help, "gauge");

@@ -37,13 +37,13 @@ impl Metrics {
         registered.get_or_init(|| Arc::clone(calls));
     }
 
-    /// The number of gRPC calls that clients have started.
     pub fn calls_started(&self) -> u64 {
         let shards = self.clients.calls.iter().filter_map(OnceLock::get);
         shards.map(|calls| calls.started_in_all()).sum()
     }
 
-    /// Adds the difference between two readings of a shard's network counters to the member's totals.
+    /// Adds the difference between two readings of a shard's network counters to the member's
+    /// totals.
     pub fn add_network_counts(&self, before: ConnectionCounts, now: ConnectionCounts) {
         let clients = &self.clients;
         // The number of connections can fall. Adding the wrapped difference then subtracts.
@@ -58,7 +58,6 @@ impl ClientMetrics {
         Self { calls: (0..shards).map(|_| OnceLock::new()).collect(), ..Self::default() }
     }
 
-    /// Renders the metrics of client connections, and of the gRPC calls of all shards that have begun to serve.
     pub(super) fn render(&self, page: &mut MetricsPage) {
         let open = self.connections.load(Relaxed);
         page.gauge("urd_network_client_connections", "Open client connections.", open);

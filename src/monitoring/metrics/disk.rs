@@ -44,7 +44,6 @@ impl Default for DiskMetrics {
 }
 
 impl DiskMetrics {
-    /// Renders the metrics of disk writes. `published` is this member's newest visible state.
     pub(super) fn render(&self, page: &mut MetricsPage, own_id: MemberId, published: &Published) {
         let help = "Durable writes of the log.";
         page.histogram(&self.log_writes, "etcd_disk_wal_fsync_duration_seconds", help);

@@ -5,7 +5,6 @@ use super::page::MetricsPage;
 /// A feature gate: its name, its stage in etcd, and whether this member behaves as if it is on.
 pub type ShownFeatureGate = (&'static str, &'static str, bool);
 
-/// Renders etcd's feature gates, each with its stage in etcd.
 pub(super) fn render(page: &mut MetricsPage, features: &[ShownFeatureGate]) {
     page.begin_metric(
         "etcd_server_feature_enabled",

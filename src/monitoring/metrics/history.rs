@@ -5,8 +5,6 @@ use urd_member::published::Published;
 
 use super::page::MetricsPage;
 
-/// Renders the history of this member's data: random numbers that name their beginning (origin) and their line of log entries
-/// (timeline). `conflicts` has the members that this one refuses.
 pub(super) fn render(page: &mut MetricsPage, conflicts: &Conflicts, published: &Published) {
     let help = "Number of members that this one refuses, because they have another history or another disk.";
     page.gauge("urd_history_conflicts", help, conflicts.get().len());

@@ -9,7 +9,8 @@ use urd_member::stages::EntryStages;
 use super::Metrics;
 
 impl Metrics {
-    /// Adds a measurement of the member to its metric. Applying entries counts as slow if it takes longer than `slow_commit`.
+    /// Records a measurement. Applying entries counts as slow if it takes longer than
+    /// `slow_commit`.
     pub fn measure(&self, measurement: Measurement<'_>, slow_commit: Duration) {
         let Self { disk, server, store, .. } = self;
         let add =
@@ -19,7 +20,6 @@ impl Metrics {
                 disk.log_writes.observe(took);
                 add(&disk.log_bytes, bytes);
             }
-            // The time from raft's commit until readers see the entries. `Applied` records that time for their requests.
             Measurement::Commit(took) => {
                 disk.commits.observe(took);
                 add(&server.slow_applies, usize::from(took > slow_commit));
@@ -34,15 +34,18 @@ impl Metrics {
                 self.record_write_stages([queue, log_write, replication, apply], requests as u64);
             }
             Measurement::Checkpoint(took) => {
-                // One histogram has etcd's name and bucket bounds for writes, the other Urd's name and longer bounds.
+                // One histogram has etcd's name and bucket bounds for writes, the other Urd's name
+                // and longer bounds.
                 disk.checkpoint_writes.observe(took);
                 disk.checkpoints.observe(took);
             }
             Measurement::Compaction { took, changes, ended } => {
-                // Histograms print seconds, but etcd's metrics of compactions are in milliseconds: hence the factor 1000.
+                // Histograms print seconds, but etcd's metrics of compactions are in milliseconds:
+                // hence the factor 1000.
                 store.compaction_jobs.observe(took * 1000);
                 store.counts.changes_compacted.fetch_add(changes, Relaxed);
-                // After the last job of a compaction, `ended` has the duration of the whole compaction.
+                // After the last job of a compaction, `ended` has the duration of the whole
+                // compaction.
                 if let Some(total) = ended {
                     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
                     store.compactions.observe(total * 1000);

@@ -4,7 +4,6 @@ use urd_rpc::fair::MemoryBudget;
 
 use super::page::MetricsPage;
 
-/// Renders the process' memory limit, and the use of its budget for requests and responses.
 pub(super) fn render(page: &mut MetricsPage, memory: &MemoryBudget) {
     #[rustfmt::skip] // Keeps the form of a table.
     page.gauges(&[

@@ -1,4 +1,5 @@
-//! Metrics of a migration from etcd. They are missing unless the cluster copies an etcd, or holds its leases.
+//! Metrics of a migration from etcd. They are missing unless the cluster copies an etcd, or holds
+//! its leases.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -18,8 +19,6 @@ pub struct MigrationMetrics {
 }
 
 impl MigrationMetrics {
-    /// Renders the metrics of a migration from etcd, if there is one. The lease hold follows the switch to this cluster:
-    /// copied leases do not expire while etcd may still renew them.
     pub(super) fn render(&self, page: &mut MetricsPage, published: &Published) {
         if published.view.lease_hold().is_some() {
             let help =

@@ -1,12 +1,12 @@
 //! The metrics of a member: a file for each group, and `page` for Prometheus' format.
 //!
-//! Metrics that begin with `etcd_`, `grpc_`, `process_` or `os_` have etcd's types, labels and meaning, so that etcd's
-//! dashboards and alerts work. Urd's own metrics begin with `urd_`. etcd's metrics of Go's runtime, and of parts that Urd
-//! does not have, are left out.
+//! Metrics that begin with `etcd_`, `grpc_`, `process_` or `os_` have etcd's types, labels and
+//! meaning, so that etcd's dashboards and alerts work. Urd's own metrics begin with `urd_`. etcd's
+//! metrics of Go's runtime, and of parts that Urd does not have, are left out.
 //!
-//! Counters are atomics. One shard writes them, and the shard that serves `/metrics` reads them. All accesses are relaxed,
-//! because the order of changes to different counters does not matter. Health checks and downloads of snapshots are rare, so
-//! their maps have locks.
+//! Counters are atomics. One shard writes them, and the shard that serves `/metrics` reads them.
+//! All accesses are relaxed, because the order of changes to different counters does not matter.
+//! Health checks and downloads of snapshots are rare, so their maps have locks.
 
 mod applies;
 mod archive;
@@ -58,7 +58,8 @@ pub struct Metrics {
     features: Vec<features::ShownFeatureGate>,
     pub migration: migration::MigrationMetrics,
     pub observers: observers::Observers,
-    /// The traffic with each peer, updated every [`PEER_COUNT_INTERVAL`](urd_base::limits::PEER_COUNT_INTERVAL).
+    /// The traffic with each peer, updated every
+    /// [`PEER_COUNT_INTERVAL`](urd_base::limits::PEER_COUNT_INTERVAL).
     pub peers: ArcSwap<Vec<PeerTraffic>>,
     reads: reads::ReadMetrics,
     pub scrubs: Arc<Scrubs>,
@@ -70,8 +71,6 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Creates the counters of a member with `shards` shards (threads that serve clients). `features` are the feature gates to
-    /// list.
     pub fn new(shards: usize, features: Vec<features::ShownFeatureGate>) -> Self {
         Self {
             applies: applies::ApplyDurations::default(),
@@ -92,7 +91,7 @@ impl Metrics {
         }
     }
 
-    /// Renders the page of `/metrics`. `published` is the member's newest visible state, and `v2` has the counters of the v2 API.
+    /// Renders `/metrics`.
     pub fn text(
         &self,
         identity: &MemberIdentity,

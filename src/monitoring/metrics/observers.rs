@@ -12,7 +12,6 @@ pub struct Observers {
     pub traces: Arc<traces::SpanCounts>,
 }
 
-/// Renders how many lines of the audit log and spans of traces were delivered, and how many were lost.
 pub(super) fn render(page: &mut MetricsPage, Observers { audit, traces }: &Observers) {
     #[rustfmt::skip] // Keeps the form of a table.
     page.counters(&[

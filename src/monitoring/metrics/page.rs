@@ -31,13 +31,12 @@ impl MetricsPage {
         self.line(format_args!("# TYPE {name} {kind}"));
     }
 
-    /// Adds a series to the metric that [`MetricsPage::begin_metric`] has begun.
+    /// Adds a series to the current metric.
     pub(super) fn series(&mut self, labels: Labels<'_>, value: impl Display) {
         self.sample("", labels, &value);
     }
 
-    /// Writes a line of the current metric: its name, `labels` in braces, and `value`. `suffix` follows the name, as `_sum` does
-    /// in a histogram.
+    /// Writes one line of the current metric. `suffix` follows the name, like a histogram's `_sum`.
     fn sample(&mut self, suffix: &str, labels: Labels<'_>, value: &dyn Display) {
         self.text.extend([self.current_metric, suffix]);
         let mut separator = "{";
@@ -50,26 +49,24 @@ impl MetricsPage {
         self.line(format_args!("{} {value}", if labels.is_empty() { "" } else { "}" }));
     }
 
-    /// Adds a gauge without labels.
     pub(super) fn gauge(&mut self, name: &'static str, help: &str, value: impl Display) {
         self.begin_metric(name, help, "gauge");
         self.series(&[], value);
     }
 
-    /// Adds a counter without labels.
     pub(super) fn counter(&mut self, name: &'static str, help: &str, value: impl Display) {
         self.begin_metric(name, help, "counter");
         self.series(&[], value);
     }
 
-    /// Adds a table of gauges without labels. Each row has the name, the help text and the value.
+    /// Each row is (name, help, value).
     pub(super) fn gauges(&mut self, rows: &[(&'static str, &str, &dyn Display)]) {
         for (name, help, value) in rows {
             self.gauge(name, help, value);
         }
     }
 
-    /// Adds a table of counters without labels. Each row has the name, the help text and the counter.
+    /// Each row is (name, help, counter).
     pub(super) fn counters(&mut self, rows: &[(&'static str, &str, &AtomicU64)]) {
         for (name, help, counter) in rows {
             self.counter(name, help, counter.load(Relaxed));
@@ -93,13 +90,14 @@ impl MetricsPage {
         self.histogram_series(histogram, &[]);
     }
 
-    /// Adds the buckets, sum and count of a labelled histogram to the metric that [`MetricsPage::begin_metric`] has begun.
+    /// Adds a histogram's buckets, sum and count to the current metric.
     pub(super) fn histogram_series<const N: usize>(
         &mut self,
         histogram: &Histogram<N>,
         labels: Labels<'_>,
     ) {
-        // Render a copy: other threads go on counting, and Prometheus requires buckets that agree with the count.
+        // Render a copy: other threads go on counting, and Prometheus requires buckets that agree
+        // with the count.
         let histogram = histogram.clone();
         let mut bucket = |bound: &dyn Display, cumulative: u64| {
             let labels = [labels, &[("le", bound)]].concat();
@@ -108,7 +106,8 @@ impl MetricsPage {
         let mut cumulative = 0;
         for (bound, count) in histogram.bounds.iter().zip(histogram.buckets()) {
             cumulative += count;
-            // Divide the nanoseconds: `as_secs_f64` rounds twice, and would print 1.6384 as 1.6383999999999999.
+            // Divide the nanoseconds: `as_secs_f64` rounds twice, and would print 1.6384 as
+            // 1.6383999999999999.
             bucket(&(bound.as_nanos() as f64 / 1e9), cumulative);
         }
         let count = histogram.count();

@@ -11,13 +11,14 @@ use super::page::MetricsPage;
 /// The value of a metric for one peer.
 enum Value<'a> {
     Number(u64),
-    /// A metric's value whose series is labelled with this member's id (`Local`) in addition to the peer's.
+    /// Labelled with this member's id (`Local`) as well as the peer's.
     NumberWithLocalLabel(u64),
     RoundTripTimes(&'a Histogram<16>),
     TransferDurations(&'a Histogram<10>),
 }
 
-/// A metric with a series for each peer: name, help, type, the label that names the peer, and the value.
+/// A metric with a series for each peer: name, help, type, the label that names the peer, and the
+/// value.
 type Metric =
     (&'static str, &'static str, &'static str, &'static str, fn(&PeerTraffic) -> Value<'_>);
 
@@ -55,7 +56,6 @@ const PEER_METRICS: [Metric; 15] = [
         |peer| TransferDurations(&peer.snapshots_received.succeeded)),
 ];
 
-/// Renders the list of members, and each metric of the table `PEER_METRICS` with a series for each peer.
 pub(super) fn render(
     page: &mut MetricsPage,
     peers: &[PeerTraffic],

@@ -1,5 +1,6 @@
-//! Metrics of this process from `/proc`: `process_*` as in Prometheus' Go client, and etcd's `os_fd_*`. A metric is missing
-//! if the kernel does not provide its value. `urd_io_info` has the choice between io_uring and epoll.
+//! Metrics of this process from `/proc`: `process_*` as in Prometheus' Go client, and etcd's
+//! `os_fd_*`. A metric is missing if the kernel does not provide its value. `urd_io_info` has the
+//! choice between io_uring and epoll.
 
 use std::fs;
 
@@ -9,8 +10,8 @@ use urd_runtime as runtime;
 
 use super::page::MetricsPage;
 
-/// Indexes of fields in `/proc/self/stat`, counted from the field after the command's name. proc(5) counts from 1, and the
-/// name is field 2.
+/// Indexes of fields in `/proc/self/stat`, counted from the field after the command's name. proc(5)
+/// counts from 1, and the name is field 2.
 mod field {
     pub(super) const USER_TICKS: usize = 14 - 3;
     pub(super) const SYSTEM_TICKS: usize = 15 - 3;
@@ -19,7 +20,6 @@ mod field {
     pub(super) const RESIDENT_PAGES: usize = 24 - 3;
 }
 
-/// Renders the metrics of this process, with the names that etcd has. A metric is left out if `/proc` does not provide its value.
 pub(super) fn render(page: &mut MetricsPage) {
     if let Ok(stat) = fs::read_to_string("/proc/self/stat") {
         render_stat(page, &stat, boot_time_seconds());
@@ -41,7 +41,6 @@ pub(super) fn render(page: &mut MetricsPage) {
     render_io(page);
 }
 
-/// Renders whether this process uses io_uring or epoll.
 fn render_io(page: &mut MetricsPage) {
     let choice = runtime::choice();
 
@@ -53,9 +52,11 @@ fn render_io(page: &mut MetricsPage) {
     );
 }
 
-/// Renders the metrics from `/proc/self/stat`. `boot_time` is the machine's boot time, in seconds of Unix time.
+/// Renders the metrics from `/proc/self/stat`. `boot_time` is the machine's boot time, in seconds
+/// of Unix time.
 fn render_stat(page: &mut MetricsPage, stat: &str, boot_time: Option<u64>) {
-    // The fields follow the command's name, which is in parentheses and may itself contain spaces and parentheses.
+    // The fields follow the command's name, which is in parentheses and may itself contain spaces
+    // and parentheses.
     let Some((_, fields)) = stat.rsplit_once(") ") else { return };
     let fields: Vec<&str> = fields.split_whitespace().collect();
     let number = |index: usize| fields.get(index).and_then(|text| text.parse::<u64>().ok());
@@ -84,16 +85,15 @@ fn boot_time_seconds() -> Option<u64> {
     stat.lines().find_map(|line| line.strip_prefix("btime ")?.trim().parse().ok())
 }
 
-/// The number of file descriptors that this process has open. `None` if `/proc` cannot be read.
 fn open_descriptors() -> Option<u64> {
-    // Since Linux 6.2 the size of `/proc/self/fd` is the number of open files. List it only on older kernels: that is slow.
+    // Since Linux 6.2 the size of `/proc/self/fd` is the number of open files. List it only on
+    // older kernels: that is slow.
     match fs::metadata("/proc/self/fd").ok()?.len() {
         0 => Some(fs::read_dir("/proc/self/fd").ok()?.count() as u64),
         open => Some(open),
     }
 }
 
-/// Renders the bytes that the process' network namespace has received and sent.
 fn render_traffic(page: &mut MetricsPage, netstat: &str) {
     // Of the two `IpExt:` lines, the first has the counters' names, and the second their values.
     let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("IpExt:"));

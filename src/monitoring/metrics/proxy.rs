@@ -11,7 +11,8 @@ use super::{certificates, process};
 pub struct Saved {
     /// Watchers that share another watcher's watch at the cluster.
     pub watchers: usize,
-    /// Number of watch responses that the cluster did not have to send, because the proxy's watchers share watches.
+    /// Number of watch responses that the cluster did not have to send, because the proxy's
+    /// watchers share watches.
     pub events: u64,
     /// Responses in the cache.
     pub cached: usize,
@@ -21,7 +22,7 @@ pub struct Saved {
     pub misses: u64,
 }
 
-/// Renders the page of `/proxy/metrics`. `saved` counts the work that shared watches and the cache have saved the cluster.
+/// Renders `/proxy/metrics`.
 pub fn text(saved: &Saved, calls: &CallCounters) -> String {
     let mut page = MetricsPage::with_capacity(64 * 1024);
     let name = "etcd_grpc_proxy_watchers_coalescing_total";

@@ -15,19 +15,18 @@ const HASH_BOUNDS: [Duration; 15] = doubling(Duration::from_millis(10));
 
 #[derive(Debug)]
 pub(super) struct ReadMetrics {
-    /// Durations of `Range` requests, by shard.
     ranges_by_shard: Vec<RangeDurations>,
     hash_durations: Histogram<15>,
     hash_kv_durations: Histogram<15>,
 }
 
-/// Durations of one shard's `Range` requests: `[failed, successful]`. Aligned, so that shards share no cache line.
+/// Durations of one shard's `Range` requests: `[failed, successful]`. Aligned, so that shards share
+/// no cache line.
 #[derive(Debug)]
 #[repr(align(128))]
 struct RangeDurations([Histogram<20>; 2]);
 
 impl Metrics {
-    /// Records the duration of a `Range`, `Hash` or `HashKV` request that `shard` has served.
     #[inline]
     pub fn record_read_duration(&self, shard: usize, measured: MeasuredRead, took: Duration) {
         match measured {
@@ -43,7 +42,6 @@ impl Metrics {
 }
 
 impl ReadMetrics {
-    /// Creates empty histograms of reads. Each shard has two for `Range` requests: for failed and for successful ones.
     pub(super) fn new(shards: usize) -> Self {
         let for_shard = |_| RangeDurations([const { Histogram::new(&RANGE_BOUNDS) }; 2]);
         Self {
@@ -53,7 +51,6 @@ impl ReadMetrics {
         }
     }
 
-    /// Renders the durations of `Range` requests, summed over all shards, and of `Hash` and `HashKV`.
     pub(super) fn render(&self, page: &mut MetricsPage) {
         page.begin_metric(
             "etcd_server_range_duration_seconds",

@@ -4,7 +4,6 @@ use urd_api::scrubs::Scrubs;
 
 use super::page::MetricsPage;
 
-/// Renders the results of scrubs, which read all files of this member to find damage, and of the repairs of such damage.
 pub(super) fn render(page: &mut MetricsPage, scrubs: &Scrubs) {
     let state = scrubs.get();
     #[rustfmt::skip] // Keeps the form of a table.

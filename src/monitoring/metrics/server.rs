@@ -32,17 +32,16 @@ pub struct ServerMetrics {
     checks: Mutex<BTreeMap<(&'static str, &'static str), CheckOutcomes>>,
 }
 
-/// How often one health check has passed and failed, and its latest result.
 #[derive(Clone, Copy, Debug, Default)]
 struct CheckOutcomes {
     passed: u64,
     failed: u64,
-    /// Whether this health check passed the last time that it ran.
     passed_last_time: bool,
 }
 
 impl Metrics {
-    /// Counts the result of a single named check within `/livez` or `/readyz`, or of `/health` as a whole.
+    /// Counts the result of a single named check within `/livez` or `/readyz`, or of `/health` as a
+    /// whole.
     pub fn health_checked(&self, endpoint: &'static str, check: &'static str, passes: bool) {
         let mut checks = self.server.checks.lock();
         let outcomes = checks.entry((endpoint, check)).or_default();
@@ -53,7 +52,6 @@ impl Metrics {
 }
 
 impl ServerMetrics {
-    /// Renders the metrics of the member itself: leader, quota, versions, proposals, health checks and alarms.
     pub(super) fn render(
         &self,
         page: &mut MetricsPage,
@@ -99,7 +97,6 @@ impl ServerMetrics {
         }
     }
 
-    /// Renders raft's commit index and applied index, and the counters of proposals and of applying them.
     fn render_proposals(&self, page: &mut MetricsPage, published: &Published) {
         #[rustfmt::skip] // Keeps the form of a table.
         page.gauges(&[
@@ -118,8 +115,6 @@ impl ServerMetrics {
         ]);
     }
 
-    /// Renders the counters of leader changes, late heartbeats, read indexes and promotions, and whether a snapshot is being
-    /// installed.
     fn render_events(&self, page: &mut MetricsPage) {
         #[rustfmt::skip] // Keeps the form of a table.
         page.counters(&[
@@ -139,7 +134,6 @@ impl ServerMetrics {
         page.gauge("etcd_server_snapshot_apply_in_progress_total", help, installing);
     }
 
-    /// Renders the results of health checks: `/health` as a whole, and each named check of `/livez` and `/readyz`.
     fn render_health_checks(&self, page: &mut MetricsPage) {
         let checks = self.checks.lock();
         let health = checks.get(&HEALTH_ENDPOINT_KEY).copied().unwrap_or_default();
@@ -167,5 +161,6 @@ impl ServerMetrics {
     }
 }
 
-/// The (endpoint, check name) under which results of `/health` are counted. It is counted as a whole, so the name is empty.
+/// The (endpoint, check name) under which results of `/health` are counted. It is counted as a
+/// whole, so the name is empty.
 const HEALTH_ENDPOINT_KEY: (&str, &str) = ("health", "");

@@ -40,21 +40,23 @@ impl Default for SnapshotMetrics {
 }
 
 impl Metrics {
-    /// Records that a client has begun to download a snapshot. Returns the number to pass to [`Metrics::snapshot_ended`].
+    /// Records that a client has begun to download a snapshot. Returns the number to pass to
+    /// [`Metrics::snapshot_ended`].
     pub fn snapshot_begun(&self) -> u64 {
         let number = self.snapshots.next_download_number.fetch_add(1, Relaxed);
         self.snapshots.running_downloads.lock().insert(number, Instant::now());
         number
     }
 
-    /// Records the duration of a client's snapshot download, complete or not. `number` comes from `snapshot_begun`.
+    /// Records the duration of a download, complete or not.
     pub fn snapshot_ended(&self, number: u64) {
         if let Some(started_at) = self.snapshots.running_downloads.lock().remove(&number) {
             self.snapshots.download_durations.observe(started_at.elapsed());
         }
     }
 
-    /// Counts a snapshot that this member has received and made durable. `writing` is the part of `took` that the disk needed.
+    /// Counts a snapshot that this member has received and made durable. `writing` is the part of
+    /// `took` that the disk needed.
     pub fn snapshot_saved(&self, took: Duration, writing: Duration) {
         self.snapshots.save_durations.observe(took);
         self.snapshots.flush_durations.observe(writing);
@@ -62,7 +64,6 @@ impl Metrics {
 }
 
 impl SnapshotMetrics {
-    /// Renders the metrics of snapshots that clients download, and of those that this member receives from the leader.
     pub(super) fn render(&self, page: &mut MetricsPage) {
         let help = "Durations of snapshot downloads, cancelled ones included.";
         page.histogram(

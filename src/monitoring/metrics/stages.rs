@@ -1,6 +1,7 @@
 //! Where the time of writes goes: `urd_put_stage_duration_seconds`.
 //!
-//! Requests of an entry share its stages. The entry counts once for each request, so that percentiles are those of requests.
+//! Requests of an entry share its stages. The entry counts once for each request, so that
+//! percentiles are those of requests.
 
 use std::time::Duration;
 
@@ -20,14 +21,14 @@ pub struct StageHistograms {
 }
 
 impl Default for StageHistograms {
-    /// An empty histogram for each stage of a write: queue, log write, replication, apply and response.
     fn default() -> Self {
         Self { by_stage: [const { Histogram::new(&BOUNDS) }; 5] }
     }
 }
 
 impl StageHistograms {
-    /// Median and 99th percentile in seconds of each write stage, since the copy `before` was taken. `None` without samples.
+    /// Median and 99th percentile in seconds of each write stage, since the copy `before` was
+    /// taken. `None` without samples.
     pub fn percentiles_since(&self, before: &Self) -> [Option<[f32; 2]>; 5] {
         std::array::from_fn(|stage| {
             let quantile =
@@ -37,8 +38,9 @@ impl StageHistograms {
     }
 }
 
-/// The quantile `fraction` (above 0, at most 1), in seconds, of the samples added since `before`, an earlier copy of `histogram`.
-/// Interpolates within a bucket, as Prometheus does. `None` without new samples.
+/// The quantile `fraction` (above 0, at most 1), in seconds, of the samples added since `before`,
+/// an earlier copy of `histogram`. Interpolates within a bucket, as Prometheus does. `None` without
+/// new samples.
 fn quantile_since(histogram: &Histogram<24>, before: &Histogram<24>, fraction: f64) -> Option<f32> {
     let new_samples =
         histogram.count().checked_sub(before.count()).filter(|new_samples| *new_samples > 0)?;
@@ -58,21 +60,20 @@ fn quantile_since(histogram: &Histogram<24>, before: &Histogram<24>, fraction: f
 }
 
 impl Metrics {
-    /// A copy of the histograms of the time that writes spend in the queue, log write, replication, apply and response. Two
-    /// copies give the percentiles of the writes between them.
+    /// A copy of the histograms. Two copies give the percentiles of the writes between them.
     pub fn stage_counts(&self) -> StageHistograms {
         self.stages.clone()
     }
 
-    /// Records the first four stages of a write, once for each of the `requests` of an applied entry. `took` has the times for
-    /// queue, log write, replication and apply. The fifth stage, the response, is recorded separately.
+    /// Records all stages except the last, once for each of an entry's `requests`.
     pub(super) fn record_write_stages(&self, took: [Duration; 4], requests: u64) {
         for (stage, took) in self.stages.by_stage.iter().zip(took) {
             stage.observe_many(took, requests);
         }
     }
 
-    /// Records the last stage of `requests` writes. `took` is the time from their entry's publication to their responses.
+    /// Records the last stage of `requests` writes. `took` is the time from their entry's
+    /// publication to their responses.
     pub fn answered(&self, took: Duration, requests: u64) {
         let [.., answer] = &self.stages.by_stage;
         answer.observe_many(took, requests);
@@ -80,7 +81,6 @@ impl Metrics {
 }
 
 impl StageHistograms {
-    /// Renders the time that writes spend in each stage, from the queue to the response.
     pub(super) fn render(&self, page: &mut MetricsPage) {
         let help = "Time that writes of this member's clients spend in each stage.";
         page.begin_metric("urd_put_stage_duration_seconds", help, "histogram");

@@ -15,10 +15,10 @@ use urd_store::lease::LeaseChange;
 use super::Metrics;
 use super::page::MetricsPage;
 
-/// etcd's bucket bounds for the pauses of a compaction. Histograms print seconds, but this metric is in milliseconds, so its
-/// bounds and values are multiplied by 1000.
+/// etcd's bucket bounds for the pauses of a compaction. Histograms print seconds, but this metric
+/// is in milliseconds, so its bounds and values are multiplied by 1000.
 const PAUSE_BOUNDS: [Duration; 13] = doubling(Duration::from_secs(1));
-/// etcd's bucket bounds for the duration of a compaction, multiplied by 1000 because the metric is in milliseconds.
+/// etcd's bucket bounds for a whole compaction, scaled like `PAUSE_BOUNDS`.
 const COMPACTION_BOUNDS: [Duration; 14] = doubling(Duration::from_secs(100));
 /// Bucket bounds for the TTLs of leases: from a second to three months.
 const TTL_BOUNDS: [Duration; 24] = doubling(Duration::from_secs(1));
@@ -27,10 +27,9 @@ const TTL_BOUNDS: [Duration; 24] = doubling(Duration::from_secs(1));
 pub(super) struct StoreMetrics {
     pub(super) counts: StoreCounters,
     lease_ttls: Histogram<24>,
-    /// Duration of each background job of a compaction, multiplied by 1000 because etcd's metric is in milliseconds.
+    /// Scaled like `PAUSE_BOUNDS`.
     pub(super) compaction_jobs: Histogram<13>,
     pub(super) compactions: Histogram<14>,
-    /// The counts of watch streams, watchers and events that each shard has last reported.
     watch_counts_by_shard: Vec<ArcSwap<WatchCounts>>,
 }
 
@@ -46,17 +45,14 @@ pub(super) struct StoreCounters {
     leases_expired: AtomicU64,
     pub(super) leases_renewed: AtomicU64,
     pub(super) changes_compacted: AtomicU64,
-    /// When the last compaction ended, in seconds of Unix time.
     pub(super) last_compaction_unix_seconds: AtomicU64,
 }
 
 impl Metrics {
-    /// Adds served `Range` requests to `etcd_mvcc_range_total`.
     pub fn count_ranges(&self, ranges: u64) {
         self.store.counts.ranges.fetch_add(ranges, Relaxed);
     }
 
-    /// Replaces the counts of watch streams, watchers and events that `shard` has reported before.
     pub fn set_watch_counts(&self, shard: usize, counts: WatchCounts) {
         if let Some(stored) = self.store.watch_counts_by_shard.get(shard) {
             stored.store(Arc::new(counts));
@@ -75,7 +71,6 @@ impl StoreMetrics {
         }
     }
 
-    /// Adds the applied entries' puts, deletions, transactions, ranges, lease grants and revocations to the metrics.
     pub(super) fn count_applied(&self, applied: &PassResults) {
         let counts = &self.counts;
         for change in applied.leases() {
@@ -101,7 +96,6 @@ impl StoreMetrics {
         counts.ranges.fetch_add(operations.ranges, Relaxed);
     }
 
-    /// Renders the metrics of the store. `published` is its newest visible state. A run is a sorted part of the key index.
     pub(super) fn render(&self, page: &mut MetricsPage, published: &Published) {
         let sizes = &published.sizes;
         let view = &published.view;
@@ -143,7 +137,6 @@ impl StoreMetrics {
         page.histogram(&self.lease_ttls, "etcd_debugging_lease_ttl_total", help);
     }
 
-    /// Renders the metrics of watches, summed over the counts that each shard has last reported.
     fn render_watchers(&self, page: &mut MetricsPage) {
         let sum = |value: fn(&WatchCounts) -> u64| {
             self.watch_counts_by_shard.iter().map(|shard| value(&shard.load())).sum::<u64>()
@@ -160,7 +153,6 @@ impl StoreMetrics {
         page.counter("etcd_debugging_mvcc_events_total", "Events sent to watchers.", sent);
     }
 
-    /// Renders the metrics of compactions. Histograms print seconds, so the two in milliseconds are fed durations times 1000.
     fn render_compactions(&self, page: &mut MetricsPage) {
         let name = "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds";
         let help =

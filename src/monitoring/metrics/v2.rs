@@ -7,7 +7,6 @@ use urd_member::published::Published;
 
 use super::page::MetricsPage;
 
-/// Renders etcd's metrics of the v2 API. `tally` has this member's reads and watches. The counts of writes come from the store.
 pub(super) fn render(page: &mut MetricsPage, tally: &V2Tally, published: &Published) {
     let counts = published.view.v2_statistics();
     let found = tally.gets.load(Relaxed);

@@ -1,7 +1,7 @@
 //! Sends spans to a collector, from a separate thread.
 //!
-//! Shards only put spans into a bounded queue. If the collector is slow or cannot be reached, spans are lost and counted, and
-//! one warning is logged.
+//! Shards only put spans into a bounded queue. If the collector is slow or cannot be reached, spans
+//! are lost and counted, and one warning is logged.
 
 use std::io;
 use std::sync::Arc;
@@ -23,14 +23,16 @@ use super::otlp::{
     ResourceSpans, ScopeSpans, Span,
 };
 
-/// Most traced calls in the export queue. This limit and `BATCH_SPANS_MAX` (spans per request) are OpenTelemetry's defaults.
+/// Most traced calls in the export queue. This limit and `BATCH_SPANS_MAX` (spans per request) are
+/// OpenTelemetry's defaults.
 const QUEUED_CALLS_MAX: usize = 2048;
 const BATCH_SPANS_MAX: usize = 512;
 /// Number of queued calls at which their spans are sent without waiting for more.
 const GATHERED_CALLS_MAX: usize = 128;
 /// Largest response of the collector: gRPC's default.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
-/// Longest time for which the exporter waits for more spans before it sends the queued ones to the collector.
+/// Longest time for which the exporter waits for more spans before it sends the queued ones to the
+/// collector.
 const GATHER_TIME: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,14 +44,13 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Queues spans for the thread that sends them to the collector. Clones share one queue.
 #[derive(Clone, Debug)]
 pub(super) struct Exporter {
-    /// Spans that wait to be sent to the collector, with one `Vec` for each traced call.
+    /// One `Vec` per traced call.
     queue: Arc<WriterQueue<Vec<Span>>>,
     counts: Arc<SpanCounts>,
 }
 
 impl Exporter {
-    /// Starts the thread that sends spans to the collector, and counts them in `counts`. That thread calls `on_thread_start`
-    /// first. The connection has no TLS, and is made lazily, so the collector need not be reachable yet.
+    /// The connection has no TLS and is made lazily, so the collector need not be reachable yet.
     pub(super) fn start(
         options: &TraceOptions,
         counts: Arc<SpanCounts>,
@@ -66,7 +67,8 @@ impl Exporter {
             counts: Arc::clone(&counts),
             is_failing: false,
         };
-        // Keep tokio's blocking thread for ever: if the process is at its thread limit, tokio panics when it starts a new one.
+        // Keep tokio's blocking thread for ever: if the process is at its thread limit, tokio
+        // panics when it starts a new one.
         let runtime = runtime::Builder::new_current_thread()
             .thread_name("urd-traces")
             .thread_keep_alive(Duration::MAX)
@@ -77,7 +79,8 @@ impl Exporter {
             runtime.block_on(async move {
                 let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);
                 let channel = Connector::new(address, None).lazy_channel(&endpoint);
-                // There is only one collector, so the connection needs no label for its endpoint: `()`.
+                // There is only one collector, so the connection needs no label for its endpoint:
+                // `()`.
                 collector
                     .run(queue, &EndpointConnection::new((), channel, RESPONSE_BYTES_MAX))
                     .await;
@@ -86,7 +89,8 @@ impl Exporter {
         Ok(Self { queue, counts })
     }
 
-    /// Queues one call's spans for the collector. If the queue is full, drops them and counts them as lost.
+    /// Queues one call's spans for the collector. If the queue is full, drops them and counts them
+    /// as lost.
     pub(super) fn export(&self, spans: Vec<Span>) {
         let count = spans.len() as u64;
         // The queue's capacity is counted in calls, so this item has size 1.
@@ -102,7 +106,6 @@ impl Exporter {
     }
 }
 
-/// The OpenTelemetry resource that names this process in all its spans: the service, and the instance if one is configured.
 fn describe_service(options: &TraceOptions) -> Resource {
     let mut attributes = vec![Attribute::text("service.name", &options.service)];
     attributes
@@ -120,7 +123,6 @@ struct Collector {
 }
 
 impl Collector {
-    /// The loop of the export thread: lets spans gather, and sends them in batches. An item of `queue` has one call's spans.
     async fn run(
         mut self,
         queue: Arc<WriterQueue<Vec<Span>>>,
@@ -128,7 +130,8 @@ impl Collector {
     ) {
         loop {
             let shared = Arc::clone(&queue);
-            // Wait for spans on a blocking thread, so that the runtime can answer the collector's pings meanwhile.
+            // Wait for spans on a blocking thread, so that the runtime can answer the collector's
+            // pings meanwhile.
             let gathering = spawn_blocking(move || {
                 shared.wait_for_items();
                 shared.pause_until_size(GATHER_TIME, GATHERED_CALLS_MAX);
@@ -145,16 +148,13 @@ impl Collector {
                 {
                     spans.extend(call);
                 }
-                // Return the capacity of this batch's calls to the queue.
                 queue.release_capacity(calls_before - calls.len());
-                // A failed export is not retried while the process exits.
                 self.send(connection, spans, !queue.is_ending()).await;
             }
         }
     }
 
-    /// Sends one batch of spans to the collector, with one retry if `may_retry`, and counts them as exported or lost. Of several
-    /// lossy batches in a row, only the first is logged.
+    /// Sends one batch, and counts its spans as exported or lost.
     async fn send(
         &mut self,
         connection: &EndpointConnection<()>,
@@ -197,7 +197,6 @@ impl Collector {
     }
 }
 
-/// Makes one `Export` call to the OpenTelemetry collector, which fails after `EXPORT_TIMEOUT`.
 async fn call_export(
     connection: &EndpointConnection<()>,
     request: ExportRequest,
@@ -207,7 +206,6 @@ async fn call_export(
     timeout(EXPORT_TIMEOUT, call).await.map_err(timed_out)?
 }
 
-/// Counters of exported and lost spans, for `/metrics`.
 #[derive(Debug, Default)]
 pub struct SpanCounts {
     /// Spans that a collector has accepted.

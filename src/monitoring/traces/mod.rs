@@ -7,8 +7,9 @@
 //! ```
 //!
 //! [`Tracer::observe`] decides about each call. The parent comes from the call's metadata
-//! ([`TraceParent`](urd_rpc::trace_parent::TraceParent)). `span` follows a sampled call, `operation` has the names and
-//! attributes, and `export` sends the spans from a separate thread. `otlp` has the messages of the collector's protocol.
+//! ([`TraceParent`](urd_rpc::trace_parent::TraceParent)). `span` follows a sampled call,
+//! `operation` has the names and attributes, and `export` sends the spans from a separate thread.
+//! `otlp` has the messages of the collector's protocol.
 //!
 //! Without `--enable-distributed-tracing` there is no tracer.
 
@@ -33,17 +34,15 @@ use self::span::{CallSpan, SpanContext};
 /// Decides which calls are traced. All shards share it.
 #[derive(Debug)]
 pub struct Tracer {
-    /// The sampling rate as a fraction of 2^63. A trace is recorded if 63 bits of its random id are below this number.
+    /// The sampling rate as a fraction of 2^63. A trace is recorded if 63 bits of its random id are
+    /// below this number.
     sampling_threshold: u64,
     exporter: Exporter,
 }
 
 impl Tracer {
-    /// Starts the thread that sends spans to the collector, which may be unreachable. That thread calls `on_thread_start` first,
-    /// and counts exported and lost spans in `counts`.
-    ///
-    /// # Errors
-    /// The thread cannot be started, or the collector's address is invalid.
+    /// Starts the export thread. Fails if the collector's address is invalid, but not if the
+    /// collector is unreachable.
     pub fn start(
         options: &TraceOptions,
         counts: Arc<SpanCounts>,
@@ -53,7 +52,8 @@ impl Tracer {
         Ok(Arc::new(Self { sampling_threshold: sampling_threshold(options.rate), exporter }))
     }
 
-    /// Decides whether a call is sampled. If so, attaches a span to its reply, which is exported when the call ends.
+    /// Decides whether a call is sampled. If so, attaches a span to its reply, which is exported
+    /// when the call ends.
     pub fn observe(&self, mut call: Call) -> Call {
         if let Some(context) = self.sample(&call) {
             let span = CallSpan::begin(self.exporter.clone(), context, &call);
@@ -62,8 +62,9 @@ impl Tracer {
         call
     }
 
-    /// The context of a call's span, or `None` if it is not sampled. As in etcd, a call with a `traceparent` follows that
-    /// header's "sampled" flag. Other calls are sampled at the configured rate.
+    /// The context of a call's span, or `None` if it is not sampled. As in etcd, a call with a
+    /// `traceparent` follows that header's "sampled" flag. Other calls are sampled at the
+    /// configured rate.
     fn sample(&self, call: &Call) -> Option<SpanContext> {
         if let Some(parent) = call.parent {
             if !parent.is_sampled {
@@ -90,8 +91,8 @@ fn sampling_threshold(rate: u32) -> u64 {
     u64::try_from(threshold).unwrap_or(u64::MAX)
 }
 
-/// Whether a trace is recorded. The upper 63 bits of its id's lower half decide, so all processes with equal rates sample the
-/// same traces.
+/// Whether a trace is recorded. The upper 63 bits of its id's lower half decide, so all processes
+/// with equal rates sample the same traces.
 fn is_sampled(trace: [u8; 16], sampling_threshold: u64) -> bool {
     let id = u128::from_be_bytes(trace) as u64;
     id >> 1 < sampling_threshold

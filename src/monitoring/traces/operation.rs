@@ -10,13 +10,12 @@ use urd_store as store;
 
 use super::otlp::Attribute;
 
-/// The name and the attributes of the trace span for an operation inside a call, such as `put` or `range`.
 pub(super) struct TracedOperation {
     pub(super) name: &'static str,
     pub(super) attributes: Vec<Attribute>,
 }
 
-/// The span name and attributes for a gRPC request. `None` if etcd has no span for it, or if the request is malformed.
+/// `None` if etcd has no span for the request, or if it is malformed.
 pub(super) fn describe(method: Method, message: &Bytes) -> Option<TracedOperation> {
     fn decode_request<M: Message + Default>(message: &Bytes) -> Option<M> {
         M::decode(message.clone()).ok()
@@ -72,7 +71,6 @@ fn bounds_attributes(key: &[u8], range_end: &[u8]) -> Vec<Attribute> {
     vec![Attribute::bytes("range_begin", key), Attribute::bytes("range_end", range_end)]
 }
 
-/// The attributes that the spans of `Range` and `RangeStream` share, with etcd's names.
 fn range_attributes(request: &pb::RangeRequest) -> Vec<Attribute> {
     let mut attributes = bounds_attributes(&request.key, &request.range_end);
     attributes.extend([
@@ -83,7 +81,6 @@ fn range_attributes(request: &pb::RangeRequest) -> Vec<Attribute> {
     attributes
 }
 
-/// The attributes of the span for creating a watch, with etcd's names.
 fn watch_attributes(request: &pb::WatchCreateRequest) -> Vec<Attribute> {
     vec![
         Attribute::bytes("key", &request.key),
@@ -95,7 +92,6 @@ fn watch_attributes(request: &pb::WatchCreateRequest) -> Vec<Attribute> {
     ]
 }
 
-/// The attributes of a transaction's span, with etcd's names.
 fn txn_attributes(request: &pb::TxnRequest) -> Vec<Attribute> {
     let first_compared_key =
         request.compare.iter().map(|compare| &compare.key).find(|key| !key.is_empty());
@@ -114,7 +110,8 @@ fn txn_attributes(request: &pb::TxnRequest) -> Vec<Attribute> {
         Some(Request::RequestTxn(_)) => "txn",
         None => "",
     };
-    // The lease of the first put in the success branch. Without a put, the span reports -1, as in etcd.
+    // The lease of the first put in the success branch. Without a put, the span reports -1, as in
+    // etcd.
     let lease = success_operations().find_map(|operation| match operation {
         Request::RequestPut(put) => Some(put.lease),
         _ => None,

@@ -1,4 +1,5 @@
-//! The messages of OpenTelemetry's protocol that Urd sends: a part of `opentelemetry.proto.collector.trace.v1`.
+//! The messages of OpenTelemetry's protocol that Urd sends: a part of
+//! `opentelemetry.proto.collector.trace.v1`.
 
 use prost::{Enumeration, Message, Oneof};
 
@@ -67,7 +68,7 @@ pub(super) struct Span {
     pub(super) name: String,
     #[prost(enumeration = "SpanKind", tag = "6")]
     pub(super) kind: i32,
-    /// When the span began, in nanoseconds of Unix time.
+    /// Unix time in nanoseconds.
     #[prost(fixed64, tag = "7")]
     pub(super) start: u64,
     #[prost(fixed64, tag = "8")]
@@ -90,7 +91,7 @@ pub(super) enum SpanKind {
 pub(super) struct SpanStatus {
     #[prost(string, tag = "2")]
     pub(super) message: String,
-    /// OpenTelemetry's status code of a span: 0 if unset, 2 for an error.
+    /// 0 if unset, 2 for an error.
     #[prost(int32, tag = "3")]
     pub(super) code: i32,
 }
@@ -128,7 +129,7 @@ impl Attribute {
         Self::new(key, AnyValue::Text(value.into()))
     }
 
-    /// A string attribute made from bytes. Invalid UTF-8 is replaced, because protobuf's strings must be UTF-8.
+    /// Replaces invalid UTF-8, which protobuf strings do not allow.
     pub(super) fn bytes(key: &str, value: &[u8]) -> Self {
         Self::text(key, String::from_utf8_lossy(value))
     }

@@ -1,4 +1,4 @@
-//! Follows one sampled call, and makes its spans.
+//! Observes one sampled call and builds its spans.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -13,35 +13,32 @@ use super::export::Exporter;
 use super::operation::{self, TracedOperation};
 use super::otlp::{self, Attribute, SpanKind, SpanStatus};
 
-/// Most unanswered requests of one gRPC stream that have an open span. One more request ends the oldest span early.
+/// Most unanswered requests of one gRPC stream that have an open span. One more request ends the
+/// oldest span early.
 const UNANSWERED_MAX: usize = 16;
 /// OpenTelemetry's status code of a span that has failed.
 const STATUS_ERROR: i32 = 2;
 
-/// The span of one sampled call, from its beginning to its end.
 pub(super) struct CallSpan {
     exporter: Exporter,
     context: SpanContext,
     id: [u8; 8],
     method: Method,
-    /// The encoded request of the traced call. Empty if the method streams requests.
+    /// The encoded request. Empty if the method streams requests.
     message: Bytes,
     started: StartTime,
-    /// The durations of the traced write's stages, and when it was published. `None` until then, and for other calls.
+    /// A write's stage durations, and when it was published.
     write_stages: Option<(WriteStages, Instant)>,
-    /// The traced stream's requests that still wait for a response, oldest first, each with the start time of its span.
+    /// Oldest first, each with the start time of its span.
     unanswered_stream_requests: VecDeque<(TracedOperation, Instant)>,
 }
 
-/// When a call began, on the wall clock and on the monotonic clock.
 struct StartTime {
     wall: SystemTime,
     monotonic: Instant,
 }
 
 impl CallSpan {
-    /// Begins the span of a sampled call. `context` names its trace and its parent span. If the call is a write, `write_stages`
-    /// later gets the durations of its steps, such as replication and apply.
     pub(super) fn begin(exporter: Exporter, context: SpanContext, call: &Call) -> Self {
         Self {
             exporter,
@@ -55,7 +52,7 @@ impl CallSpan {
         }
     }
 
-    /// Converts the monotonic time `at` to nanoseconds of Unix time, by its distance from the call's start, which it may precede.
+    /// `at` may precede the start of the call.
     fn unix_nanos(&self, at: Instant) -> u64 {
         let StartTime { wall, monotonic } = self.started;
         let start_unix = wall.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -65,7 +62,6 @@ impl CallSpan {
         u64::try_from(at_unix.as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// The span of an operation inside this call, below the span with the id `parent`.
     fn child_span(
         &self,
         parent: &[u8],
@@ -86,8 +82,8 @@ impl CallSpan {
         }
     }
 
-    /// If the call was a write, adds a span below `parent` for each of its stages. They follow each other without gaps, and the
-    /// last one ends when the write became visible to readers (`published`).
+    /// If the call was a write, adds a span for each stage. The stages are contiguous, and the last
+    /// one ends when the write was published.
     fn add_stage_spans(&self, parent: &[u8], spans: &mut Vec<otlp::Span>) {
         let Some((stages, published)) = &self.write_stages else { return };
         let WriteStages { queue, log_write, replication, apply } = *stages;
@@ -105,14 +101,12 @@ impl CallSpan {
         }
     }
 
-    /// Ends and exports the span of the oldest unanswered request of this gRPC stream, if there is one.
     fn end_oldest_request(&mut self) {
         if let Some((operation, start)) = self.unanswered_stream_requests.pop_front() {
             self.exporter.export(vec![self.child_span(&self.id, operation, start, Instant::now())]);
         }
     }
 
-    /// The span of the whole gRPC call, which has ended at `end` with `status`.
     fn call_span(&self, end: Instant, status: &Status) -> otlp::Span {
         let path = self.method.path().trim_start_matches('/');
         let attributes = vec![
@@ -135,8 +129,7 @@ impl CallSpan {
         }
     }
 
-    /// Opens a span for a request on a gRPC stream. Each response ends the oldest open span. So does a new request while
-    /// `UNANSWERED_MAX` spans are open.
+    /// Opens a span for a request on a stream. Each response ends the oldest open span.
     fn begin_request(&mut self, message: &Bytes) {
         let Some(operation) = operation::describe(self.method, message) else { return };
         if self.unanswered_stream_requests.len() == UNANSWERED_MAX {
@@ -147,8 +140,6 @@ impl CallSpan {
 }
 
 impl CallObserver for CallSpan {
-    /// Follows a traced call: keeps the timing of its write, and on a stream, opens a span for each request and ends one for each
-    /// response.
     fn observe(&mut self, step: CallStep<'_>) {
         match step {
             CallStep::Event(CallEvent::Written(stages, published)) => {
@@ -160,7 +151,6 @@ impl CallObserver for CallSpan {
         }
     }
 
-    /// Exports the spans of a finished call: the call itself, below it etcd's operation, and below that the stages of a write.
     fn ended(mut self, end: CallEnding<'_>) {
         let now = Instant::now();
         let status = match end {
@@ -216,10 +206,10 @@ fn code_name(code: Code) -> &'static str {
     }
 }
 
-/// The ids of the trace that a span belongs to, and of its parent span.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SpanContext {
     pub(super) trace: [u8; 16],
-    /// The id of the client's span, from the call's `traceparent` metadata. `None` if the trace begins at this server.
+    /// The id of the client's span, from the call's `traceparent` metadata. `None` if the trace
+    /// begins at this server.
     pub(super) parent: Option<[u8; 8]>,
 }

@@ -1,4 +1,5 @@
-//! The provided buffers of a ring: the kernel picks a free one whenever a socket receives, so an idle socket needs none.
+//! The provided buffers of a ring: the kernel picks a free one whenever a socket receives, so an
+//! idle socket needs none.
 #![allow(unsafe_code)]
 
 use std::cell::Cell;
@@ -11,10 +12,10 @@ use memmap2::{MmapOptions, MmapRaw};
 
 /// The id of the ring's only group of buffers.
 pub(super) const BUFFER_GROUP_ID: u16 = 0;
-/// The most buffers. The kernel needs a power of two.
+/// The kernel requires a power of two.
 const BUFFERS_MAX: u16 = 1024;
-/// The kernel uses the buffers in turn, so few stay in the CPU's cache. A ring begins with so many, and adds some whenever a
-/// receive finds none.
+/// The kernel cycles through the buffers, and only a small set stays in the CPU cache. So a ring
+/// starts with this many, and adds more whenever a receive finds none.
 const FIRST_BUFFERS: u16 = 64;
 const ADDED_BUFFERS: u16 = 8;
 pub(super) const BUFFER_BYTES: usize = 4096;
@@ -33,13 +34,11 @@ pub(super) struct ReceiveBuffers {
     tail: Cell<u16>,
     /// The number of buffers that were ever in use.
     provided_count: Cell<u16>,
-    /// The number of [`FilledBuffer`] buffers.
     filled_count: Cell<u16>,
 }
 
 impl ReceiveBuffers {
-    /// Maps the memory for receive buffers, and registers it with `ring`. The kernel picks a free buffer whenever a socket
-    /// receives.
+    /// Maps the buffers and registers them with `ring`.
     ///
     /// # Safety
     /// The result must outlive all receives of `ring`.
@@ -49,7 +48,8 @@ impl ReceiveBuffers {
         let free_list = MmapRaw::from(map_per_buffer(size_of::<BufRingEntry>())?);
         let memory = MmapRaw::from(map_per_buffer(BUFFER_BYTES)?);
         let address = free_list.as_ptr().expose_provenance() as u64;
-        // SAFETY: the list is aligned to a page and has `BUFFERS_MAX` entries. The caller keeps it alive.
+        // SAFETY: the list is aligned to a page and has `BUFFERS_MAX` entries. The caller keeps it
+        // alive.
         unsafe {
             ring.submitter().register_buf_ring_with_flags(address, BUFFERS_MAX, BUFFER_GROUP_ID, 0)
         }?;
@@ -60,7 +60,6 @@ impl ReceiveBuffers {
         Ok(buffers)
     }
 
-    /// The number of buffers that now hold received data, and are not yet given back to the kernel.
     pub(super) fn filled_count(&self) -> u16 {
         self.filled_count.get()
     }
@@ -75,7 +74,7 @@ impl ReceiveBuffers {
         self.provide_new(ADDED_BUFFERS);
     }
 
-    /// Offers the kernel `additional` more receive buffers that were never used, up to the limit of `BUFFERS_MAX`.
+    /// Offers the kernel buffers that have never been used.
     fn provide_new(&self, additional: u16) {
         let new_count = BUFFERS_MAX.min(self.provided_count.get() + additional);
         let old_count = self.provided_count.replace(new_count);
@@ -84,10 +83,10 @@ impl ReceiveBuffers {
         }
     }
 
-    /// Takes the buffer `id`, into which the kernel has received `length` bytes. The kernel leaves it alone until `give_back`.
+    /// Takes the buffer `id`, into which the kernel has received `length` bytes.
     ///
     /// # Safety
-    /// `id` and `length` are those of a completion of this ring, which is passed only once.
+    /// `id` and `length` must come from a completion of this ring, which is passed only once.
     pub(super) unsafe fn take_filled(&self, id: u16, length: usize) -> FilledBuffer {
         assert!(
             id < BUFFERS_MAX && length <= BUFFER_BYTES,
@@ -97,10 +96,9 @@ impl ReceiveBuffers {
         FilledBuffer { id, length }
     }
 
-    /// The bytes that the kernel has received into the buffer `filled`.
     pub(super) fn bytes<'a>(&'a self, filled: &'a FilledBuffer) -> &'a [u8] {
-        // SAFETY: the buffer is part of `memory`. It is not in the list while `filled` exists, so the kernel does not write to
-        // it.
+        // SAFETY: the buffer is part of `memory`. It is not in the list while `filled` exists, so
+        // the kernel does not write to it.
         unsafe { std::slice::from_raw_parts(self.address(filled.id), filled.length) }
     }
 
@@ -110,12 +108,12 @@ impl ReceiveBuffers {
         self.provide(filled.id);
     }
 
-    /// Appends a buffer to the list of free buffers into which the kernel receives. It must not be there already.
+    /// Appends a buffer to the free list. It must not be there already.
     fn provide(&self, id: u16) {
         let entries = self.free_list.as_mut_ptr().cast::<BufRingEntry>();
         let tail = self.tail.get();
-        // SAFETY: the list has a place for each buffer, so the place after the tail is unused. The setters leave the tail alone,
-        // which lies in the padding of the first entry.
+        // SAFETY: the list has a place for each buffer, so the place after the tail is unused. The
+        // setters leave the tail alone, which lies in the padding of the first entry.
         let entry = unsafe { &mut *entries.add(usize::from(tail % BUFFERS_MAX)) };
         entry.set_addr(self.address(id).expose_provenance() as u64);
         entry.set_len(BUFFER_BYTES as u32);

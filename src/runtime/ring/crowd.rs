@@ -1,8 +1,9 @@
 //! Lets a ring that serves many busy sockets gather completions before it wakes the executor.
 //!
-//! With one request at a time on each of many connections, most wake-ups find a single request, and cost more CPU than that
-//! request. So while requests keep arriving on many sockets, the executor sleeps until some have arrived. The delay is a small
-//! part of the time that so many requests take, and a ring with few busy sockets has none.
+//! With one request at a time on each of many connections, most wake-ups find a single request, and
+//! cost more CPU than that request. So while requests keep arriving on many sockets, the executor
+//! sleeps until some have arrived. The delay is a small part of the time that so many requests
+//! take, and a ring with few busy sockets has none.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -12,14 +13,13 @@ const PERIOD: Duration = Duration::from_millis(20);
 const BUSY_SOCKETS_MIN: u32 = 128;
 const DELAY_PER_SOCKET: Duration = Duration::from_micros(2);
 const DELAY_MAX: Duration = Duration::from_micros(500);
-/// So many completions end the delay.
+/// This many completions end the delay early.
 pub(super) const GATHERED_COMPLETIONS_MAX: usize = 64;
 
 /// The number of the period in which a socket was last counted.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct CountingPeriod(u64);
 
-/// Counts the busy sockets of a ring.
 pub(super) struct BusySockets {
     period: Cell<CountingPeriod>,
     period_start: Cell<Instant>,
@@ -32,8 +32,7 @@ pub(super) struct BusySockets {
 }
 
 impl BusySockets {
-    /// Begins to count the sockets that receive in each period. The first period is 1, because a new socket has 0 as its last
-    /// one.
+    /// The first period is 1, because a new socket's last counted period is 0.
     pub(super) fn new(now: Instant) -> Self {
         Self {
             period: Cell::new(CountingPeriod(1)),
@@ -44,7 +43,7 @@ impl BusySockets {
         }
     }
 
-    /// Counts a socket that has received as busy, once in each period. The socket keeps `last_counted_period`.
+    /// Counts a socket as busy, at most once per period.
     pub(super) fn record_receive(&self, last_counted_period: &mut CountingPeriod) {
         self.has_received_since_sleep.set(true);
         if *last_counted_period != self.period.get() {
@@ -53,11 +52,9 @@ impl BusySockets {
         }
     }
 
-    /// Returns how long the executor's next sleep should gather completions, or `None` if the first one should end it. It gathers
-    /// only while many sockets keep receiving: a wake-up for each request would then cost more CPU than the request.
+    /// How long the next sleep should gather completions. `None` if the first one should end it.
     pub(super) fn gathering_delay(&self, now: Instant) -> Option<Duration> {
         let period_age = now.saturating_duration_since(self.period_start.get());
-        // Begin a new period. The sockets that have received in the one that ends count as busy.
         if period_age >= PERIOD {
             let busy_count = self.count_this_period.take();
             // After a long sleep the count is out of date.

@@ -1,8 +1,8 @@
 //! The task that connects glommio's tasks with the ring.
 //!
-//! The driver is always runnable, so glommio never sleeps and never looks at its own rings. It has a turn after all other
-//! runnable tasks, and submits their sends. If no task is runnable then, it sleeps in the ring until a completion, a timer or
-//! another thread wakes it.
+//! The driver is always runnable, so glommio never sleeps and never looks at its own rings. It has
+//! a turn after all other runnable tasks, and submits their sends. If no task is runnable then, it
+//! sleeps in the ring until a completion, a timer or another thread wakes it.
 
 use std::cell::Cell;
 use std::io;
@@ -30,7 +30,8 @@ use crate::timer::Timers;
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The longest sleep. A client can set a deadline that would overflow the kernel's clock.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
-/// glommio's preemption timer must not expire: if it does before the first task has run, glommio sleeps with runnable tasks.
+/// glommio's preemption timer must not expire: if it does before the first task has run, glommio
+/// sleeps with runnable tasks.
 const PREEMPT_NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// Entries of each of glommio's unused rings.
 pub(crate) const GLOMMIO_RING_ENTRIES: u32 = 16;
@@ -42,8 +43,8 @@ pub(crate) struct RingExecutor {
 }
 
 impl RingExecutor {
-    /// Makes an executor in which glommio only schedules the tasks, and `ring` does all I/O. So glommio gets no I/O memory, and
-    /// small rings. The executor is not pinned to a CPU: to pin it, glommio reads `/sys`, which a container may not have.
+    /// glommio only schedules the tasks, so it gets small rings and no I/O memory. We do not let it
+    /// pin the executor to a CPU, because it would read `/sys`, which a container may lack.
     pub(crate) fn new(ring: Ring, timers: Rc<Timers>) -> io::Result<Self> {
         let builder = LocalExecutorBuilder::default().preempt_timer(PREEMPT_NEVER);
         let glommio = builder.io_memory(0).ring_depth(GLOMMIO_RING_ENTRIES as usize).make()?;
@@ -60,8 +61,7 @@ impl RingExecutor {
         })
     }
 
-    /// Runs `future` and the executor's tasks until `future` completes. A driver task beside them submits their I/O to the ring,
-    /// and sleeps there when no task is runnable.
+    /// Runs `future`, the executor's tasks and the driver until `future` completes.
     pub(crate) fn run<T>(&self, future: Pin<Box<dyn Future<Output = T> + '_>>) -> T {
         let Driver { ring, wakers, .. } = &*self.driver;
         // Sockets and new tasks find their executor through these thread-local variables.
@@ -71,9 +71,9 @@ impl RingExecutor {
         wakers.is_running.set(true);
         let output = self.glommio.run(async {
             let driver_task = glommio::spawn_local(Rc::clone(&self.driver).drive());
-            // `TrackedFuture` reports the future's wake-ups to the driver, which must not sleep while it is runnable.
             let output = TrackedFuture::new(future).await;
-            // This ends the driver, and defers further wake-ups, so that glommio's queue runs empty and its `run` returns.
+            // This ends the driver, and defers further wake-ups, so that glommio's queue runs empty
+            // and its `run` returns.
             wakers.is_running.set(false);
             driver_task.await;
             output
@@ -84,8 +84,8 @@ impl RingExecutor {
         output
     }
 
-    /// Drops the detached tasks that are left. When a task's last waker is dropped, glommio schedules the task to drop its
-    /// future. So the executor must run meanwhile.
+    /// Drops the detached tasks that are left. When a task's last waker is dropped, glommio
+    /// schedules the task to drop its future. So the executor must run meanwhile.
     pub(crate) fn drop_tasks(&self) {
         self.run(Box::pin(async { self.driver.wakers.clear() }));
     }
@@ -99,9 +99,6 @@ struct Driver {
 }
 
 impl Driver {
-    /// The task that does the executor's I/O. After each round of the runnable tasks it submits their urgent requests, such as
-    /// sends. It then sleeps in the ring if no task is runnable, or else looks for completions and timers every
-    /// `BUSY_POLL_INTERVAL`.
     async fn drive(self: Rc<Self>) {
         let mut last_poll = Instant::now();
         loop {
@@ -130,16 +127,13 @@ impl Driver {
         let now = Instant::now();
         let until_next_timer =
             self.timers.next_deadline().map_or(SLEEP_MAX, |at| at.saturating_duration_since(now));
-        // Only look for completions if a timer is about to expire, requests wait for submission, or a task is runnable.
         if until_next_timer <= SLEEP_MIN
             || self.ring.has_urgent()
             || !self.wakers.prepare_to_sleep()
         {
             return self.ring.submit_and_reap();
         }
-        // Another thread that wakes a task writes to an eventfd. The completion of this read then ends the sleep.
         self.eventfd_reader.queue_read(&self.ring);
-        // While many sockets are busy, wait briefly for several completions, which saves wake-ups.
         match self.ring.busy_sockets.gathering_delay(now) {
             Some(delay) => self.ring.wait(GATHERED_COMPLETIONS_MAX, until_next_timer.min(delay)),
             None => self.ring.wait(1, until_next_timer.min(SLEEP_MAX)),
@@ -156,7 +150,6 @@ struct EventfdReader {
 }
 
 impl EventfdReader {
-    /// Queues a read of the eventfd by which other threads end the executor's sleep, unless one is pending already.
     #[allow(unsafe_code)]
     fn queue_read(self: &Rc<Self>, ring: &Ring) {
         if self.is_read_pending.replace(true) {

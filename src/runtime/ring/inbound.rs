@@ -1,13 +1,14 @@
 //! The receiving direction of a socket on the ring.
 //!
-//! Usually one multishot request receives all messages of a socket into the ring's buffers, with no system call. In three cases
-//! the ring only polls, and the reader calls `recv`:
+//! Usually one multishot request receives all messages of a socket into the ring's buffers, with no
+//! system call. In three cases the ring only polls, and the reader calls `recv`:
 //!
 //! - Much arrives at once. `recv` then needs no second copy.
 //! - The reader does not keep up. The bytes then stay in the socket, and TCP slows the sender down.
 //! - The ring has no free buffer, or the kernel has no multishot receives.
 //!
-//! So slow readers never make a ring use more memory than its buffers, and cannot stop other sockets by holding them all.
+//! So slow readers never make a ring use more memory than its buffers, and cannot stop other
+//! sockets by holding them all.
 #![allow(unsafe_code)]
 
 use std::cell::RefCell;
@@ -77,8 +78,7 @@ impl Inbound {
         Rc::new(Self { socket, state: RefCell::default() })
     }
 
-    /// Copies received bytes to `buffer`: first those that the kernel has put into the ring's buffers, and then the socket's.
-    /// Returns their number, which is 0 at EOF. If there are none, queues a request that wakes the task when bytes arrive.
+    /// Reads from the unread buffers first, and then from the socket. Returns 0 at EOF.
     pub(super) fn poll_receive(
         self: &Rc<Self>,
         ring: &Ring,
@@ -106,7 +106,8 @@ impl Inbound {
             }
         }
         if matches!(state.source, Source::Idle) {
-            // After a large burst, only poll: `recv` then copies straight to the caller, without the ring's buffers.
+            // After a large burst, only poll: `recv` then copies straight to the caller, without
+            // the ring's buffers.
             let is_bulk = std::mem::take(&mut state.burst_bytes) >= BULK_BYTES_MIN;
             state.source = self.queue_receive_or_poll(ring, !is_bulk && mode == ReadMode::Take);
         }
@@ -114,8 +115,6 @@ impl Inbound {
         Poll::Pending
     }
 
-    /// Queues the request that waits for the next bytes: a multishot receive if that is wanted and the ring has a free buffer, or
-    /// else a poll, after which the reader calls `recv`.
     fn queue_receive_or_poll(self: &Rc<Self>, ring: &Ring, wants_multishot: bool) -> Source {
         let socket = Fd(self.socket.as_raw_fd());
         let has_buffer = ring.buffers().is_some_and(ReceiveBuffers::has_free);
@@ -131,7 +130,8 @@ impl Inbound {
         }
     }
 
-    /// Frees the unread buffers, and cancels the pending poll or receive, which keeps the socket open.
+    /// Frees the unread buffers, and cancels the pending poll or receive, which keeps the socket
+    /// open.
     pub(super) fn close(&self, ring: &Ring) {
         let state = &mut *self.state.borrow_mut();
         state.is_closed = true;
@@ -144,7 +144,6 @@ impl Inbound {
 }
 
 impl State {
-    /// Calls `recv` without blocking. Unless it only peeks, adds to `burst_bytes`: the bytes since the socket was last empty.
     fn receive_directly(
         &mut self,
         socket: &OwnedFd,
@@ -163,8 +162,7 @@ impl State {
         Ok(received)
     }
 
-    /// Copies as many received bytes as fit from the ring's buffers to `destination`, and returns their number. `read_offset`
-    /// bytes of the first buffer were read before.
+    /// Copies as many unread bytes as fit, without consuming them, and returns their number.
     fn copy_unread(&self, buffers: &ReceiveBuffers, destination: &mut [u8]) -> usize {
         let mut offset = self.read_offset;
         let mut copied = 0;
@@ -181,7 +179,7 @@ impl State {
         copied
     }
 
-    /// Marks `bytes` more of the received bytes as read, and returns the buffers that are completely read to the kernel.
+    /// Marks `bytes` as read, and returns exhausted buffers to the kernel.
     fn consume(&mut self, buffers: &ReceiveBuffers, bytes: usize) {
         self.read_offset += bytes;
         while let Some(filled) =
@@ -192,7 +190,6 @@ impl State {
         }
     }
 
-    /// Drops the received bytes that were not read, and returns their buffers to the kernel.
     fn discard_unread(&mut self, ring: &Ring) {
         if let Some(buffers) = ring.buffers() {
             for filled in self.unread_buffers.drain(..) {
@@ -201,8 +198,7 @@ impl State {
         }
     }
 
-    /// Decides where the socket's next bytes come from, after a completion with `result` and `flags`. If the reader lags, it
-    /// cancels the multishot receive. Further bytes then stay in the socket, and TCP slows the sender down.
+    /// The source after a completion. Cancels the multishot receive if the reader lags.
     fn next_source(&self, ring: &Ring, result: Result<usize, Errno>, flags: u32) -> Source {
         match (self.source, result) {
             (Source::Multishot(key), _)
@@ -225,7 +221,6 @@ impl State {
 }
 
 impl RequestOwner for Inbound {
-    /// Handles a completion of the socket's receive or poll: keeps a filled buffer for the reader, and wakes the reader.
     fn complete(self: Rc<Self>, ring: &Ring, result: Result<usize, Errno>, flags: u32) {
         let state = &mut *self.state.borrow_mut();
         if let Some(id) = cqueue::buffer_select(flags) {
@@ -242,12 +237,11 @@ impl RequestOwner for Inbound {
         {
             buffers.grow();
         }
-        // While many sockets are busy, the executor gathers completions before it wakes.
         ring.busy_sockets.record_receive(&mut state.last_counted_period);
         state.source = state.next_source(ring, result, flags);
         if matches!(state.source, Source::CancelledMultishot) {
-            // The receive was cancelled because too many buffers are unread. Record a large burst, so that the reader's next wait
-            // is a poll, and not another multishot receive.
+            // The receive was cancelled because too many buffers are unread. Record a large burst,
+            // so that the reader's next wait is a poll, and not another multishot receive.
             state.burst_bytes = BULK_BYTES_MIN;
         }
         state.reader_waker.wake();

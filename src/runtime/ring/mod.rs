@@ -1,7 +1,8 @@
-//! The io_uring ring of an executor, which has all its sockets, its writes to the log, and its sleep.
+//! The io_uring ring of an executor, which has all its sockets, its writes to the log, and its
+//! sleep.
 //!
-//! glommio only schedules the tasks. Its own rings stay unused: each of its sleeps takes several system calls, and it uses them
-//! only to poll sockets.
+//! glommio only schedules the tasks. Its own rings stay unused: each of its sleeps takes several
+//! system calls, and it uses them only to poll sockets.
 //!
 //! | module | what it does |
 //! |---|---|

@@ -26,8 +26,7 @@ struct SingleRequest<T> {
 }
 
 impl<T> RequestOwner for SingleRequest<T> {
-    /// Keeps the request's result, and wakes the task that waits for it. Forgets the key by which the request could be cancelled,
-    /// because the ring may now reuse it.
+    /// Forgets the key, because the ring may now reuse it.
     fn complete(self: Rc<Self>, _: &Ring, result: Result<usize, Errno>, _flags: u32) {
         self.pending_key.set(None);
         self.result.set(Some(result));
@@ -39,7 +38,8 @@ impl<T: 'static> SingleRequest<T> {
     /// Queues `entry`, a request with one completion. The ring keeps `resources` alive until then.
     ///
     /// # Safety
-    /// `resources` has the descriptor and the memory of `entry`, and moving it does not move that memory.
+    /// `resources` has the descriptor and the memory of `entry`, and moving it does not move that
+    /// memory.
     unsafe fn queue(ring: &Ring, entry: squeue::Entry, resources: T) -> Rc<Self> {
         let request = Rc::new(Self {
             _resources: resources,
@@ -58,15 +58,14 @@ impl<T: 'static> SingleRequest<T> {
     }
 }
 
-/// Cancels a request when it is dropped, at once: a listener's port must be free when its task is gone.
+/// Cancels a pending request on drop, and submits the cancellation immediately, because a
+/// listener's port must be free once its task is gone.
 struct CancelOnDrop<'a> {
     ring: &'a Ring,
     pending_key: &'a Cell<Option<RingRequestKey>>,
 }
 
 impl Drop for CancelOnDrop<'_> {
-    /// Cancels the request unless it has completed. Submits the cancellation at once: a listener's port must be free when its
-    /// task is gone.
     fn drop(&mut self) {
         if let Some(key) = self.pending_key.get() {
             self.ring.cancel(key);
@@ -88,10 +87,11 @@ pub(crate) async fn wait_until_ready(
     request.wait_for_result().await.map(drop)
 }
 
-/// Writes `buffer` at `offset`, and returns how many bytes were written. Dropping the future does not stop the write.
+/// Writes `buffer` at `offset`, and returns how many bytes were written. Dropping the future does
+/// not stop the write.
 ///
-/// A worker of the kernel issues the write. Without `IOSQE_ASYNC`, ext4 would update the file's modification time on this thread,
-/// and wait for its journal if the device has stalled.
+/// A worker of the kernel issues the write. Without `IOSQE_ASYNC`, ext4 would update the file's
+/// modification time on this thread, and wait for its journal if the device has stalled.
 pub(crate) async fn write(
     ring: &Ring,
     file: Arc<File>,

@@ -1,7 +1,8 @@
 //! The sending direction of a socket on the ring.
 //!
-//! A short write is copied and counts as sent. The ring submits it with the other sends of the pass, and a later write reports
-//! its error. A long write calls `send`, which costs less than the copy.
+//! A short write is copied and counts as sent. The ring submits it with the other sends of the
+//! pass, and a later write reports its error. A long write calls `send`, which costs less than the
+//! copy.
 #![allow(unsafe_code)]
 
 use std::cell::RefCell;
@@ -17,7 +18,7 @@ use urd_base::waker::WakerSlot;
 
 use super::queue::{RequestOwner, Ring, RingRequestKey, Urgency};
 
-/// The most bytes of a socket that wait for the ring, besides as many that it is sending.
+/// How many bytes of a socket may be queued. The same number again may be in flight.
 pub(super) const QUEUED_BYTES_MAX: usize = 4096;
 
 pub(super) struct Outbound {
@@ -43,8 +44,7 @@ impl Outbound {
         Rc::new(Self { socket, state: RefCell::default() })
     }
 
-    /// Takes a prefix of `bytes`, and returns its length. Up to `QUEUED_BYTES_MAX` bytes are copied for the ring and count as
-    /// sent, so a later call reports their error. More are passed to `send` directly, which costs less than the copy.
+    /// Accepts a prefix of `bytes`, and returns its length.
     pub(super) fn poll_send(
         self: &Rc<Self>,
         ring: &Ring,
@@ -97,14 +97,15 @@ impl Outbound {
         }
     }
 
-    /// Queues a send of `state.bytes_in_flight`. After `close` it is cancelled at once, so it sends only as much as fits without
-    /// waiting.
+    /// Queues a send of `state.bytes_in_flight`. After `close` it is cancelled at once, so it sends
+    /// only as much as fits without waiting.
     fn queue_send(self: &Rc<Self>, ring: &Ring, state: &mut State) {
         let length = state.bytes_in_flight.len() as u32;
         let send =
             opcode::Send::new(Fd(self.socket.as_raw_fd()), state.bytes_in_flight.as_ptr(), length);
         let entry = send.flags(libc::MSG_NOSIGNAL).build();
-        // SAFETY: `self` keeps the socket open, and changes `bytes_in_flight` only when it has no request.
+        // SAFETY: `self` keeps the socket open, and changes `bytes_in_flight` only when it has no
+        // request.
         let pending_send = unsafe { ring.queue(entry, self.clone(), Urgency::Soon) };
         state.pending_send = Some(pending_send);
         if state.is_closed {
@@ -114,7 +115,6 @@ impl Outbound {
 }
 
 impl RequestOwner for Outbound {
-    /// Handles the end of a send: continues with its unsent rest, or else with the queued bytes. Keeps an error for the writer.
     fn complete(self: Rc<Self>, ring: &Ring, result: Result<usize, Errno>, _flags: u32) {
         let state = &mut *self.state.borrow_mut();
         state.pending_send = None;

@@ -1,7 +1,8 @@
 //! Submits requests to the kernel, and passes their completions to their owners.
 //!
-//! A request is queued here first, so that all requests of a pass take one system call. The ring keeps each request's owner until
-//! the last completion. The owner has the descriptor and the memory, so a dropped future or stream frees neither too early.
+//! A request is queued here first, so that all requests of a pass take one system call. The ring
+//! keeps each request's owner until the last completion. The owner has the descriptor and the
+//! memory, so a dropped future or stream frees neither too early.
 #![allow(unsafe_code)]
 
 use std::cell::{Cell, RefCell};
@@ -28,11 +29,13 @@ const SUBMISSION_QUEUE_ENTRIES: u32 = 256;
 const COMPLETION_QUEUE_ENTRIES: u32 = 2048;
 /// The `user_data` of cancellations, whose completions are ignored.
 const CANCELLATION_USER_DATA: u64 = u64::MAX;
-/// With `DEFER_TASKRUN`, a system call finishes about this many requests, and leaves the others for the next one.
+/// With `DEFER_TASKRUN`, a system call finishes about this many requests, and leaves the others for
+/// the next one.
 const COMPLETIONS_PER_SYSCALL: usize = 20;
 /// The most system calls that collect completions before the tasks run.
 const REAP_SYSCALLS_MAX: usize = 32;
-/// How long a ring that is dropped waits for its cancelled requests. Only a write to a stalled disk takes longer.
+/// How long a ring that is dropped waits for its cancelled requests. Only a write to a stalled disk
+/// takes longer.
 const DROP_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The features of io_uring that a ring uses. A higher level needs a newer kernel.
@@ -40,9 +43,11 @@ const DROP_TIMEOUT: Duration = Duration::from_millis(100);
 pub(crate) enum RingLevel {
     /// Linux 5.8: sends go through the ring. A receive is a poll, and then a system call.
     Basic,
-    /// Linux 5.19: completions do not interrupt the thread (`COOP_TASKRUN`), and a wait needs no request for its timeout.
+    /// Linux 5.19: completions do not interrupt the thread (`COOP_TASKRUN`), and a wait needs no
+    /// request for its timeout.
     Cooperative,
-    /// Linux 6.1: multishot receives into provided buffers, which run only when the thread asks for them (`DEFER_TASKRUN`).
+    /// Linux 6.1: multishot receives into provided buffers, which run only when the thread asks for
+    /// them (`DEFER_TASKRUN`).
     Multishot,
 }
 
@@ -89,14 +94,14 @@ pub(crate) struct Ring {
 }
 
 impl Ring {
-    /// Makes a ring with the newest set of io_uring features (`RingLevel`) that the kernel supports.
+    /// Creates a ring at the highest level that the kernel supports.
     pub(crate) fn new() -> io::Result<Self> {
         let best = Self::with_level(RingLevel::Multishot)
             .or_else(|_| Self::with_level(RingLevel::Cooperative));
         best.or_else(|_| Self::with_level(RingLevel::Basic))
     }
 
-    /// Makes a ring with the io_uring features of `level`. Fails if the kernel lacks them.
+    /// Fails if the kernel does not support `level`.
     pub(crate) fn with_level(level: RingLevel) -> io::Result<Self> {
         let mut builder = IoUring::builder();
         builder.setup_cqsize(COMPLETION_QUEUE_ENTRIES);
@@ -123,7 +128,6 @@ impl Ring {
         })
     }
 
-    /// The set of io_uring features that this ring uses.
     pub(crate) fn level(&self) -> RingLevel {
         self.level
     }
@@ -132,10 +136,12 @@ impl Ring {
         self.buffers.as_ref()
     }
 
-    /// Queues a request for submission. `owner` gets its completions. Returns the key with which it can be cancelled.
+    /// Queues a request for submission. `owner` gets its completions. Returns the key with which it
+    /// can be cancelled.
     ///
     /// # Safety
-    /// Until its last completion, `owner` keeps the descriptor of `entry` open, and its memory valid and untouched.
+    /// Until its last completion, `owner` keeps the descriptor of `entry` open, and its memory
+    /// valid and untouched.
     pub(super) unsafe fn queue(
         &self,
         entry: squeue::Entry,
@@ -147,15 +153,13 @@ impl Ring {
         RingRequestKey(key)
     }
 
-    /// Asks the kernel to end a request early. The request still completes. The kernel takes requests in their order, so a later
-    /// one that gets the same key is not affected.
+    /// Asks the kernel to end a request early. The request still completes. The kernel takes
+    /// requests in their order, so a later one that gets the same key is not affected.
     pub(super) fn cancel(&self, key: RingRequestKey) {
         let entry = opcode::AsyncCancel::new(key.0 as u64).build();
         self.queue_entry(entry.user_data(CANCELLATION_USER_DATA), Urgency::Soon);
     }
 
-    /// Queues `entry` for submission. An urgent entry is submitted once the runnable tasks have run, and any other when the
-    /// executor next looks for completions.
     fn queue_entry(&self, entry: squeue::Entry, urgency: Urgency) {
         self.queued_entries.borrow_mut().push_back(entry);
         if urgency == Urgency::Soon {
@@ -163,7 +167,8 @@ impl Ring {
         }
     }
 
-    /// Submits the queued requests if one of them is urgent, and handles the completions that are there.
+    /// Submits the queued requests if one of them is urgent, and handles the completions that are
+    /// there.
     pub(super) fn submit_urgent(&self) {
         if self.must_submit_soon.get() {
             self.submit(EnterFlags::empty());
@@ -175,15 +180,16 @@ impl Ring {
     pub(super) fn submit_and_reap(&self) {
         for _ in 0..REAP_SYSCALLS_MAX {
             self.submit(EnterFlags::GETEVENTS);
-            // After `COMPLETIONS_PER_SYSCALL` completions, the kernel may have more. Their handlers may also queue requests.
+            // After `COMPLETIONS_PER_SYSCALL` completions, the kernel may have more. Their handlers
+            // may also queue requests.
             if self.reap() < COMPLETIONS_PER_SYSCALL && !self.must_submit_soon.get() {
                 return;
             }
         }
     }
 
-    /// Submits the queued requests, sleeps until there are `completions_min` completions or for `sleep_max`, and handles the
-    /// completions.
+    /// Submits the queued requests, sleeps until there are `completions_min` completions or for
+    /// `sleep_max`, and handles the completions.
     pub(super) fn wait(&self, completions_min: usize, sleep_max: Duration) {
         let timeout = Timespec::from(sleep_max);
         if self.level == RingLevel::Basic {
@@ -215,13 +221,13 @@ impl Ring {
         }
     }
 
-    /// Whether requests must be submitted soon: urgent ones, or those that the kernel has not taken at the last attempt.
+    /// Whether requests must be submitted soon: urgent ones, or those that the kernel has not taken
+    /// at the last attempt.
     pub(super) fn has_urgent(&self) -> bool {
         self.must_submit_soon.get()
     }
 
-    /// Submits the queued requests by `io_uring_enter` with `flags`. Does not wait for completions. Panics at an error that is
-    /// not temporary.
+    /// Does not wait for completions.
     fn submit(&self, flags: EnterFlags) {
         let count = self.fill_submission_queue();
         // SAFETY: `queue` demands that the entries are valid. The call has no further argument.
@@ -230,7 +236,8 @@ impl Ring {
         });
     }
 
-    /// Moves the queued requests to the submission queue, which is submitted whenever it is full. Returns its length.
+    /// Moves the queued requests to the submission queue, which is submitted whenever it is full.
+    /// Returns its length.
     fn fill_submission_queue(&self) -> u32 {
         let mut uring = self.uring.borrow_mut();
         let mut queued_entries = self.queued_entries.borrow_mut();
@@ -248,8 +255,8 @@ impl Ring {
         uring.submission().len() as u32
     }
 
-    /// Passes each completion to the owner of its request, and forgets the owner at the last one. Returns the number of
-    /// completions.
+    /// Passes each completion to the owner of its request, and forgets the owner at the last one.
+    /// Returns the number of completions.
     fn reap(&self) -> usize {
         let mut count = 0;
         loop {
@@ -267,7 +274,8 @@ impl Ring {
             let result = result.map_err(|_| Errno::from_raw_os_error(-completion.result()));
             owner.complete(self, result, completion.flags());
         }
-        // The kernel stops at a request that it refuses, and leaves the later ones in the submission queue.
+        // The kernel stops at a request that it refuses, and leaves the later ones in the
+        // submission queue.
         if !self.uring.borrow_mut().submission().is_empty() {
             self.must_submit_soon.set(true);
         }
@@ -275,8 +283,8 @@ impl Ring {
     }
 }
 
-/// The number of requests that `io_uring_enter` has submitted. 0 after a temporary error: a later call submits them. Panics after
-/// any other error.
+/// The number of requests that `io_uring_enter` has submitted. 0 after a temporary error: a later
+/// call submits them. Panics after any other error.
 fn expect_submitted(entered: io::Result<usize>) -> usize {
     match entered.as_ref().map_err(Errno::from_io_error) {
         Ok(submitted) => *submitted,
@@ -295,7 +303,8 @@ impl RequestOwner for Timeout {
 }
 
 impl Drop for Ring {
-    /// Cancels all requests and waits for them, since the kernel may use their memory. After `DROP_TIMEOUT` it leaks that memory.
+    /// Cancels all requests and waits for them, since the kernel may use their memory. After
+    /// `DROP_TIMEOUT` it leaks that memory.
     fn drop(&mut self) {
         let deadline = Instant::now() + DROP_TIMEOUT;
         while !self.request_owners.borrow().is_empty() {

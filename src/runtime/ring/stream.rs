@@ -12,7 +12,8 @@ use super::once;
 use super::outbound::Outbound;
 use super::queue::Ring;
 
-/// The socket is closed when this is dropped and its requests have completed, which takes one more pass of the executor.
+/// The socket is closed when this is dropped and its requests have completed, which takes one more
+/// pass of the executor.
 pub(crate) struct RingStream {
     ring: Rc<Ring>,
     socket: Rc<OwnedFd>,
@@ -21,7 +22,7 @@ pub(crate) struct RingStream {
 }
 
 impl RingStream {
-    /// Wraps a connected socket for I/O on `ring`. It must be in blocking mode: on older kernels, a request on a non-blocking
+    /// `socket` must be in blocking mode, because on older kernels a request on a non-blocking
     /// socket does not wait.
     pub(crate) fn new(ring: Rc<Ring>, socket: Rc<OwnedFd>) -> Self {
         let inbound = Inbound::new(Rc::clone(&socket));
@@ -33,7 +34,8 @@ impl RingStream {
         &self.socket
     }
 
-    /// Waits until the socket has space for a send, or an error. So it waits for the end of a `connect`.
+    /// Waits until the socket has space for a send, or an error. So it waits for the end of a
+    /// `connect`.
     pub(crate) async fn writable(&self) -> io::Result<()> {
         once::wait_until_ready(&self.ring, &self.socket, libc::POLLOUT).await
     }
@@ -65,7 +67,8 @@ impl Drop for RingStream {
     fn drop(&mut self) {
         self.inbound.close(&self.ring);
         self.outbound.close(&self.ring);
-        // While the executor does not run, nothing else submits the cancellations, and the socket would stay open.
+        // While the executor does not run, nothing else submits the cancellations, and the socket
+        // would stay open.
         if !self.ring.is_executor_running.get() {
             self.ring.submit_and_reap();
         }

@@ -1,7 +1,8 @@
 //! The wakers of the tasks on io_uring.
 //!
-//! The driver may sleep only if no task is runnable, which glommio does not report. And glommio delivers a wake-up from another
-//! thread only if it sleeps itself. So each task gets a waker of this module, and glommio's waker never leaves the thread.
+//! The driver may sleep only if no task is runnable, which glommio does not report. And glommio
+//! delivers a wake-up from another thread only if it sleeps itself. So each task gets a waker of
+//! this module, and glommio's waker never leaves the thread.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -31,11 +32,12 @@ pub(super) struct Mailbox {
 }
 
 impl Mailbox {
-    /// Wakes the task with the number `slot` from any thread: queues the number, and signals the eventfd if the executor sleeps.
+    /// Wakes the task in `slot` from any thread.
     fn post(&self, slot: usize) {
         // Sending fails only if the executor has ended.
         self.slot_sender.send(slot).ok();
-        // With the fence in `Wakers::prepare_to_sleep`: either the executor finds the slot, or this thread finds it asleep.
+        // With the fence in `Wakers::prepare_to_sleep`: either the executor finds the slot, or this
+        // thread finds it asleep.
         fence(SeqCst);
         if self.is_asleep.load(SeqCst) && self.is_asleep.swap(false, SeqCst) {
             // A write fails only if the counter is full, which ends the sleep too.
@@ -51,13 +53,12 @@ pub(crate) struct Wakers {
     posted_slots: mpsc::Receiver<usize>,
     /// Whether a task has become runnable since the driver's last turn.
     pub(super) has_runnable_task: Cell<bool>,
-    /// Whether wake-ups take effect. Otherwise they wait in the mailbox, so that glommio's queue runs empty and its `run`
-    /// returns.
+    /// Whether wake-ups take effect. Otherwise they wait in the mailbox, so that glommio's queue
+    /// runs empty and its `run` returns.
     pub(super) is_running: Cell<bool>,
 }
 
 impl Wakers {
-    /// Makes the table of an executor's task wakers, and the mailbox through which other threads wake these tasks.
     pub(super) fn new() -> io::Result<Self> {
         let (slot_sender, posted_slots) = mpsc::channel();
         let eventfd = eventfd(0, EventfdFlags::CLOEXEC)?;
@@ -70,7 +71,8 @@ impl Wakers {
         })
     }
 
-    /// Schedules the task whose waker is in `slot`. If it has ended, another task may have its slot, and is polled in vain.
+    /// Schedules the task whose waker is in `slot`. If it has ended, another task may have its
+    /// slot, and is polled in vain.
     fn wake(&self, slot: usize) {
         if let Some(Some(waker)) = self.task_wakers.borrow().get(slot) {
             waker.wake_by_ref();
@@ -81,18 +83,21 @@ impl Wakers {
     /// Marks the executor as awake, and schedules the tasks that other threads have woken.
     pub(super) fn deliver_posted_wake_ups(&self) {
         self.mailbox.is_asleep.store(false, SeqCst);
-        // Without a limit, a thread that keeps posting wake-ups would keep the tasks from running. The exact number does not
-        // matter: the executor does not sleep while any are left, and calls this again.
+        // Without a limit, a thread that keeps posting wake-ups would keep the tasks from running.
+        // The exact number does not matter: the executor does not sleep while any are left, and
+        // calls this again.
         let wake_ups_max = 2 * self.task_wakers.borrow().len();
         for slot in self.posted_slots.try_iter().take(wake_ups_max) {
             self.wake(slot);
         }
     }
 
-    /// Asks other threads to signal the eventfd with their next wake-up. Returns false if a task is runnable already.
+    /// Asks other threads to signal the eventfd with their next wake-up. Returns false if a task is
+    /// runnable already.
     pub(super) fn prepare_to_sleep(&self) -> bool {
         self.mailbox.is_asleep.store(true, SeqCst);
-        // With the fence in `Mailbox::post`: either the next line finds a posted wake-up, or its sender sees `is_asleep`.
+        // With the fence in `Mailbox::post`: either the next line finds a posted wake-up, or its
+        // sender sees `is_asleep`.
         fence(SeqCst);
         let Ok(slot) = self.posted_slots.try_recv() else { return !self.has_runnable_task.get() };
         self.wake(slot);
@@ -101,15 +106,17 @@ impl Wakers {
 
     /// Drops glommio's wakers. glommio then drops the detached tasks, since nothing can wake them.
     pub(super) fn clear(&self) {
-        // End the borrow before the wakers are dropped: a task that is dropped removes itself from `task_wakers`.
+        // End the borrow before the wakers are dropped: a task that is dropped removes itself from
+        // `task_wakers`.
         let wakers: Vec<_> =
             self.task_wakers.borrow_mut().iter_mut().map(|(_, it)| it.take()).collect();
         drop(wakers);
     }
 }
 
-/// Keeps the executor from sleeping after a task was cancelled. glommio must run that task once more to drop its future, and
-/// schedules it without the wakers that normally set `has_runnable_task`.
+/// Keeps the executor from sleeping after a task was cancelled. glommio must run that task once
+/// more to drop its future, and schedules it without the wakers that normally set
+/// `has_runnable_task`.
 pub(crate) fn record_cancellation() {
     with_wakers(|wakers| wakers.has_runnable_task.set(true));
 }
@@ -130,7 +137,6 @@ impl Wake for TaskWaker {
         self.wake_by_ref();
     }
 
-    /// Schedules the task directly if its executor is running on this thread. Otherwise posts the wake-up to that executor.
     fn wake_by_ref(self: &Arc<Self>) {
         let is_woken = with_wakers(|wakers| {
             let is_local = wakers.is_running.get() && Arc::ptr_eq(&wakers.mailbox, &self.mailbox);
@@ -154,8 +160,6 @@ pub(crate) struct TrackedFuture<'a, T> {
 }
 
 impl<'a, T> TrackedFuture<'a, T> {
-    /// Wraps a task's future, so that the executor notices its wake-ups and does not sleep while it is runnable. The first poll
-    /// gives it a slot in the executor's table of wakers.
     pub(crate) fn new(future: Pin<Box<dyn Future<Output = T> + 'a>>) -> Self {
         Self { future, wakers: current(&WAKERS), slot_and_waker: None }
     }
@@ -164,8 +168,6 @@ impl<'a, T> TrackedFuture<'a, T> {
 impl<T> Future for TrackedFuture<'_, T> {
     type Output = T;
 
-    /// Polls the future with a waker that wraps glommio's. Unlike that one, it lets the executor know that a task is runnable,
-    /// and it can end the executor's sleep in the ring from another thread.
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         let Self { future, wakers, slot_and_waker } = self.get_mut();
         let (_, waker) = slot_and_waker.get_or_insert_with(|| {
@@ -178,7 +180,7 @@ impl<T> Future for TrackedFuture<'_, T> {
 }
 
 impl<T> Drop for TrackedFuture<'_, T> {
-    /// Frees the task's slot in the executor's table of wakers. The waker is dropped after the borrow of that table has ended.
+    /// The waker must be dropped after the borrow of `task_wakers` has ended.
     fn drop(&mut self) {
         if let Some((slot, _)) = self.slot_and_waker {
             let waker = self.wakers.task_wakers.borrow_mut().remove(slot);

@@ -22,8 +22,8 @@ pub struct Accepting {
 }
 
 impl Accepting {
-    /// Passes the `metrics_listeners` to the probe shard, which serves only them, and exists if there are any. The connections of
-    /// clients are held until [`Accepting::follow`] admits them.
+    /// Passes `metrics_listeners` to the probe shard. Client connections are held until
+    /// [`Accepting::follow`] admits them.
     pub fn start(
         client_listeners: Vec<Listening>,
         metrics_listeners: Vec<Listening>,
@@ -36,8 +36,8 @@ impl Accepting {
             "invariant: every shard has a port"
         );
         if let Some(id) = shared.shards.probe_shard() {
-            // The replay of the log has kept the timer of the log shard from running. Record that it runs, so that probes do
-            // not take it for hung.
+            // Log replay has kept the log shard's timer from running. Record progress now, so that
+            // probes do not consider it hung.
             shared.shards.progress.record_shard(LOG_SHARD, Instant::now());
             shard_channels[id].post(ToShard::Listeners(metrics_listeners));
         }
@@ -50,8 +50,8 @@ impl Accepting {
         }
     }
 
-    /// Admits clients exactly while the member may serve. If it may never do so, they are refused instead of held, so that an
-    /// operator reaches the console and the probes.
+    /// Admits clients exactly while the member may serve. If it may never do so, they are refused
+    /// instead of held, so that an operator reaches the console and the probes.
     pub fn follow(&mut self, state: ServingState) {
         let has_conflicts = || !self.shared.metrics.conflicts.get().is_empty();
         let gate = match state {
@@ -65,14 +65,12 @@ impl Accepting {
         }
     }
 
-    /// Stops accepting clients: dropping the tasks cancels them.
+    /// Stops accepting clients.
     pub fn end(&mut self) {
         self.accept_tasks.clear();
     }
 }
 
-/// Spawns a task for each listener, which hands each accepted connection to a shard through that shard's channel in
-/// `shard_channels`.
 fn spawn_accept_tasks(
     listeners: Vec<Listening>,
     shard_channels: &Rc<[Port]>,

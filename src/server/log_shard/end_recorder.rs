@@ -1,5 +1,5 @@
-//! Keeps the file [`log_end`](urd_start::data_dir::log_end) up to date, on a separate thread, so that no request waits for
-//! it.
+//! Keeps the file [`log_end`](urd_start::data_dir::log_end) up to date, on a separate thread, so
+//! that no request waits for it.
 
 use std::fs::File;
 use std::io;
@@ -11,18 +11,16 @@ use urd_runtime as runtime;
 use urd_start::data_dir::log_end::LogEndFile;
 use urd_wal::LogPosition;
 
-/// Records the log's durable end in the file `log-end`, so that the next start can detect a truncated log.
+/// Records the log's durable end in the file `log-end`, so that the next start can detect a
+/// truncated log.
 pub struct EndRecorder {
-    /// The log position that was last sent to the thread that writes the file `log-end`.
     last_sent: LogPosition,
-    /// The thread that writes the file `log-end`, and its channel. `None` if the file cannot be written, as on a full disk: the
-    /// member runs anyway.
+    /// `None` if the file cannot be written, for example on a full disk. The member runs anyway.
     writer: Option<(Sender<LogPosition>, JoinHandle<()>)>,
 }
 
 impl EndRecorder {
-    /// Writes the `end` of the just opened raft log to the file `log-end`, and starts a thread on `cpus` for later updates. After
-    /// a failure it only warns: the member runs without that file.
+    /// Writes the `end` of the newly opened log, and starts the writer thread on `cpus`.
     pub fn start(state_dir: &Path, end: LogPosition, cpus: &[usize]) -> Self {
         let start_writer = || -> io::Result<_> {
             let file = LogEndFile::create(state_dir, end)?;
@@ -30,7 +28,7 @@ impl EndRecorder {
             let (sender, ends) = mpsc::channel();
             let cpus = cpus.to_vec();
             let thread = urd_base::thread::spawn("urd-log-end", move || {
-                // Ignore a failure to set the CPU affinity: this thread then just shares the log shard's CPU.
+                // If this fails, the thread just shares the log shard's CPU.
                 runtime::set_affinity(&cpus).ok();
                 file.sync()
                     .and_then(|()| directory.sync_all())
@@ -43,7 +41,7 @@ impl EndRecorder {
         Self { last_sent: end, writer: start_writer().inspect_err(warn_of_write_failure).ok() }
     }
 
-    /// Queues a write of the raft log's durable `end` to the file `log-end`: once per raft tick, and at once in a new segment.
+    /// Queues a write once per tick, or immediately when a new segment begins.
     pub fn update(&mut self, end: LogPosition, has_ticked: bool) {
         let is_due =
             if has_ticked { end != self.last_sent } else { end.segment != self.last_sent.segment };
@@ -54,7 +52,7 @@ impl EndRecorder {
         }
     }
 
-    /// Writes the raft log's final `end` to the file `log-end`, and blocks until that file is durable.
+    /// Writes the final `end`, and blocks until the file is durable.
     pub fn finish(self, end: LogPosition) {
         if let Some((sender, thread)) = self.writer {
             if end != self.last_sent {
@@ -68,8 +66,7 @@ impl EndRecorder {
     }
 }
 
-/// Writes the newest of the log's durable `ends` to the file `log-end`, until the channel closes. It syncs only in a new segment
-/// and at the end: the file is a lower bound, so a stale one is safe. Warns once for each series of failures.
+/// Syncs only for a new segment and on close. The file is a lower bound, so a stale one is safe.
 fn write_ends(file: LogEndFile, mut last_end: LogPosition, ends: &Receiver<LogPosition>) {
     let mut is_failing = false;
     while let Ok(end) = ends.recv() {

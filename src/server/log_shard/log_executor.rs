@@ -1,4 +1,5 @@
-//! The log shard's executor: opens the data, connects the log shard with the other shards and members, and runs it.
+//! The log shard's executor: opens the data, connects the log shard with the other shards and
+//! members, and runs it.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -48,7 +49,7 @@ use crate::supervisor::LogShardReport;
 /// The raft index at which a new cluster's store begins, before any entry.
 const BOOTSTRAP_INDEX: Index = Index(1);
 
-/// The inputs of the log shard's thread, such as configuration and listeners, prepared before any executor starts.
+/// The inputs of the log shard's thread, prepared before any executor starts.
 pub struct LogExecutor {
     pub prepared: PreparedMember,
     pub raft_options: raft::DriverOptions,
@@ -56,23 +57,21 @@ pub struct LogExecutor {
 }
 
 impl LogExecutor {
-    /// Runs the log shard until the member has ended: opens the data, connects the other shards and the peers, starts the
-    /// background tasks, and runs the member's loop. `archive` takes the applied entries, if the member has an archive. `reports`
-    /// go to the main thread.
+    /// Runs the log shard until the member stops. `reports` go to the main thread.
     pub async fn run(
         mut self,
         shard_channels: Vec<LogShardEnd>,
         archive: Option<ArchiveQueue>,
         reports: &mpsc::Sender<LogShardReport>,
     ) -> Result<MemberEnd, RunError> {
-        // Sending fails only if the main thread has given up the start, so the error is ignored.
+        // Sending fails only if the main thread has abandoned startup.
         let report = |change| drop(reports.send(change));
         let shared = Arc::clone(&self.shared);
         lower_blocking_thread_priority(shared.shards.cpus.clone()).await;
         let inbox = Rc::new(Inbox::new(Prefetcher::new(&shared.shards.cpus)));
         let local_shard =
             new_shard(LOG_SHARD, Arc::clone(&shared), Uplink::Local(Rc::clone(&inbox)));
-        // Auto-compaction, and the announcement of this member's name and URLs. Their proposals wait in `inbox` for the loop.
+        // Their proposals wait in `inbox` until the loop starts.
         spawn::proposing_tasks(&local_shard, &self.prepared.config);
         let frontend = Frontend::start(
             Rc::clone(&local_shard),
@@ -81,17 +80,13 @@ impl LogExecutor {
         let shard_ports = connect_shards(&frontend, &inbox, shard_channels);
 
         let OpenedData { mut driver, disk } = self.open_data(archive).await?;
-        // With `--migrate-from`, start or continue to copy etcd's data. `publish` makes a view of the replayed entries, which
-        // `published` then returns.
+        // `publish` creates the view of the replayed entries that `published` returns below.
         migration::begin(&local_shard, &driver.publish(), &self.prepared.config.state_dir())?;
-        // The roster has the id of each member's data directory, by which handshakes detect a peer that has lost its data.
         let roster = self.open_roster(&driver)?;
-        // With `--initial-root-password-file`, start the task that creates `root` and enables authentication.
         root_password::begin(&local_shard, driver.published(), &self.prepared.config)?;
         self.warn_of_changed_flags(&driver);
         report(LogShardReport::Opened);
 
-        // A separate file records where the raft log ends, so that the next start can detect a truncated log.
         let log_end = driver.writer().log().durable_end();
         let log_end_recorder =
             EndRecorder::start(&self.prepared.config.state_dir(), log_end, &shared.shards.cpus);
@@ -113,16 +108,17 @@ impl LogExecutor {
             spawn::console_tasks(&shared, &transport);
         }
 
-        // The member's loop reaches the shards and the peers through `world`.
         let world = ServerWorld {
             has_passed_initial_check: Rc::clone(&has_passed_initial_check),
             ..self.world(inbox, &shard_ports, transport, &driver, &disk, roster)
         };
         let defragmentations = Arc::clone(&shared.defragmentations);
         let member = Member::new(world, self.member_settings(), driver, disk, defragmentations)?;
-        // End the thread that has answered health probes during the start. A shard takes its listeners.
+        // Stop the thread that answered health probes during startup. A shard takes over its
+        // listeners.
         drop(self.prepared.early_probes);
-        // As in etcd, serve metrics and health probes at once. Clients wait until the member has caught up.
+        // As in etcd, serve metrics and health probes at once. Clients wait until the member has
+        // caught up.
         let mut accepting = Accepting::start(
             self.prepared.listeners.clients,
             self.prepared.metrics_listeners,
@@ -145,7 +141,6 @@ impl LogExecutor {
         ended
     }
 
-    /// Bundles all I/O through which the member acts: its event queue, the channels to the shards (`ports`), peers and disk.
     fn world(
         &self,
         inbox: Rc<Inbox>,
@@ -174,8 +169,8 @@ impl LogExecutor {
         }
     }
 
-    /// Opens the checkpoint and the log. With `--force-new-cluster`, this member becomes the only one. The peer URLs of its flags
-    /// count only if the store has none for it.
+    /// Opens the checkpoint and the log. With `--force-new-cluster`, this member becomes the only
+    /// one. The peer URLs of its flags count only if the store has none for it.
     async fn open_data(&self, archive: Option<ArchiveQueue>) -> Result<OpenedData, RunError> {
         let config = &self.prepared.config;
         let mut data = OpenedData::open(&self.prepared, &self.raft_options, archive).await?;
@@ -183,7 +178,8 @@ impl LogExecutor {
             let peer_urls = url::texts(&config.initial_advertise_peer_urls);
             let own_member = ProtoMember { peer_urls, ..self.shared.startup.advertised.clone() };
             data.force_new_cluster(&own_member).await?;
-            // If `--survivor-file` has asked for this, a kill from now on must not lead to another forced start.
+            // If `--survivor-file` has asked for this, a kill from now on must not lead to another
+            // forced start.
             if survivor::must_force_new_cluster(config) {
                 survivor::mark_name_used(config);
             }
@@ -191,9 +187,7 @@ impl LogExecutor {
         Ok(data)
     }
 
-    /// Writes the file that has the random ids of this member's raft log and of each member's data directory (its disk), from
-    /// the file's former content and the ids in the store. With the returned `Roster`, handshakes refuse a peer that has another
-    /// log, or another disk than before.
+    /// Updates the stored directory identity with the ids that the store has recorded.
     fn open_roster(&self, driver: &ServerDriver) -> Result<Rc<Roster>, RunError> {
         let own_id = self.shared.identity.member;
         let state_dir = self.prepared.config.state_dir();
@@ -203,11 +197,9 @@ impl LogExecutor {
             driver.members().recorded(),
         );
         disk_file::write(&state_dir, &record)?;
-        // `origin` is the random id of the cluster's first start. `timeline` is one that each restore changes.
         if let Some(history) = driver.members().history() {
             tracing::info!(origin = %history.origin, timeline = %history.timeline, disk = %record.disk, "opened the data");
         }
-        // Handshakes compare the published log with the peer's, and list the refused peers in the metrics.
         let open_member = OpenMember {
             publication: Arc::clone(&self.shared.publication),
             metrics: Arc::clone(&self.shared.metrics),
@@ -218,12 +210,13 @@ impl LogExecutor {
         Ok(Roster::new(own_id, state_dir, record, Some(open_member)))
     }
 
-    /// Warns if bootstrap flags such as `--initial-cluster` have changed since the member's first start. The new values are
-    /// ignored, which may explain why this member has no leader.
+    /// Warns if bootstrap flags such as `--initial-cluster` have changed since the member's first
+    /// start. The new values are ignored, which may explain why this member has no leader.
     fn warn_of_changed_flags(&self, driver: &ServerDriver) {
         let flags = &self.prepared.claim.first_flags;
         let own_id = self.shared.identity.member;
-        // A log that ends at the bootstrap index has no entry of any leader: this member has never been in a quorum.
+        // A log that ends at the bootstrap index has no entry of any leader: this member has never
+        // been in a quorum.
         let warnings = if driver.node().last_index() > BOOTSTRAP_INDEX {
             flags.warnings(own_id, &driver.members().to_vec())
         } else {
@@ -234,7 +227,6 @@ impl LogExecutor {
         }
     }
 
-    /// Builds the handler of the other members' messages, requests and snapshots. `local_shard` is the shard of this executor.
     fn peer_service(
         &self,
         inbox: &Rc<Inbox>,
@@ -278,7 +270,8 @@ impl LogExecutor {
             PeerTransport::start(options, Rc::new(RuntimeHost), Rc::new(service), roster);
         // The transport owns the service, so the service refers back to it only weakly.
         rejoins.transport.get_or_init(|| Rc::downgrade(&transport));
-        // A member that joins has no members in its store yet, so it uses the list that the running cluster has sent.
+        // A member that joins has no members in its store yet, so it uses the list that the running
+        // cluster has sent.
         let peers = match &self.prepared.claim.running_members {
             Some(running) if driver.members().is_empty() => {
                 member_list::peers(running.members.iter(), own_id)
@@ -292,7 +285,6 @@ impl LogExecutor {
         (transport, accept_tasks)
     }
 
-    /// Builds the part that compares this member's `HashKV` with those of its peers.
     fn comparer(&self, transport: &Rc<PeerTransport>, hasher: Rc<Hasher>) -> Comparer {
         Comparer {
             own_id: self.shared.identity.member,
@@ -302,11 +294,10 @@ impl LogExecutor {
         }
     }
 
-    /// The settings of the member's loop, from the flags and from the identity that this start has found (`claim`).
     fn member_settings(&self) -> MemberSettings {
         let config = &self.prepared.config;
-        // Before it raises the cluster version, the leader waits as long as before a change of the members. In a new cluster no
-        // member can go back to an older release, so it does not wait.
+        // The leader waits before raising the cluster version, as it does before a membership
+        // change. A new cluster need not wait, because no member can roll back to an older release.
         let upgrade_after = match self.prepared.claim.begins_cluster() {
             true => Duration::ZERO,
             false => limits::HEALTH_INTERVAL,
@@ -323,13 +314,12 @@ impl LogExecutor {
             failover: FailoverSettings {
                 priority: config.leader_priority,
                 heartbeat_interval: config.heartbeat_interval,
-                // A follower suspects its leader after at least this long without a message.
                 silence_min: config.silence_min(),
-                // Whether a member that cannot keep up sends its clients to the others.
                 checkpoints_leases: config.checkpoints_leases,
                 sheds_clients: config.sheds_clients,
                 takes_clients: !config.is_arbiter,
-                // After a take-over from etcd all members start together, so the first election need not wait for a timeout.
+                // After a take-over from etcd all members start together, so the first election
+                // need not wait for a timeout.
                 campaigns_at_start: self.prepared.has_taken_over,
             },
             v2_history: config.v2_history,
@@ -340,7 +330,7 @@ impl LogExecutor {
                 disarms: config.auto_disarm,
             },
             upgrade_after,
-            // Each start draws its id at random, so the id also serves as the member's seed.
+            // The start id is random, so it doubles as the member's seed.
             random: self.raft_options.start_id,
             slow_request: config.monitoring.slow_request,
             bounds: WorkBounds { heap_bytes, ..WorkBounds::default() },
@@ -348,8 +338,8 @@ impl LogExecutor {
     }
 }
 
-/// Runs the initial corruption check, if `startup_view` is given: compares that view, taken at the start, with the other members'
-/// data. Returns only if the check fails. If it passes, sets `has_passed` and stays pending.
+/// Compares `startup_view`, if given, with the other members' data. Returns only if the check
+/// fails; otherwise sets `has_passed` and stays pending.
 async fn run_initial_check(
     shard: &Rc<ServerShard>,
     comparer: &Comparer,
@@ -363,7 +353,7 @@ async fn run_initial_check(
     pending().await
 }
 
-/// Connects the log shard's channels with the other shards. Returns a sending handle for each shard, indexed by its number.
+/// Returns a port for each shard, indexed by shard number.
 fn connect_shards(
     local_frontend: &Rc<Frontend>,
     inbox: &Rc<Inbox>,
@@ -383,8 +373,8 @@ fn connect_shards(
     ports.into()
 }
 
-/// Lowers the priority of the executor's thread for blocking work, and lets it run on any of `cpus` instead of only the
-/// executor's, so that it does not delay the shards.
+/// Lowers the priority of the executor's thread for blocking work, and lets it run on any of `cpus`
+/// instead of only the executor's, so that it does not delay the shards.
 async fn lower_blocking_thread_priority(cpus: Vec<usize>) {
     if let Err(error) = runtime::spawn_blocking(move || runtime::make_background(&cpus)).await {
         tracing::info!(%error, "blocking work runs at the shards' own priority");

@@ -29,13 +29,12 @@ use self::end_recorder::EndRecorder;
 use self::world::ServerWorld;
 use crate::supervisor::LogShardReport;
 
-/// Waits for an event, but not beyond `deadline`.
 async fn wait_for_event(inbox: &Inbox, deadline: Option<Instant>) {
     let Some(deadline) = deadline else { return inbox.wait().await };
     runtime::within(deadline.saturating_duration_since(Instant::now()), inbox.wait()).await;
 }
 
-/// Raft's clock: a task that records a tick and wakes the log shard's loop in each `interval`.
+/// Raft's clock.
 async fn run_clock(inbox: Rc<Inbox>, interval: Duration) {
     loop {
         runtime::tick(interval).await;
@@ -44,22 +43,19 @@ async fn run_clock(inbox: Rc<Inbox>, interval: Duration) {
     }
 }
 
-/// Once in each heartbeat interval, updates the metrics, and records for systemd's watchdog since when a log write is pending.
+/// The bookkeeping done on each tick: metrics, the durable segment ends for the scrubber, and the
+/// age of a pending log write for systemd's watchdog.
 struct TickMetrics {
     interval: Duration,
     last_tick_at: Instant,
-    /// When the counters of peer traffic were last copied to the metrics.
     peer_metrics_updated_at: Instant,
 }
 
 impl TickMetrics {
-    /// Creates the state of the updates of metrics that follow each raft tick. `interval` is the time between two ticks.
     fn new(interval: Duration) -> Self {
         Self { interval, last_tick_at: Instant::now(), peer_metrics_updated_at: Instant::now() }
     }
 
-    /// Runs at each raft tick. Updates the metrics, the durable end of each log segment for the scrubber, and the age of a
-    /// pending log write for systemd's watchdog.
     fn update(&mut self, member: &Member<ServerWorld>) {
         let now = Instant::now();
         let world = member.world();
@@ -67,13 +63,13 @@ impl TickMetrics {
         self.last_tick_at = now;
         let driver = member.driver();
         let shared = &world.shared;
-        // A leader's heartbeat counts as late if more than two intervals have passed since the last one.
+        // A leader's heartbeat counts as late if more than two intervals have passed since the last
+        // one.
         if since_last_tick > 2 * self.interval && driver.node().leads() && !driver.node().is_alone()
         {
             shared.metrics.server.heartbeats_late.fetch_add(1, Ordering::Relaxed);
         }
         world.inbox.durable_segment_ends.replace(driver.writer().log().durable_parts());
-        // How often this member has transferred leadership because of its disk.
         shared.metrics.disk.transfers.store(driver.disks().transfers(), Ordering::Relaxed);
         let write_age = self.interval * driver.disks().write_ticks();
         let write_started_at = if write_age.is_zero() { None } else { now.checked_sub(write_age) };
@@ -87,10 +83,12 @@ impl TickMetrics {
     }
 }
 
-/// Runs the log shard's loop until `stop` is set, every shard has drained and nothing is in flight; then closes the log.
+/// Runs the log shard's loop until `stop` is set, every shard has drained and nothing is in flight;
+/// then closes the log.
 ///
-/// `tick_interval` is the heartbeat interval. The shards drain when `stop` is set or asks to drain, or this member was removed
-/// from the cluster. `report` gets each change of the serving state, and then `Stopping`.
+/// `tick_interval` is the heartbeat interval. The shards drain when `stop` is set or asks to drain,
+/// or this member was removed from the cluster. `report` gets each change of the serving state, and
+/// then `Stopping`.
 ///
 /// # Errors
 /// The member cannot go on, for example after a failed write to its log.
@@ -118,23 +116,19 @@ async fn run(
         for event in events.drain(..) {
             member.receive(event)?;
         }
-        // Missed ticks count as one, so that raft's timeouts do not all expire after the process was paused.
+        // Missed ticks count as one, so that raft's timeouts do not all expire after the process
+        // was paused.
         let has_ticked = inbox.has_ticked.take();
         if has_ticked {
             member.tick();
             tick_metrics.update(&member);
         }
         let next_pass = member.pass()?;
-        // Record in a separate file how far the log is durable, so that the next start detects a truncated log. Ticks pace that
-        // work.
         log_end_recorder.update(member.driver().writer().log().durable_end(), has_ticked);
-        // Tasks that send snapshots adapt their pace to the log's growth, and to the size of its entries in memory
-        // (`window_bytes`).
         inbox.log_size.set(LogSize {
             last_index: member.driver().node().last_index(),
             window_bytes: member.driver().node().window_bytes(),
         });
-        // Work is left, so the next pass must not wait for an event.
         if next_pass.is_now {
             inbox.wake_after_polling_io();
         }
@@ -156,7 +150,8 @@ async fn run(
             post_to_all(&member.world().ports, || ToShard::Drain);
         }
         if is_ending {
-            // The member's shutdown takes several passes, and returns its result after the last one.
+            // The member's shutdown takes several passes, and returns its result after the last
+            // one.
             if let Some(end) = member.stop(is_stop_requested) {
                 member.world().transport.stop().await;
                 log_end_recorder.finish(member.driver().writer().log().durable_end());

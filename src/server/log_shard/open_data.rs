@@ -19,21 +19,22 @@ use urd_store::Store;
 use urd_store::storage;
 use urd_wal::{KnownEnd, Log, OpenError, Recovered};
 
-/// Most attempts to open the log while the disk is full: the kernel frees a killed process's files only after a delay.
+/// How often to try opening the log on a full disk. The kernel frees a killed process's files only
+/// after a delay.
 const LOG_OPEN_ATTEMPTS: usize = 20;
 const LOG_OPEN_RETRY: Duration = Duration::from_millis(100);
 
 pub type ServerDriver = member::MemberDriver<runtime::Disk>;
 
-/// A member's opened log and store, after the log's replay: the raft driver that owns both, and the store's directory.
+/// The driver, which owns the replayed log and the store, and the store's directory.
 pub struct OpenedData {
     pub driver: ServerDriver,
     pub disk: runtime::Disk,
 }
 
 impl OpenedData {
-    /// Opens checkpoint and log, and replays the log. The I/O threads run on the CPUs of all shards. Refuses
-    /// `--force-new-cluster` while a majority of the cluster runs.
+    /// Opens checkpoint and log, and replays the log. The I/O threads run on the CPUs of all
+    /// shards. Refuses `--force-new-cluster` while a majority of the cluster runs.
     pub async fn open(
         prepared: &PreparedMember,
         options: &raft::DriverOptions,
@@ -51,8 +52,9 @@ impl OpenedData {
         let has_checkpoint = engine.statistics().checkpoint > 0;
         let mut store = Store::open(engine)?;
         let (log, recovered) = open_log(&config.log_dir(), &config.state_dir(), cpus).await?;
-        // Pair the log with the other files by a new random token, so that a later start detects a mix with an older copy. The
-        // former token stays valid after an error, so a full disk does not prevent the start.
+        // Pair the log with the other files by a new random token, so that a later start detects a
+        // mix with an older copy. The former token stays valid after an error, so a full disk does
+        // not prevent the start.
         log_owner::renew_token(&config.state_dir(), &config.log_dir(), &config.data_dir)
             .unwrap_or_else(|error| tracing::warn!("{error}"));
         for warning in &recovered.warnings {
@@ -65,16 +67,14 @@ impl OpenedData {
             last = log.last_index(),
             "opened checkpoint and log"
         );
-        // A store without members gets the initial ones.
         bootstrap::add_initial_members(&mut store, &claim.identity, &log.entries())?;
-        // The initial members of a cluster agree on a random id for their raft log (the founding), which each keeps in a file,
-        // its disk record. Copy that id into the store. This does nothing if the store has one, or if this member has joined
-        // later.
+        // Copy the bootstrap decision into the store, unless the store already has a log id or this
+        // member joined later.
         if let Some(record) = &claim.directory_identity {
             record.write_bootstrap_to(&mut store)?;
         }
-        // Check before the replay: a forced one also applies entries that are not committed, and passes them to the archive.
-        // A `seed` marks restored data, which belong to no running cluster yet.
+        // Check before the replay, because a forced replay also applies uncommitted entries and
+        // passes them to the archive. Restored data do not belong to a running cluster yet.
         if config.force_new_cluster
             && claim.directory_identity.as_ref().is_none_or(|record| record.restored_from.is_none())
         {
@@ -89,18 +89,19 @@ impl OpenedData {
         Ok(Self { driver, disk })
     }
 
-    /// Carries out `--force-new-cluster`: removes all members except `own_member`, and gives the raft log a new random id.
+    /// Carries out `--force-new-cluster`: removes all members except `own_member`, and gives the
+    /// raft log a new random id.
     pub async fn force_new_cluster(&mut self, own_member: &Member) -> Result<(), RunError> {
         tracing::warn!("forcing a new cluster, with this member alone and all of its data");
         let random = random::unpredictable().map_err(RunError::Random)?;
         self.driver.force_new_cluster(own_member, random).map_err(RunError::Replay)?;
-        // `--force-new-cluster` changes the members without a log entry, so persist that in a checkpoint before the next entry.
+        // `--force-new-cluster` changes the members without a log entry, so persist that in a
+        // checkpoint before the next entry.
         Ok(self.driver.write_checkpoint(&self.disk).await.map_err(MemberFailure::from)?)
     }
 }
 
-/// Opens the raft log in `path`. Fails if it ends before the position that the file `log-end` records as durable. Retries on a
-/// full disk, since the kernel frees a killed process's files only after a delay.
+/// Fails if the log ends before the position that `log-end` records as durable.
 async fn open_log(
     path: &Path,
     state_dir: &Path,

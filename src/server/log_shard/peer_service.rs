@@ -1,5 +1,5 @@
-//! Takes messages and requests of other members from the transport. It responds itself if the published data are enough, and
-//! hands everything else to the member.
+//! Takes messages and requests of other members from the transport. It responds itself if the
+//! published data are enough, and hands everything else to the member.
 
 use std::future::ready;
 use std::rc::Rc;
@@ -27,7 +27,6 @@ use urd_start::member_list;
 use super::rejoins::Rejoins;
 use super::snapshots::SnapshotReceiver;
 
-/// Handles the messages and requests that the transport receives from other members.
 pub struct PeerService {
     pub inbox: Rc<Inbox>,
     pub shared: Arc<MemberShared>,
@@ -47,8 +46,7 @@ impl Handler for PeerService {
         self.inbox.push_peer(PeerEvent::Unreachable(peer));
     }
 
-    /// Routes a request on the peer port by its `kind`. `from` is `None` for a process that is not a member, which may only ask
-    /// for the list of members, for the cluster's state, or to rejoin.
+    /// `from` is `None` for a process that is not a member.
     fn request(&self, from: Option<MemberId>, kind: u8, body: Bytes) -> ResponseFuture {
         let response = match (PeerRequestKind::from_byte(kind), from) {
             (Some(PeerRequestKind::Members), _) => self.list_members(&body),
@@ -74,7 +72,6 @@ impl Handler for PeerService {
         Rc::clone(&self.snapshots).receive(from, &header, reader);
     }
 
-    /// Handles a peer's refusal of this member's connection. If the cluster has removed this member, notifies the member's loop.
     fn refused(&self, refusal: &PeerRefusal) {
         if refusal.reason == RefusalReason::Removed {
             self.inbox.push_peer(PeerEvent::Removed);
@@ -87,8 +84,9 @@ impl Handler for PeerService {
         }
     }
 
-    /// Whether to refuse connections of `member` because it was removed. Always false on a learner: a refusal stops `member`, and
-    /// voters that do not know of the removal yet may still need its vote.
+    /// Whether to refuse connections of `member` because it was removed. Always false on a learner:
+    /// a refusal stops `member`, and voters that do not know of the removal yet may still need its
+    /// vote.
     fn was_removed(&self, member: MemberId) -> bool {
         let published = self.shared.publication.load();
         let is_learner = published.view.members().is_learner(self.shared.identity.member);
@@ -101,7 +99,7 @@ impl Handler for PeerService {
 }
 
 impl PeerService {
-    /// Responds to a request for the list of members, as from a process that starts. `body` has only the request's format number.
+    /// `body` contains only the request's format number.
     fn list_members(&self, body: &[u8]) -> Result<Bytes, &'static str> {
         if !member_list::is_request(body) {
             return Err("a request of another version");
@@ -116,8 +114,7 @@ impl PeerService {
         ))
     }
 
-    /// The response to a process that looks for its cluster: what this running member knows of the cluster, its log and its
-    /// disks.
+    /// What this member tells a newcomer about the cluster.
     fn admission_response(&self) -> Bytes {
         let published = self.shared.publication.load();
         let running =
@@ -125,7 +122,8 @@ impl PeerService {
         wire::encode_response(&AdmissionResponse::Running(running))
     }
 
-    /// Serves `--auto-rejoin` in a detached task, so that its membership changes complete even if the requester gives up.
+    /// Serves `--auto-rejoin` in a detached task, so that its membership changes complete even if
+    /// the requester gives up.
     fn respond_to_rejoin(&self, body: Bytes) -> ResponseFuture {
         let rejoins = Rc::clone(&self.rejoins);
         let (sender, response) = oneshot::channel();
@@ -133,12 +131,10 @@ impl PeerService {
         Box::pin(async { response.await.map_err(|_| "this member is stopping")? })
     }
 
-    /// Queues a peer's request for the member's loop, and returns the future of its response.
     fn forward_to_member(&self, kind: PeerRequestKind, body: Bytes) -> ResponseFuture {
         let Some(request) = PeerRequest::decode(kind, body) else {
             return refuse("malformed request");
         };
-        // The member's loop names the request by the ticket when it responds.
         let (ticket, response) = self.inbox.expect_response();
         self.inbox.push_peer(PeerEvent::Request { ticket, request });
         Box::pin(async move {
@@ -147,7 +143,7 @@ impl PeerService {
         })
     }
 
-    /// Responds to a peer that compares data: hashes the keys' history up to the revision in `body`.
+    /// Hashes the key history up to the revision in `body`.
     fn respond_with_hash(&self, body: &[u8]) -> ResponseFuture {
         let Some(revision) = body.first_chunk::<8>().map(|bytes| i64::from_le_bytes(*bytes)) else {
             return refuse("malformed request for a hash");

@@ -1,4 +1,5 @@
-//! Serves the requests of `--auto-rejoin`: proposes what the [leader decides](urd_member::admission::rejoin).
+//! Serves the requests of `--auto-rejoin`: proposes what the [leader
+//! decides](urd_member::admission::rejoin).
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::HashMap;
@@ -22,19 +23,18 @@ use urd_store::command::{BatchBuilder, Command, CommandKind, MemberAdd};
 pub struct Rejoins {
     shard: Rc<ServerShard>,
     roster: Rc<Roster>,
-    /// Whether this member has `--auto-rejoin`. Otherwise it only records the id of a member's first data directory.
+    /// Whether this member has `--auto-rejoin`. Otherwise it only records the id of a member's
+    /// first data directory.
     may_replace_members: bool,
     pub transport: OnceCell<Weak<PeerTransport>>,
-    /// Below `Feature::Histories`: the learners for the members that this leader has removed, by their peer URLs.
+    /// Below `Feature::Histories`: the learners for the members that this leader has removed, by
+    /// their peer URLs.
     learners_to_add: RefCell<HashMap<Vec<String>, MemberAdd>>,
     /// Held while a request is handled.
     request_lock: Mutex<()>,
 }
 
 impl Rejoins {
-    /// Creates the leader's service for processes that ask to take a member's place with an empty data directory. `roster` has
-    /// the random id of each member's data directory. If it has one for that member, the member has lost its data, and is
-    /// replaced only with `may_replace_members` (`--auto-rejoin`).
     pub fn new(shard: &Rc<ServerShard>, roster: &Rc<Roster>, may_replace_members: bool) -> Self {
         Self {
             shard: Rc::clone(shard),
@@ -46,8 +46,8 @@ impl Rejoins {
         }
     }
 
-    /// Handles the request of a process with an empty disk to take a member's place, one request at a time. Returns the list of
-    /// members after the change, or the reason for refusing it, in which "it" is this member.
+    /// Handles a newcomer's request to take a member's place. Returns the member list after the
+    /// change, or the reason for refusing, in which "it" is this member.
     pub async fn respond(self: Rc<Self>, body: Bytes) -> Result<Bytes, String> {
         let _request_guard =
             self.request_lock.try_lock().map_err(|_| "it replaces a member now")?;
@@ -60,7 +60,8 @@ impl Rejoins {
         };
         match self.decide(&request)? {
             RejoinChange::Nothing => {}
-            // The member has never had a data directory, so it has lost nothing. The cluster only records the id of this one.
+            // The member has never had a data directory, so it has lost nothing. The cluster only
+            // records the id of this one.
             RejoinChange::Record(disk) => self.propose(&Command::Identify(disk)).await?,
             RejoinChange::Replace(add) => {
                 warn_of_replacement(add.replaces);
@@ -73,15 +74,14 @@ impl Rejoins {
                 self.propose(&Command::MemberRemove(MemberRemoveRequest { id })).await?;
                 self.add_replacement(&request.peer_urls).await?;
             }
-            // No member has these URLs: an earlier request may have removed it, and failed to add its replacement.
+            // No member has these URLs: an earlier request may have removed it, and failed to add
+            // its replacement.
             RejoinChange::Vacant => self.add_replacement(&request.peer_urls).await?,
         }
         let members = self.shard.published().view.members().to_vec();
         Ok(member_list::encode_response(self.shard.state().identity.cluster, members))
     }
 
-    /// Chooses the change of the members for the `request` of a process that wants to take a member's place with an empty data
-    /// directory. Fails unless this member leads. In errors, "it" is this member.
     fn decide(&self, request: &RejoinRequest) -> Result<RejoinChange, String> {
         let published = self.shard.published();
         let own_id = self.shard.state().identity.member;
@@ -94,7 +94,6 @@ impl Rejoins {
             leads: published.leader == Some(own_id),
             rejoins: self.may_replace_members,
             members,
-            // The ids of the members' data directories, which show whether a member has had one before.
             handshake_identity: &self.roster.handshake_identity(),
             connected: &connected,
             unix_seconds: self.shard.unix_seconds(),
@@ -102,8 +101,9 @@ impl Rejoins {
         leader_state.decide(request)
     }
 
-    /// Adds the learner that replaces a member which an earlier entry has removed. The learner stays in `learners_to_add` until
-    /// then, so that a repeated request completes a replacement that has failed halfway.
+    /// Adds the learner that replaces a member which an earlier entry has removed. The learner
+    /// stays in `learners_to_add` until then, so that a repeated request completes a replacement
+    /// that has failed halfway.
     async fn add_replacement(&self, peer_urls: &[String]) -> Result<(), String> {
         let add = self.learners_to_add.borrow().get(peer_urls).cloned();
         let add = add.ok_or("no member has these peer URLs: add it with `member add`")?;
@@ -112,8 +112,8 @@ impl Rejoins {
         Ok(())
     }
 
-    /// Proposes `command`, and waits for its outcome. `Identify` stores the random id of a member's data directory, and is an
-    /// ordinary entry. All other commands change raft's configuration.
+    /// Waits for the outcome. `Identify` is an ordinary entry; the other commands are membership
+    /// changes.
     async fn propose(&self, command: &Command) -> Result<(), String> {
         let response = if let Command::Identify(request) = command {
             let message = request.encode_to_vec().into();

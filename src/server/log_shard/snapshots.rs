@@ -1,12 +1,13 @@
 //! Snapshots between members: how they are sent and received, and how fast.
 //!
-//! [`member::snapshots`](urd_member::snapshots) describes why a member needs one, and how it is installed. Each travels on a
-//! separate connection, and another thread reads its pages.
+//! [`member::snapshots`](urd_member::snapshots) describes why a member needs one, and how it is
+//! installed. Each travels on a separate connection, and another thread reads its pages.
 //!
-//! A snapshot shares the disk, the network and both ends' CPUs with writes. So the receiver pauses after each piece as long
-//! as the piece took. The sender sends a chunk when the receiver has written the one before, and then pauses
-//! [`SENDER_PAUSE_FACTOR`] times as long as that took. It does not pause while nobody writes, or while the entries after the
-//! snapshot fill their memory budget faster than the snapshot is sent ([`Pace`]). Pauses never slow it below
+//! A snapshot shares the disk, the network and both ends' CPUs with writes. So the receiver pauses
+//! after each piece as long as the piece took. The sender sends a chunk when the receiver has
+//! written the one before, and then pauses [`SENDER_PAUSE_FACTOR`] times as long as that took. It
+//! does not pause while nobody writes, or while the entries after the snapshot fill their memory
+//! budget faster than the snapshot is sent ([`Pace`]). Pauses never slow it below
 //! [`BYTES_PER_SECOND_MIN`].
 
 use std::cell::Cell;
@@ -33,17 +34,21 @@ use urd_store::View;
 use urd_store::storage::{EngineError, SnapshotExport};
 use urd_wal::disk::ReadDisk;
 
-/// Longest pause after writing a part of a received snapshot. The pauses leave the disk to clients' writes.
+/// The longest pause after writing a piece of a received snapshot.
 const RECEIVER_PAUSE_MAX: Duration = Duration::from_millis(100);
-/// After sending a chunk of a snapshot, the leader pauses this many times as long as the chunk took.
+/// After sending a chunk of a snapshot, the leader pauses this many times as long as the chunk
+/// took.
 const SENDER_PAUSE_FACTOR: u32 = 3;
-/// Longest pause after sending a snapshot chunk. Pauses grow with the time that a chunk took, so a slow disk needs this cap.
+/// Longest pause after sending a snapshot chunk. Pauses grow with the time that a chunk took, so a
+/// slow disk needs this cap.
 const SENDER_PAUSE_MAX: Duration = Duration::from_millis(50);
-/// Snapshots are never throttled below this rate (30 s a gigabyte): fault tolerance is reduced while a member waits for one.
+/// Snapshots are never throttled below this rate (30 s a gigabyte): fault tolerance is reduced
+/// while a member waits for one.
 const BYTES_PER_SECOND_MIN: f64 = 36e6;
-/// Memory budget, beyond the usual window, for the raft entries that the leader retains while it sends a snapshot. The transfer
-/// is not throttled while the budget fills faster than the snapshot is sent. The value leaves a margin below
-/// [`limits::CATCH_UP_BYTES_MAX`], since more entries arrive while the follower catches up, and transfer times vary.
+/// Memory budget, beyond the usual window, for the raft entries that the leader retains while it
+/// sends a snapshot. The transfer is not throttled while the budget fills faster than the snapshot
+/// is sent. The value leaves a margin below [`limits::CATCH_UP_BYTES_MAX`], since more entries
+/// arrive while the follower catches up, and transfer times vary.
 const RETAINED_BYTES_BUDGET: usize = (limits::CATCH_UP_BYTES_MAX - limits::WINDOW_BYTES_MAX) / 2;
 
 /// Receives snapshots, one at a time.
@@ -51,7 +56,8 @@ pub struct SnapshotReceiver {
     inbox: Rc<Inbox>,
     shared: Arc<MemberShared>,
     disk: runtime::Disk,
-    /// Held while a snapshot is received, so that the next snapshot waits until this one's files are installed or removed.
+    /// Held while a snapshot is received, so that the next snapshot waits until this one's files
+    /// are installed or removed.
     receive_lock: Mutex<()>,
 }
 
@@ -64,16 +70,15 @@ pub struct SnapshotSender {
     pub restarter: Arc<Restarter>,
 }
 
-/// Chooses the pauses between the chunks of a snapshot, which leave disk and network to clients' writes.
+/// Chooses the sender's pauses.
 #[derive(Default)]
 struct Pace {
-    /// The raft log's last index when the previous snapshot chunk was sent. If it has not changed, no client is writing.
+    /// The log's last index at the previous chunk. If it has not changed, no client is writing.
     previous_last_index: Index,
 }
 
 impl Pace {
-    /// How long to pause after a snapshot chunk whose transfer lasted `took`, to leave disk and network to clients' writes.
-    /// `last_index` is the raft log's, and `window_bytes` the size of its entries in memory.
+    /// How long to pause after a chunk whose transfer lasted `took`.
     fn pause(
         &mut self,
         took: Duration,
@@ -83,8 +88,9 @@ impl Pace {
     ) -> Duration {
         let is_idle = self.previous_last_index == last_index;
         self.previous_last_index = last_index;
-        // During a transfer the leader keeps all entries after the snapshot, even beyond the usual limit `WINDOW_BYTES_MAX`.
-        // Hurry if that excess fills its budget faster than the snapshot is sent.
+        // During a transfer the leader keeps all entries after the snapshot, even beyond the usual
+        // limit `WINDOW_BYTES_MAX`. Hurry if that excess fills its budget faster than the snapshot
+        // is sent.
         let retained_bytes = window_bytes.saturating_sub(limits::WINDOW_BYTES_MAX);
         let is_urgent = retained_bytes as f64 > sent_fraction * RETAINED_BYTES_BUDGET as f64;
         if is_idle || is_urgent {
@@ -96,7 +102,6 @@ impl Pace {
 }
 
 impl SnapshotReceiver {
-    /// A receiver that writes snapshots to `disk`, the directory of the checkpoint.
     pub fn new(inbox: Rc<Inbox>, shared: Arc<MemberShared>, disk: runtime::Disk) -> Rc<Self> {
         Rc::new(Self { inbox, shared, disk, receive_lock: Mutex::new(()) })
     }
@@ -124,7 +129,8 @@ impl SnapshotReceiver {
         .detach();
     }
 
-    /// Writes a snapshot to disk, passes it to the member's loop to install, and waits for the outcome. `message` announces it.
+    /// Writes a snapshot to disk, passes it to the member's loop to install, and waits for the
+    /// outcome. `message` announces it.
     async fn write_and_install(
         &self,
         message: Message,
@@ -138,7 +144,6 @@ impl SnapshotReceiver {
             write_started_at.set(Instant::now());
             chunk
         };
-        // Pause after each piece as long as writing it took, which leaves the disk to clients' writes.
         let pause = async || {
             total_write_time.set(total_write_time.get() + write_started_at.get().elapsed());
             runtime::sleep(write_started_at.get().elapsed().min(RECEIVER_PAUSE_MAX)).await;
@@ -158,7 +163,8 @@ impl SnapshotReceiver {
 }
 
 impl SnapshotSender {
-    /// Starts a task that sends the snapshot which `message` announces, and reports the outcome to the member.
+    /// Starts a task that sends the snapshot which `message` announces, and reports the outcome to
+    /// the member.
     pub fn send(self: Rc<Self>, message: Message, view: View) {
         let to = MemberId(message.to);
         let index = message.get_snapshot().get_metadata().index;
@@ -180,8 +186,7 @@ impl SnapshotSender {
         .detach();
     }
 
-    /// Sends `view` as a snapshot to the member `to`, in a format that its release reads. Pauses between chunks to leave disk and
-    /// network to clients' writes, but never falls below `BYTES_PER_SECOND_MIN` for that. `header` is raft's encoded
+    /// Sends `view` in a format that the receiver's release can read. `header` is raft's encoded
     /// `MsgSnapshot`.
     async fn stream(&self, to: MemberId, header: Bytes, view: View) -> Result<(), String> {
         let Self { inbox, transport, disk, restarter } = self;
@@ -189,11 +194,11 @@ impl SnapshotSender {
         if SnapshotExport::needs_conversion(version) {
             tracing::info!(%to, "converting the snapshot for a member that runs an earlier release");
         }
-        // A random number for the name of a converted snapshot's file.
         let file_number = random::unpredictable().map_err(|error| error.to_string())?;
         let export = SnapshotExport::for_version(disk, &view, version, file_number).await;
         if let Err(EngineError::Damaged(damage)) = &export {
-            // As after any failed read of the store, the process restarts at once to repair its files.
+            // As after any failed read of the store, the process restarts at once to repair its
+            // files.
             restarter.restart_after_failed_read(damage);
         }
         let mut export = Some(export.map_err(|error| error.to_string())?);
@@ -212,8 +217,6 @@ impl SnapshotSender {
                 let time_at_min_rate =
                     Duration::from_secs_f64(sent_bytes as f64 / BYTES_PER_SECOND_MIN);
                 let pause_max = time_at_min_rate.saturating_sub(started_at.elapsed());
-                // The pause is a multiple of `took`. There is none if the raft log has not grown, or if its entries in memory
-                // (`window_bytes`) fill their budget faster than `sent_fraction` rises.
                 let LogSize { last_index, window_bytes } = inbox.log_size.get();
                 runtime::sleep(
                     pace.pause(took, sent_fraction, last_index, window_bytes).min(pause_max),
@@ -221,7 +224,7 @@ impl SnapshotSender {
                 .await;
             }
             chunk_started_at = Some(Instant::now());
-            // Read the snapshot's next chunk on another thread, so that the log shard does not wait for the disk.
+            // Read on another thread, so that the log shard does not wait for the disk.
             let read_chunk = move || {
                 let chunk = source.next_chunk();
                 (source, chunk)
@@ -230,8 +233,8 @@ impl SnapshotSender {
             export = Some(source);
             sent_bytes += chunk.iter().flatten().map(|it| it.len()).sum::<usize>();
             chunk.map_err(|damage| {
-                // Only this transfer has met the damage, so the member serves on. The scrubber stops it for the repair once the
-                // cluster can do without it.
+                // Only this transfer has met the damage, so the member serves on. The scrubber
+                // stops it for the repair once the cluster can do without it.
                 restarter.record_damage(RepairCause::Damaged, &damage.to_string());
                 damage.to_string()
             })
@@ -252,7 +255,8 @@ mod tests {
         assert_eq!(pace.pause(took, 0.1, Index(5), usual), took * SENDER_PAUSE_FACTOR);
         assert_eq!(pace.pause(took, 0.1, Index(5), usual), Duration::ZERO, "nobody writes");
         assert_eq!(pace.pause(took * 100, 0.1, Index(6), usual), SENDER_PAUSE_MAX);
-        // A tenth of the allowance is used up. That is fine with a fifth of the snapshot sent, not with a twentieth.
+        // A tenth of the allowance is used up. That is fine with a fifth of the snapshot sent, not
+        // with a twentieth.
         let tenth = usual + RETAINED_BYTES_BUDGET / 10;
         assert_eq!(pace.pause(took, 0.2, Index(7), tenth), took * SENDER_PAUSE_FACTOR);
         assert_eq!(pace.pause(took, 0.05, Index(8), tenth), Duration::ZERO);

@@ -1,4 +1,5 @@
-//! The member's world in the server: the log shard's executor, its disk, the mesh and the connections to peers.
+//! The member's world in the server: the log shard's executor, its disk, the mesh and the
+//! connections to peers.
 
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
@@ -44,11 +45,10 @@ use urd_system::clock::unix_nanoseconds;
 
 use super::snapshots::SnapshotSender;
 
-/// The server's implementation of all I/O of a member: tasks, disk, and the channels to shards and peers.
 pub struct ServerWorld {
     pub inbox: Rc<Inbox>,
     pub shared: Arc<MemberShared>,
-    /// The channel to each shard, in the order of the shards' numbers.
+    /// Indexed by shard number.
     pub ports: Rc<[Port]>,
     pub transport: Rc<PeerTransport>,
     pub roster: Rc<Roster>,
@@ -69,10 +69,11 @@ pub struct LastPublished {
     compacted: Revision,
     v2_index: u64,
     auth: AuthSummary,
-    /// Whether clients without credentials may use the v2 API although v3's authentication is enabled.
+    /// Whether clients without credentials may use the v2 API although v3's authentication is
+    /// enabled.
     is_v2_open: bool,
     recorded: RecordedSummary,
-    /// The newest mark in the log, applied or not.
+    /// The newest term nonce in the log. Peers must learn it even before it is applied.
     logged_nonce: Option<TermNonce>,
     members_generation: u64,
     is_superseded: bool,
@@ -85,7 +86,8 @@ struct AuthSummary {
     revision: u64,
 }
 
-/// How much the store records of its history. Nothing is ever taken back, so equal summaries mean equal records.
+/// How much the store records of its history. Nothing is ever taken back, so equal summaries mean
+/// equal records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct RecordedSummary {
     has_log_id: bool,
@@ -94,11 +96,8 @@ struct RecordedSummary {
 }
 
 impl LastPublished {
-    /// Summarizes `published`, so that a comparison with the next summary shows what has changed.
     fn of(published: &Published, shared: &MemberShared) -> Self {
         let view = &published.view;
-        // The random ids of the raft log, of the members' data directories (disks), and of each leader's term (marks). Peers
-        // compare marks to detect forked logs.
         let recorded = view.members().recorded();
         Self {
             recorded: RecordedSummary {
@@ -106,9 +105,7 @@ impl LastPublished {
                 disks: recorded.disks.len(),
                 newest_nonce: recorded.nonces.last().copied(),
             },
-            // Peers must also learn the marks of unapplied entries, which `newest_nonce` lacks.
             logged_nonce: published.unapplied_nonces.last().or(recorded.nonces.last()).copied(),
-            // This member cannot keep up, and sends its clients to the others.
             sheds_clients: published.sheds_clients,
             members_generation: view.members().generation(),
             is_superseded: published.serving.is_superseded(),
@@ -141,7 +138,6 @@ impl World for ServerWorld {
         runtime::spawn_local(async move { inbox.push(job.await) }).detach();
     }
 
-    /// Awaits a write to the raft log in a task, which then reports its result and its duration to the member.
     fn write(&self, pending_write: PendingLogWrite) {
         self.spawn(async move {
             let begun = Instant::now();
@@ -155,25 +151,26 @@ impl World for ServerWorld {
         });
     }
 
-    /// Raises the format in `identity.json` before a checkpoint is written that Urd's first release cannot read.
+    /// Raises the format in `identity.json` before a checkpoint is written that Urd's first release
+    /// cannot read.
     fn prepare_checkpoint(&self, view: &View) -> impl Future<Output = ()> + 'static {
         let needs_newer_release = !view.fits_first_release();
         let state_dir = self.state_dir.clone();
         let raise_format = move || refuse_first_release(&state_dir);
         async move {
             if needs_newer_release && let Err(error) = runtime::spawn_blocking(raise_format).await {
-                // Failing to raise the format in `identity.json` is not fatal: Urd's first release refuses the newer checkpoint
-                // anyway, only with a less clear error.
+                // Not fatal: Urd's first release refuses the newer checkpoint anyway, only with a
+                // less clear error.
                 tracing::warn!("{error}");
             }
         }
     }
 
-    /// Whether memory is so short that applying writes often reads the disk, so that the member should prefetch their pages. Also
-    /// turns the kernel's read-ahead off during any memory pressure, even one that does not slow writes.
+    /// Also turns off the kernel's read-ahead under any memory pressure, even if prefetching is not
+    /// worthwhile.
     fn is_under_memory_pressure(&self, view: &View) -> bool {
         let prefetcher = &self.inbox.prefetcher;
-        // This samples page faults and disk reads, and counts writes by the revision. It is true when pressure begins or ends.
+        // True when pressure begins or ends.
         if prefetcher.sample_pressure(Instant::now(), view.revision()) {
             let is_on = prefetcher.is_under_pressure();
             tracing::debug!(is_on, "memory pressure has changed");
@@ -192,8 +189,6 @@ impl World for ServerWorld {
         port.post(ToShard::Response(response));
     }
 
-    /// Makes a new state visible to the readers on all shards, and notifies the parts that its changes concern: peers, metrics,
-    /// shards and watchers.
     fn publish(&self, published: Published) {
         let shared = &self.shared;
         let view = &published.view;
@@ -205,11 +200,11 @@ impl World for ServerWorld {
             }
             log_leader(&published, shared.identity.member);
         }
-        // The store has recorded a random id: of the raft log, of a member's data directory, or of a leader's term (a mark).
         if current.recorded != previous.recorded {
             self.roster.adopt_ids(view.members().recorded());
         }
-        // Send these ids (the card) to the peers again, with the marks of unapplied entries. They detect diverged logs by them.
+        // Resend the handshake identity when it changes, because peers use it to detect diverged
+        // logs.
         let on_identity = |it: LastPublished| {
             (it.recorded, it.logged_nonce, it.members_generation, it.is_superseded)
         };
@@ -232,16 +227,17 @@ impl World for ServerWorld {
             );
         }
         let is_migrating = view.migration_record().is_some() || shared.migration.is_on();
-        // Under memory pressure the store's pages may not be cached, so the shards read on other threads.
+        // Under memory pressure the store's pages may not be cached, so the shards read on other
+        // threads.
         shared.publication.store(published, self.inbox.prefetcher.is_under_pressure());
         if is_migrating {
             shared.migration.update_progress(&shared.publication.load().view);
         }
-        // While this member cannot keep up, the shards send their clients to the other members.
         if current.sheds_clients != previous.sheds_clients {
             post_to_all(&self.ports, || ToShard::Shed(current.sheds_clients));
         }
-        // Watchers are woken for a change of users or roles as well, since their user may have lost a permission.
+        // Watchers are woken for a change of users or roles as well, since their user may have lost
+        // a permission.
         let has_v3_changes = (current.revision, current.auth) != (previous.revision, previous.auth);
         let has_v2_changes = (current.v2_index, current.auth) != (previous.v2_index, previous.auth);
         if has_v3_changes || has_v2_changes {
@@ -249,7 +245,6 @@ impl World for ServerWorld {
         }
     }
 
-    /// Sends all shards the auth tokens of newly applied logins, and whether disabling authentication has ended the earlier ones.
     fn update_tokens(&self, changes: Vec<TokenChange>) {
         let published = self.shared.publication.load();
         let created = Arc::new(tokens::created_by(changes, published.view.auth(), Instant::now()));
@@ -258,7 +253,6 @@ impl World for ServerWorld {
         }
     }
 
-    /// Whether a watcher on any shard may still need events with a revision lower than `revision`.
     fn has_watchers_before(&self, revision: Revision) -> bool {
         !self.shared.shards.watching.iter().all(|watching| watching.is_past(revision))
     }
@@ -271,16 +265,13 @@ impl World for ServerWorld {
         Rc::clone(&self.snapshots).send(message, view);
     }
 
-    /// Reports whether the member has installed a snapshot to the task that has received it, which passes that on to the sender.
     fn end_snapshot(&self, outcome: Result<(), String>) {
         if let Some(sender) = self.inbox.snapshot_outcome.take() {
-            // Ignore a failed send: the task that received the snapshot waits for this outcome until the executor ends.
+            // The receiving task waits for this outcome until the executor exits.
             sender.send(outcome).ok();
         }
     }
 
-    /// Sends `request` to the leader `to` in a task. The response comes back as an event with `id`, and is `None` after any
-    /// failure.
     fn request(&self, to: MemberId, id: RequestId, request: PeerRequest) {
         let transport = Rc::clone(&self.transport);
         let timeout = self.shared.limits.request_timeout();
@@ -305,24 +296,18 @@ impl World for ServerWorld {
         self.transport.connection(member)
     }
 
-    /// Whether `member` has closed its connection, and has neither accepted nor made one since.
     fn is_gone(&self, member: MemberId) -> bool {
         self.transport.is_gone(member)
     }
 
-    /// Sends this member's health to all peers, if it has changed: the state of its disk, whether it serves or stops, and how
-    /// many voters it reaches.
     fn report_condition(&self, condition: Condition) {
         self.transport.report_condition(condition);
     }
 
-    /// The random id of the data directory of `member`, if it is known.
     fn disk_of(&self, member: MemberId) -> Option<DirectoryId> {
         self.roster.disk_of(member)
     }
 
-    /// Connects to the current `members` after they have changed. If this member `leads`, counts promoted learners for the
-    /// metrics.
     fn update_connections(&self, members: &Members, leads: bool) {
         let own_id = self.shared.identity.member;
         self.transport.set_peers(&member_list::peers(members.iter(), own_id));
@@ -334,7 +319,6 @@ impl World for ServerWorld {
         }
     }
 
-    /// From now on, keeps connections only with peers that support the cluster version `version`.
     fn require_version(&self, version: Version) {
         self.transport.require_version(version);
     }
@@ -353,7 +337,6 @@ impl World for ServerWorld {
             && !root_password::must_enable_auth(&self.shared, view)
     }
 
-    /// Adds a measurement of the member's loop to the metrics, and warns if applying entries was slow.
     fn measure(&self, measurement: Measurement<'_>) {
         let slow_apply_threshold = self.shared.monitors.slow.apply;
         if let Measurement::Applied { applied, took } = measurement
@@ -366,7 +349,7 @@ impl World for ServerWorld {
 }
 
 impl ServerWorld {
-    /// Notifies each shard with affected v3 or v2 watchers that a new view is published, unless its last notice is still pending.
+    /// Wakes each shard that has affected watchers, unless its last notification is still pending.
     fn notify_watchers(&self, has_v3_changes: bool, has_v2_changes: bool) {
         for (shard_watchers, port) in self.shared.shards.watching.iter().zip(self.ports.iter()) {
             let is_wanted = (has_v3_changes && shard_watchers.has_watchers.load(SeqCst))
@@ -377,7 +360,6 @@ impl ServerWorld {
         }
     }
 
-    /// Warns that applying entries took too long, and describes the first request. Silent if they had no requests.
     #[cold]
     fn warn_of_slow_apply(&self, applied: &PassResults, took: Duration) {
         let request_count = applied.outcomes().map(Vec::len).sum();
@@ -386,7 +368,6 @@ impl ServerWorld {
         }
         let details = || {
             let batch = applied.first_entry().and_then(|entry| Batch::decode(entry.clone()).ok());
-            // The durations of a write's stages are not known here, so the details have `None` for them.
             let first_command = batch.as_ref().and_then(|batch| batch.commands().first());
             first_command
                 .map_or_else(SlowCallDetails::default, |it| SlowCallDetails::of_command(it, None))
@@ -402,7 +383,6 @@ pub fn learner_ids(members: &Members) -> Vec<MemberId> {
     learners.map(|member| MemberId(member.id)).collect()
 }
 
-/// Logs a change of the leader.
 fn log_leader(published: &Published, own_id: MemberId) {
     let term = published.term.0;
     match published.leader {

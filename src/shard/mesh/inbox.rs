@@ -24,7 +24,6 @@ pub struct LogSize {
     pub window_bytes: usize,
 }
 
-/// The events that tasks of the log shard's executor have queued for the member.
 pub struct Inbox {
     events: RefCell<VecDeque<MemberEvent<runtime::Disk>>>,
     wakeup: Signal,
@@ -42,7 +41,6 @@ pub struct Inbox {
 }
 
 impl Inbox {
-    /// An empty queue of events for the member's loop, with the state that the loop shares with the other tasks of its executor.
     pub fn new(prefetcher: Prefetcher) -> Self {
         Self {
             events: RefCell::default(),
@@ -91,8 +89,9 @@ impl Inbox {
         self.wakeup.set();
     }
 
-    /// Wakes the log shard's loop after a minimal sleep, during which the executor polls for I/O. An immediate wake would keep
-    /// the loop runnable, and the executor would then look for new requests only every few milliseconds.
+    /// Wakes the log shard's loop after a minimal sleep, during which the executor polls for I/O.
+    /// An immediate wake would keep the loop runnable, and the executor would then look for new
+    /// requests only every few milliseconds.
     pub fn wake_after_polling_io(self: &Rc<Self>) {
         let inbox = Rc::clone(self);
         runtime::spawn_local(async move {
@@ -102,13 +101,13 @@ impl Inbox {
         .detach();
     }
 
-    /// Registers a peer's request. Returns the ticket to pass to `respond`, and the channel on which the response then arrives.
+    /// Registers a peer's request. Returns the ticket to pass to `respond`, and the channel on
+    /// which the response then arrives.
     pub fn expect_response(&self) -> (Ticket, oneshot::Receiver<PeerResponse>) {
         let (sender, receiver) = oneshot::channel();
         (self.response_senders.borrow_mut().insert(sender), receiver)
     }
 
-    /// Passes the member's `response` to the task that waits with a peer's request. `expect_response` has returned the `ticket`.
     pub fn respond(&self, ticket: Ticket, response: PeerResponse) {
         let sender = self.response_senders.borrow_mut().try_remove(ticket);
         let sender = sender.expect("invariant: a request of a peer has one response");

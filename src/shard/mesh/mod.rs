@@ -1,7 +1,8 @@
 //! The messages between shards and the log shard, and the channels that carry them.
 //!
-//! A message is posted without waiting, and dropped if the other executor has ended. The channels need no bound of their own:
-//! each shard has a bounded number of requests without a response, and the member responds to each once.
+//! A message is posted without waiting, and dropped if the other executor has ended. The channels
+//! need no bound of their own: each shard has a bounded number of requests without a response, and
+//! the member responds to each once.
 
 pub mod inbox;
 pub mod port;
@@ -24,16 +25,16 @@ pub struct ToLog {
 
 /// A message of the log shard's executor to a shard.
 pub enum ToShard {
-    /// The response to a request that the receiving shard has sent to the log shard.
     Response(ShardResponse),
-    /// New auth tokens. They are sent before the responses to their logins and to later linearizable reads, so a shard that has
-    /// made such a read knows all earlier tokens.
+    /// New auth tokens. They are sent before the responses to their logins and to later
+    /// linearizable reads, so a shard that has made such a read knows all earlier tokens.
     Tokens(Arc<NewTokens>),
     /// Wakes the shard's watchers, because a new view was published.
     Published,
     /// An accepted connection for the shard to serve.
     Connection(AcceptedTcpStream, ListenerOptions),
-    /// The listeners of `--listen-metrics-urls`. Their shard accepts the connections, since the log shard may wait for a page.
+    /// The listeners of `--listen-metrics-urls`. Their shard accepts the connections, since the log
+    /// shard may wait for a page.
     Listeners(Vec<(Bound, ListenerOptions)>),
     /// The member begins (`true`) or ceases to send its clients to other members.
     Shed(bool),
@@ -41,7 +42,8 @@ pub enum ToShard {
     Gate(ClientGate),
     /// Asks the shard to finish the calls in flight, and to close its connections.
     Drain,
-    /// The last step of a shutdown: the write-ahead log is closed, and the shard's executor can end.
+    /// The last step of a shutdown: the write-ahead log is closed, and the shard's executor can
+    /// end.
     End,
 }
 

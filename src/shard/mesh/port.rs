@@ -1,4 +1,4 @@
-//! The way from the log shard's executor to a shard.
+//! Carries messages from the log shard's executor to a shard.
 
 use std::rc::Rc;
 
@@ -7,7 +7,6 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::ToShard;
 use crate::frontend::Frontend;
 
-/// Carries messages from the log shard's executor to one shard.
 pub enum Port {
     /// The shard that runs on the log shard's executor, and is called directly.
     Local(Rc<Frontend>),
@@ -15,8 +14,6 @@ pub enum Port {
 }
 
 impl Port {
-    /// Sends `message` to this port's shard: by a direct call on the same executor, or else through a channel. It is dropped if
-    /// that shard has ended.
     #[inline]
     pub fn post(&self, message: ToShard) {
         match self {

@@ -1,7 +1,8 @@
-//! Lets a founder join although it cannot dial the others.
+//! Lets a bootstrap peer join even if it cannot dial the others.
 //!
-//! A running member that finds a newcomer at a peer's address sends it the response to [`AdmissionRequest::Status`] unasked. The
-//! newcomer uses that in place of the reply that it could not fetch.
+//! When a running member finds a newcomer at a peer's address, it sends an unsolicited response to
+//! [`AdmissionRequest::Status`]. The newcomer uses that in place of the reply that it could not
+//! fetch.
 //!
 //! [`AdmissionRequest::Status`]: urd_member::admission::AdmissionRequest::Status
 
@@ -34,7 +35,8 @@ impl Announcer {
         Rc::new(Self { certificate: Arc::clone(certificate), busy: RefCell::default() })
     }
 
-    /// Sends the encoded `status` to the address of `member`. A failure is ignored, since each refusal causes another attempt.
+    /// Sends the encoded `status` to the address of `member`. A failure is ignored, since each
+    /// refusal causes another attempt.
     pub fn announce(self: &Rc<Self>, member: Member, status: Bytes) {
         if !self.busy.borrow_mut().insert(member.id) {
             return;

@@ -1,7 +1,7 @@
 //! The file `disk`, with the [`DirectoryIdentity`] of a data directory, and its twin `disk.copy`.
 //!
-//! The first line is JSON, `{"format":1,"record":{…}}`, and the second one that line's CRC-32. A member that loses the record
-//! counts as another disk, so there are two files. Either is enough.
+//! The first line is JSON, `{"format":1,"record":{…}}`, and the second one that line's CRC-32. A
+//! member that loses the record counts as another disk, so there are two files. Either is enough.
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -26,16 +26,16 @@ struct Contents<R> {
     record: R,
 }
 
-/// Reads the ids of this member's disk, its log and its peers' disks from `state_dir`. Two files have the same record, and the
-/// first intact one counts. `None` if neither is.
+/// Reads the first intact copy. `None` if there is none.
 ///
 /// # Errors
-/// A file cannot be read, or a newer release has written it.
+/// A file cannot be read, or was written by a newer release.
 pub fn read(state_dir: &Path) -> Result<Option<DirectoryIdentity>, DataDirError> {
     for name in FILE_NAMES {
         let path = state_dir.join(name);
         let Some(bytes) = data_dir::read_if_exists(&path)? else { continue };
-        // Check the format number without parsing the record, whose layout a newer release may have changed.
+        // Check the format number without parsing the record, whose layout a newer release may have
+        // changed.
         if let Some(Contents { format, .. }) = decode::<serde::de::IgnoredAny>(&bytes)
             && format > FORMAT
         {
@@ -49,10 +49,7 @@ pub fn read(state_dir: &Path) -> Result<Option<DirectoryIdentity>, DataDirError>
     Ok(None)
 }
 
-/// Makes `record` durable in `state_dir`, where two files have a copy each. Writes only the files that differ.
-///
-/// # Errors
-/// For example, the disk is full.
+/// Makes both copies durable, skipping any that is up to date.
 pub fn write(state_dir: &Path, record: &DirectoryIdentity) -> Result<(), DataDirError> {
     let bytes = encode(record);
     for name in FILE_NAMES {
@@ -65,8 +62,8 @@ pub fn write(state_dir: &Path, record: &DirectoryIdentity) -> Result<(), DataDir
     Ok(())
 }
 
-/// Overwrites the file `name` within its blocks, which usually works on a full disk. A crash may tear it, so its twin must be
-/// intact.
+/// Overwrites the file `name` within its blocks, which usually works on a full disk. A crash may
+/// tear it, so its twin must be intact.
 fn overwrite(state_dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     for twin in FILE_NAMES.iter().filter(|twin| **twin != name) {
         decode::<DirectoryIdentity>(&fs::read(state_dir.join(twin))?)
@@ -81,10 +78,7 @@ fn overwrite(state_dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     urd_base::files::sync_path(state_dir)
 }
 
-/// Writes the disk record of a new data directory whose `store` was restored from a backup. The disk gets a new random id.
-///
-/// # Errors
-/// For example, the disk is full.
+/// Writes a new identity for a data directory whose `store` was restored from a backup.
 pub(crate) fn write_restored<E: From<DataDirError> + From<Box<Damage>>>(
     state_dir: &Path,
     store: &Store,
@@ -92,20 +86,19 @@ pub(crate) fn write_restored<E: From<DataDirError> + From<Box<Damage>>>(
     Ok(write(state_dir, &DirectoryIdentity::of_restored(random_directory_id(state_dir)?, store)?)?)
 }
 
-/// A random id for a new disk, that is, a member's data directory. `state_dir` is only for errors.
+/// `state_dir` is only used in errors.
 pub(crate) fn random_directory_id(state_dir: &Path) -> Result<DirectoryId, DataDirError> {
     let drawn = random::unpredictable().map(DirectoryId::from_random);
     drawn.map_err(|source| io_error("get a random number for", state_dir, source))
 }
 
-/// The contents of the file `disk`: a line of JSON with the format number and `record`, and then that line's CRC-32.
 fn encode(record: &DirectoryIdentity) -> Vec<u8> {
     let contents = Contents { format: FORMAT, record };
     let line = serde_json::to_string(&contents).expect("invariant: numbers and maps are JSON");
     data_dir::with_checksum(&line).into_bytes()
 }
 
-/// Decodes a line of JSON that is followed by its CRC-32. `None` if the checksum or the JSON is wrong.
+/// `None` if the checksum or the JSON is invalid.
 fn decode<R: for<'a> Deserialize<'a>>(bytes: &[u8]) -> Option<Contents<R>> {
     let (line, _) = str::from_utf8(bytes).ok()?.split_once('\n')?;
     if bytes != data_dir::with_checksum(line).as_bytes() {

@@ -1,4 +1,5 @@
-//! Refuses `--force-new-cluster` while the cluster runs without this member, as when the flag was left from an earlier recovery.
+//! Refuses `--force-new-cluster` while the cluster runs without this member, as when the flag was
+//! left from an earlier recovery.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +9,9 @@ use super::wire;
 use crate::error::RunError;
 use crate::steps::PreparedMember;
 
-/// Refuses `--force-new-cluster` while the cluster runs without this member: there would be two clusters then. Asks the members
-/// at `peer_urls`, and then those that their responses list, which may have joined later. A silent member counts as gone.
-///
-/// # Errors
-/// A majority of the cluster runs, or a signal has arrived meanwhile.
+/// Fails if a majority of the cluster is running, because forcing would then create a second
+/// cluster. Asks the members at `peer_urls`, and then those that their responses list, which may
+/// have joined later. A member that does not respond counts as lost.
 pub async fn check_majority_is_lost(
     prepared: &PreparedMember,
     mut peer_urls: BTreeSet<Vec<String>>,
@@ -24,14 +23,16 @@ pub async fn check_majority_is_lost(
     let mut running_members = Vec::new();
     while asked_urls != peer_urls {
         let new_urls: Vec<_> = peer_urls.difference(&asked_urls).cloned().collect();
-        // Each request has a timeout. One for all of them would discard the replies of the running members if another is slow.
+        // Each request has a timeout. One for all of them would discard the replies of the running
+        // members if another is slow.
         for reply in wire::ask_all(&new_urls, &AdmissionRequest::Status, peer_certificate).await {
             if let Ok(AdmissionResponse::Running(running)) = reply
                 && log_id.map_or(running.cluster == own.cluster, |id| {
                     running.handshake_identity.log == Some(id)
                 })
             {
-                // A member that does not know the id of its raft log takes that of the first responder with its cluster id.
+                // A member that does not know the id of its raft log takes that of the first
+                // responder with its cluster id.
                 log_id = running.handshake_identity.log;
                 let others = running.members.iter().filter(|member| member.id != own.member.0);
                 peer_urls.extend(others.map(|member| member.peer_urls.clone()));

@@ -1,4 +1,5 @@
-//! The [`DirectoryIdentity`] of a running member: gives the transport its card, and stores each new disk before its first message.
+//! The [`DirectoryIdentity`] of a running member. It provides the handshake identity for the
+//! transport, and stores each new peer's directory id before that peer's first message.
 
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
@@ -27,7 +28,7 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// The parts of a member with an open store that its [`Roster`] uses.
 pub struct OpenMember {
-    /// Has the marks for the member's card.
+    /// Provides the term nonces for the handshake identity.
     pub publication: Arc<Publication>,
     /// Lists the peers that the member refuses.
     pub metrics: Arc<Metrics>,
@@ -51,8 +52,7 @@ pub struct Roster {
 }
 
 impl Roster {
-    /// Keeps the `record` of the random id of each member's data directory, by which handshakes refuse a peer that has lost its
-    /// data. It must be durable in `state_dir` already. `open_member` is `None` during a repair, when no store is open.
+    /// `record` must already be durable in `state_dir`.
     pub fn new(
         own_id: MemberId,
         state_dir: PathBuf,
@@ -72,19 +72,17 @@ impl Roster {
         })
     }
 
-    /// A copy of the random ids that identify this member's raft log and each member's data directory.
     pub fn directory_identity(&self) -> DirectoryIdentity {
         self.record.borrow().clone()
     }
 
-    /// The random id of the data directory of `member`, if it is known.
     pub fn disk_of(&self, member: MemberId) -> Option<DirectoryId> {
         let record = self.record.borrow();
         if member == self.own_id { Some(record.disk) } else { record.disks.get(&member).copied() }
     }
 
-    /// Copies from the store the random ids of the raft log and of the members' data directories. Also saves them in a file, for
-    /// handshakes while the store is not open. Nothing waits for that write: the log has them, too.
+    /// Copies the log id and the directory ids from the store, and saves them for handshakes made
+    /// while the store is closed. Nothing waits for that write, because the log has them too.
     pub fn adopt_ids(self: &Rc<Self>, recorded: &Recorded) {
         self.record.borrow_mut().update_from_store(recorded);
         Rc::clone(self).persist_in_background();
@@ -94,8 +92,9 @@ impl Roster {
         self.record.borrow().encounters.superseded
     }
 
-    /// A task that dials this member's listed address until it reaches this very process, and again after `member update`. The
-    /// card then says so to peers that cannot dial this member themselves.
+    /// A task that dials this member's listed address until it reaches this very process, and again
+    /// after `member update`. The handshake identity reports the result to peers that cannot dial
+    /// this member themselves.
     pub async fn verify_address(self: Rc<Self>, transport: Weak<PeerTransport>) {
         let Some(member) = &self.open_member else { return };
         let mut reached_address = None;
@@ -120,7 +119,8 @@ impl Roster {
         }
     }
 
-    /// Starts a task that writes the record until the files have its newest state, unless that task runs already.
+    /// Starts a task that writes the record until the files have its newest state, unless that task
+    /// runs already.
     fn persist_in_background(self: Rc<Self>) {
         if self.is_persisting.replace(true) {
             return;
@@ -139,7 +139,7 @@ impl Roster {
         .detach();
     }
 
-    /// Makes the record of the members' disks durable, unless the files have it already. One write runs at a time.
+    /// Makes the record durable if it has changed.
     async fn persist_record(&self) -> Result<(), String> {
         let _writing = self.write_lock.lock().await;
         let record = self.directory_identity();
@@ -148,7 +148,8 @@ impl Roster {
         }
         let state_dir = self.state_dir.clone();
         let write = move || disk_file::write(&state_dir, &record).map(|()| record);
-        // An executor has one thread for blocking work, so writes keep their order even if this future is dropped.
+        // An executor has one thread for blocking work, so writes keep their order even if this
+        // future is dropped.
         let written = runtime::spawn_blocking(write).await.map_err(|error| error.to_string())?;
         self.durable_record.replace(written);
         Ok(())
@@ -156,8 +157,7 @@ impl Roster {
 }
 
 impl DirectoryRecords for Roster {
-    /// The random ids that this member sends in handshakes, so that peers detect lost or diverged data: those of its raft log, of
-    /// the members' data directories, and of the leaders' terms (marks). During a repair no store is open, so there are no marks.
+    /// Has no term nonces during a repair, because no store is open.
     fn handshake_identity(&self) -> HandshakeIdentity {
         let record = self.record.borrow();
         let Some(member) = &self.open_member else {
@@ -190,14 +190,11 @@ impl DirectoryRecords for Roster {
         }
     }
 
-    /// Records the random id of the data directory (disk) that `peer` has shown in its handshake (`handshake_identity`). The future completes
-    /// once that record is durable, which must come before the peer's first message.
     fn record_peer_disk(
         self: Rc<Self>,
         peer: MemberId,
         handshake_identity: &HandshakeIdentity,
     ) -> DirectoryRecorded {
-        // Remove the peer from the metrics' list of refused peers. There is no such list during a repair.
         if let Some(member) = &self.open_member {
             member.metrics.conflicts.end(peer);
         }
@@ -207,8 +204,6 @@ impl DirectoryRecords for Roster {
         Box::pin(async move { if is_durable { Ok(()) } else { self.persist_record().await } })
     }
 
-    /// Lists `peer` as refused, for the console and the status: its handshake has shown that its data conflict with this
-    /// member's. Does nothing during a repair.
     fn conflict(&self, peer: MemberId, explanation: &str) {
         if let Some(member) = &self.open_member {
             member.metrics.conflicts.report(peer, explanation);

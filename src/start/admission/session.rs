@@ -1,6 +1,8 @@
-//! Runs a [`Newcomer`] at a start: serves the peer port, sends its requests, and stores its record, until it has decided.
+//! Drives a [`Newcomer`] at startup until it reaches a decision: serves the peer port, sends its
+//! requests and stores its record.
 //!
-//! No shard exists yet, so the record is written with blocking calls. That also keeps a response from overtaking the write.
+//! No shard exists yet, so the record is written with blocking calls. That also keeps a response
+//! from overtaking the write.
 
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -60,34 +62,33 @@ pub enum Decision {
     IsClusterRunning(bool),
 }
 
-/// The settings from the flags with which an empty data directory looks for its cluster. `role` says what it does if none runs.
 pub fn newcomer_plan(config: &Config, role: NewcomerRole) -> NewcomerPlan {
     NewcomerPlan {
         identity: config.identity(),
         bootstrap_peers: config.initial_members(),
         role,
         rejoins: config.auto_rejoin,
-        // How long a majority of the initial members waits for the others, before it founds the cluster without them.
         patience: config.election_timeout,
     }
 }
 
-/// Asks the other initial members whether the cluster runs, for a member that would restore a backup otherwise. With
-/// `--auto-rejoin`, waits for all of them.
+/// Asks the other initial members whether the cluster runs, for a member that would restore a
+/// backup otherwise. With `--auto-rejoin`, waits for all of them.
 ///
 /// # Errors
 /// A port fails, or a signal has arrived.
 pub fn is_cluster_running(config: &Config, start: StartContext<'_>) -> Result<bool, RunError> {
-    // The protocol needs an id for this data directory. A temporary one will do, since this member only asks.
+    // The protocol needs an id for this data directory. A temporary one will do, since this member
+    // only asks.
     let record = DirectoryIdentity::new(disk_file::random_directory_id(&config.state_dir())?);
     let decision = run(config, newcomer_plan(config, NewcomerRole::Restorer), record, start)?;
-    // A restore beside a running cluster would make a second one, so only an explicit "no" permits it.
+    // A restore beside a running cluster would make a second one, so only an explicit "no" permits
+    // it.
     Ok(!matches!(decision, Decision::IsClusterRunning(false)))
 }
 
-/// Finds the cluster of a data directory that belongs to no raft log yet. Asks the other members, and responds to them, until
-/// this member has joined or founded a cluster. For a member that would restore a backup, only finds out whether one runs.
-/// `record` has the directory's random id, and any earlier vote on founding. The service `manager` (systemd) gets a status text.
+/// Runs admission until this member has joined or bootstrapped a cluster. A restorer only finds out
+/// whether one is running. `record` may contain a bootstrap vote from an earlier attempt.
 ///
 /// # Errors
 /// The member must not join, a port or the directory fails, or a signal has arrived.
@@ -99,7 +100,7 @@ pub fn run(
 ) -> Result<Decision, RunError> {
     let StartContext { certificates, stop, manager, .. } = start;
     let bootstraps_alone = plan.bootstrap_peers.len() == 1;
-    // A member that only joins takes no part in founding, so nobody needs its responses.
+    // A joiner takes no part in bootstrapping, so nobody needs its responses.
     let must_respond = plan.role != NewcomerRole::Joiner;
     // The id of a new raft log is drawn from this seed.
     let random = random::unpredictable().map_err(RunError::Random)?;
@@ -121,8 +122,9 @@ pub fn run(
     )
 }
 
-/// Opens the listeners for clients and peers, unless they are open, so that a member which cannot listen fails before it helps to
-/// found a cluster. `start` keeps them. Returns duplicated descriptors of those for peers.
+/// Opens the client listeners too, so that a member that cannot listen fails before it helps to
+/// bootstrap a cluster. `start` keeps the listeners, and the caller gets duplicates of the peer
+/// ones.
 fn open_peer_listeners(
     config: &Config,
     start: StartContext<'_>,
@@ -147,11 +149,10 @@ struct Session {
 }
 
 impl Session {
-    /// Decides whether the only initial member of a cluster founds it, or restores a backup. It has nobody to ask, so it needs no
-    /// executor.
+    /// The only initial member has nobody to ask, so it needs no executor.
     fn decide_alone(&self, mut newcomer: Newcomer) -> Result<Decision, RunError> {
         let mut step = newcomer.begin();
-        // Each request goes to no peer: it has no replies, takes no time, and finds no running cluster with this member's id.
+        // There are no peers, so each request completes immediately without replies.
         while let NewcomerStep::Ask { .. } = step {
             step = newcomer.receive(Vec::new(), Duration::ZERO, |_| None);
         }
@@ -159,13 +160,12 @@ impl Session {
             NewcomerStep::Admitted(admitted) => {
                 Ok(Decision::Admitted(admitted, Box::new(newcomer.record().clone())))
             }
-            // A member restores a backup only if no cluster runs.
             NewcomerStep::Restore => Ok(Decision::IsClusterRunning(false)),
             _ => Err(RunError::NothingToJoin { reasons: String::new() }),
         }
     }
 
-    /// Serves the peer port for other starting members, while `newcomer` finds out which cluster this one belongs to.
+    /// Serves other newcomers on the peer port until `newcomer` has decided.
     async fn run(
         self,
         newcomer: Newcomer,
@@ -179,8 +179,7 @@ impl Session {
             announcements: RefCell::default(),
             state_dir: self.config.state_dir(),
         });
-        // The seed (0) is for the jitter of reconnections, and this transport only accepts connections. With `Anonymous`, its
-        // handshakes neither show nor record ids of logs and data directories.
+        // The seed only affects reconnection jitter, and this transport never dials.
         let options = peer_port::transport_options(&self.config, identity, 0, &self.certificate);
         let transport = PeerTransport::start(
             options,
@@ -194,9 +193,7 @@ impl Session {
         decided
     }
 
-    /// Does the I/O of each step that the newcomer, a process without a cluster yet, asks for. Begins a new attempt after a
-    /// pause, until the newcomer is admitted or refused. A newcomer with a backup only learns whether the cluster runs, in which
-    /// case it skips the restore.
+    /// Performs the I/O of each `NewcomerStep`, and retries until there is a decision.
     async fn decide(&self, service: &NewcomerService) -> Result<Decision, RunError> {
         let started_at = Instant::now();
         let mut warnings = WaitWarnings {
@@ -210,8 +207,8 @@ impl Session {
         loop {
             match step {
                 NewcomerStep::Ask { peers, request } => {
-                    // All requests except `Status` belong to the Paxos in which the founders agree on their cluster. This
-                    // founder's state must be durable before they are sent.
+                    // All other requests are part of the bootstrap Paxos, so our own vote must be
+                    // durable first.
                     if request != AdmissionRequest::Status {
                         service.persist_record()?;
                     }
@@ -228,8 +225,7 @@ impl Session {
                     );
                     continue;
                 }
-                // Ask the leader to accept this empty data directory in a member's place. The cluster will store the directory's
-                // random id, so the record with that id must be durable first.
+                // The cluster will store this directory's id, so it must be durable first.
                 NewcomerStep::Rejoin { peers, request } => {
                     service.persist_record()?;
                     self.request_rejoin(&peers, &request, &mut warnings).await;
@@ -245,25 +241,22 @@ impl Session {
                     discovery::refuse_etcd_peers(&self.config, &self.certificate, &self.stop)?;
                     return Err(RunError::NothingToJoin { reasons: peer_errors.join("; ") });
                 }
-                // The cluster knows this member with another disk.
                 NewcomerStep::KnownWithOtherDisk(member) => {
                     return Err(RunError::AlreadyBootstrapped(member));
                 }
-                // The cluster runs, and has no member with this one's id or peer URLs.
                 NewcomerStep::NotInCluster(running) => {
                     let cluster = member_list_of(&running).to_string();
                     return Err(flags_error.unwrap_or(RunError::NotAMember { cluster }));
                 }
             }
             let pause = (started_at.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX);
-            // Two founders that pause alike would interrupt each other's attempts again.
+            // Without jitter, two bootstrap peers would keep interrupting each other's attempts.
             runtime::sleep(pause.mul_f64(0.5 + fastrand::f64())).await;
             step = service.newcomer.borrow_mut().begin();
         }
     }
 
-    /// Sends `request` to one peer after another, until one grants it, which only the leader can. If none does, warns with their
-    /// reasons. `peers` has the URLs of each peer.
+    /// Tries one peer after another, because only the leader can grant the request.
     async fn request_rejoin(
         &self,
         peers: &[Vec<String>],
@@ -302,8 +295,8 @@ impl Session {
         )
     }
 
-    /// Logs why this starting member still waits for the others, unless the wait is brief or was logged recently. With the first
-    /// warning, a thread checks whether the others run etcd.
+    /// Logs why this starting member still waits for the others, unless the wait is brief or was
+    /// logged recently. With the first warning, a thread checks whether the others run etcd.
     fn warn_of_wait(&self, wait: &Wait, warnings: &mut WaitWarnings) {
         let is_first_warning = warnings.last_warning.is_none();
         let text = format!("this member waits: {wait}");
@@ -312,7 +305,8 @@ impl Session {
         }
         tracing::warn!(error = wait.cluster_mismatch(), "{text}");
         if is_first_warning {
-            // A peer that still runs etcd may be the next one to change to Urd, so this is only a warning.
+            // A peer that still runs etcd may be the next one to change to Urd, so this is only a
+            // warning.
             let Self { config, certificate, stop } = self.clone();
             let warn_if_peers_run_etcd = move || {
                 if let Err(error @ RunError::MemberIsEtcd { .. }) =
@@ -338,8 +332,7 @@ struct WaitWarnings {
 }
 
 impl WaitWarnings {
-    /// Whether to log `text` now. If so, records it as logged. `throttle` limits the rate of all warnings, and the same text is
-    /// repeated only after `WARNING_INTERVAL`.
+    /// Whether to log `text` now. If so, records it as logged.
     fn admit(&mut self, text: &str) -> bool {
         let now = Instant::now();
         let is_repeated = |(logged_at, last_text): &(Instant, String)| {
@@ -361,14 +354,10 @@ struct NewcomerService {
 }
 
 impl NewcomerService {
-    /// Writes and syncs the state of this process, which has no cluster yet: the random id of its data directory, and its
-    /// promises in the Paxos by which the initial members agree on their new cluster. Blocks until that is durable.
     fn persist_record(&self) -> Result<(), DataDirError> {
         disk_file::write(&self.state_dir, self.newcomer.borrow().record())
     }
 
-    /// Responds to another process that looks for its cluster. All other requests are refused, since this one is not a member
-    /// yet.
     fn respond(&self, kind: u8, body: &[u8]) -> Result<Bytes, String> {
         if PeerRequestKind::from_byte(kind) != Some(PeerRequestKind::Admission) {
             return Err("this member has not joined the cluster yet".to_owned());
@@ -378,7 +367,7 @@ impl NewcomerService {
             return Ok(Bytes::new());
         }
         let response = self.newcomer.borrow_mut().respond(&wire::decode_request(body)?);
-        // The response has this founder's vote on the new cluster, which must be durable before it is sent.
+        // The response contains our bootstrap vote, which must be durable before it is sent.
         if let AdmissionResponse::BootstrapPeer(_) = response {
             self.persist_record().map_err(|error| error.to_string())?;
         }
@@ -400,7 +389,6 @@ impl Handler for NewcomerService {
 
     fn refused(&self, _: &PeerRefusal) {}
 
-    /// Always false: this process belongs to no cluster yet, so it knows of no removed members.
     fn was_removed(&self, _: MemberId) -> bool {
         false
     }

@@ -1,4 +1,5 @@
-//! The requests of a newcomer and their responses, as bytes. [`peer_request`](urd_member::peer_request) has the layout.
+//! The requests of a newcomer and their responses, as bytes.
+//! [`peer_request`](urd_member::peer_request) has the layout.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,10 +17,11 @@ use crate::member_list::{self, MemberList};
 
 /// How long a newcomer waits for a TCP connection to one address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The limit for a whole request. It leaves time for a name lookup that meets two dead name servers.
+/// The limit for a whole request. It leaves time for a name lookup that meets two dead name
+/// servers.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Encodes the response to a process that looks for its cluster: a line of JSON, and then a running member's list of members.
+/// A line of JSON, followed by the member list if the sender is a running member.
 #[must_use]
 pub fn encode_response(response: &AdmissionResponse) -> Bytes {
     let mut bytes = serde_json::to_vec(response).expect("invariant: numbers and maps are JSON");
@@ -32,11 +34,7 @@ pub fn encode_response(response: &AdmissionResponse) -> Bytes {
     bytes.into()
 }
 
-/// Decodes an untrusted response to a process that looks for its cluster: a line of JSON, and then a running member's list of
-/// members.
-///
-/// # Errors
-/// The bytes are not a response.
+/// Decodes an untrusted response.
 pub fn decode_response(bytes: &[u8]) -> AdmissionReply {
     let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
     let response = serde_json::from_slice(parts.next().unwrap_or_default());
@@ -51,9 +49,6 @@ pub fn decode_response(bytes: &[u8]) -> AdmissionReply {
 }
 
 /// Decodes an untrusted request.
-///
-/// # Errors
-/// The bytes are not a request.
 pub fn decode_request(bytes: &[u8]) -> Result<AdmissionRequest, String> {
     serde_json::from_slice(bytes).map_err(|error| format!("a malformed request: {error}"))
 }
@@ -67,7 +62,8 @@ pub(super) async fn ask_all(
     join_all(peers.iter().map(|urls| ask(urls, request, certificate))).await
 }
 
-/// Sends `request` to the process at `urls`. A member of an earlier release is asked for its list of members instead.
+/// Sends `request` to the process at `urls`. A member of an earlier release is asked for its list
+/// of members instead.
 async fn ask(
     urls: &[String],
     request: &AdmissionRequest,
@@ -89,7 +85,6 @@ async fn ask(
     }
 }
 
-/// Asks the process at `urls` for its list of members.
 pub(crate) async fn ask_members(
     urls: &[String],
     certificate: &TlsIdentity,

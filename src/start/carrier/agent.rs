@@ -1,4 +1,9 @@
-//! Decides from the cluster's order and the other members' reports when this member switches.
+//! Decides from the cluster's order and the members' reports when this member switches.
+//!
+//! The *order* is the key that names the program, etcd or Urd, that all members should run. A
+//! member is *ready* when its checks have passed, and *prepared* when it has also read the order
+//! and is only waiting for the others. An order is *confirmed* when a majority of the voters is
+//! prepared or has already switched.
 
 use std::time::{Duration, Instant};
 
@@ -15,17 +20,20 @@ use super::session::{CarrierSession, ClusterKeys, LocalReport, client_endpoints}
 /// The pause between two rounds, and the one while the member waits for the others to be prepared.
 const INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_WHILE_PREPARED: Duration = Duration::from_millis(20);
-/// The timeout of calls then. It passes if the others have switched already.
+/// The call timeout while prepared. It expires if the others have already switched.
 const TIMEOUT_WHILE_PREPARED: Duration = Duration::from_secs(1);
-/// A prepared member waits this long for the others. A member that has just died keeps its report for about as long.
+/// A prepared member waits this long for the others. A member that has just died keeps its report
+/// for about as long.
 const PREPARATION_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Time within which the members that run have reported on an order.
 const REPORTS_WAIT_MAX: Duration = Duration::from_secs(5);
-/// An order that no majority confirms within this time is withdrawn, so that it cannot switch the cluster much later.
+/// An order that no majority confirms within this time is withdrawn, so that it cannot switch the
+/// cluster much later.
 const CONFIRMATION_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The time from the decision to the switch, in which the other members reach the same decision.
 pub(super) const SWITCH_DELAY: Duration = Duration::from_millis(200);
-/// Failures are logged once they have lasted this long, and then at an interval. A start or an election causes shorter ones.
+/// Failures are logged once they have lasted this long, and then at an interval. A start or an
+/// election causes shorter ones.
 const WARNING_DELAY: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -38,18 +46,19 @@ pub(super) enum Advice {
     /// Do all that shortens the switch, and then set [`TakeoverReport::is_prepared`].
     Prepare,
     Switch {
-        /// A leader with this term or a later one has committed an entry.
+        /// A leader of this term or a later one has committed an entry. Only the switch back to
+        /// etcd needs this: see `with_urd::revert`.
         committed_term: Term,
     },
 }
 
-/// A client of the member's own cluster, which decides when the member switches between etcd and Urd.
+/// A client of the member's own cluster. It connects on its first poll.
 pub(super) struct Agent {
     config: Config,
     session: Option<CarrierSession>,
     /// The member that has answered the last read, with its term.
     last_responder_and_term: Option<(MemberId, Term)>,
-    /// A leader with this term or a later one has committed an entry.
+    /// A lower bound on the term of the cluster's newest committed entry.
     committed_term: Term,
     /// Since when a majority, and this member, have been prepared for an order that still holds.
     majority_prepared_since: Option<Instant>,
@@ -62,15 +71,11 @@ pub(super) struct Agent {
 }
 
 impl Agent {
-    /// Creates the client that decides when this member switches between etcd and Urd. It connects at its first poll. The order
-    /// to switch is a key, which `urdctl takeover` writes. Each `..._since` is `None` while the condition in its name does not
-    /// hold.
     pub(super) fn new(config: &Config) -> Self {
         Self {
             config: config.clone(),
             session: None,
             last_responder_and_term: None,
-            // A lower bound of the raft term of the cluster's newest committed entry. Polls raise it.
             committed_term: Term(0),
             majority_prepared_since: None,
             order_unconfirmed_since: None,
@@ -79,25 +84,23 @@ impl Agent {
         }
     }
 
-    /// Publishes in the cluster's keys whether this member can switch between etcd and Urd, reads the key that orders such a
-    /// switch, and returns the member's next step. A member is prepared once it has read that order, and waits only for the
-    /// others. `decide` may also write the order: it gives one for `--takeover-after`, and withdraws one that no majority
-    /// follows.
+    /// Publishes this member's report, reads the order, and returns the next step. May also give or
+    /// withdraw an order.
     pub(super) fn poll_cluster(&mut self, local: &LocalReport) -> Advice {
         let timeout = if local.report.is_prepared { TIMEOUT_WHILE_PREPARED } else { CALL_TIMEOUT };
         match self.read_and_publish(local, timeout) {
             Ok(cluster_keys) => self.decide(local, &cluster_keys),
-            // A majority was prepared, so the cluster has probably stopped responding because the others have switched.
+            // A majority was prepared, so the cluster has probably stopped responding because the
+            // others have switched.
             Err(_) if self.majority_prepared_since.is_some() => {
-                // Earlier polls have shown a commit in this raft term or a later one. If this member's log ends in an earlier
-                // term, that leader has all acknowledged writes, so a switch back to etcd can safely drop uncommitted entries.
                 Advice::Switch { committed_term: self.committed_term }
             }
             Err(status) => {
                 self.warn_of_failure(&status);
                 // A new session reads the certificates and the password again.
                 self.session = None;
-                // The delays after which this member gives or withdraws an order count only while the cluster responds.
+                // The delays after which this member gives or withdraws an order count only while
+                // the cluster responds.
                 self.all_checks_passed_since = None;
                 self.order_unconfirmed_since = None;
                 Advice::Unknown
@@ -105,8 +108,7 @@ impl Agent {
         }
     }
 
-    /// Reads from the cluster's keys whether the members should run etcd or Urd, and their reports on whether they can switch.
-    /// Puts this member's report there. Also raises `committed_term`, a lower bound of the term of the newest committed entry.
+    /// Also raises `committed_term`.
     fn read_and_publish(
         &mut self,
         local: &LocalReport,
@@ -122,8 +124,9 @@ impl Agent {
         // Return the keys even if the cluster refuses the report, as it does under an alarm.
         let cluster_keys = session.read_cluster_keys(local, timeout)?;
         let publish_result = session.publish_report(local, &cluster_keys, timeout);
-        // If the same member has answered the previous read, it had `previous_term` before this read began. So a leader with at
-        // least that term has confirmed this read, which it does only after it has committed an entry.
+        // If the same member has answered the previous read, it had `previous_term` before this
+        // read began. So a leader with at least that term has confirmed this read, which it does
+        // only after it has committed an entry.
         if let Some((previous_responder, previous_term)) =
             self.last_responder_and_term.replace((cluster_keys.responder, cluster_keys.term))
             && previous_responder == cluster_keys.responder
@@ -137,22 +140,18 @@ impl Agent {
         Ok(cluster_keys)
     }
 
-    /// Decides whether this member stays, prepares or switches to the other program, etcd or Urd. The order is the key that names
-    /// the program which all members should run. A member is ready if its checks have passed, and prepared once it has also read
-    /// the order and waits only for the others. This member switches once it and a majority are prepared, and no other ready
-    /// member is still preparing, or `PREPARATION_WAIT_MAX` has passed.
+    /// The member switches when it is prepared, the order is confirmed, and either no other ready
+    /// member is still preparing or `PREPARATION_WAIT_MAX` has passed.
     fn decide(&mut self, local: &LocalReport, cluster_keys: &ClusterKeys) -> Advice {
         let own_program = local.report.runs;
         let order = cluster_keys.order.filter(|order| order.program != own_program);
-        // An order is confirmed once most voters are prepared for it, or have switched.
         let is_confirmed =
             order.is_some_and(|order| self.is_confirmed(local, cluster_keys, order.program));
         let is_unconfirmed = order.is_some() && !is_confirmed;
-        // No coordinator runs, so any member withdraws an order that stays unconfirmed. It also orders Urd once all members have
-        // been ready for the duration `--takeover-after`.
         self.give_or_withdraw_order(local, cluster_keys, is_unconfirmed);
 
-        // An order up to `reverted_revision` is older than this member's last revert to etcd, and must not undo it.
+        // An order up to `reverted_revision` is older than this member's last revert to etcd, and
+        // must not undo it.
         let obeys = order.is_some_and(|it| it.revision > local.reverted_revision)
             && local.report.is_ready();
         let may_switch = obeys && local.report.is_prepared && is_confirmed;
@@ -163,14 +162,13 @@ impl Agent {
         if may_switch
             && (is_wait_over || !cluster_keys.reports.iter().flatten().any(is_still_preparing))
         {
-            // The cluster has committed an entry in this raft term or a later one, which a switch back to etcd needs to know.
             return Advice::Switch { committed_term: self.committed_term };
         }
         if obeys { Advice::Prepare } else { Advice::Stay }
     }
 
-    /// Updates the order, the key that tells all members whether to run etcd or Urd. Withdraws it if no majority has prepared for
-    /// it (`is_unconfirmed`) during `CONFIRMATION_WAIT_MAX`. Orders Urd when `--takeover-after` is due.
+    /// There is no coordinator, so any member withdraws an order that stays unconfirmed, and orders
+    /// Urd when `--takeover-after` is due.
     fn give_or_withdraw_order(
         &mut self,
         local: &LocalReport,
@@ -188,8 +186,8 @@ impl Agent {
         }
     }
 
-    /// Whether most voters run `wanted`, which is etcd or Urd, or are prepared to switch to it. Their reports in `cluster_keys`
-    /// show that. If these confirm nothing for `REPORTS_WAIT_MAX`, asks each voter's peer URL which of the two runs there.
+    /// If the reports confirm nothing for `REPORTS_WAIT_MAX`, falls back to asking at each voter's
+    /// peer URL.
     fn is_confirmed(
         &self,
         local: &LocalReport,
@@ -199,13 +197,14 @@ impl Agent {
         if is_confirmed_by_reports(local, cluster_keys, wanted) {
             return true;
         }
-        // Only members with an etcd binary publish reports, and those that have switched long ago may have none any more.
+        // Only members with an etcd binary publish reports, and those that have switched long ago
+        // may have none any more.
         self.order_unconfirmed_since.is_some_and(|since| since.elapsed() >= REPORTS_WAIT_MAX)
             && peers::is_run_by_majority(&self.config, &local.members, wanted)
     }
 
-    /// Whether to order the switch to Urd for `--takeover-after`: all members have been ready for that long, the cluster has no
-    /// order, and this member runs etcd and was never reverted to it.
+    /// Whether `--takeover-after` is due. It applies only to the first switch, and never after a
+    /// revert.
     fn is_first_order_due(&mut self, local: &LocalReport, cluster_keys: &ClusterKeys) -> bool {
         let Some(delay) = self.config.takeover.after else { return false };
         let has_never_switched = cluster_keys.order.is_none()
@@ -220,8 +219,7 @@ impl Agent {
         )
     }
 
-    /// Writes the key that orders all members to run `program`, etcd or Urd, unless it has changed since `cluster_keys` were
-    /// read. `local` has the cluster's id, which is part of the key. A failure is only logged.
+    /// A failure is only logged.
     fn give_order(&self, local: &LocalReport, cluster_keys: &ClusterKeys, program: MemberProgram) {
         let session = self.session.as_ref().expect("invariant: a session has read the keys");
         if let Err(status) = session.put_order(local, cluster_keys, program) {
@@ -229,8 +227,7 @@ impl Agent {
         }
     }
 
-    /// Logs a failed call to the cluster, with a remedy if the login is the cause. Brief failures, as in an election, are not
-    /// logged.
+    /// Suggests a remedy if the login is the cause.
     fn warn_of_failure(&mut self, status: &Status) {
         let delayed_throttle =
             || Throttle::starting_at(Instant::now() + WARNING_DELAY, WARNING_INTERVAL);
@@ -259,7 +256,6 @@ fn has_held_for(since: &mut Option<Instant>, holds: bool, duration: Duration) ->
     since.get_or_insert_with(Instant::now).elapsed() >= duration
 }
 
-/// Whether most voters report that they run the program `wanted`, or are prepared to switch to it.
 fn is_confirmed_by_reports(
     local: &LocalReport,
     cluster_keys: &ClusterKeys,
@@ -274,8 +270,7 @@ fn is_confirmed_by_reports(
 }
 
 impl Advice {
-    /// The time until the member reads the others' reports again. It is short while the member prepares to switch between etcd
-    /// and Urd, so that all switch at nearly the same time.
+    /// Short while preparing, so that all members switch at nearly the same time.
     pub(super) fn poll_interval(self) -> Duration {
         if self == Self::Prepare { INTERVAL_WHILE_PREPARED } else { INTERVAL }
     }

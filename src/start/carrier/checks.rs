@@ -1,4 +1,5 @@
-//! The checks of a member's report. Their texts change rarely, because each change is a write to the cluster.
+//! The checks of a member's report. Their texts change rarely, because each change is a write to
+//! the cluster.
 
 use urd_base::identity::MemberIdentity;
 use urd_base::takeover::TakeoverCheck;
@@ -19,7 +20,8 @@ const CONVERSION_BYTES_MIN: u64 = 30 * MEGABYTE;
 /// Free space that etcd needs for its log.
 const ETCD_LOG_BYTES: u64 = 200 * MEGABYTE;
 
-/// Whether Urd would start with the member's flags on this machine. `refusal` is Urd's error about these flags, if any.
+/// Whether Urd would start with the member's flags on this machine. `refusal` is Urd's error about
+/// these flags, if any.
 pub(super) fn flags(config: &Config, refusal: Option<&str>) -> TakeoverCheck {
     let outcome = match refusal {
         Some(refusal) => Err(refusal.to_owned()),
@@ -32,7 +34,8 @@ pub(super) fn flags(config: &Config, refusal: Option<&str>) -> TakeoverCheck {
     TakeoverCheck::new("flags", outcome)
 }
 
-/// Whether Urd loads the member's certificates, and accepts the one at its peer URLs as its peers will.
+/// Whether Urd loads the member's certificates, and accepts the one at its peer URLs as its peers
+/// will.
 pub(super) fn certificates(
     config: &Config,
     identity: MemberIdentity,
@@ -45,7 +48,8 @@ pub(super) fn certificates(
         config.has_encrypted_clients() || own_peer_urls.iter().any(|url| url.is_encrypted());
     let outcome = || {
         Certificates::check(config).map_err(|error| error.to_string())?;
-        // Ask this member's running etcd for its version, with the TLS settings that Urd uses for peers. Only the success counts.
+        // Ask this member's running etcd for its version, with the TLS settings that Urd uses for
+        // peers. Only the success counts.
         peers::ask_program(config, own_peer_urls)
             .map_err(|it| format!("Urd cannot connect to the peer URL {it}"))?;
         Ok(if is_encrypted { "Urd accepts them" } else { "none are used" }.to_owned())
@@ -53,9 +57,9 @@ pub(super) fn certificates(
     TakeoverCheck::new("certificates", outcome())
 }
 
-/// Whether converting etcd's database to Urd's files fits into the memory beside an etcd that uses `etcd_bytes`.
+/// Whether converting etcd's database to Urd's files fits into the memory beside an etcd that uses
+/// `etcd_bytes`.
 pub(super) fn memory(config: &Config, etcd_bytes: u64, database_bytes: u64) -> Result<(), String> {
-    // An estimate: it grows with the database, up to a maximum.
     let needed_bytes = (CONVERSION_BYTES_MIN + 2 * database_bytes).min(CONVERSION_BYTES_MAX);
     let limit_bytes = memory_limit::of(config.memory_limit);
     if etcd_bytes + needed_bytes <= limit_bytes {
@@ -70,8 +74,8 @@ pub(super) fn memory(config: &Config, etcd_bytes: u64, database_bytes: u64) -> R
 
 /// Whether the disk has space to convert Urd's data, of `bytes_in_use`, to etcd's files.
 pub(super) fn space_for_etcd(config: &Config, bytes_in_use: u64) -> TakeoverCheck {
-    // Twice the data, because etcd's pages are not full. Rounded up so that the message below rarely changes: the member
-    // publishes it in a key, and puts that again at each change.
+    // Twice the data, because etcd's pages are not full. Rounded up so that the message rarely
+    // changes.
     let needed_bytes = (2 * bytes_in_use + ETCD_LOG_BYTES).next_multiple_of(100 * MEGABYTE);
     let outcome = match free_bytes(&config.data_dir) >= needed_bytes {
         true => Ok("enough for etcd's files".to_owned()),
@@ -96,8 +100,7 @@ pub(super) fn data_for_etcd(view: &View, version: &str) -> TakeoverCheck {
     TakeoverCheck::new("data", outcome)
 }
 
-/// A failed check with the `failure` of this member's last switch between etcd and Urd, which keeps it from trying again. `None`
-/// without such a failure.
+/// If the last switch failed, a failed check that keeps the member from trying again.
 pub(super) fn last_switch(failure: Option<&str>) -> Option<TakeoverCheck> {
     let text = format!("{}; restart the member to try again", failure?);
     Some(TakeoverCheck::new("last switch", Err(text)))

@@ -17,18 +17,19 @@ use urd_base::mutex::Mutex;
 use urd_config::takeover::{arguments_of_etcd, own_variables};
 use urd_system::service_manager::ServiceManager;
 
-/// The variable that makes this binary become etcd. Its value is the parent's process id, a space, and etcd's path.
+/// The variable that makes this binary become etcd. Its value is the parent's process id, a space,
+/// and etcd's path.
 const BECOME_ETCD_VARIABLE: &str = "_URD_BECOME_ETCD";
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
-/// The binary of the carried etcd.
 #[derive(Clone, Debug)]
 pub(super) struct EtcdBinary {
     pub(super) path: PathBuf,
 }
 
 impl EtcdBinary {
-    /// The command that runs etcd with this process's arguments and environment, except for Urd's own flags and variables.
+    /// The command that runs etcd with this process's arguments and environment, except for Urd's
+    /// own flags and variables.
     fn command(&self) -> Command {
         let mut command = Command::new(&self.path);
         command.arg0("etcd").args(arguments_of_etcd(env::args_os().skip(1)));
@@ -56,15 +57,16 @@ impl EtcdBinary {
         }
     }
 
-    /// Starts etcd as a child, and a thread that forwards this process's signals to it. Call it on the main thread, because the
-    /// kernel kills the child when the calling thread ends.
+    /// Starts etcd as a child, and a thread that forwards this process's signals to it. Call it on
+    /// the main thread, because the kernel kills the child when the calling thread ends.
     pub(super) fn start(&self) -> io::Result<RunningEtcd> {
         // Fail here if etcd's binary is missing: the child would notice that only after its start.
         fs::metadata(&self.path)?;
         let mut signals = Signals::new([SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2])?;
         let mut parent_and_path = std::ffi::OsString::from(format!("{} ", process::id()));
         parent_and_path.push(&self.path);
-        // The child is this binary again, which asks to be killed with its parent and then becomes etcd.
+        // The child is this binary again, which asks to be killed with its parent and then becomes
+        // etcd.
         let mut command = urd_system::process::again();
         command.env(BECOME_ETCD_VARIABLE, parent_and_path);
         if env::var_os(NOTIFY_SOCKET).is_some() {
@@ -88,10 +90,11 @@ impl EtcdBinary {
     }
 }
 
-/// Replaces this process by etcd, if a carrier has started it for that. Returns only otherwise, or with an error.
+/// Replaces this process by etcd, if a carrier has started it for that. Returns only otherwise, or
+/// with an error.
 ///
-/// Only the child itself can ask the kernel for a signal at its parent's death. This second start of the binary does so without
-/// `unsafe` code between `fork` and `exec`.
+/// Only the child itself can ask the kernel for a signal at its parent's death. This second start
+/// of the binary does so without `unsafe` code between `fork` and `exec`.
 pub fn become_etcd_if_child() -> io::Result<()> {
     let Some(parent_and_path) = env::var_os(BECOME_ETCD_VARIABLE) else { return Ok(()) };
     let parent_and_path = parent_and_path.to_string_lossy();
@@ -105,13 +108,15 @@ pub fn become_etcd_if_child() -> io::Result<()> {
     Err(io::Error::new(error.kind(), format!("cannot run the carried etcd {path}: {error}")))
 }
 
-/// Starts a thread that relays etcd's readiness notification to systemd, which accepts it only from the process that it has
-/// started. Returns the thread's socket, as a value of `NOTIFY_SOCKET` for etcd.
+/// Starts a thread that relays etcd's readiness notification to systemd, which accepts it only from
+/// the process that it has started. Returns the thread's socket, as a value of `NOTIFY_SOCKET` for
+/// etcd.
 fn relay_readiness() -> io::Result<impl AsRef<OsStr>> {
     let name = format!("urd-carrier-{:x}", urd_base::random::unpredictable()?);
     let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
     urd_base::thread::spawn("urd-notify", move || {
-        // etcd sends nothing but `READY=1`. A datagram from another local process could only report readiness too early.
+        // etcd sends nothing but `READY=1`. A datagram from another local process could only report
+        // readiness too early.
         if socket.recv(&mut [0; 64]).is_ok() {
             ServiceManager::of_environment().ready("the carried etcd serves clients");
         }
@@ -119,7 +124,6 @@ fn relay_readiness() -> io::Result<impl AsRef<OsStr>> {
     Ok(format!("@{name}"))
 }
 
-/// The running etcd.
 pub(super) struct RunningEtcd {
     process: Arc<Mutex<process::Child>>,
     signals: Handle,
@@ -139,7 +143,8 @@ impl RunningEtcd {
         kib.and_then(|kib| kib.trim().parse::<u64>().ok()).unwrap_or(0) << 10
     }
 
-    /// Kills etcd with SIGKILL, and waits for its end. After SIGTERM, a leader would wait for seconds to transfer leadership.
+    /// Kills etcd with SIGKILL, and waits for its end. After SIGTERM, a leader would wait for
+    /// seconds to transfer leadership.
     pub(super) fn kill(self) -> io::Result<()> {
         // End the thread that forwards signals to etcd.
         self.signals.close();
@@ -149,8 +154,9 @@ impl RunningEtcd {
     }
 }
 
-/// The exit code of this process for etcd's `status`. After an orderly stop, etcd ends by the signal that it has received, which
-/// service managers count as a success. Other signals give 128 plus their number, as in a shell.
+/// The exit code of this process for etcd's `status`. After an orderly stop, etcd ends by the
+/// signal that it has received, which service managers count as a success. Other signals give 128
+/// plus their number, as in a shell.
 fn exit_code(status: ExitStatus) -> ExitCode {
     let code = match (status.code(), status.signal()) {
         (Some(code), _) => code,

@@ -19,7 +19,8 @@ use crate::takeover::{self, TakeoverError, back};
 
 /// Interval at which the members and the size of etcd's database are read.
 const FACTS_INTERVAL: Duration = Duration::from_secs(1);
-/// A conversion that has failed is repeated after this time, or once the disk has this much more free space.
+/// A conversion that has failed is repeated after this time, or once the disk has this much more
+/// free space.
 const RETRY_AFTER: Duration = Duration::from_secs(600);
 const RETRY_AFTER_FREED_BYTES: u64 = 200 << 20;
 /// Interval at which a member that lacks the memory for a conversion checks again.
@@ -53,18 +54,15 @@ pub(super) struct Converter<'a> {
 }
 
 impl<'a> Converter<'a> {
-    /// Creates the converter of the running etcd's data to Urd's files. `report` has the checks that run only once, such as those
-    /// of the flags and of etcd's log.
+    /// `report` contains the checks that run only once.
     pub(super) fn new(config: &'a Config, report: TakeoverReport) -> Self {
         Self {
             config,
             report,
-            // The store's revision when this member last went back from Urd to etcd, or 0.
             reverted_revision: back::reverted_revision(&config.data_dir),
             etcd_facts: None,
             conversion: None,
             failure: None,
-            // Each switch between etcd and Urd keeps the former data as a backup, which is removed before the next one.
             has_removed_files_of_earlier_switch: false,
         }
     }
@@ -73,8 +71,7 @@ impl<'a> Converter<'a> {
         self.conversion.take_if(|it| it.has_caught_up())
     }
 
-    /// Converts a further part of the data of the running etcd, `child`. `is_switch_ordered`: the switch to Urd is near.
-    /// After a failure it pauses until the time to retry, or until the disk has more free space.
+    /// Converts the next piece, unless the conversion is paused after a failure.
     pub(super) fn step(
         &mut self,
         child: &RunningEtcd,
@@ -108,8 +105,8 @@ impl<'a> Converter<'a> {
         })
     }
 
-    /// Records that the check `check_name` has failed, for the member's report. The conversion stops for `pause`, or until the
-    /// disk has clearly more free space than now.
+    /// Reports a failed check, and stops the conversion for `pause` or until disk space has been
+    /// freed.
     fn record_failure(&mut self, check_name: &str, text: String, pause: Duration) {
         tracing::warn!(check = check_name, "this member cannot switch to Urd: {text}");
         self.failure = Some(Failure {
@@ -119,10 +116,11 @@ impl<'a> Converter<'a> {
         });
     }
 
-    /// Reads the members and the database's size from the running etcd's files. Keeps the former values if that fails, as when
-    /// etcd has not written its files yet or commits during the read.
+    /// Reads the members and the database's size from the running etcd's files. Keeps the former
+    /// values if that fails, as when etcd has not written its files yet or commits during the read.
     fn update_etcd_facts(&mut self) {
-        // The ids of the member and its cluster never change, so they are read from etcd's log only once.
+        // The ids of the member and its cluster never change, so they are read from etcd's log only
+        // once.
         let owner = match &self.etcd_facts {
             Some(facts) => facts.owner,
             None => match takeover::etcd_ids(self.config) {
@@ -146,8 +144,8 @@ impl<'a> Converter<'a> {
         }
     }
 
-    /// Converts the next piece of etcd's database, and runs one job of the storage engine. `owner` has the ids of the member and
-    /// its cluster. Once the switch to Urd is ordered, also removes the files of earlier take-overs.
+    /// Also runs one engine job and, once the switch is ordered, removes the backup that an earlier
+    /// switch kept.
     fn convert_piece(
         &mut self,
         owner: Owner,
@@ -176,7 +174,7 @@ impl<'a> Converter<'a> {
         Ok(if job_progress == ConversionProgress::Busy { job_progress } else { piece_progress })
     }
 
-    /// The member's state and checks, from which it decides on the switch to Urd. `None` until etcd has written its files.
+    /// `None` until etcd has written its files.
     pub(super) fn local_report(&self, is_switch_ordered: bool) -> Option<LocalReport> {
         let facts = self.etcd_facts.as_ref()?;
         let mut report = self.report.clone();
@@ -193,7 +191,8 @@ impl<'a> Converter<'a> {
                     .push(TakeoverCheck::new("data", Err("being converted: wait".to_owned())));
             }
         }
-        // The only preparation is to remove the files that an earlier switch has kept, which would prolong this one.
+        // The only preparation is to remove the files that an earlier switch has kept, which would
+        // prolong this one.
         report.is_prepared = is_switch_ordered && self.has_removed_files_of_earlier_switch;
         let identity = MemberIdentity {
             cluster: ClusterId(facts.owner.cluster),
@@ -203,7 +202,6 @@ impl<'a> Converter<'a> {
             identity,
             members: facts.members.clone(),
             report,
-            // Orders to switch from before the member's last return to etcd, at this revision, are ignored.
             reverted_revision: self.reverted_revision,
         })
     }

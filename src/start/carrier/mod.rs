@@ -1,21 +1,27 @@
-//! A member that carries etcd: it runs that etcd until the cluster has an order to switch to Urd, and can switch back.
+//! A member that carries etcd: it runs that etcd until the cluster has an order to switch to Urd,
+//! and can switch back.
 //!
-//! So an image or a package can be rolled out member by member, although etcd and Urd exchange no raft message.
+//! So an image or a package can be rolled out member by member, although etcd and Urd exchange no
+//! raft message.
 //!
-//! 1. On etcd's data directory, the member runs etcd as its `child`, and converts the keys ahead (`with_etcd`).
-//! 2. An `agent`, which is a client of the cluster, publishes the member's `checks`, and reads the [order](urd_base::takeover).
-//! 3. After an order, each member reports that it is prepared. Once all have that can, and they are a majority, each kills its
-//!    etcd and starts Urd in the same process. The way back is alike (`with_urd`).
+//! 1. On etcd's data directory, the member runs etcd as its `child`, and converts the keys ahead
+//!    (`with_etcd`).
+//! 2. An `agent`, which is a client of the cluster, publishes the member's `checks`, and reads the
+//!    [order](urd_base::takeover).
+//! 3. After an order, each member reports that it is prepared. Once all have that can, and they are
+//!    a majority, each kills its etcd and starts Urd in the same process. The way back is alike
+//!    (`with_urd`).
 //!
 //! # Why it is safe
 //!
-//! The switch of each member is a [take-over](super::takeover) or a revert, which is safe at any time and in any order. The steps
-//! above only make the pause short.
+//! The switch of each member is a [take-over](super::takeover) or a revert, which is safe at any
+//! time and in any order. The steps above only make the pause short.
 //!
 //! # Members that are late
 //!
-//! A late member reads the order from the majority. If neither program has a majority, nobody can read it. The members that run
-//! etcd then join those that run Urd (`peers`), and all follow the order together.
+//! A late member reads the order from the majority. If neither program has a majority, nobody can
+//! read it. The members that run etcd then join those that run Urd (`peers`), and all follow the
+//! order together.
 
 mod agent;
 mod checks;
@@ -47,22 +53,22 @@ use crate::{contents, steps, takeover};
 
 /// The name of the carried etcd, beside this binary.
 const CARRIED_ETCD_NAME: &str = "carried-etcd";
-/// The variable with the error of a switch, for the process that follows the failed one. That process does not try again.
+/// The variable with the error of a switch, for the process that follows the failed one. That
+/// process does not try again.
 const SWITCH_FAILED_VARIABLE: &str = "_URD_SWITCH_FAILED";
 
 /// A member that carries etcd.
 pub struct Carrier(CarrierSetup);
 
 impl Carrier {
-    /// Finds the etcd that this member carries, that is, runs as a child until the cluster switches to Urd. `None` if no flag
-    /// names one and none lies beside this binary. `flags_refusal` is Urd's error about the flags, which etcd may still accept.
+    /// `None` if no flag names an etcd and there is none next to this binary. `flags_refusal` is
+    /// Urd's error about the flags, which etcd may still accept.
     pub fn of(config: &Config, flags_refusal: Option<String>) -> Option<Self> {
         let beside_this_binary = || {
             Some(env::current_exe().ok()?.with_file_name(CARRIED_ETCD_NAME))
                 .filter(|it| it.exists())
         };
         let path = config.takeover.etcd.clone().or_else(beside_this_binary)?;
-        // A process whose switch between etcd and Urd has failed restarts itself with the error in this variable.
         let switch_failure = env::var(SWITCH_FAILED_VARIABLE).ok();
         Some(Self(CarrierSetup {
             config: contents::with_default_data_dir(config),
@@ -75,16 +81,14 @@ impl Carrier {
     /// Runs etcd or Urd, and switches between them, until a signal or until the program ends.
     pub fn run(mut self, serve: steps::Serve<'_>) -> Result<ExitCode, CarrierError> {
         let stop = Stop::on_signals().map_err(SystemError::Signals)?;
-        // The data that were converted while etcd ran. The start of Urd completes them.
+        // Data converted while etcd was running. Urd's startup completes the conversion.
         let mut converted_data = None;
-        // There is no lock if this member has to run Urd at once, as when its data are Urd's already.
         if let Some(data_dir_lock) = self.lock_for_etcd(&stop)? {
             match with_etcd::run(&self.0, &stop)? {
                 EtcdEnd::Ended(code) => return Ok(code),
-                // This process has killed its etcd, because the cluster switches to Urd.
                 EtcdEnd::Killed(converted) => converted_data = Some(*converted),
             }
-            // The start of Urd locks the data directory again.
+            // Urd's startup locks the data directory again.
             drop(data_dir_lock);
         }
         // Urd has to run now, which it cannot with flags that only etcd accepts.
@@ -94,7 +98,6 @@ impl Carrier {
         let takes_over = converted_data.is_some();
         let revert_watch = with_urd::RevertWatch::new(&self.0, &stop);
         match steps::run_with(&self.0.config, &stop, converted_data, &|member, manager| {
-            // A thread reports this member's ids and state to the cluster, and stops Urd if a switch back to etcd is ordered.
             revert_watch.start(member.claim.identity.ids(), &member.publication);
             serve(member, manager)
         }) {
@@ -102,10 +105,9 @@ impl Carrier {
             Err(error) if takes_over && self.has_data_of_etcd() => restart(&stop, Some(&error)),
             Err(error) => Err(error.into()),
             Ok(()) => match revert_watch.decided_switch() {
-                // Urd has stopped for an order to switch back: convert the data, and restart the process to run etcd.
+                // Urd has stopped for an order to switch back: convert the data, and restart the
+                // process to run etcd.
                 Some(committed_term) if !stop.is_signalled() => {
-                    // A leader of `committed_term` or later has all acknowledged writes. So the conversion can safely drop the
-                    // uncommitted entries of a log that ends before that term.
                     let revert_result = with_urd::revert(&self.0.config, committed_term);
                     restart(&stop, revert_result.as_ref().err().map(|error| error as _))
                 }
@@ -114,7 +116,8 @@ impl Carrier {
         }
     }
 
-    /// Locks the data directory if the member has to run etcd. `None` if it has to run Urd. The files decide, or else the peers.
+    /// Locks the data directory if the member has to run etcd. `None` if it has to run Urd. The
+    /// files decide, or else the peers.
     fn lock_for_etcd(&mut self, stop: &Stop) -> Result<Option<DataDir>, RunError> {
         let config = &mut self.0.config;
         // Use etcd's default directory, unless Urd's exists.
@@ -146,8 +149,9 @@ impl Carrier {
     }
 }
 
-/// Replaces this process by a new one, which runs etcd or Urd, as the data directory decides. `failure` is the error of a switch,
-/// which the new process then does not try again. After a stop signal, returns instead.
+/// Replaces this process by a new one, which runs etcd or Urd, as the data directory decides.
+/// `failure` is the error of a switch, which the new process then does not try again. After a stop
+/// signal, returns instead.
 fn restart(stop: &Stop, failure: Option<&dyn std::error::Error>) -> Result<ExitCode, CarrierError> {
     let mut command = process::again();
     if let Some(error) = failure {
@@ -157,7 +161,6 @@ fn restart(stop: &Stop, failure: Option<&dyn std::error::Error>) -> Result<ExitC
     if stop.is_signalled() {
         return Ok(ExitCode::SUCCESS);
     }
-    // Let the logging thread write its queued lines.
     process::wait_for_last_lines();
     Err(CarrierError::Restart(command.exec()))
 }

@@ -24,8 +24,8 @@ pub(super) fn ask_program(config: &Config, urls: Vec<Url>) -> Result<MemberProgr
     Err(reasons.join("; "))
 }
 
-/// Whether a member without data runs etcd or Urd: as most other members do, and Urd at a tie. If none responds, as in a new
-/// cluster, it runs etcd, unless a flag for the first start needs Urd.
+/// Whether a member without data runs etcd or Urd: as most other members do, and Urd at a tie. If
+/// none responds, as in a new cluster, it runs etcd, unless a flag for the first start needs Urd.
 pub(super) fn program_of_newcomer(config: &Config) -> MemberProgram {
     let other_members =
         config.initial_cluster.members.iter().filter(|(name, _)| **name != config.name);
@@ -37,14 +37,13 @@ pub(super) fn program_of_newcomer(config: &Config) -> MemberProgram {
     if prefers_urd && others.count(Urd) >= others.count(Etcd) { Urd } else { Etcd }
 }
 
-/// Whether a member that runs etcd should change to Urd without waiting for `urdctl takeover`: a voter runs Urd, and too few run
-/// etcd for a majority.
+/// Whether a member that runs etcd should change to Urd without waiting for `urdctl takeover`: a
+/// voter runs Urd, and too few run etcd for a majority.
 pub(super) fn is_urd_needed(config: &Config, members: &[Member]) -> bool {
     let voters = MemberPrograms::of_voters(config, members);
     voters.count(Urd) > 0 && !voters.has_majority(Etcd)
 }
 
-/// Whether most voters among `members` run `program`, etcd or Urd. Asks each at its peer URLs.
 pub(super) fn is_run_by_majority(
     config: &Config,
     members: &[Member],
@@ -57,17 +56,14 @@ pub(super) fn is_run_by_majority(
 struct MemberPrograms(Vec<Option<MemberProgram>>);
 
 impl MemberPrograms {
-    /// Asks each voter among `members`, at its peer URLs, whether it runs etcd or Urd.
     fn of_voters(config: &Config, members: &[Member]) -> Self {
         Self::of(config, members.iter().filter(|member| !member.is_learner).map(peer_urls))
     }
 
-    /// Asks each of the `members`, given by its peer URLs, whether it runs etcd or Urd.
     fn of(config: &Config, members: impl Iterator<Item = Vec<Url>>) -> Self {
         Self(members.map(|urls| ask_program(config, urls).ok()).collect())
     }
 
-    /// The number of members that run `program`, etcd or Urd. A member that has not responded is `None`, and counts for neither.
     fn count(&self, program: MemberProgram) -> usize {
         self.0.iter().filter(|runs| **runs == Some(program)).count()
     }

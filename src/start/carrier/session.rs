@@ -13,7 +13,7 @@ use urd_client::{Client, SourceCluster};
 use urd_config::Config;
 use urd_proto::etcdserverpb::{self as pb, compare, request_op};
 
-/// The TTL of a report.
+/// The TTL of a report, so that it disappears soon after its member dies.
 const LEASE_SECONDS: i64 = 10;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -63,7 +63,6 @@ pub(super) struct CarrierSession {
 }
 
 impl CarrierSession {
-    /// Starts a client of the member's own cluster, for the keys through which the members agree to switch between etcd and Urd.
     pub(super) fn start(
         config: &Config,
         local: &LocalReport,
@@ -84,8 +83,6 @@ impl CarrierSession {
         Ok(Self { client, endpoints, lease: None })
     }
 
-    /// Reads the keys through which the members agree to switch between etcd and Urd, in one linearizable read: the order to
-    /// switch, each member's report, and the roll call, a key that `urdctl takeover` writes to see which members run.
     pub(super) fn read_cluster_keys(
         &self,
         local: &LocalReport,
@@ -115,22 +112,23 @@ impl CarrierSession {
         })
     }
 
-    /// Puts the member's report on whether it can switch between etcd and Urd into its key. If `cluster_keys`, the last read, has
-    /// that report already, only renews its lease when due.
+    /// Only renews the lease if `cluster_keys` already contain the same report.
     pub(super) fn publish_report(
         &mut self,
         local: &LocalReport,
         cluster_keys: &ClusterKeys,
         timeout: Duration,
     ) -> Result<(), Status> {
-        // `urdctl takeover` writes a key, the roll call, to see which members run. They repeat its revision in their reports.
+        // `urdctl takeover` writes a key, the roll call, to see which members run. They repeat its
+        // revision in their reports.
         let report = TakeoverReport { roll_call: cluster_keys.roll_call, ..local.report.clone() };
         let recently_renewed_lease =
             self.lease.filter(|(_, renewed_at)| renewed_at.elapsed() < RENEWAL_INTERVAL);
         if let Some((lease_id, _)) = self.lease
             && cluster_keys.own_report.as_ref() == Some(&report)
         {
-            // A prepared member is about to switch. A renewal has a long timeout, and could delay that.
+            // A prepared member is about to switch. A renewal has a long timeout, and could delay
+            // that.
             if recently_renewed_lease.is_none() && !report.is_prepared {
                 // The response has the lease's TTL.
                 let is_alive = block_on(self.client.keep_alive(lease_id.0))? > 0;
@@ -157,16 +155,13 @@ impl CarrierSession {
         Ok(())
     }
 
-    /// Grants the lease of the key in which this member reports whether it can switch between etcd and Urd. So that key
-    /// disappears soon after the member dies.
     fn grant_lease(&self, timeout: Duration) -> Result<LeaseId, Status> {
         let request = pb::LeaseGrantRequest { id: 0, ttl: LEASE_SECONDS };
         let grant = self.client.unary_within(timeout, "/etcdserverpb.Lease/LeaseGrant", request);
         block_on(grant).map(|granted: pb::LeaseGrantResponse| LeaseId(granted.id))
     }
 
-    /// Writes the key that orders all members to run `program`, etcd or Urd, unless it has changed since `cluster_keys` were
-    /// read.
+    /// Writes the order, unless it has changed since `cluster_keys` were read.
     pub(super) fn put_order(
         &self,
         local: &LocalReport,
@@ -190,7 +185,8 @@ impl CarrierSession {
     }
 }
 
-/// The certificates of the flags `--takeover-...`. By default, the member uses its server certificate, as etcd's gateway does.
+/// The certificates of the flags `--takeover-...`. By default, the member uses its server
+/// certificate, as etcd's gateway does.
 fn client_tls_settings(config: &Config) -> tls::Settings {
     let takeover_tls = &config.takeover.tls;
     let server_tls = &config.tls.client;

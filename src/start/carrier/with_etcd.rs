@@ -1,4 +1,5 @@
-//! Runs the carried etcd until it ends, or until the switch to Urd. The main thread converts, and another runs the agent.
+//! Runs the carried etcd until it ends, or until the switch to Urd. The main thread converts, and
+//! another runs the agent.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use crate::takeover::ahead::{ConversionProgress, LiveConversion};
 
 /// Interval at which certificates are checked again after they have passed.
 const CERTIFICATES_INTERVAL: Duration = Duration::from_secs(600);
-/// A member changes to Urd without an order after so many rounds in a row in which its peers need that.
+/// A member changes to Urd without an order after so many rounds in a row in which its peers need
+/// that.
 const ROUNDS_WITHOUT_MAJORITY: u32 = 2;
 
 pub(super) enum EtcdEnd {
@@ -37,8 +39,6 @@ struct Shared {
     advice: Advice,
 }
 
-/// Runs the etcd binary that is installed with Urd (the carried etcd) as a child, and converts its data meanwhile. Returns when
-/// etcd ends, or after killing it for the switch to Urd.
 pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierError> {
     let config = &setup.config;
     let etcd_error = |source| CarrierError::Etcd { path: setup.etcd.path.clone(), source };
@@ -56,7 +56,6 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierE
     );
     let child = setup.etcd.start().map_err(etcd_error)?;
     let mut checks = vec![
-        // This check fails if the member has flags that only etcd accepts.
         checks::flags(config, setup.flags_refusal.as_deref()),
         TakeoverCheck::new("log", log_check.map_err(|error| error.to_string())),
     ];
@@ -66,8 +65,7 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierE
     }
     let report = TakeoverReport::new(MemberProgram::Etcd, etcd_version, checks);
 
-    // This thread converts, and sets `local_report`. The other one puts that in a key of the cluster, and derives `advice` from
-    // the other members' reports and the key that `urdctl takeover` writes.
+    // This thread sets `local_report`, and the agent's thread sets `advice`.
     let shared = Arc::new(Mutex::new(Shared { local_report: None, advice: Advice::Stay }));
     let run_agent = {
         let config = config.clone();
@@ -98,9 +96,8 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierE
     }
 }
 
-/// In a loop, reports to the cluster whether this member can switch to Urd, reads whether `urdctl takeover` has ordered that, and
-/// passes the resulting advice to the main thread. Returns once the advice is to switch: after such an order, or because etcd has
-/// lost its majority to members that run Urd.
+/// The agent's loop. Returns once the advice is to switch: after an order, or because etcd has lost
+/// its majority to members that run Urd.
 fn advise(config: &Config, shared: &Mutex<Shared>) {
     let mut agent = Agent::new(config);
     let mut certificate_check: Option<(TakeoverCheck, Instant)> = None;
@@ -110,7 +107,8 @@ fn advise(config: &Config, shared: &Mutex<Shared>) {
             sleep(POLL_INTERVAL);
             continue;
         };
-        // Repeat a failed check at once. Repeat a passed one at intervals, unless the member is about to switch (`is_prepared`).
+        // Repeat a failed check at once. Repeat a passed one at intervals, unless the member is
+        // about to switch (`is_prepared`).
         certificate_check.take_if(|(check, checked_at)| {
             !check.has_passed
                 || checked_at.elapsed() >= CERTIFICATES_INTERVAL && !local.report.is_prepared
@@ -120,7 +118,7 @@ fn advise(config: &Config, shared: &Mutex<Shared>) {
         });
         local.report.checks.push(check.clone());
         let mut advice = agent.poll_cluster(&local);
-        // `Unknown`: the cluster does not respond, so no order can be read. `is_ready`: all checks of this member have passed.
+        // While the cluster does not respond, no order can be read.
         let is_urd_needed = advice == Advice::Unknown
             && local.report.is_ready()
             && peers::is_urd_needed(config, &local.members);

@@ -25,18 +25,16 @@ const STATUS: &str = "converting the data back for etcd";
 pub(super) struct RevertWatch {
     setup: CarrierSetup,
     stop: Stop,
-    /// The committed term of the advice to switch, once Urd stops for it.
+    /// The `committed_term` of the advice to switch. Set before Urd is stopped, and read by the
+    /// main thread afterwards.
     decided_switch: Arc<OnceLock<Term>>,
 }
 
 impl RevertWatch {
-    /// Prepares the thread that waits for an order to switch from Urd back to etcd. That thread sets `decided_switch` before it
-    /// stops the member, and the main thread reads it afterwards.
     pub(super) fn new(setup: &CarrierSetup, stop: &Stop) -> Self {
         Self { setup: setup.clone(), stop: stop.clone(), decided_switch: Arc::default() }
     }
 
-    /// Starts the thread that waits for an order to switch back to etcd.
     pub(super) fn start(&self, identity: MemberIdentity, publication: &Arc<Publication>) {
         let watch = self.clone();
         let publication = Arc::clone(publication);
@@ -46,21 +44,18 @@ impl RevertWatch {
         }
     }
 
-    /// `None` unless Urd has stopped to switch back to etcd. Otherwise a lower bound of the raft term of the cluster's newest
-    /// committed entry, as of that decision. If this member's log ends in an earlier term, its uncommitted entries may be dropped
-    /// when its files are converted to etcd's.
     pub(super) fn decided_switch(&self) -> Option<Term> {
         self.decided_switch.get().copied()
     }
 
-    /// In a loop, reports to the cluster whether this member can switch back to etcd, and reads whether an operator has ordered
-    /// that. Stops Urd when it is time to switch.
+    /// The agent's loop. Stops Urd when it is time to switch.
     fn run(&self, identity: MemberIdentity, publication: &Publication) {
         let etcd_version = self.setup.etcd.version();
         let mut agent = Agent::new(&self.setup.config);
         let mut advice = Advice::Stay;
         while !self.stop.must_stop() {
-            // Urd has nothing to prepare, so it reports that it is prepared as soon as it is advised to prepare.
+            // Urd has nothing to prepare, so it reports that it is prepared as soon as it is
+            // advised to prepare.
             let local =
                 self.local_report(identity, publication, &etcd_version, advice == Advice::Prepare);
             // The store is not open yet, or still waits for its first snapshot.
@@ -73,11 +68,9 @@ impl RevertWatch {
                 // Let Urd run until the other members have reached the same decision.
                 sleep(SWITCH_DELAY);
                 tracing::info!("stopping to switch back to etcd");
-                // After Urd has stopped, the main thread converts the data back. The cluster has committed an entry in
-                // `committed_term` or later. If this member's log ends before that term, no leader counts on its uncommitted
-                // entries, so they may be dropped.
                 self.decided_switch.get_or_init(|| committed_term);
-                // All members first end their clients' requests, and go on until each knows that its whole log is committed.
+                // All members first end their clients' requests, and go on until each knows that
+                // its whole log is committed.
                 self.stop.request_drain();
                 sleep(self.setup.config.election_timeout);
                 return self.stop.request();
@@ -86,9 +79,7 @@ impl RevertWatch {
         }
     }
 
-    /// The member's state, with the checks of whether it could switch back to etcd. `etcd_version` is that of the etcd binary
-    /// which it would run, or why that refuses the flags. `is_prepared`: the member has read an operator's order to switch, and
-    /// waits only for the others.
+    /// `etcd_version` is the carried etcd's version, or its reason for rejecting the flags.
     fn local_report(
         &self,
         identity: MemberIdentity,
@@ -114,21 +105,22 @@ impl RevertWatch {
                 is_prepared,
                 ..TakeoverReport::new(MemberProgram::Urd, urd_version, checks)
             },
-            // A member that has gone back to etcd ignores an order whose key was written before that. Under Urd, all orders
-            // count.
+            // Under Urd, no order is ignored.
             reverted_revision: Revision(0),
         }
     }
 }
 
-/// Converts the data of the stopped member back to etcd's files, including any v2 keys (`has_v2`). If its log has entries that
-/// only Urd can commit, changes nothing and returns `Ok`, so that the next process runs Urd once more.
+/// Converts the data of the stopped member back to etcd's files, including any v2 keys (`has_v2`).
+/// If its log has entries that only Urd can commit, changes nothing and returns `Ok`, so that the
+/// next process runs Urd once more.
 pub(super) fn revert(config: &Config, committed_term: Term) -> Result<(), back::RevertError> {
     tracing::info!("{STATUS}");
     let _probes = steps::answer_probes(config, STATUS);
     let (_lock, member) = RevertedMember::read(config)?;
-    // A leader of `committed_term` or later has committed an entry. If this log ends in an earlier term, that happened without
-    // this member. The others then have all acknowledged writes, so uncommitted entries can be dropped.
+    // A leader of `committed_term` or later has committed an entry. If this log ends in an earlier
+    // term, that happened without this member. The others then have all acknowledged writes, so
+    // uncommitted entries can be dropped.
     let options =
         RevertOptions { has_v2: true, drops_uncommitted: committed_term > member.last_term() };
     match Revert::new(&config.data_dir, config.wal_dir.as_deref()).run(member, options) {

@@ -1,4 +1,5 @@
-//! Starts on directories with made-up files. The cases in `tools/verify/tests/cases` use real servers.
+//! Starts on directories with made-up files. The cases in `tools/verify/tests/cases` use real
+//! servers.
 
 use std::os::unix::fs::symlink;
 
@@ -11,7 +12,8 @@ const STORED: &str = r#"{"format":2,"cluster_id":1,"member_id":2,"first_members"
 struct Site(tempfile::TempDir);
 
 impl Site {
-    /// Has these files, and directories whose names end in a slash. `SEGMENT` in a name means [`SEGMENT`].
+    /// Has these files, and directories whose names end in a slash. `SEGMENT` in a name means
+    /// [`SEGMENT`].
     fn with(names: &[&str]) -> Self {
         let site = Self(tempfile::tempdir().unwrap());
         names.iter().for_each(|name| site.add(name));
@@ -32,8 +34,9 @@ impl Site {
         site
     }
 
-    /// Changes files by commands that `;` separates. A target is the new path, and not its directory. There is no
-    /// shell, since a child process would hold the locks of other tests for a moment.
+    /// Changes files by commands that `;` separates. A target is the new path, and not its
+    /// directory. There is no shell, since a child process would hold the locks of other tests for
+    /// a moment.
     fn run(&self, commands: &str) {
         for command in commands.split(';') {
             match command.split_whitespace().collect::<Vec<_>>()[..] {

@@ -7,7 +7,6 @@ use thiserror::Error;
 use urd_base::version::NEWER;
 use urd_system::FileError;
 
-/// Why a data directory cannot be used.
 #[derive(Debug, Error)]
 pub enum DataDirError {
     #[error(
@@ -100,7 +99,8 @@ pub enum DataDirError {
     NotEmpty { directory: PathBuf, names: Vec<String> },
 }
 
-/// The advice for a missing log. `default_log` is the default directory of the log, if that has one.
+/// The advice for a missing log. `default_log` is the default directory of the log, if that has
+/// one.
 fn missing_log_remedy(default_log: &Option<PathBuf>) -> String {
     match default_log {
         Some(default_log) => format!("{} holds one, so leave out --wal-dir", default_log.display()),

@@ -1,9 +1,10 @@
-//! etcd's files in `member`: finds data of etcd there, and provides what etcd and scripts for it look for.
+//! etcd's files in `member`: finds etcd's data there, and provides the paths that etcd and scripts
+//! look for.
 //!
-//! | path | in a member of Urd | reason |
-//! |---|---|---|
-//! | `snap/db` | a link to the checkpoint | scripts test for it, measure it, and pass it to `etcdutl` |
-//! | `snap/.touch` | a directory | etcd writes a file of this name before it opens its data, and ends if it cannot |
+//! - `snap/db` is a link to the checkpoint, because scripts test for it, measure it and pass it to
+//!   `etcdutl`.
+//! - `snap/.touch` is a directory. etcd writes a file with this name before it opens its data, and
+//!   exits if it cannot.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -21,8 +22,8 @@ pub fn has_log(directory: &Path) -> bool {
     names(directory).any(|name| is_segment(&name))
 }
 
-/// Whether `name` is that of a segment of etcd's log. Urd's owner file, `urd-TOKEN.wal`, is not: it has that suffix only because
-/// etcd deletes a log directory without such a file.
+/// Whether `name` is that of a segment of etcd's log. Urd's owner file, `urd-TOKEN.wal`, is not: it
+/// has that suffix only because etcd deletes a log directory without such a file.
 pub fn is_segment(name: &str) -> bool {
     name.ends_with(".wal") && !is_owner_file(name)
 }
@@ -32,7 +33,8 @@ pub fn database(data_dir: &Path) -> PathBuf {
     snap_dir(data_dir).join("db")
 }
 
-/// The path of `member/snap` or `member/wal`, whichever holds data that etcd wrote. `None` if neither does.
+/// The path of `member/snap` or `member/wal`, whichever holds data that etcd wrote. `None` if
+/// neither does.
 pub fn find_data(data_dir: &Path) -> Option<PathBuf> {
     let snap = snap_dir(data_dir);
     let database = database(data_dir);
@@ -43,17 +45,19 @@ pub fn find_data(data_dir: &Path) -> Option<PathBuf> {
     Some(log_dir(data_dir, None)).filter(|log| has_log(log))
 }
 
-/// Whether `database` is Urd's link to its checkpoint, or the copy that `scp -r` makes of such a link.
+/// Whether `database` is Urd's link to its checkpoint, or the copy that `scp -r` makes of such a
+/// link.
 pub fn is_urd_checkpoint(database: &Path) -> bool {
     if let Ok(target) = fs::read_link(database) {
         return target.ends_with(checkpoint_link_target());
     }
     const PAGE_BYTES: usize = 4096;
     let mut head = Vec::new();
-    // A checkpoint of release 0.1.0 has two meta pages, of which the first may be empty. A new member's checkpoint has no bytes.
+    // A checkpoint of release 0.1.0 has two meta pages, of which the first may be empty. A new
+    // member's checkpoint has no bytes.
     let read = File::open(database)
         .and_then(|file| file.take(2 * PAGE_BYTES as u64).read_to_end(&mut head));
-    // Only Urd makes `.touch` a directory, which keeps etcd from starting.
+    // Only Urd makes `.touch` a directory.
     let is_etcd_blocked = database.with_file_name(".touch").is_dir();
     match read {
         Ok(0) => is_etcd_blocked,
@@ -67,10 +71,10 @@ fn checkpoint_link_target() -> PathBuf {
     engine_dir(Path::new("urd")).join(CHECKPOINT_FILE)
 }
 
-/// Makes etcd exit if it is started on this data directory. Also links `member/snap/db` to Urd's checkpoint, for scripts that
-/// look for etcd's database. The link replaces any file there, so the caller must have moved etcd's database away.
+/// Makes etcd exit if it is started on this data directory. Also links `member/snap/db` to Urd's
+/// checkpoint, for scripts that look for etcd's database. The link replaces any file there, so the
+/// caller must have moved etcd's database away.
 pub fn block_etcd_and_link_db(data_dir: &Path) -> Result<(), DataDirError> {
-    // etcd writes a file of this name before it opens its data, and ends if it cannot.
     create_private_dir(&snap_dir(data_dir).join(".touch"))?;
     let database = database(data_dir);
     if fs::read_link(&database).is_ok_and(|target| target == checkpoint_link_target()) {

@@ -31,7 +31,8 @@ pub fn has_log(directory: &Path) -> bool {
     names(directory).any(|name| is_of_log(&name))
 }
 
-/// Renames the directory `member` in `data_dir` to `.removed`, which replaces an earlier one. Returns its new path.
+/// Renames the directory `member` in `data_dir` to `.removed`, which replaces an earlier one.
+/// Returns its new path.
 pub fn set_member_aside(data_dir: &Path) -> Result<PathBuf, DataDirError> {
     let member = data_dir.join(urd_config::MEMBER);
     let aside = data_dir.join(".removed");
@@ -40,7 +41,6 @@ pub fn set_member_aside(data_dir: &Path) -> Result<PathBuf, DataDirError> {
     Ok(aside)
 }
 
-/// The contents of a file. `None` if it does not exist.
 pub fn read_if_exists(path: &Path) -> Result<Option<Vec<u8>>, DataDirError> {
     if_present(fs::read(path)).map_err(|source| io_error("read", path, source))
 }

@@ -13,8 +13,9 @@ use super::error::{DataDirError, io_error};
 pub const IDENTITY: &str = "identity.json";
 pub(super) const IDENTITY_NEW: &str = "identity.json.new";
 const FORMAT: u32 = 2;
-/// The format number of `identity.json` if the checkpoint's format is too new for Urd's first release. On seeing this number,
-/// that release asks for an upgrade instead of reporting a damaged checkpoint.
+/// The format number of `identity.json` if the checkpoint's format is too new for Urd's first
+/// release. On seeing this number, that release asks for an upgrade instead of reporting a damaged
+/// checkpoint.
 const FORMAT_AFTER_FIRST_RELEASE: u32 = 3;
 /// The format of `identity.json` in early versions, which ran only a single member.
 const FORMAT_SINGLE_MEMBER: u32 = 1;
@@ -43,12 +44,12 @@ impl StoredIdentity {
         Self { format: FORMAT, cluster_id, member_id, initial_members }
     }
 
-    /// The ids of the cluster and of this member.
     pub fn ids(&self) -> MemberIdentity {
         MemberIdentity { cluster: ClusterId(self.cluster_id), member: MemberId(self.member_id) }
     }
 
-    /// Whether this identity equals `other`, apart from the format number, and the name and URLs that old files do not store.
+    /// Whether this identity equals `other`, apart from the format number, and the name and URLs
+    /// that old files do not store.
     pub(crate) fn is_equivalent_to(&self, other: &Self) -> bool {
         let mut normalized = Self { format: other.format, ..self.clone() };
         if let Some(own) = other.initial_members.iter().find(|it| it.id == other.member_id) {
@@ -57,7 +58,8 @@ impl StoredIdentity {
         normalized == *other
     }
 
-    /// Fills in this member's name and peer URLs among the initial members: format 1 of `identity.json` does not store them.
+    /// Fills in this member's name and peer URLs among the initial members: format 1 of
+    /// `identity.json` does not store them.
     pub fn fill_own_name_and_urls(&mut self, name: &str, peer_urls: &[String]) {
         for member in &mut self.initial_members {
             if member.id == self.member_id && member.peer_urls.is_empty() {
@@ -75,7 +77,8 @@ pub fn store(directory: &Path, identity: &StoredIdentity) -> Result<(), DataDirE
     super::files::replace(directory, IDENTITY, &json)
 }
 
-/// Raises the format number in `identity.json`, so that Urd's first release refuses to start: it cannot read newer checkpoints.
+/// Raises the format number in `identity.json`, so that Urd's first release refuses to start: it
+/// cannot read newer checkpoints.
 ///
 /// # Errors
 /// The identity cannot be read or written. The old one stays.

@@ -24,8 +24,6 @@ pub enum DataDirLayout {
 }
 
 impl DataDirLayout {
-    /// Finds out from its files which release has laid out `data_dir`. A directory without a member counts as `Current`. `Flat`
-    /// is release 0.1.0, `Nested` is 0.2.0, and `Moving` an interrupted upgrade from 0.1.0.
     pub(super) fn of(data_dir: &Path) -> Result<Self, DataDirError> {
         Ok(if flat::is_moving(data_dir) {
             Self::Moving
@@ -38,9 +36,7 @@ impl DataDirLayout {
         })
     }
 
-    /// The directory with the member's identity and the store's files, in the layout of this release (`Current`), of 0.2.0
-    /// (`Nested`) or of 0.1.0 (`Flat`). For an interrupted upgrade from 0.1.0 (`Moving`), it is the directory that they are
-    /// leaving.
+    /// For `Moving`, this is the directory that the files are leaving.
     pub(super) fn state_dir(self, data_dir: &Path) -> PathBuf {
         match self {
             Self::Current => state_dir(data_dir),
@@ -50,8 +46,9 @@ impl DataDirLayout {
     }
 }
 
-/// Whether a state directory has a member's identity or data. Until it has, a start there is a first one. The log lies inside it
-/// in earlier releases, and after a restore until it is moved to `member/wal`.
+/// Whether a state directory has a member's identity or data. Until it has, a start there is a
+/// first one. The log lies inside it in earlier releases, and after a restore until it is moved to
+/// `member/wal`.
 pub fn has_member(state_dir: &Path) -> bool {
     let files = [
         state_dir.join(IDENTITY),

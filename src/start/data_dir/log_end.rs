@@ -1,6 +1,8 @@
-//! The file `log-end`: how far the log is known to be durable. `wal/FORMAT.md` has its format and the reasons.
+//! The file `log-end`: how far the log is known to be durable. `wal/FORMAT.md` has its format and
+//! the reasons.
 //!
-//! The file is a lower bound. If it is stale, missing or unreadable, a start detects less, but is never refused for that.
+//! The file is a lower bound. If it is stale, missing or unreadable, a start detects less, but is
+//! never refused for that.
 
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -14,7 +16,6 @@ use urd_wal::{KnownEnd, LogPosition, LostEnd, SegmentId};
 use super::error::{DataDirError, io_error};
 
 pub(super) const LOG_END: &str = "log-end";
-/// The text with which the file `log-end` begins, before the number of its format.
 const MAGIC: &str = "urd-log-end";
 /// The value of [`Record::file_id`] after an orderly stop.
 const CLOSED_FILE_ID: u64 = 0;
@@ -23,15 +24,14 @@ const CLOSED_FILE_ID: u64 = 0;
 #[derive(Clone, Copy)]
 struct Record {
     end: LogPosition,
-    /// The [`file_id`] of `log-end` itself while a server runs, and then [`CLOSED_FILE_ID`]. `None` in format 1, of release
-    /// 0.2.0.
+    /// The [`file_id`] of `log-end` itself while a server runs, and [`CLOSED_FILE_ID`] afterwards.
+    /// Any other id at startup means that the files were copied from a running member, so the log
+    /// may legitimately end earlier. `None` in format 1 (release 0.2.0).
     file_id: Option<u64>,
 }
 
 impl Record {
-    /// The line of the file `log-end`: its format (1 or 2), the log's end, and a checksum. Format 2 adds an id from the inode of
-    /// `log-end` itself, which tells that file from a copy. The length is fixed and within one sector, so the line can be
-    /// overwritten in place.
+    /// The line has a fixed length and fits in one sector, so it can be overwritten in place.
     fn encode(self) -> String {
         let LogPosition { segment, offset } = self.end;
         let line = match self.file_id {
@@ -41,7 +41,7 @@ impl Record {
         format!("{line} {:08x}\n", crc32fast::hash(line.as_bytes()))
     }
 
-    /// Parses the line of the file `log-end`. `None` if it is damaged: encoding it again must give the same text and checksum.
+    /// `None` if the line is damaged, which we detect by encoding it again.
     fn decode(bytes: &[u8]) -> Option<Self> {
         let text = str::from_utf8(bytes).ok()?;
         let mut fields = text.strip_prefix(MAGIC)?.split_whitespace();
@@ -51,14 +51,14 @@ impl Record {
             segment: SegmentId(next_hex_field()?),
             offset: next_hex_field()?.try_into().ok()?,
         };
-        // Format 1, of release 0.2.0, lacks the id that tells the file `log-end` from a copy of it.
         let file_id = if format == 1 { None } else { Some(next_hex_field()?) };
         let record = Self { end, file_id };
         if record.encode() == text { Some(record) } else { None }
     }
 }
 
-/// A number that tells a file from its copies: its inode, and its time of birth where the file system has one.
+/// A number that tells a file from its copies: its inode, and its time of birth where the file
+/// system has one.
 fn file_id(file: &Metadata) -> u64 {
     let born = file.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let nanoseconds = born.map_or(0, |born| born.as_nanos() as u64);
@@ -66,16 +66,15 @@ fn file_id(file: &Metadata) -> u64 {
     (file.ino().rotate_left(32) ^ nanoseconds).max(CLOSED_FILE_ID + 1)
 }
 
-/// Reads from the file `log-end` how far the raft log is known to have been durable. Position 0 if the file is missing.
+/// Returns position 0 if the file is missing.
 ///
 /// # Errors
-/// The file is unreadable or malformed. The error is the text of a warning for the operator.
+/// The file is unreadable or malformed. The error is a warning for the operator.
 pub fn read(state_dir: &Path) -> Result<KnownEnd, String> {
     let path = state_dir.join(LOG_END);
     let reason = match fs::read(&path).map(|bytes| Record::decode(&bytes)) {
         Ok(Some(Record { end, file_id: recorded_id })) => {
             let actual_id = fs::metadata(&path).ok().as_ref().map(file_id);
-            // A running server records the id of this file in it. Another id shows a copy that was taken before an orderly stop.
             let is_of_live_copy =
                 recorded_id.is_some_and(|id| id != CLOSED_FILE_ID && Some(id) != actual_id);
             return Ok(KnownEnd { position: end, is_of_live_copy });
@@ -87,8 +86,8 @@ pub fn read(state_dir: &Path) -> Result<KnownEnd, String> {
     Err(format!("{}: {reason}: cannot check whether the end of the log is lost", path.display()))
 }
 
-/// Rewrites `log-end`, the position that a start requires the log to reach, in the format of release 0.2.0 (`file_id: None`).
-/// That format cannot mark a copy of a running member's files, so such a copy gets position 0, which any log reaches.
+/// Rewrites the file in format 1. That format cannot mark a copy of a running member, so such a
+/// copy gets position 0, which any log reaches.
 pub(super) fn write_for_0_2(state_dir: &Path) -> Result<(), DataDirError> {
     let path = state_dir.join(LOG_END);
     let known = read(state_dir).unwrap_or_default();
@@ -101,15 +100,15 @@ pub(super) fn write_for_0_2(state_dir: &Path) -> Result<(), DataDirError> {
         .map_err(|source| io_error("write", &path, source))
 }
 
-/// Durably removes the file `log-end`, which records how far the raft log reaches. Call it before a new log is written: a start
-/// would take a shorter log for a truncated one.
+/// Durably removes the file. Call this before writing a new log, or the next startup would mistake
+/// the shorter log for a truncated one.
 pub(crate) fn remove(state_dir: &Path) -> Result<(), DataDirError> {
     let path = state_dir.join(LOG_END);
     remove_if_present(&path).map_err(|source| io_error("remove", &path, source))?;
     super::files::sync(state_dir)
 }
 
-/// The error for a log that ends before the position recorded in the file `log-end`.
+/// The error for a log that ends before the recorded position.
 pub fn lost(state_dir: &Path, lost: LostEnd) -> DataDirError {
     DataDirError::LostLogEnd { record: state_dir.join(LOG_END), lost }
 }
@@ -121,8 +120,7 @@ pub struct LogEndFile {
 }
 
 impl LogEndFile {
-    /// Opens or creates the file `log-end`, and records in it that the raft log is durable up to `end`. The file also records an
-    /// id from its inode, by which a start recognizes a copy of a running member's files, whose log may end earlier.
+    /// Opens or creates the file, and records that the log is durable up to `end`.
     pub fn create(state_dir: &Path, end: LogPosition) -> io::Result<Self> {
         let path = state_dir.join(LOG_END);
         let file = File::options().write(true).create(true).truncate(false).open(path)?;
@@ -133,13 +131,12 @@ impl LogEndFile {
         Ok(created)
     }
 
-    /// The content of the file `log-end` for a log that is durable up to `end`. `recorded_id` comes from that file's own inode.
-    /// By it a start detects a copy that was taken from a running member, whose log may end earlier.
     fn encode_line(&self, end: LogPosition) -> String {
         Record { end, file_id: Some(self.recorded_id) }.encode()
     }
 
-    /// Writes `end` to `log-end` without a sync: the page cache outlives a killed process. The log must be durable up to `end`.
+    /// Writes `end` to `log-end` without a sync: the page cache outlives a killed process. The log
+    /// must be durable up to `end`.
     pub fn write(&self, end: LogPosition) -> io::Result<()> {
         self.file.write_all_at(self.encode_line(end).as_bytes(), 0)
     }
@@ -148,10 +145,9 @@ impl LogEndFile {
         self.file.sync_data()
     }
 
-    /// Records durably that the log ends at `end` and gets no more entries, so that any copy of it must reach `end`.
+    /// Records durably that the log ends at `end` and gets no more entries, so that any copy of it
+    /// must reach `end`.
     pub fn close(mut self, end: LogPosition) -> io::Result<()> {
-        // While the member runs, `log-end` records its inode. A start that finds another inode knows that the files were copied
-        // while the log grew. After this mark, a start treats a short log as truncated, in a copy as in the original.
         self.recorded_id = CLOSED_FILE_ID;
         self.write(end)?;
         self.sync()

@@ -1,7 +1,7 @@
 //! Moves the files of a log between directories, in steps that can be repeated after a kill.
 //!
-//! A log is set aside if its member is gone and another log needs the place. It is never deleted, since the member may only seem
-//! to be gone, on a disk that is not mounted.
+//! A log is set aside if its member is gone and another log needs the place. It is never deleted,
+//! since the member may only seem to be gone, on a disk that is not mounted.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -18,14 +18,16 @@ use super::{log_end, log_owner};
 /// The name of a log that has been copied out of the state directory, until it is deleted.
 const COPIED_LOG_NAME: &str = "wal.copied";
 
-/// The place of a log within a state directory, before it moves to `member/wal`. Earlier releases keep it there. A restore or a
-/// conversion of etcd's data builds it there, so that one rename installs all files.
+/// The place of a log within a state directory, before it moves to `member/wal`. Earlier releases
+/// keep it there. A restore or a conversion of etcd's data builds it there, so that one rename
+/// installs all files.
 pub(crate) fn inner_log_dir(state_dir: &Path) -> PathBuf {
     state_dir.join("wal")
 }
 
-/// The segments in the directory `log`, and last the token file, which names the log's owner. Callers remove files in this order
-/// and copy them in reverse, so that a kill never leaves segments without their owner.
+/// The segments in the directory `log`, and last the token file, which names the log's owner.
+/// Callers remove files in this order and copy them in reverse, so that a kill never leaves
+/// segments without their owner.
 fn log_file_names(log: &Path) -> Vec<String> {
     let segments = names(log).filter(|name| is_of_log(name));
     segments.chain(names(log).filter(|name| log_owner::is_log_token_file(name))).collect()
@@ -40,8 +42,6 @@ pub(crate) fn set_aside(log: &Path) -> Result<(), DataDirError> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let aside = log.join(format!(".replaced-{}", now.as_millis()));
     create_private_dir(&aside)?;
-    // The token file, which names the log's data directory, is listed last: if the process is killed midway, the next start reads
-    // from it whose files are left.
     for name in file_names {
         let from = log.join(&name);
         fs::rename(&from, aside.join(name)).map_err(|source| io_error("move", &from, source))?;
@@ -63,8 +63,7 @@ pub(crate) fn discard(log: &Path) {
 fn copy(from: &Path, to: &Path) -> Result<(), DataDirError> {
     create_private_dir(to)?;
     set_aside(to)?;
-    // In reverse order, the token file goes first. It names the log's data directory, so that a later start knows whose files an
-    // interrupted copy has left.
+    // The token file goes first.
     for name in log_file_names(from).into_iter().rev() {
         let new = to.join(&name);
         let copied = fs::copy(from.join(&name), &new).and_then(|_| sync_path(&new));
@@ -73,8 +72,8 @@ fn copy(from: &Path, to: &Path) -> Result<(), DataDirError> {
     sync(to)
 }
 
-/// Moves a log from inside the state directory, where earlier releases and new members have it, to `member/wal`. Does nothing if
-/// there is none. A later call completes an interrupted move.
+/// Moves a log from inside the state directory, where earlier releases and new members have it, to
+/// `member/wal`. Does nothing if there is none. A later call completes an interrupted move.
 pub(crate) fn move_out_of_state_dir(
     data_dir: &Path,
     wal_dir: Option<&Path>,
@@ -86,16 +85,19 @@ pub(crate) fn move_out_of_state_dir(
         // An interrupted call may have left the original of a log that it has copied.
         return remove(&state.join(COPIED_LOG_NAME));
     }
-    // Release 0.2.0 links `member/wal` to `member/urd/wal`. That dangles once the upgrade has renamed `member/urd`.
+    // Release 0.2.0 links `member/wal` to `member/urd/wal`. That dangles once the upgrade has
+    // renamed `member/urd`.
     if default_log.is_symlink() && !default_log.exists() {
         remove(&default_log)?;
     }
-    // The inner log is a link out of the state directory. Link its target from `member/wal` instead, unless that leads to the
-    // same place, or is the `--wal-dir` and so must not be replaced.
+    // The inner log is a link out of the state directory. Link its target from `member/wal`
+    // instead, unless that leads to the same place, or is the `--wal-dir` and so must not be
+    // replaced.
     if let Ok(target) = fs::read_link(&inner_log)
         && (target.is_absolute() || target.starts_with(".."))
     {
-        // The upgrade has moved the link unchanged from `member/urd/wal`, which is one level deeper than `member/wal`.
+        // The upgrade has moved the link unchanged from `member/urd/wal`, which is one level deeper
+        // than `member/wal`.
         let target = target.strip_prefix("..").unwrap_or(&target);
         if !is_same(&default_log, &default_log.with_file_name(target))
             && !is_wal_dir(&default_log, wal_dir)
@@ -107,7 +109,8 @@ pub(crate) fn move_out_of_state_dir(
         }
         return remove(&inner_log);
     }
-    // The current log is in `member/wal` if `--wal-dir` points there, and the inner log lacks the member's token.
+    // The current log is in `member/wal` if `--wal-dir` points there, and the inner log lacks the
+    // member's token.
     let is_default_in_use = is_wal_dir(&default_log, wal_dir)
         && has_log(&default_log)
         && !log_owner::is_log_of_member(&state, &inner_log);
@@ -115,12 +118,14 @@ pub(crate) fn move_out_of_state_dir(
         // The member has run with `--wal-dir`. The inner log is a leftover, or empty.
         return remove_or_rename_aside(&inner_log);
     }
-    // The rename fails if `member/wal` is a link, a mount point or not empty. It would break a link within the state directory.
+    // The rename fails if `member/wal` is a link, a mount point or not empty. It would break a link
+    // within the state directory.
     if !inner_log.is_symlink() && fs::rename(&inner_log, &default_log).is_ok() {
         sync(&state)?;
         return sync(parent(&default_log));
     }
-    // Copy the log instead. The original is renamed before it is removed, so that no later start finds a part of it.
+    // Copy the log instead. The original is renamed before it is removed, so that no later start
+    // finds a part of it.
     copy(&inner_log, &default_log)?;
     remove(&state.join(COPIED_LOG_NAME))?;
     rename(&inner_log, &state.join(COPIED_LOG_NAME))?;
@@ -136,8 +141,8 @@ pub(crate) fn is_wal_dir(directory: &Path, wal_dir: Option<&Path>) -> bool {
     wal_dir.is_some_and(|wal_dir| is_same(wal_dir, directory))
 }
 
-/// Frees the name of a log's directory: removes it if it is empty, and otherwise renames it to `.wal.unused`. While that name is
-/// taken, `.next` is appended, since a log is never deleted.
+/// Frees the name of a log's directory: removes it if it is empty, and otherwise renames it to
+/// `.wal.unused`. While that name is taken, `.next` is appended, since a log is never deleted.
 fn remove_or_rename_aside(log: &Path) -> Result<(), DataDirError> {
     if log.symlink_metadata().is_err() || fs::remove_dir(log).is_ok() {
         return Ok(());
@@ -149,8 +154,9 @@ fn remove_or_rename_aside(log: &Path) -> Result<(), DataDirError> {
     rename(log, &aside)
 }
 
-/// Whether the log in `member/wal` has to move to `wal_dir`, because the member was restored without `--wal-dir`. Then that log
-/// belongs to the member, and the file `log-end`, which each start creates, is missing.
+/// Whether the log in `member/wal` has to move to `wal_dir`, because the member was restored
+/// without `--wal-dir`. Then that log belongs to the member, and the file `log-end`, which each
+/// start creates, is missing.
 pub(crate) fn must_move_to_wal_dir(data_dir: &Path, wal_dir: &Path) -> bool {
     let state = state_dir(data_dir);
     let default_log = log_dir(data_dir, None);
@@ -160,12 +166,13 @@ pub(crate) fn must_move_to_wal_dir(data_dir: &Path, wal_dir: &Path) -> bool {
         && !state.join(log_end::LOG_END).exists()
 }
 
-/// Moves a restored member's log from `member/wal` to `wal_dir`. The next start repeats an interrupted move.
+/// Moves a restored member's log from `member/wal` to `wal_dir`. The next start repeats an
+/// interrupted move.
 pub(crate) fn move_to_wal_dir(data_dir: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
     let state = state_dir(data_dir);
     let default_log = log_dir(data_dir, None);
     copy(&default_log, wal_dir)?;
-    // Pair the member with the copy, by a new random token. From here on, the original is no longer the member's log.
+    // From here on, the copy is the member's log.
     log_owner::renew_token(&state, wal_dir, data_dir)?;
     discard(&default_log);
     fs::remove_dir(&default_log).ok();

@@ -1,16 +1,20 @@
-//! Pairs a member's log with its other files, so that a start detects files of two members, timelines or times.
+//! Pairs a member's log with its other files, so that a start detects files of two members,
+//! timelines or times.
 //!
-//! Both directories have a random token in the name of a file: `paired-TOKEN` in the state directory, and `urd-TOKEN.wal` beside
-//! the log. The ids cannot serve as the token: a restored member may have the former ones. Each start renames both files to a new
-//! token. So two copies of a member that have run separately do not match, and `--force-new-cluster` needs no separate step.
+//! Both directories have a random token in the name of a file: `paired-TOKEN` in the state
+//! directory, and `urd-TOKEN.wal` beside the log. The ids cannot serve as the token: a restored
+//! member may have the former ones. Each start renames both files to a new token. So two copies of
+//! a member that have run separately do not match, and `--force-new-cluster` needs no separate
+//! step.
 //!
-//! The token is in the names because a copy that is laid over a directory replaces contents, and removes no name. Then the
-//! directory has two tokens. Besides, a rename needs no free space.
+//! The token is in the names because a copy that is laid over a directory replaces contents, and
+//! removes no name. Then the directory has two tokens. Besides, a rename needs no free space.
 //!
-//! The file beside the log has the path of the data directory. Its suffix makes etcd see a log there: an etcd that finds none
-//! deletes the directory.
+//! The file beside the log has the path of the data directory. Its suffix makes etcd see a log
+//! there: an etcd that finds none deletes the directory.
 //!
-//! Release 0.2.0 has the token in the contents of `log-token` and `.owner`. The first renewal renames these files, too.
+//! Release 0.2.0 has the token in the contents of `log-token` and `.owner`. The first renewal
+//! renames these files, too.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,30 +26,26 @@ use urd_wal::{OWNER_PREFIX, OWNER_SUFFIX, is_owner_file};
 use super::error::{DataDirError, io_error};
 use super::files::{has_log, names, sync};
 
-/// The state directory's file is `paired-TOKEN`, and `paired-OLD-NEW` while the log's file is renamed.
+/// The state directory's file is `paired-TOKEN`, and `paired-OLD-NEW` while the log's file is
+/// renamed.
 const STATE_TOKEN_PREFIX: &str = "paired-";
 const STATE_TOKEN_FILE_OF_0_2: &str = "log-token";
 const LOG_TOKEN_FILE_OF_0_2: &str = ".owner";
 
-/// Whether `name` is the file with the random token that pairs a log with its member's other files: the owner file
-/// `urd-TOKEN.wal`, or that of release 0.2.0.
 pub(crate) fn is_log_token_file(name: &str) -> bool {
     is_owner_file(name) || name == LOG_TOKEN_FILE_OF_0_2
 }
 
-/// The files in the directory `log` with a random token that pairs the log with its member's other files, sorted.
 fn log_token_files(log: &Path) -> Vec<PathBuf> {
     sorted_files(log, is_log_token_file)
 }
 
-/// The files in `state_dir` with a random token that pairs the member with its log, sorted.
 fn state_token_files(state_dir: &Path) -> Vec<PathBuf> {
     sorted_files(state_dir, |name| {
         name.starts_with(STATE_TOKEN_PREFIX) || name == STATE_TOKEN_FILE_OF_0_2
     })
 }
 
-/// The sorted paths of the entries in `directory` whose names `is_wanted` accepts.
 fn sorted_files(directory: &Path, is_wanted: fn(&str) -> bool) -> Vec<PathBuf> {
     let wanted = names(directory).filter(|name| is_wanted(name));
     let mut found: Vec<PathBuf> = wanted.map(|name| directory.join(name)).collect();
@@ -53,8 +53,7 @@ fn sorted_files(directory: &Path, is_wanted: fn(&str) -> bool) -> Vec<PathBuf> {
     found
 }
 
-/// The random token that pairs a log with its state directory, from a file of either. While a start replaces the token, the state
-/// directory's file has the old and the new one, joined by `-`.
+/// During a renewal, the state directory's token is `OLD-NEW`.
 fn token_of(file: &Path) -> String {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let log_token = name.strip_prefix(OWNER_PREFIX).and_then(|it| it.strip_suffix(OWNER_SUFFIX));
@@ -67,7 +66,8 @@ fn token_of(file: &Path) -> String {
     hex_digits.take(16).copied().map(char::from).collect()
 }
 
-/// The last line of a log's token file, which names the log's data directory: a line feed and the absolute path of `data_dir`.
+/// The last line of a log's token file, which names the log's data directory: a line feed and the
+/// absolute path of `data_dir`.
 fn path_line(data_dir: &Path) -> Vec<u8> {
     let path = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
     // Collect the components to drop a trailing slash, so that `dir` and `dir/` compare equal.
@@ -75,8 +75,7 @@ fn path_line(data_dir: &Path) -> Vec<u8> {
     [b"\n", path.as_encoded_bytes()].concat()
 }
 
-/// Gives the state directory and the directory `log` a new random token, by which a start sees that they belong together. The
-/// token is in the name of a file in each. After a kill at any step, the two still match.
+/// Gives both directories a new token. They still match after a crash at any step.
 pub fn renew_token(state_dir: &Path, log: &Path, data_dir: &Path) -> Result<(), DataDirError> {
     let failed = |source| io_error("get a random number for", state_dir, source);
     let new_token = format!("{:016x}", random::unpredictable().map_err(failed)?);
@@ -93,7 +92,8 @@ pub fn renew_token(state_dir: &Path, log: &Path, data_dir: &Path) -> Result<(), 
         &state_dir.join(format!("{STATE_TOKEN_PREFIX}{new_token}")),
     )?;
 
-    // The log's file names the data directory, so that a start recognizes the log after the state directory is lost.
+    // The log's file names the data directory, so that a start recognizes the log after the state
+    // directory is lost.
     let contents = [b"Urd's log, of the data directory", &path_line(data_dir)[..]].concat();
     if fs::read(&new_log_file).is_ok_and(|found| found == contents) {
         return Ok(());
@@ -112,9 +112,10 @@ fn rename_or_create(old: Option<PathBuf>, new: &Path) -> Result<(), DataDirError
     new.parent().map_or(Ok(()), sync)
 }
 
-/// Removes the tokens that pair the state directory with its log, for a release that does not know them.
+/// Removes the tokens, for a release that does not know them.
 pub(super) fn unpair(state_dir: &Path, log: &Path) -> Result<(), DataDirError> {
-    // The log's file goes first: a log without a token fits any member, but a member without a token fits no log that has one.
+    // The log's file goes first: a log without a token fits any member, but a member without a
+    // token fits no log that has one.
     for (directory, files) in
         [(log, log_token_files(log)), (state_dir, state_token_files(state_dir))]
     {
@@ -126,14 +127,12 @@ pub(super) fn unpair(state_dir: &Path, log: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// Whether the member in `state_dir` has had a log: it has a file with the random token that it got together with that log.
+/// A member gets its token together with its log.
 pub(crate) fn has_had_log(state_dir: &Path) -> bool {
     !state_token_files(state_dir).is_empty()
 }
 
-/// Whether the directory `log` belongs to the member in `state_dir`: each has one file with a random token, and the tokens match.
-/// Each start replaces the token in both, which cannot be atomic. Meanwhile the member's token is `OLD-NEW`, and either part
-/// matches, so that a crash does not separate the two.
+/// Whether the tokens match. A renewal cannot be atomic, so either half of `OLD-NEW` counts.
 pub(crate) fn is_log_of_member(state_dir: &Path, log: &Path) -> bool {
     match (&state_token_files(state_dir)[..], &log_token_files(log)[..]) {
         ([state_file], [log_file]) => {
@@ -145,14 +144,16 @@ pub(crate) fn is_log_of_member(state_dir: &Path, log: &Path) -> bool {
 
 /// Whether the log in the directory `log` was last used with the data directory `data_dir`.
 pub(crate) fn was_used_with(log: &Path, data_dir: &Path) -> bool {
-    // The log's token file ends with that path. `line` begins with a line feed, so `/data` does not match `/mnt/data`.
+    // The log's token file ends with that path. `line` begins with a line feed, so `/data` does not
+    // match `/mnt/data`.
     let line = path_line(data_dir);
     log_token_files(log)
         .iter()
         .any(|owner| fs::read(owner).is_ok_and(|found| found.ends_with(&line)))
 }
 
-/// Checks that the directory `log` can take a new log: fails if it has one that was not last used with `data_dir`.
+/// Checks that the directory `log` can take a new log: fails if it has one that was not last used
+/// with `data_dir`.
 pub(crate) fn check_no_foreign_log(log: &Path, data_dir: &Path) -> Result<(), DataDirError> {
     if has_log(log) && !was_used_with(log, data_dir) {
         return Err(DataDirError::LogWithoutIdentity(log.to_owned()));
@@ -160,8 +161,8 @@ pub(crate) fn check_no_foreign_log(log: &Path, data_dir: &Path) -> Result<(), Da
     Ok(())
 }
 
-/// Checks that the log in the directory `log` belongs to the files in `state_dir`: each has a random token in a file name, and
-/// the two must match. A log without a token is accepted: an earlier release wrote it, or the operator moved its segments.
+/// Checks that `log` belongs to `state_dir`. A log without a token is accepted, because an earlier
+/// release wrote it or the operator moved its segments.
 ///
 /// # Errors
 /// The tokens differ, or one of the directories has several.

@@ -1,9 +1,12 @@
-//! Moves the files of release 0.2.0, which lie in `member/urd`, to `member/snap` and `member/wal`, and back.
+//! Moves the files of release 0.2.0, which lie in `member/urd`, to `member/snap` and `member/wal`,
+//! and back.
 //!
-//! 1. The link `member/snap/db` gets its new target. It dangles until step 2, which release 0.2.0 accepts.
-//! 2. `member/urd` is renamed to `member/snap/urd`. Now `db` leads to a checkpoint that release 0.2.0 does not know, so that
-//!    release refuses the directory.
-//! 3. The log is [moved](super::log_move::move_out_of_state_dir) to `member/wal`. Each start does that if it is still to do.
+//! 1. The link `member/snap/db` gets its new target. It dangles until step 2, which release 0.2.0
+//!    accepts.
+//! 2. `member/urd` is renamed to `member/snap/urd`. Now `db` leads to a checkpoint that release
+//!    0.2.0 does not know, so that release refuses the directory.
+//! 3. The log is [moved](super::log_move::move_out_of_state_dir) to `member/wal`. Each start does
+//!    that if it is still to do.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -21,8 +24,8 @@ pub(crate) fn state_dir_of_0_2(data_dir: &Path) -> PathBuf {
     data_dir.join(MEMBER).join("urd")
 }
 
-/// Fails if the state directory of release 0.2.0, its store or its log is a mount point. A rename would take the mount along, but
-/// the next boot would mount it at the old path.
+/// Fails if the state directory of release 0.2.0, its store or its log is a mount point. A rename
+/// would take the mount along, but the next boot would mount it at the old path.
 pub(crate) fn check_movable(data_dir: &Path) -> Result<(), DataDirError> {
     let state = state_dir_of_0_2(data_dir);
     let mut parts = vec![engine_dir(&state), log_move::inner_log_dir(&state), state];
@@ -54,8 +57,8 @@ fn is_mount_point(path: &Path) -> bool {
     }
 }
 
-/// Renames `member/urd` of release 0.2.0, including its log, to the state directory `member/snap/urd`. That must be missing, or
-/// have no member.
+/// Renames `member/urd` of release 0.2.0, including its log, to the state directory
+/// `member/snap/urd`. That must be missing, or have no member.
 pub(super) fn move_files(data_dir: &Path) -> Result<(), DataDirError> {
     let from = state_dir_of_0_2(data_dir);
     let to = state_dir(data_dir);
@@ -64,8 +67,8 @@ pub(super) fn move_files(data_dir: &Path) -> Result<(), DataDirError> {
     make_absolute(&from)?;
     retarget_if_inside(&engine_dir(&from), &from)?;
     retarget_if_inside(&log_move::inner_log_dir(&from), &from)?;
-    // First link `member/snap/db` to the checkpoint's future path. Release 0.2.0 accepts the link while it dangles. After the
-    // rename it finds an unknown database there, and refuses the directory instead of starting empty.
+    // The link comes first, so that release 0.2.0 refuses the directory after the rename instead of
+    // starting empty.
     etcd_paths::block_etcd_and_link_db(data_dir)?;
     remove(&to)?;
     rename(&from, &to)
@@ -80,33 +83,35 @@ fn make_absolute(path: &Path) -> Result<(), DataDirError> {
     link(&target, path)
 }
 
-/// If `path` is a symbolic link that leads back into its own `directory`, gives it a target that does not name that directory.
-/// The link then stays valid when the directory is renamed.
+/// If `path` is a symbolic link that leads back into its own `directory`, gives it a target that
+/// does not name that directory. The link then stays valid when the directory is renamed.
 fn retarget_if_inside(path: &Path, directory: &Path) -> Result<(), DataDirError> {
     if path.is_symlink()
         && let Ok(real_directory) = fs::canonicalize(directory)
         && let Ok(target) = fs::canonicalize(path)
         && let Ok(inner_path) = target.strip_prefix(real_directory)
     {
-        // If `directory` is a link itself, then only that link moves, and the files stay on their disk.
+        // If `directory` is a link itself, then only that link moves, and the files stay on their
+        // disk.
         let relative_target = Path::new(".").join(inner_path);
         link(if directory.is_symlink() { &target } else { &relative_target }, path)?;
     }
     Ok(())
 }
 
-/// Moves the member's files to `member/urd`, where release 0.2.0 finds them. Until the last rename, that release refuses them.
+/// Moves the member's files to `member/urd`, where release 0.2.0 finds them. Until the last rename,
+/// that release refuses them.
 pub(super) fn move_back(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
     let state = state_dir(data_dir);
     let default_log = log_dir(data_dir, None);
     let inner_log = log_move::inner_log_dir(&state);
     let has_inner_log = inner_log.symlink_metadata().is_ok();
-    // Release 0.2.0 does not know the token files that pair the state directory with its log.
+    // Release 0.2.0 does not know the token files.
     log_owner::unpair(&state, if has_inner_log { &inner_log } else { &default_log })?;
     wal_dir.map_or(Ok(()), |log| log_owner::unpair(&state, log))?;
-    // It also needs its older format of the file that records where the log ends.
     log_end::write_for_0_2(&state)?;
-    // Release 0.2.0 expects the log inside its state directory. A log that cannot move there is linked.
+    // Release 0.2.0 expects the log inside its state directory. A log that cannot move there is
+    // linked.
     if !has_inner_log && default_log.exists() {
         if log_move::is_wal_dir(&default_log, wal_dir)
             || default_log.is_symlink()
@@ -123,16 +128,18 @@ pub(super) fn move_back(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), D
     rename(&state, &to)
 }
 
-/// Sets the links that release 0.2.0 has in place of etcd's paths, after the member's files have moved back to `member/urd`:
-/// `member/wal` to the log, and `member/snap/db` to the checkpoint.
+/// Sets the links that release 0.2.0 has in place of etcd's paths, after the member's files have
+/// moved back to `member/urd`: `member/wal` to the log, and `member/snap/db` to the checkpoint.
 pub(super) fn link_back(data_dir: &Path) -> Result<(), DataDirError> {
     let member_wal = log_dir(data_dir, None);
     let member_urd_wal = log_move::inner_log_dir(&state_dir_of_0_2(data_dir));
-    // Create the link only if its path is free, and its target exists. A log that could not move still has that path.
+    // Create the link only if its path is free, and its target exists. A log that could not move
+    // still has that path.
     if member_wal.symlink_metadata().is_err() && member_urd_wal.is_dir() {
         link(Path::new("urd/wal"), &member_wal)?;
     }
-    // Replace this release's link, whose target has moved. A regular file there is not a link of Urd, and stays.
+    // Replace this release's link, whose target has moved. A regular file there is not a link of
+    // Urd, and stays.
     let database = etcd_paths::database(data_dir);
     if database.is_symlink() {
         link(Path::new("../urd/tree/checkpoint"), &database)?;

@@ -1,8 +1,8 @@
 //! Finds the members of a cluster by the SRV records of a domain (`--discovery-srv`).
 //!
-//! Each record is a member with one peer URL. A host that has one record with TLS and one without is a single member with two
-//! URLs. This member finds itself by its advertised peer URLs. DNS has no names of members, so the others get numbers, in
-//! the order of their URLs.
+//! Each record is a member with one peer URL. A host that has one record with TLS and one without
+//! is a single member with two URLs. This member finds itself by its advertised peer URLs. DNS has
+//! no names of members, so the others get numbers, in the order of their URLs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +21,7 @@ const SERVICE: &str = "etcd-server";
 /// Timeout of the SRV lookups, for all domains in the resolver's search list together.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Finds the initial cluster in the SRV records of `domain` (`--discovery-srv`). Fails unless one of them is this member's.
+/// Fails unless one of the records is this member's.
 pub fn members(
     config: &Config,
     domain: &Domain,
@@ -65,7 +65,6 @@ pub fn members(
     Ok(cluster)
 }
 
-/// The URLs of the servers that the SRV records name, sorted and without duplicates.
 fn sorted_urls(servers: &[SrvTarget]) -> Result<Vec<Url>, String> {
     let urls = servers.iter().map(|server| Url::parse(&server.to_string()));
     let mut urls = urls.collect::<Result<Vec<Url>, String>>()?;
@@ -74,12 +73,11 @@ fn sorted_urls(servers: &[SrvTarget]) -> Result<Vec<Url>, String> {
     Ok(urls)
 }
 
-/// Groups the `urls` that DNS has returned, sorted by host, into members. This member is called `own_name`, and has `own_urls`.
+/// `urls` must be sorted by host.
 fn group_into_members(own_name: &str, own_urls: &[Url], urls: Vec<Url>) -> InitialCluster {
     let mut groups: Vec<Vec<Url>> = Vec::new();
     for host_urls in urls.chunk_by(|one, other| one.host() == other.host()) {
         match host_urls {
-            // A host with one URL with TLS and one without is a single member. Otherwise each URL is a member.
             [one, other] if one.is_encrypted() != other.is_encrypted() => {
                 groups.push(vec![one.clone(), other.clone()]);
             }
@@ -87,7 +85,6 @@ fn group_into_members(own_name: &str, own_urls: &[Url], urls: Vec<Url>) -> Initi
         }
     }
     let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
-    // DNS has no names of members, so the others get numbers.
     let mut numbers = (0_usize..).map(|number| number.to_string()).filter(|it| it != own_name);
     for group in groups {
         let is_own = group.iter().any(|url| own_urls.contains(url));

@@ -1,4 +1,4 @@
-//! Finds out whether other members are etcd, as after none in `--initial-cluster` has sent a list of members.
+//! Finds out whether other members run etcd, for example when none of them has sent a member list.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use urd_base::tls;
 use urd_base::url::Url;
 use urd_client::{Client, SourceCluster, Timing};
 
-/// Timeout of asking peers whether they run etcd. Short, since a new cluster's first start may spend it on peers that are not up.
+/// Timeout of asking peers whether they run etcd. Short, since a new cluster's first start may
+/// spend it on peers that are not up.
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A peer's JSON response to `GET /version`.
@@ -29,7 +30,8 @@ impl Versions {
 /// Each peer URL with its response to `GET /version`, or the reason why there is none.
 type Responses = Vec<(String, Result<Versions, String>)>;
 
-/// Asks each of the peer URLs for `/version`. Fails if there are none, or if the certificates cannot be loaded.
+/// Asks each of the peer URLs for `/version`. Fails if there are none, or if the certificates
+/// cannot be loaded.
 pub(crate) fn ask_versions(endpoints: Vec<Url>, tls: tls::Settings) -> Result<Responses, String> {
     if endpoints.is_empty() {
         return Err("there is no peer URL".to_owned());

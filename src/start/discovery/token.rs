@@ -1,4 +1,5 @@
-//! Finds the members of a new cluster, which register at another cluster with one token (`--discovery-token`).
+//! Finds the members of a new cluster, which register at another cluster with one token
+//! (`--discovery-token`).
 //!
 //! Keys and values are those of etcd's v3 discovery:
 //!
@@ -7,7 +8,8 @@
 //! /_etcd/registry/TOKEN/members/ID      NAME=URL,... of the member with this id, in hexadecimal
 //! ```
 //!
-//! The members whose keys were created first become the cluster. Each member registers, and waits for the others.
+//! The members whose keys were created first become the cluster. Each member registers, and waits
+//! for the others.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,7 +38,8 @@ const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// Registers this member at the discovery cluster, and waits until all initial members have registered.
+/// Registers this member at the discovery cluster, and waits until all initial members have
+/// registered.
 pub fn register_and_await_members(
     config: &Config,
     registry: &Registry,
@@ -50,7 +53,6 @@ pub fn register_and_await_members(
     let id = identity::member_id(&urls, &token).0;
     let prefix = format!("/_etcd/registry/{}", token.trim_matches('/'));
     let registration = Registration {
-        // `timing` has the timeouts for dialling and for keepalive pings.
         client: Client::start_with_timeouts(&cluster, timing).map_err(TokenError::from)?,
         request_timeout,
         own_key: format!("{prefix}/members/{id:x}"),
@@ -59,7 +61,8 @@ pub fn register_and_await_members(
         token,
         prefix,
     };
-    // The other members may start much later, so this has no timeout. A signal ends the wait with an error.
+    // The other members may start much later, so this has no timeout. A signal ends the wait with
+    // an error.
     let members = stop.run_on_thread(move || block_on(registration.run()))??;
     tracing::info!(%members, "discovery joined cluster successfully");
     Ok(members)
@@ -76,7 +79,6 @@ struct Registration {
 }
 
 impl Registration {
-    /// Registers this member at the discovery cluster, and waits for the others. The first ones to register become the cluster.
     async fn run(self) -> Result<InitialCluster, TokenError> {
         let size = self.read_cluster_size().await?;
         // A member must not register if the cluster is full already.
@@ -98,7 +100,8 @@ impl Registration {
                 members.iter().find(|member| member.key == self.own_key.as_bytes());
             let stored_record =
                 own_registration.map(|it| trimmed_text(&it.value)).unwrap_or_default();
-            // The key is a hash of the peer URLs, so another member with the same URLs overwrites it.
+            // The key is a hash of the peer URLs, so another member with the same URLs overwrites
+            // it.
             if stored_record != self.own_record {
                 return Err(TokenError::SameUrls(stored_record));
             }
@@ -114,7 +117,6 @@ impl Registration {
         }
     }
 
-    /// Reads the number of initial members, which an operator has written to the discovery cluster.
     async fn read_cluster_size(&self) -> Result<usize, TokenError> {
         let key = format!("{}/_config/size", self.prefix);
         let request = pb::RangeRequest { key: key.clone().into(), ..pb::RangeRequest::default() };
@@ -129,7 +131,8 @@ impl Registration {
         }
     }
 
-    /// Reads the registered members in the order of registration. Also returns the discovery cluster's revision at that read.
+    /// Reads the registered members in the order of registration. Also returns the discovery
+    /// cluster's revision at that read.
     ///
     /// # Errors
     /// `size` other members have registered before this one, so that the new cluster is full.
@@ -155,7 +158,8 @@ impl Registration {
         Ok((response.kvs, Revision(response.header.unwrap_or_default().revision)))
     }
 
-    /// Waits until a member registers at `start_revision` or later, or until the watch on the discovery cluster ends.
+    /// Waits until a member registers at `start_revision` or later, or until the watch on the
+    /// discovery cluster ends.
     async fn await_registration(&self, start_revision: Revision) {
         let (key, range_end) = self.members_range();
         let create = pb::WatchCreateRequest {
@@ -179,12 +183,12 @@ impl Registration {
                 }
             }
         }
-        // The watch has failed or ended. The caller reads the members again, and the pause keeps that from spinning. It may
-        // block: this thread runs no other task, and the client's connections have their own thread.
+        // The watch has failed or ended. The caller reads the members again, and the pause keeps
+        // that from spinning. It may block: this thread runs no other task, and the client's
+        // connections have their own thread.
         std::thread::sleep(PAUSE_MIN);
     }
 
-    /// The `key` and `range_end` of the range in which members register at the discovery cluster.
     fn members_range(&self) -> (Bytes, Bytes) {
         // `0` follows `/` in ASCII, so the range has exactly the keys with the prefix `members/`.
         (format!("{}/members/", self.prefix).into(), format!("{}/members0", self.prefix).into())
@@ -211,14 +215,14 @@ impl Registration {
                 ?pause,
                 "the discovery cluster cannot be used yet, trying again: is --discovery-endpoints right?"
             );
-            // This may block: the thread runs no other task, and the client's connections have their own thread.
+            // This may block: the thread runs no other task, and the client's connections have
+            // their own thread.
             std::thread::sleep(pause);
             pause = (2 * pause).min(PAUSE_MAX);
         }
     }
 }
 
-/// Whether an error of the discovery cluster is permanent, so that a retry is useless.
 fn is_permanent(status: &Status) -> bool {
     matches!(
         status.code(),
@@ -234,7 +238,7 @@ fn trimmed_text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).trim().to_owned()
 }
 
-/// Joins the members' registrations, each `NAME=URL,...`, into the initial cluster. Fails if one is malformed or repeats a name.
+/// Fails if a registration is malformed or repeats a name.
 fn join_registrations(records: &[KeyValue]) -> Result<InitialCluster, TokenError> {
     let mut members = BTreeMap::new();
     for record in records {

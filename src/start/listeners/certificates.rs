@@ -12,16 +12,15 @@ use crate::error::RunError;
 pub const SELF_SIGNED_DIR: &str = "fixtures";
 
 pub struct Certificates {
-    /// The server certificate that this member presents to clients, and its key. `None` if no address for clients uses TLS.
+    /// `None` if no client address uses TLS.
     pub client: Option<Arc<TlsIdentity>>,
-    /// The TLS settings for connections with peers. Needed even if this member's peer URLs use no TLS, since a peer's may.
+    /// The TLS settings for connections with peers. Needed even if this member's peer URLs use no
+    /// TLS, since a peer's may.
     pub peer: Arc<TlsIdentity>,
 }
 
 impl Certificates {
-    /// Loads the certificates for clients and peers, and reloads them when their files change. With `--auto-tls` or
-    /// `--peer-auto-tls` and no given certificate, uses a self-signed one in the data directory. At a first start with
-    /// `--discovery-srv` and no CA for peers, their certificates must name that domain.
+    /// With auto TLS and no configured certificate, uses a self-signed one in the data directory.
     pub fn load(config: &Config, is_first_start: bool) -> Result<Self, RunError> {
         let tls_flags = &config.tls;
         let load_identity = |purpose, settings: &tls::Settings, is_auto, urls: &[&[ListenUrl]]| {
@@ -46,8 +45,8 @@ impl Certificates {
             None
         };
         let server_domain = match &config.discovery {
-            // As in etcd, peers' certificates must name the `--discovery-srv` domain at the member's first start. At later starts
-            // they may name the peer's host instead.
+            // As in etcd, peers' certificates must name the `--discovery-srv` domain at the
+            // member's first start. At later starts they may name the peer's host instead.
             Some(Discovery::Dns(domain)) if tls_flags.peer.trusted_ca_file.is_none() => {
                 Some(ServerDomain { name: domain.name.clone(), is_required: is_first_start })
             }

@@ -26,14 +26,14 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    /// Opens the listeners for clients and peers.
     pub(crate) fn open(
         config: &Config,
         certificates: &Certificates,
         stop: &Stop,
     ) -> Result<Self, RunError> {
         let open_scope = |scope| open(scope, config, certificates, stop);
-        // As in etcd, `--listen-client-urls` serves only gRPC if `--listen-client-http-urls` is given.
+        // As in etcd, `--listen-client-urls` serves only gRPC if `--listen-client-http-urls` is
+        // given.
         let client_scope = match config.listen_client_http_urls[..] {
             [] => Scope::Clients,
             _ => Scope::Grpc,
@@ -57,11 +57,10 @@ pub(crate) fn open(
         Scope::Metrics => &config.listen_metrics_urls,
         Scope::Peers => &config.listen_peer_urls,
     };
-    // A twin has the same address, and differs only in whether it uses TLS.
     let has_twin = |url: &ListenUrl| urls.iter().any(|other| url.is_twin(other));
     let open_url = |url: &ListenUrl| {
-        // Retry an address that is in use: the kernel closes a killed process's listener only after it has removed that
-        // process's io_uring.
+        // Retry an address that is in use: the kernel closes a killed process's listener only after
+        // it has removed that process's io_uring.
         let bound = stop
             .retry(BIND_TIMEOUT, || bind(url.address(), config), BindError::is_in_use)?
             .map_err(|source| RunError::Listen { purpose: scope.flag(), source })?;
@@ -88,7 +87,6 @@ fn bind(address: &ListenAddress, config: &Config) -> Result<Bound, BindError> {
     }
 }
 
-/// How the socket of `address` shares its port: with other sockets if `SO_REUSEPORT` is configured, and with the other IP family.
 /// `0.0.0.0` includes IPv6, unless an IPv6 URL has the same port.
 fn port_sharing(address: SocketAddr, config: &Config) -> Sharing {
     let urls = [

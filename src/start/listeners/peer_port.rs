@@ -1,7 +1,7 @@
 //! Serves the peer addresses. Members connect to them, and scripts send HTTP requests, as to etcd.
 //!
-//! With TLS, members ask for the protocol [`PROTOCOL`] by ALPN. Without TLS, or behind a proxy that terminates it, the first
-//! bytes show whether the connection is a member's.
+//! With TLS, members ask for the protocol [`PROTOCOL`] by ALPN. Without TLS, or behind a proxy that
+//! terminates it, the first bytes show whether the connection is a member's.
 
 use std::io;
 use std::rc::Rc;
@@ -27,7 +27,8 @@ use super::listen::Listening;
 const PEER_HANDSHAKES_MAX: usize = 1024;
 /// Number of bytes at the start of a connection that identify its protocol.
 const PROTOCOL_BYTES: usize = UPGRADE_REQUEST_START.len();
-/// Pause before peeking again if too few bytes have arrived to identify the protocol. That hardly ever happens.
+/// Pause before peeking again if too few bytes have arrived to identify the protocol. That hardly
+/// ever happens.
 const PEEK_PAUSE: Duration = Duration::from_millis(10);
 
 /// Serves the HTTP connections of a peer port.
@@ -55,7 +56,8 @@ struct PeerPort {
     handshake_permits: Semaphore,
 }
 
-/// The settings of the connections with other members. `seed` must be a new random number at each start of a member.
+/// The settings of the connections with other members. `seed` must be a new random number at each
+/// start of a member.
 pub fn transport_options(
     config: &Config,
     identity: MemberIdentity,
@@ -69,7 +71,8 @@ pub fn transport_options(
         config.election_timeout,
     );
     let PeerTimeouts { read, write } = config.network.peers;
-    // An idle connection carries only pings, at least four in an election timeout. Read and write timeouts must span two.
+    // An idle connection carries only pings, at least four in an election timeout. Read and write
+    // timeouts must span two.
     let at_least_two_pings = |timeout: Duration| timeout.max(config.election_timeout / 2);
     peer::TransportOptions {
         identity: Some(Arc::clone(certificate)),
@@ -80,8 +83,9 @@ pub fn transport_options(
     }
 }
 
-/// Spawns a task for each peer listener, which accepts connections until it is cancelled. The `transport` serves those of
-/// members. Without `http`, other HTTP than a load balancer's check is refused.
+/// Spawns a task for each peer listener, which accepts connections until it is cancelled. The
+/// `transport` serves those of members. Without `http`, other HTTP than a load balancer's check is
+/// refused.
 pub fn accept_all(
     listeners: Vec<Listening>,
     transport: &Rc<PeerTransport>,
@@ -103,7 +107,8 @@ pub fn accept_all(
     accept_tasks.collect()
 }
 
-/// Cancels the tasks that accept peers, and waits for pending blocking work, which must not outlive the executor.
+/// Cancels the tasks that accept peers, and waits for pending blocking work, which must not outlive
+/// the executor.
 pub async fn stop_accepting(accept_tasks: Vec<Task<()>>) {
     for task in accept_tasks {
         task.cancel().await;
@@ -121,7 +126,6 @@ enum Protocol {
 }
 
 impl PeerPort {
-    /// Serves a connection to the peer port by the protocol that its first bytes show: TLS, the frames of members, or HTTP.
     async fn serve(&self, stream: TcpStream) {
         // Close the connection if it ends, or sends too few bytes in time to show its protocol.
         let Some(protocol) = within_handshake_timeout(detect_protocol(&stream)).await.flatten()
@@ -136,7 +140,8 @@ impl PeerPort {
                                  (`member update` changes it)";
                 self.serve_member(MaybeTlsStream::Plain(stream), Some(refusal_reason.to_owned()));
             }
-            // The HTTP server also gets TLS connections to a plaintext peer port, and rejects them as it does on a client port.
+            // The HTTP server also gets TLS connections to a plaintext peer port, and rejects them
+            // as it does on a client port.
             (Protocol::Http, _) | (Protocol::Tls, None) => {
                 if let Some(http) = &self.http {
                     http.serve_plain(stream, self.options.clone()).await;
@@ -148,7 +153,8 @@ impl PeerPort {
     }
 
     fn serve_member(&self, stream: net::ClientStream, refusal_reason: Option<String>) {
-        // Nagle's algorithm could delay a heartbeat until the previous one is acknowledged. An error does no harm.
+        // Nagle's algorithm could delay a heartbeat until the previous one is acknowledged. An
+        // error does no harm.
         stream.inner().set_nodelay(true).ok();
         let origin = match stream.inner().peer_addr() {
             Ok(address) => address.to_string(),
@@ -157,8 +163,9 @@ impl PeerPort {
         self.transport.serve(Box::new(stream), origin, refusal_reason);
     }
 
-    /// Does the TLS handshake, and passes the connection to the transport if it asks for the members' protocol, or else to HTTP.
-    /// If the certificate does not name the remote host, an HTTP connection is closed, and the transport refuses the peer.
+    /// Does the TLS handshake, and passes the connection to the transport if it asks for the
+    /// members' protocol, or else to HTTP. If the certificate does not name the remote host, an
+    /// HTTP connection is closed, and the transport refuses the peer.
     async fn serve_encrypted(&self, stream: TcpStream, identity: &TlsIdentity) {
         let Ok(permit) = self.handshake_permits.try_acquire() else {
             tracing::debug!(
@@ -170,12 +177,14 @@ impl PeerPort {
         let handshake = async {
             let accept_tls = peer::accept_tls(stream, identity);
             match &self.http {
-                // This thread also serves clients, so the handshake pauses between its costly steps to let their connections run.
+                // This thread also serves clients, so the handshake pauses between its costly steps
+                // to let their connections run.
                 Some(http) => net::paced(http.connections(), accept_tls).await,
                 None => accept_tls.await,
             }
         };
-        // Box the TLS handshake's future, so that it does not enlarge the tasks of connections without TLS.
+        // Box the TLS handshake's future, so that it does not enlarge the tasks of connections
+        // without TLS.
         let accepted = Box::pin(within_handshake_timeout(handshake)).await;
         drop(permit);
         let mut stream = match accepted {
@@ -183,7 +192,6 @@ impl PeerPort {
             Some(Err(error)) => return self.transport.log_tls_failure(address, &error),
             None => return,
         };
-        // The error text names the flag that disables this check.
         let host_check = net::check_host(
             &stream,
             identity,
@@ -204,13 +212,13 @@ impl PeerPort {
     }
 }
 
-/// The output of `work`, or `None` if it takes longer than a handshake may.
 async fn within_handshake_timeout<T>(work: impl Future<Output = T>) -> Option<T> {
     runtime::within(limits::PEER_HANDSHAKE_TIMEOUT, work).await
 }
 
-/// Responds to a load balancer's check before the store is open, since it would otherwise pass no member on to this process. The
-/// body is empty, so that nobody takes the process for a running member.
+/// Responds to a load balancer's check before the store is open, since it would otherwise pass no
+/// member on to this process. The body is empty, so that nobody takes the process for a running
+/// member.
 async fn pass_check(mut stream: impl ByteStream) -> io::Result<()> {
     let mut request = vec![0; 8192];
     let length = stream.read(&mut request).await?;
@@ -235,8 +243,9 @@ async fn is_from_member(stream: &mut net::ClientStream) -> bool {
     matches!(peeked, Some(Ok(length)) if protocol_of(&bytes[..length]) == Some(Protocol::Frames))
 }
 
-/// Detects a connection's protocol by peeking at its first bytes. `None` if it fails, or ends without any byte. The caller must
-/// set a timeout: after too few bytes, peeking does not show that the connection has ended.
+/// Detects a connection's protocol by peeking at its first bytes. `None` if it fails, or ends
+/// without any byte. The caller must set a timeout: after too few bytes, peeking does not show that
+/// the connection has ended.
 async fn detect_protocol(stream: &TcpStream) -> Option<Protocol> {
     let mut bytes = [0; PROTOCOL_BYTES];
     loop {
@@ -248,14 +257,15 @@ async fn detect_protocol(stream: &TcpStream) -> Option<Protocol> {
     }
 }
 
-/// The protocol of a connection to the peer port that begins with `bytes`. `None` if they are too few.
+/// `None` if there are too few bytes to tell.
 fn protocol_of(bytes: &[u8]) -> Option<Protocol> {
     let upgrade = UPGRADE_REQUEST_START.as_bytes();
     match bytes {
-        // A TLS handshake record. No unencrypted peer connection begins like this: its first bytes are the little-endian length
-        // of its first frame, which is below 0x0316.
+        // A TLS handshake record. No unencrypted peer connection begins like this: its first bytes
+        // are the little-endian length of its first frame, which is below 0x0316.
         [0x16, 0x03, ..] => Some(Protocol::Tls),
-        // A frame's length is far below 2^24, so its fourth byte is zero. In HTTP that byte is text.
+        // A frame's length is far below 2^24, so its fourth byte is zero. In HTTP that byte is
+        // text.
         [_, _, _, 0, ..] => Some(Protocol::Frames),
         _ if bytes == upgrade => Some(Protocol::Frames),
         _ if bytes.len() < 4 || upgrade.starts_with(bytes) => None,

@@ -1,7 +1,8 @@
-//! The file `members`: the other members' peer URLs, and a copy of this member's identity. A repair needs both when the files
-//! that have them are damaged.
+//! The file `members`: the other members' peer URLs, and a copy of this member's identity. A repair
+//! needs both when the files that have them are damaged.
 //!
-//! Its first line is JSON, and the second one that line's CRC-32. A file with any other content is ignored.
+//! Its first line is JSON, and the second one that line's CRC-32. A file with any other content is
+//! ignored.
 
 use std::fs;
 use std::path::Path;
@@ -20,7 +21,6 @@ pub struct KnownMembers {
 }
 
 impl KnownMembers {
-    /// This member's `identity`, and the ids, names and peer URLs of all `members`: what a repair needs if the store is damaged.
     pub fn new<'a>(identity: &StoredIdentity, members: impl Iterator<Item = &'a Member>) -> Self {
         let id_name_and_urls = |it: &Member| InitialMember {
             id: it.id,
@@ -30,8 +30,7 @@ impl KnownMembers {
         Self { identity: identity.clone(), members: members.map(id_name_and_urls).collect() }
     }
 
-    /// Reads the file `members`, which has the peers' URLs and a copy of this member's identity. `None` if it is missing or
-    /// damaged.
+    /// `None` if the file is missing or damaged.
     pub(crate) fn read(state_dir: &Path) -> Option<Self> {
         let text = fs::read_to_string(state_dir.join(MEMBERS)).ok()?;
         let known: Self = serde_json::from_str(text.lines().next()?).ok()?;
@@ -44,7 +43,7 @@ impl KnownMembers {
         data_dir::with_checksum(&line)
     }
 
-    /// Saves the peers' URLs and this member's identity in the file `members`, for a later repair, unless the file is up to date.
+    /// Does nothing if the file is up to date.
     pub fn write(&self, state_dir: &Path) -> Result<(), DataDirError> {
         if Self::read(state_dir).as_ref() == Some(self) {
             return Ok(());
@@ -56,7 +55,8 @@ impl KnownMembers {
         self.members.iter().map(to_member_message).collect()
     }
 
-    /// Restores `identity.json` from its copy in the file `members`, if it is missing, damaged or differs from that copy.
+    /// Restores `identity.json` from its copy in the file `members`, if it is missing, damaged or
+    /// differs from that copy.
     pub fn restore_identity(&self, state_dir: &Path) -> Result<(), DataDirError> {
         match data_dir::read_identity(state_dir) {
             Ok(Some(found)) if found.is_equivalent_to(&self.identity) => Ok(()),

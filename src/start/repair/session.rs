@@ -45,19 +45,22 @@ use crate::member_list::{self, MemberList};
 pub(crate) const REPAIR_STATUS: &str = urd_api::http::starting::REPAIRING;
 /// A file that describes the last repaired damage. Its modification time is that of the repair.
 pub const REPAIRED_FILE: &str = "repaired";
-/// The subdirectory that keeps a member's old files for inspection, after its data differed from the majority's.
+/// The subdirectory that keeps a member's old files for inspection, after its data differed from
+/// the majority's.
 const DIFFERING_DIR: &str = "differing";
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(200);
-/// The pause between two attempts doubles with each snapshot that could not be received, as on a full disk, up to this long.
+/// The pause between two attempts doubles with each snapshot that could not be received, as on a
+/// full disk, up to this long.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
-/// Time before failed repair attempts are logged. Early failures are normal: the other members may be electing a leader.
+/// Time before failed repair attempts are logged. Early failures are normal: the other members may
+/// be electing a leader.
 const WARNING_DELAY: Duration = Duration::from_secs(5);
-/// Number of election timeouts for which a repair waits for a leader's snapshot, before it accepts one from any member.
+/// Number of election timeouts for which a repair waits for a leader's snapshot, before it accepts
+/// one from any member.
 const LEADER_WAIT_ELECTIONS: u32 = 4;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How a repair has ended without an error.
 pub(crate) enum RepairEnd {
     /// The files are intact, so the member can start.
     Repaired,
@@ -71,19 +74,20 @@ pub(crate) fn is_repair_due(config: &Config) -> bool {
     markers.iter().any(|marker| config.engine_dir().join(marker.file_name()).exists())
 }
 
-/// The cluster's members without opening the store: from the file `members`, or else the initial ones.
+/// The cluster's members without opening the store: from the file `members`, or else the initial
+/// ones.
 fn known_members(config: &Config, identity: &StoredIdentity) -> Vec<Member> {
     let first = || identity.initial_members.iter().map(to_member_message).collect();
     KnownMembers::read(&config.state_dir()).map_or_else(first, |it| it.members())
 }
 
-/// Whether other members exist to repair files from. An empty list of known members counts as having peers, since it means that
-/// this member has joined an existing cluster.
+/// Whether other members exist to repair files from. An empty list of known members counts as
+/// having peers, since it means that this member has joined an existing cluster.
 pub(crate) fn has_peers(config: &Config, identity: &StoredIdentity) -> bool {
     known_members(config, identity).len() != 1 && !config.force_new_cluster
 }
 
-/// Repairs the member's files. Returns whether they are intact now, or the cluster has removed the member.
+/// Repairs the member's files.
 ///
 /// # Errors
 /// The member has no peers and cannot repair its files alone, or a signal has arrived.
@@ -96,10 +100,10 @@ pub(crate) fn run(
     // Either directory may be lost.
     data_dir::create_private_dir(&config.engine_dir())?;
     data_dir::create_private_dir(&config.log_dir())?;
-    // If the repair is for data whose hash differs from the majority's, keep the old store and log for inspection.
     keep_differing_files(config)?;
     let mut members = known_members(config, identity);
-    // Without the saved list, the initial members may be outdated. They still serve if no peer sends a newer list.
+    // Without the saved list, the initial members may be outdated. They still serve if no peer
+    // sends a newer list.
     if KnownMembers::read(&config.state_dir()).is_none()
         && let Ok(list) = discovery::request_members(config, &certificates.peer, stop)
         && list.cluster.0 == identity.cluster_id
@@ -116,7 +120,6 @@ pub(crate) fn run(
         config: config.clone(),
         // This member takes no part in raft meanwhile, so its peers count it as not connected.
         options: peer::TransportOptions { skips_raft_connections: true, ..options },
-        // The raft index that the repair assumes for a store without a checkpoint: 0 if the member has joined, and else 1.
         initial_index: if identity.initial_members.is_empty() { Index(0) } else { Index(1) },
         cpus: cpus.to_vec(),
         members,
@@ -129,9 +132,10 @@ pub(crate) fn run(
     start.run_on_executor("urd-repair", move || session.run(listeners), report_to_service_manager)
 }
 
-/// If this member's data differ from the majority's, keeps its files for inspection in a directory that `urdutl` reads. Then
-/// renames the marker file, so that the repair replaces the data, and a later start does not overwrite the kept files. The repair
-/// goes on if they cannot be kept, since the majority has the valid data.
+/// If this member's data differ from the majority's, keeps its files for inspection in a directory
+/// that `urdutl` reads. Then renames the marker file, so that the repair replaces the data, and a
+/// later start does not overwrite the kept files. The repair goes on if they cannot be kept, since
+/// the majority has the valid data.
 fn keep_differing_files(config: &Config) -> Result<(), RunError> {
     let state = config.state_dir();
     let marker = config.engine_dir().join(Marker::Differs.file_name());
@@ -156,12 +160,10 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
     Ok(data_dir::sync(&config.engine_dir())?)
 }
 
-/// Gives the directory `to` a hard link to each file of the store or the log in `from`, to keep data that differ from the
-/// majority's for inspection.
+/// Hard-links the store's or the log's files from `from` into `to`.
 fn link_files(from: &Path, to: PathBuf) -> io::Result<()> {
     fs::create_dir_all(&to)?;
-    // Leave out the file that has requested this repair (`Differs`), the log's spare segments, which have no entries, and the
-    // file that ties a log to its directory.
+    // Skip the repair marker, the spare segments (which have no entries) and the log's token file.
     let is_data = |name: &String| {
         name != Marker::Differs.file_name()
             && !name.ends_with(".spare")
@@ -179,15 +181,14 @@ fn link_files(from: &Path, to: PathBuf) -> io::Result<()> {
 struct Session {
     config: Config,
     options: peer::TransportOptions,
-    /// The index at which this member's store began: 1 for an initial member, and 0 for one that has joined.
+    /// The index at which this member's store began: 1 for an initial member, and 0 for one that
+    /// has joined.
     initial_index: Index,
     cpus: Vec<usize>,
     members: Vec<Member>,
 }
 
 impl Session {
-    /// Finds the damage in the member's files, and repeats attempts to repair it with the peers' data. Without peers, the first
-    /// failed attempt is an error.
     async fn run(self, listeners: Vec<Listening>) -> Result<RepairEnd, RunError> {
         let files = self.open_files().await?;
         let started_at = Instant::now();
@@ -231,8 +232,8 @@ impl Session {
         ended
     }
 
-    /// Attempts the `repair` until it succeeds, or the cluster has removed this member. Without peers, the first failed
-    /// attempt is an error.
+    /// Attempts the `repair` until it succeeds, or the cluster has removed this member. Without
+    /// peers, the first failed attempt is an error.
     async fn repeat_attempts(
         &self,
         repair: &mut Repair<runtime::Disk>,
@@ -256,7 +257,7 @@ impl Session {
         Ok(RepairEnd::Repaired)
     }
 
-    /// The ids of the log and of the members' disks, for the handshakes with peers. Empty if the directory has no record of them.
+    /// Anonymous if the directory has no stored identity.
     fn directory_records(&self) -> Result<Rc<dyn DirectoryRecords>, RunError> {
         let state_dir = self.config.state_dir();
         Ok(match disk_file::read(&state_dir)? {
@@ -267,7 +268,6 @@ impl Session {
         })
     }
 
-    /// Opens the directories of the store and the log for the repair.
     async fn open_files(&self) -> Result<RepairFiles<runtime::Disk>, RunError> {
         let open = async |path: PathBuf| {
             let opened = runtime::open_disk(&path, &self.cpus).await;
@@ -285,12 +285,12 @@ impl Session {
             log_options,
             engine_sizes: urd_engine::EngineSizes::PRODUCTION,
             known_end,
-            // The raft index before this member's first log entry ever: 1 for an initial member, 0 for one that has joined.
             first: self.initial_index,
         })
     }
 
-    /// The error for a failed repair of a member without peers. If data are lost, it names the backup to restore.
+    /// The error for a failed repair of a member without peers. If data are lost, it names the
+    /// backup to restore.
     fn unrepairable_error(&self, setback: Setback, damage: Option<String>) -> RunError {
         let (Setback::Lacks(_), Some(damage)) = (&setback, damage) else {
             return RunError::Repair(setback.to_string());
@@ -309,7 +309,6 @@ impl Session {
     }
 }
 
-/// Advises an operator how to restore this member's data: from its archive, if it has one, or else from a snapshot.
 fn restore_advice(config: &Config) -> String {
     let Some(place) = config.archive.as_ref().map(|archive| archive.destination.to_string()) else {
         return "restore the newest backup with `urdutl snapshot restore`".to_owned();
@@ -325,7 +324,8 @@ fn restore_advice(config: &Config) -> String {
     }
 }
 
-/// Serves peers during a repair: accepts snapshots, sends intact data to other damaged members, and drops raft's messages.
+/// Serves peers during a repair: accepts snapshots, sends intact data to other damaged members, and
+/// drops raft's messages.
 #[derive(Default)]
 struct RepairService {
     pieces: Rc<SalvagedPieces>,
@@ -339,8 +339,8 @@ impl Handler for RepairService {
 
     fn unreachable(&self, _: MemberId) {}
 
-    /// Serves another damaged member the intact record or entry that it wants; an empty response means that this member lacks it.
-    /// Refuses all other requests during the repair. `from` is `None` for a process that is not a member.
+    /// Serves only other damaged members. An empty response means that this member lacks the wanted
+    /// piece.
     fn request(&self, from: Option<MemberId>, kind: u8, body: Bytes) -> ResponseFuture {
         let request =
             PeerRequestKind::from_byte(kind).and_then(|kind| PeerRequest::decode(kind, body));
@@ -353,21 +353,20 @@ impl Handler for RepairService {
         Box::pin(async { response })
     }
 
-    /// Keeps an incoming snapshot for `RepairPeers::receive`. `header` is the encoded raft message that announces it. An earlier
-    /// one that is still here is dropped, since the repair waits only for the one that it has requested last.
+    /// Keeps the snapshot for `RepairPeers::receive`. An earlier one is dropped, because the repair
+    /// only waits for the one that it requested last.
     fn snapshot(&self, from: MemberId, header: Bytes, reader: SnapshotReader) {
         self.incoming_snapshot.replace(Some((from, header, reader)));
     }
 
-    /// Handles a peer's refusal of this member's connection: records if the cluster has removed this member, which ends the
-    /// repair.
     fn refused(&self, refusal: &PeerRefusal) {
         if refusal.reason == RefusalReason::Removed {
             self.is_removed.set(true);
         }
     }
 
-    /// Always false: the list of removed members is in the store, which is not open during a repair.
+    /// Always false: the list of removed members is in the store, which is not open during a
+    /// repair.
     fn was_removed(&self, _: MemberId) -> bool {
         false
     }
@@ -384,19 +383,18 @@ struct RepairPeers {
     peer_ids: RefCell<Vec<MemberId>>,
     /// The deadline until which the repair waits for the other members to elect a leader.
     leader_deadline: Instant,
-    /// The pause before the next attempt.
     retry_pause: Cell<Duration>,
 }
 
 impl RepairPeers {
-    /// Sets the peers of the repair to all `members` except this one.
     fn set_members(&self, members: &[Member]) {
         let peers = member_list::peers(members.iter(), self.own_id);
         self.peer_ids.replace(peers.iter().map(|peer| peer.id).collect());
         self.transport.set_peers(&peers);
     }
 
-    /// Fetches the list of members from a running peer: the leader may have joined after this member stored its list.
+    /// Fetches the list of members from a running peer: the leader may have joined after this
+    /// member stored its list.
     async fn update_members(&self) {
         for peer in self.peers() {
             let body = Bytes::from_static(member_list::REQUEST);
@@ -419,11 +417,11 @@ impl RepairServices for RepairPeers {
     }
 
     fn expects_leader(&self) -> bool {
-        // In a cluster of two, no leader can be elected while this member is under repair, so do not wait for one.
+        // In a cluster of two, no leader can be elected while this member is under repair, so do
+        // not wait for one.
         self.peer_ids.borrow().len() > 1 && Instant::now() < self.leader_deadline
     }
 
-    /// Asks `peer` for a piece of intact data. `None` if it does not respond or lacks the piece.
     async fn request(&self, peer: MemberId, wanted: WantedPiece) -> Option<Bytes> {
         // Drop a snapshot that an earlier request has caused.
         self.service.incoming_snapshot.take();
@@ -432,8 +430,8 @@ impl RepairServices for RepairPeers {
         response.ok().filter(|body| !body.is_empty())
     }
 
-    /// Waits for the snapshot that was requested from `peer`, and writes it to disk. A failed transfer doubles the pause before
-    /// the next attempt, since the disk may be full.
+    /// Waits for the snapshot that was requested from `peer`, and writes it to disk. A failed
+    /// transfer doubles the pause before the next attempt, since the disk may be full.
     async fn receive(&self, peer: MemberId) -> Result<ArrivedSnapshot<runtime::Disk>, String> {
         let deadline = Instant::now() + limits::PEER_STALL_MAX;
         let (header, mut reader) = loop {
@@ -455,7 +453,6 @@ impl RepairServices for RepairPeers {
         arrived
     }
 
-    /// Removes the file that records how far the raft log reaches, so that a rewritten log is not taken for a truncated one.
     fn forget_log_end(&self) -> Result<(), String> {
         log_end::remove(&self.state_dir).map_err(|error| error.to_string())
     }

@@ -1,7 +1,8 @@
-//! Converts etcd's keys while etcd still runs, so that a take-over has only the newest changes and the log left.
+//! Converts etcd's keys while etcd still runs, so that a take-over has only the newest changes and
+//! the log left.
 //!
-//! The files are in the take-over's build directory. They count only for the process that wrote them, whose child is that etcd.
-//! So they cannot be mistaken for the data of another history.
+//! The files are in the take-over's build directory. They count only for the process that wrote
+//! them, whose child is that etcd. So they cannot be mistaken for the data of another history.
 
 use std::path::PathBuf;
 
@@ -26,13 +27,16 @@ use crate::new_member::{NewMember, NewMemberError};
 /// The size of the pieces halves whenever etcd commits during a read, and grows back to this.
 const PIECE_BYTES_MAX: usize = 4 << 20;
 const PIECE_BYTES_MIN: usize = 4 << 10;
-/// Reading all leases may always take longer than etcd's commits. After so many attempts, only the take-over checks them.
+/// Reading all leases may always take longer than etcd's commits. After so many attempts, only the
+/// take-over checks them.
 const LEASE_CHECKS_MAX: u32 = 100;
 /// Changes in memory at which a checkpoint begins, until the conversion has caught up.
 const UNWRITTEN_BYTES_MAX: u64 = 48 << 20;
-/// Changes in memory at which a checkpoint begins afterwards. The take-over writes this much while no member serves.
+/// Changes in memory at which a checkpoint begins afterwards. The take-over writes this much while
+/// no member serves.
 const UNWRITTEN_BYTES_CAUGHT_UP_MAX: u64 = 8 << 20;
-/// Free space that the conversion leaves for etcd's log, and later for Urd's. A tenth of the database's size is added.
+/// Free space that the conversion leaves for etcd's log, and later for Urd's. A tenth of the
+/// database's size is added.
 const RESERVED_BYTES: u64 = 256 << 20;
 
 /// The converted keys of an etcd that runs.
@@ -61,14 +65,12 @@ pub enum ConversionProgress {
 }
 
 impl LiveConversion {
-    /// Begins to convert the database of a running etcd to Urd's files. `owner` has the ids of that member and its cluster. No
-    /// orphans, which are keys whose lease is missing, are known yet.
     pub fn begin(config: &Config, owner: Owner) -> Result<Self, TakeoverError> {
         Self::begin_with(TakeOverPaths::of(config), owner, Orphans::default())
     }
 
-    /// Begins to convert a running etcd's database into a new member with the ids of `owner`. `orphans` are the keys that an
-    /// earlier attempt has found to name a missing lease; they are kept without one.
+    /// `orphans` are the keys that an earlier attempt found to reference a missing lease. They are
+    /// converted without one.
     fn begin_with(
         paths: TakeOverPaths,
         owner: Owner,
@@ -81,16 +83,15 @@ impl LiveConversion {
             owner,
             new_member,
             conversion: Conversion::new(orphans),
-            // How much of etcd's database one step reads. It grows while etcd's commits do not interrupt the reads.
             piece_bytes: PIECE_BYTES_MIN,
             has_caught_up: false,
-            // Counts the attempts to check that each key's lease exists.
             lease_check_attempts: 0,
             database_bytes: 0,
         })
     }
 
-    /// Whether the conversion has reached the end of etcd's database at least once. etcd may have written more since.
+    /// Whether the conversion has reached the end of etcd's database at least once. etcd may have
+    /// written more since.
     pub fn has_caught_up(&self) -> bool {
         self.has_caught_up
     }
@@ -100,33 +101,32 @@ impl LiveConversion {
         self.conversion.complete()
     }
 
-    /// Converts the next changes of the running etcd's database. The conversion begins again if a compaction has outdated it.
-    /// `Idle` asks the caller to pause before the next step, as it does before such a new attempt.
+    /// Converts the next changes. Starts over if a compaction has outdated the conversion.
     pub fn step(mut self) -> Result<(Self, ConversionProgress), TakeoverError> {
         match self.add_piece() {
             Ok(progress) => Ok((self, progress)),
             Err(ConversionFailure::Invalid(error)) => {
                 Err(import::ImportError::database(&self.database_path(), error).into())
             }
-            // `orphans` are the keys that were found to name a missing lease. The new attempt converts them without one.
             Err(ConversionFailure::Outdated(orphans)) => {
                 tracing::debug!("beginning the conversion of etcd's data again");
                 let Self { paths, owner, new_member, .. } = self;
-                // This removes the outdated files, and releases the lock of the directory that the new attempt needs.
+                // This removes the outdated files, and releases the lock of the directory that the
+                // new attempt needs.
                 drop(new_member);
                 Ok((Self::begin_with(paths, owner, orphans)?, ConversionProgress::Idle))
             }
         }
     }
 
-    /// Converts the next piece of the running etcd's database. A read is void if etcd commits meanwhile, so the size of the
-    /// pieces halves after such a read, and doubles after a good one. Returns `Busy` if the next call can follow at once. Returns
-    /// `Idle` if the caller should pause: nothing is left, or etcd commits too often even for the smallest piece.
+    /// A read is void if etcd commits during it, so the piece size adapts. Returns `Idle` if
+    /// nothing is left, or if etcd commits too often even for the smallest piece.
     fn add_piece(&mut self) -> Result<ConversionProgress, ConversionFailure> {
         let read = live::read(&self.database_path(), |database| {
             let piece = self.conversion.read(database, self.piece_bytes)?;
-            // A key whose lease is missing must be converted without it, so `check_leases` fails and the caller begins again.
-            // Find such keys while etcd still serves. If commits keep interrupting that, leave it until etcd has stopped.
+            // A key whose lease is missing must be converted without it, so `check_leases` fails
+            // and the caller begins again. Find such keys while etcd still serves. If commits keep
+            // interrupting that, leave it until etcd has stopped.
             let checks_leases = piece.is_last
                 && !self.has_caught_up
                 && self.lease_check_attempts < LEASE_CHECKS_MAX;
@@ -152,24 +152,26 @@ impl LiveConversion {
         Ok(if piece.is_last { ConversionProgress::Idle } else { ConversionProgress::Busy })
     }
 
-    /// Runs the storage engine's next checkpoint, merge or compaction, if one is due. Only checkpoints run unless `may_merge`.
+    /// Runs the storage engine's next checkpoint, merge or compaction, if one is due. Only
+    /// checkpoints run unless `may_merge`.
     pub fn run_job(&mut self, may_merge: bool) -> Result<ConversionProgress, TakeoverError> {
         let path = self.paths.member_dir.clone();
-        // The running etcd shares the disk, so the conversion fails before it takes the space that etcd needs.
+        // The running etcd shares the disk, so the conversion fails before it takes the space that
+        // etcd needs.
         let reserved_bytes = RESERVED_BYTES + self.database_bytes / 10;
         let free = free_bytes(&path);
         if free < reserved_bytes {
-            // The files of the failed conversion are removed, so their space counts as free in the error.
+            // The files of the failed conversion are removed, so their space counts as free in the
+            // error.
             let free = free + self.conversion.engine().statistics().bytes;
             return Err(TakeoverError::NoSpace {
                 path,
                 free,
-                // Urd's files are estimated at the size of etcd's database, but at least at `free`, which was too little.
+                // Urd's files are estimated at the size of etcd's database, but at least at `free`,
+                // which was too little.
                 needed: self.database_bytes.max(free) + reserved_bytes,
             });
         }
-        // After catching up, the switch may come at any time. It writes the changes in memory while no member serves, so keep
-        // few.
         let unwritten_bytes_max =
             if self.has_caught_up { UNWRITTEN_BYTES_CAUGHT_UP_MAX } else { UNWRITTEN_BYTES_MAX };
         let compactable_revision = if may_merge { self.conversion.compactable() } else { None };
@@ -186,15 +188,16 @@ impl LiveConversion {
         Ok(ConversionProgress::Busy)
     }
 
-    /// Removes the large files that earlier switches between etcd and Urd have kept. Doing so while etcd still serves shortens
-    /// the next switch.
+    /// Removes the large files that earlier switches between etcd and Urd have kept. Doing so while
+    /// etcd still serves shortens the next switch.
     pub fn remove_files_of_earlier_switch(&self) -> Result<(), TakeoverError> {
         Ok(self.paths.remove_files_of_earlier_switch()?)
     }
 
-    /// Completes the store from the database of the stopped etcd. `None` if the conversion has to begin again.
+    /// Completes the store from the database of the stopped etcd. `None` if the conversion has to
+    /// begin again.
     pub(super) fn finish(self, source: &import::EtcdFiles) -> Option<(NewMember, Store)> {
-        // `owner` has the ids of the member and its cluster. An operator may have replaced etcd's files despite the lock.
+        // An operator may have replaced etcd's files despite the lock.
         if self.owner != source.log.owner {
             tracing::warn!("etcd's log is now another member's: converting all of its data again");
             return None;
@@ -209,7 +212,8 @@ impl LiveConversion {
         }
     }
 
-    /// Calls `read` with the database of the running etcd. `None` if that fails, or if etcd has committed meanwhile.
+    /// Calls `read` with the database of the running etcd. `None` if that fails, or if etcd has
+    /// committed meanwhile.
     pub fn read_live_database<T>(
         config: &Config,
         read: impl FnOnce(&Database) -> Result<T, EtcdFileError>,

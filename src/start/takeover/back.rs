@@ -1,12 +1,13 @@
 //! Replaces the files of a stopped member by those of etcd, in the same data directory.
 //!
-//! This is a take-over in the other direction, and safe for the same reasons: ids, term and vote stay, the committed entries are
-//! etcd's database, and the later ones its log. If raft's state has not changed since the take-over, etcd gets its own files
-//! back.
+//! This is a take-over in the other direction, and safe for the same reasons: ids, term and vote
+//! stay, the committed entries are etcd's database, and the later ones its log. If raft's state has
+//! not changed since the take-over, etcd gets its own files back.
 //!
-//! Not every entry [can be translated](urd_formats::etcd::tail). A member may drop such uncommitted entries only after the other
-//! members have elected a leader and committed an entry without it. Then they have all acknowledged writes, and no leader
-//! counts on this member's log. The operator has to confirm that.
+//! Not every entry [can be translated](urd_formats::etcd::tail). A member may drop such uncommitted
+//! entries only after the other members have elected a leader and committed an entry without it.
+//! Then they have all acknowledged writes, and no leader counts on this member's log. The operator
+//! has to confirm that.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -69,8 +70,8 @@ pub struct RevertedMember {
 }
 
 impl RevertedMember {
-    /// Collects the data of a stopped member for their conversion to etcd's files. `store` has applied the committed entries of
-    /// `log`, and the later ones become the `tail`.
+    /// Collects the data of a stopped member for their conversion to etcd's files. `store` has
+    /// applied the committed entries of `log`, and the later ones become the `tail`.
     ///
     /// # Errors
     /// The log is damaged, or does not belong to the store.
@@ -82,7 +83,8 @@ impl RevertedMember {
         let entries = log.entries();
         let hard_state = replay::hard_state(&entries, log.hard_state(), &store)?;
         let mut tail = Vec::new();
-        // Just after a snapshot was installed, the log may not continue the store. Its entries are then outdated.
+        // Just after a snapshot was installed, the log may not continue the store. Its entries are
+        // then outdated.
         if replay::follows(&entries, &store)? {
             replay::for_each_entry(&entries, store.applied().0 + 1, entries.last(), |entry| {
                 tail.push(entry);
@@ -92,8 +94,8 @@ impl RevertedMember {
         Ok(Self { identity, hard_state, store, tail })
     }
 
-    /// Locks and reads the files of a member that this process has just run. Applies the committed entries of its log to the
-    /// store, in memory.
+    /// Locks and reads the files of a member that this process has just run. Applies the committed
+    /// entries of its log to the store, in memory.
     pub(crate) fn read(config: &Config) -> Result<(DataDir, Self), RevertError> {
         let unreadable = |error: &dyn std::error::Error| RevertError::Unreadable(error.to_string());
         let data_dir = DataDir::open_existing(&config.data_dir)?;
@@ -104,10 +106,9 @@ impl RevertedMember {
         let log = block_on(Offline::open(ReadOnlyDisk::new(config.log_dir())));
         let log = log.map_err(|it| unreadable(&it))?;
         let entries = log.entries();
-        // A store without members gets the initial ones.
         bootstrap::add_initial_members(&mut store, &identity, &entries)?;
-        // As at a start, a cluster's first store gets the log id on which its initial members have agreed (the founding), from
-        // the file that keeps it. That also sets the cluster version, on which the outcomes of the entries depend.
+        // As at startup, a cluster's first store gets the bootstrap decision. That also sets the
+        // cluster version, on which the entries' outcomes depend.
         if let Some(record) = disk_file::read(&config.state_dir())? {
             record.write_bootstrap_to(&mut store)?;
         }
@@ -116,14 +117,13 @@ impl RevertedMember {
         Ok((data_dir, Self::new(identity, &log, store)?))
     }
 
-    /// The term of the member's last entry.
     pub(crate) fn last_term(&self) -> Term {
         Term(raft_end(self).last.term)
     }
 }
 
-/// The store's revision when the member in `data_dir` last went back from Urd to etcd, or 0. The key that orders the members to
-/// switch to Urd counts only if it was written at a later revision.
+/// The store's revision when the member in `data_dir` last went back from Urd to etcd, or 0. The
+/// key that orders the members to switch to Urd counts only if it was written at a later revision.
 pub(crate) fn reverted_revision(data_dir: &Path) -> Revision {
     let text = fs::read_to_string(
         TakeOverPaths::new(data_dir, None).reverted_urd_dir().join(REVERTED_REVISION_FILE),
@@ -135,7 +135,8 @@ pub(crate) fn reverted_revision(data_dir: &Path) -> Revision {
 pub struct RevertOptions {
     /// Whether to export v2's keys. etcd 3.6 rejects data that has them.
     pub has_v2: bool,
-    /// Whether to cut the log at the first uncommitted entry that cannot be translated to an entry of etcd, instead of failing.
+    /// Whether to cut the log at the first uncommitted entry that cannot be translated to an entry
+    /// of etcd, instead of failing.
     pub drops_uncommitted: bool,
 }
 
@@ -150,7 +151,8 @@ impl Revert {
         Self { paths: TakeOverPaths::new(data_dir, wal_dir) }
     }
 
-    /// Completes an interrupted conversion between etcd's and Urd's files. Returns whether the data directory is etcd's now.
+    /// Completes an interrupted conversion between etcd's and Urd's files. Returns whether the data
+    /// directory is etcd's now.
     ///
     /// # Errors
     /// A file cannot be moved.
@@ -160,10 +162,8 @@ impl Revert {
         Ok(!has_member && etcd_paths::find_data(&self.paths.data_dir).is_some())
     }
 
-    /// Replaces Urd's files by a data directory for etcd. Returns the directory in which Urd's files are kept.
-    ///
-    /// # Errors
-    /// Fails with a [`RevertError`] if the member's files cannot be replaced.
+    /// Replaces Urd's files with a data directory for etcd. Returns the directory in which Urd's
+    /// files are kept.
     pub fn run(
         &self,
         member: RevertedMember,
@@ -175,8 +175,8 @@ impl Revert {
         }
         // An interrupted attempt may have left an incomplete export.
         self.paths.remove_exported()?;
-        // `has_v2` says whether etcd is to get the keys of the v2 API. If not, its original files will not do: they may have
-        // them.
+        // If etcd must not get the v2 keys, its original files will not do, because they may
+        // contain them.
         let drops_v2 = !options.has_v2 && member.store.view().v2_has_nodes()?;
         let raft_state = raft_end(&member);
         let revision = member.store.revision();
@@ -184,15 +184,17 @@ impl Revert {
         if drops_v2 || !self.matches_kept_etcd_files(&raft_state) {
             self.export(member, options)?;
         }
-        // Write two files for a later take-over. The raft state shows whether etcd has run since. The revision makes it ignore
-        // the key of an earlier `urdctl takeover`, which is still in the data.
+        // Write two files for a later take-over. The raft state shows whether etcd has run since.
+        // The revision makes it ignore the key of an earlier `urdctl takeover`, which is still in
+        // the data.
         raft_state.write(&state)?;
         replace(&state, REVERTED_REVISION_FILE, format!("{revision}\n").as_bytes())?;
         self.paths.switch_to_etcd()?;
         Ok(self.paths.reverted_urd_dir())
     }
 
-    /// Whether the member's term, vote and last entry still match etcd's original files, which can then be restored as they are.
+    /// Whether the member's term, vote and last entry still match etcd's original files, which can
+    /// then be restored as they are.
     fn matches_kept_etcd_files(&self, end: &RaftEnd) -> bool {
         let Some(log) = self.paths.kept_etcd_log() else { return false };
         let Ok(etcd_files) = EtcdFiles::open_lazily(&self.paths.kept_etcd_dir(), Some(&log)) else {
@@ -204,14 +206,14 @@ impl Revert {
             })
     }
 
-    /// Writes a data directory for etcd beside Urd's files: the store as its database, and the possibly uncommitted entries as
-    /// its log. An entry that etcd's log has no form for is an error, unless `options` allow cutting the log there. v2's keys are
-    /// exported only with `options.has_v2`.
+    /// Writes a data directory for etcd next to Urd's files, with the store as its database and the
+    /// possibly uncommitted entries as its log.
     fn export(&self, member: RevertedMember, options: RevertOptions) -> Result<(), RevertError> {
         let RevertedMember { identity, hard_state, mut store, tail } = member;
         // Take the view first: translating the uncommitted entries applies them to the store.
         let view = store.view();
-        // The data are incomplete before a joining member's first snapshot, and during a migration from etcd.
+        // The data are incomplete before a joining member's first snapshot, and during a migration
+        // from etcd.
         if view.members().is_empty() || view.migration_record().is_some() {
             return Err(RevertError::NoData);
         }
@@ -236,7 +238,6 @@ impl Revert {
     }
 }
 
-/// The member's ids, term and vote, and the position of its last entry, applied or not.
 fn raft_end(member: &RevertedMember) -> RaftEnd {
     let RevertedMember { identity, hard_state, store, tail } = member;
     let applied = Position { index: store.applied().0, term: store.term().0 };

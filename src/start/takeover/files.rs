@@ -9,8 +9,8 @@
 //! | `urd.reverting` | Urd's files while etcd's files are moved to their places |
 //! | `urd.reverted` | Urd's files after a revert, until the next take-over |
 //!
-//! A take-over is decided when `snap` becomes `etcd/snap`, and the way back when `snap/urd` becomes `urd.reverting`. All later
-//! steps can be repeated. The caller has locked the data directory.
+//! A take-over is decided when `snap` becomes `etcd/snap`, and the way back when `snap/urd` becomes
+//! `urd.reverting`. All later steps can be repeated. The caller has locked the data directory.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -57,7 +57,6 @@ impl TakeOverPaths {
         snap_dir(&self.data_dir)
     }
 
-    /// The directory that keeps etcd's original files after a take-over.
     pub(super) fn kept_etcd_dir(&self) -> PathBuf {
         self.member_dir.join(KEPT_ETCD_DIR)
     }
@@ -70,7 +69,6 @@ impl TakeOverPaths {
         self.member_dir.join(EXPORTED_ETCD_DIR)
     }
 
-    /// The directory that keeps Urd's files after the member has gone back to etcd.
     pub(super) fn reverted_urd_dir(&self) -> PathBuf {
         self.member_dir.join(REVERTED_URD_DIR)
     }
@@ -80,7 +78,8 @@ impl TakeOverPaths {
         log_dir(&self.data_dir, None)
     }
 
-    /// The directory of etcd's log: `--wal-dir` if given, unless `member/wal` has a log, as after a restore without that flag.
+    /// The directory of etcd's log: `--wal-dir` if given, unless `member/wal` has a log, as after a
+    /// restore without that flag.
     pub(super) fn etcd_log(&self) -> PathBuf {
         let default_log = self.default_log();
         match &self.wal_dir {
@@ -89,8 +88,8 @@ impl TakeOverPaths {
         }
     }
 
-    /// The places where a take-over may have kept etcd's original log: `member/etcd/wal`, or, if the log's directory could not be
-    /// renamed, a subdirectory of `--wal-dir` or of `member/wal`.
+    /// The places where a take-over may have kept etcd's original log: `member/etcd/wal`, or, if
+    /// the log's directory could not be renamed, a subdirectory of `--wal-dir` or of `member/wal`.
     fn kept_etcd_log_dirs(&self) -> impl Iterator<Item = PathBuf> + use<> {
         let log_dirs = self.wal_dir.clone().into_iter().chain([self.default_log()]);
         [self.kept_etcd_dir().join("wal")]
@@ -103,7 +102,8 @@ impl TakeOverPaths {
         self.kept_etcd_log_dirs().find(|log| etcd_paths::has_log(log))
     }
 
-    /// Completes a take-over of etcd's files, or a revert to them, if a process was killed after the rename that decides it.
+    /// Completes a take-over of etcd's files, or a revert to them, if a process was killed after
+    /// the rename that decides it.
     pub(super) fn finish_interrupted(&self) -> Result<(), DataDirError> {
         if self.member_dir.join(REVERTING_URD_DIR).exists() {
             return self.finish_revert();
@@ -117,26 +117,26 @@ impl TakeOverPaths {
         Ok(())
     }
 
-    /// Removes the partly converted data of a take-over that has not moved etcd's files yet. The data may be at any of three
-    /// stages: they are written in `BUILD_DIR.incomplete`, which becomes `BUILD_DIR`, from which their state directory moves to
-    /// `BUILT_STATE_DIR`.
+    /// Removes the partly converted data of a take-over that has not moved etcd's files yet. The
+    /// data may be at any of three stages: they are written in `BUILD_DIR.incomplete`, which
+    /// becomes `BUILD_DIR`, from which their state directory moves to `BUILT_STATE_DIR`.
     pub(super) fn remove_partial_conversion(&self) -> Result<(), DataDirError> {
         remove(&self.member_dir.join(BUILT_STATE_DIR))?;
         remove(&self.member_dir.join(format!("{BUILD_DIR}.incomplete")))?;
         remove(&self.build_dir())
     }
 
-    /// Begins a data directory for the converted data, in place of any partly converted one. `owner` has the ids of etcd's member
-    /// and its cluster, which the new member keeps.
+    /// Discards any partial conversion first. The new member keeps the ids in `owner`.
     pub(super) fn begin_building(&self, owner: Owner) -> Result<NewMember, NewMemberError> {
         self.remove_partial_conversion()?;
-        // The identity lists no initial members: the cluster exists, and etcd's data have its members.
+        // The identity lists no initial members: the cluster exists, and etcd's data have its
+        // members.
         let identity = StoredIdentity::new(owner.cluster, owner.member, Vec::new());
         NewMember::begin(NewMemberTarget { data_dir: self.build_dir(), wal_dir: None, identity })
     }
 
-    /// Removes the stores and logs that an earlier take-over and its revert have kept. The file with the ids of the member's disk
-    /// and log stays, since the next take-over may need them.
+    /// Removes the stores and logs that an earlier take-over and its revert have kept. The file
+    /// with the ids of the member's disk and log stays, since the next take-over may need them.
     pub(super) fn remove_files_of_earlier_switch(&self) -> Result<(), DataDirError> {
         let reverted = self.reverted_urd_dir();
         let directories = [
@@ -148,15 +148,18 @@ impl TakeOverPaths {
         self.kept_etcd_log_dirs().chain(directories).try_for_each(|path| remove(&path))
     }
 
-    /// Puts the converted data in the place of etcd's files. The renames, all inside the directory `member`:
+    /// Puts the converted data in the place of etcd's files. The renames, all inside the directory
+    /// `member`:
     ///
     /// 1. Urd's new log moves into Urd's new state directory, so that one rename moves both.
     /// 2. That state directory moves from `.takeover`, where it was built, to `urd.new`.
     /// 3. etcd's `snap` moves to `etcd/snap`.
-    /// 4. `finish_takeover` moves etcd's log aside too, and `urd.new` to the place of the state directory.
+    /// 4. `finish_takeover` moves etcd's log aside too, and `urd.new` to the place of the state
+    ///    directory.
     pub(super) fn switch_to_urd(&self) -> Result<(), DataDirError> {
-        // First remove the leftovers of an earlier take-over. If this one is interrupted, the next start would mistake an old
-        // `member/etcd/snap` for proof that etcd's current files were moved there.
+        // First remove the leftovers of an earlier take-over. If this one is interrupted, the next
+        // start would mistake an old `member/etcd/snap` for proof that etcd's current files were
+        // moved there.
         self.remove_files_of_earlier_switch()?;
         // Urd's files from before an earlier return to etcd are outdated.
         remove(&self.reverted_urd_dir())?;
@@ -171,17 +174,16 @@ impl TakeOverPaths {
         self.finish_takeover()
     }
 
-    /// Takes the steps after etcd's `snap` has moved aside: moves etcd's log aside too, and Urd's converted files into place.
-    /// Each step can be repeated after a kill.
+    /// The steps after the deciding rename: moves etcd's log aside too, and Urd's files into place.
     fn finish_takeover(&self) -> Result<(), DataDirError> {
-        // Keep etcd from starting on this directory, and link `member/snap/db` to Urd's checkpoint, for scripts.
         etcd_paths::block_etcd_and_link_db(&self.data_dir)?;
         let default_log = self.default_log();
         // `member/wal` must not be renamed if it is a link, or if `--wal-dir` lies in it.
         let must_stay_in_place =
             default_log.is_symlink() || flat::contains(&default_log, self.wal_dir.as_deref());
         if etcd_paths::has_log(&default_log) && !must_stay_in_place {
-            // Renaming `member/wal` fails if it is a mount point. Ignore that: its files then move to its subdirectory `.etcd`.
+            // Renaming `member/wal` fails if it is a mount point. Ignore that: its files then move
+            // to its subdirectory `.etcd`.
             rename(&default_log, &self.kept_etcd_dir().join("wal")).ok();
         }
         // A log whose directory was not renamed moves to a subdirectory of it.
@@ -193,29 +195,29 @@ impl TakeOverPaths {
         rename(&self.member_dir.join(BUILT_STATE_DIR), &state_dir(&self.data_dir))
     }
 
-    /// Removes the directory in which a revert to etcd writes Urd's data in etcd's format.
     pub(super) fn remove_exported(&self) -> Result<(), DataDirError> {
         remove(&self.exported_etcd_dir())
     }
 
-    /// Replaces Urd's files by the data exported for etcd, or by etcd's original files if nothing was exported.
+    /// Replaces Urd's files by the data exported for etcd, or by etcd's original files if nothing
+    /// was exported.
     pub(super) fn switch_to_etcd(&self) -> Result<(), DataDirError> {
-        // `finish_revert` will rename `REVERTING_URD_DIR` to this path, to keep Urd's files. Remove those of any earlier revert.
+        // Make room for `finish_revert` by removing the files of any earlier revert.
         remove(&self.reverted_urd_dir())?;
         // This rename decides the revert: after a kill, the next start completes it.
         rename(&state_dir(&self.data_dir), &self.member_dir.join(REVERTING_URD_DIR))?;
         self.finish_revert()
     }
 
-    /// Takes the steps after Urd's state directory has moved aside: moves Urd's log aside too, and etcd's files into place. These
-    /// are the ones that Urd has exported from its data, or else the originals from before the take-over. Each step can be
-    /// repeated after a kill.
+    /// The steps after the deciding rename: moves Urd's log aside too, and etcd's files (exported
+    /// or original) into place.
     fn finish_revert(&self) -> Result<(), DataDirError> {
         let (etcd_snap, etcd_log) = match self.exported_etcd_dir().join(MEMBER) {
             exported if exported.exists() => (exported.join("snap"), Some(exported.join("wal"))),
             _ => (self.kept_etcd_dir().join("snap"), self.kept_etcd_log()),
         };
-        // Moving `snap` is the last step in this block. If it is gone, an interrupted call has done them all.
+        // Moving `snap` is the last step in this block. If it is gone, an interrupted call has done
+        // them all.
         if etcd_snap.exists() {
             let target_log = self.move_urd_log_aside()?;
             etcd_log.iter().try_for_each(|from| move_etcd_log(from, &target_log))?;
@@ -236,8 +238,8 @@ impl TakeOverPaths {
         self.remove_exported()
     }
 
-    /// Frees the directory of the log for etcd during a revert, and returns it. Creates it if necessary. Urd's log moves to
-    /// Urd's other files, or else to a subdirectory.
+    /// Frees the directory of the log for etcd during a revert, and returns it. Creates it if
+    /// necessary. Urd's log moves to Urd's other files, or else to a subdirectory.
     fn move_urd_log_aside(&self) -> Result<PathBuf, DataDirError> {
         let default_log = self.default_log();
         // Remove `member/wal` if it is the link of release 0.2.0, which dangles now.
@@ -248,7 +250,8 @@ impl TakeOverPaths {
             && !default_log.is_symlink()
             && !log_move::is_wal_dir(&default_log, self.wal_dir.as_deref())
         {
-            // Renaming `member/wal` fails if it is a mount point. Ignore that: its files are then set aside in it.
+            // Renaming `member/wal` fails if it is a mount point. Ignore that: its files are then
+            // set aside in it.
             rename(
                 &default_log,
                 &log_move::inner_log_dir(&self.member_dir.join(REVERTING_URD_DIR)),
@@ -264,7 +267,8 @@ impl TakeOverPaths {
         Ok(target_log)
     }
 
-    /// If root has created `path`, gives it to the owner of the directory `member`, so that an etcd without root can open it.
+    /// If root has created `path`, gives it to the owner of the directory `member`, so that an etcd
+    /// without root can open it.
     fn chown_like_member_dir(&self, path: &Path) -> Result<(), DataDirError> {
         let give = || {
             let member_metadata = fs::metadata(&self.member_dir)?;

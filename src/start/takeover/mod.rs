@@ -1,43 +1,54 @@
-//! Takes over the data of an etcd that a start finds in its data directory, and gives them [`back`].
+//! Takes over the data of an etcd that a start finds in its data directory, and gives them
+//! [`back`].
 //!
 //! # The protocol
 //!
-//! A take-over is a restart of one raft member with other file formats. Each member converts its own files, alone:
+//! A take-over is a restart of one raft member with other file formats. Each member converts its
+//! own files, alone:
 //!
-//! | in etcd | in Urd |
-//! |---|---|
-//! | ids of the member and the cluster; term and vote | the same |
-//! | the entries known to be committed: up to the log's commit index, or the database's if that is higher | applied: the checkpoint, with the members as of that entry |
-//! | the later entries, which may or may not be committed | not applied: the log, one entry for each, with the same index and term |
+//! - The member id, the cluster id, the term and the vote stay the same.
+//! - Entries known to be committed (up to the log's commit index, or the database's if that is
+//!   higher) are applied. They become the checkpoint, with the members as of the last one.
+//! - Later entries, which may or may not be committed, are not applied. Each becomes one entry of
+//!   the log, with the same index and term.
 //!
-//! Then raft goes on. Its election compares the logs, and the leader commits or replaces the uncommitted entries.
+//! Then raft goes on. Its election compares the logs, and the leader commits or replaces the
+//! uncommitted entries.
 //!
 //! # Why it is safe
 //!
-//! The conversion keeps all that raft requires a member to keep across a restart. Members that run etcd and members that run Urd
-//! cannot exchange messages, which raft treats as a partition. So there is only one raft group, and its guarantees hold:
+//! The conversion keeps all that raft requires a member to keep across a restart. Members that run
+//! etcd and members that run Urd cannot exchange messages, which raft treats as a partition. So
+//! there is only one raft group, and its guarantees hold:
 //!
-//! - **No acknowledged write is lost.** It is in the logs of a majority, so every later leader has it.
-//! - **Two majorities never decide differently.** They share a member, which runs one binary at a time and has one term, one
-//!   vote and one log. As long as most members run etcd, they go on, and the others lag.
-//! - **A late member** may have a longer log than the leader, or entries of a higher term than the leader's etcd had. These were
-//!   never committed, so they are not in its checkpoint. The leader replaces them, or sends a snapshot. If the member's own
-//!   term is higher, there is one more election, which it cannot win without the committed entries.
-//! - **An uncommitted change of the members** stays uncommitted in Urd's log. Both etcd and Urd use it only once it is applied.
-//! - **TLS between members** needs nothing special, because there are no other messages than raft's.
+//! - **No acknowledged write is lost.** It is in the logs of a majority, so every later leader has
+//!   it.
+//! - **Two majorities never decide differently.** They share a member, which runs one binary at a
+//!   time and has one term, one vote and one log. As long as most members run etcd, they go on, and
+//!   the others lag.
+//! - **A late member** may have a longer log than the leader, or entries of a higher term than the
+//!   leader's etcd had. These were never committed, so they are not in its checkpoint. The leader
+//!   replaces them, or sends a snapshot. If the member's own term is higher, there is one more
+//!   election, which it cannot win without the committed entries.
+//! - **An uncommitted change of the members** stays uncommitted in Urd's log. Both etcd and Urd use
+//!   it only once it is applied.
+//! - **TLS between members** needs nothing special, because there are no other messages than
+//!   raft's.
 //!
-//! One member may have an entry's result from etcd's database, while another applies its translation. So the translation must
-//! have etcd's result, and depend only on the log before it (`etcd::import`).
+//! One member may have an entry's result from etcd's database, while another applies its
+//! translation. So the translation must have etcd's result, and depend only on the log before it
+//! (`etcd::import`).
 //!
-//! A member that was added and has not received the entry that adds it drops its log, and joins like a new member. No leader has
-//! counted on that log.
+//! A member that was added and has not received the entry that adds it drops its log, and joins
+//! like a new member. No leader has counted on that log.
 //!
 //! A member that carries etcd converts the keys `ahead`, while that etcd still runs.
 //!
 //! # Kills
 //!
-//! The member is built beside etcd's files, and one rename decides which of the two counts (`files`). A start begins again if it
-//! was killed before that rename, and completes the moves if it was killed after it.
+//! The member is built beside etcd's files, and one rename decides which of the two counts
+//! (`files`). A start begins again if it was killed before that rename, and completes the moves if
+//! it was killed after it.
 
 pub(super) mod ahead;
 pub mod back;
@@ -79,15 +90,18 @@ use crate::new_member::NewMember;
 /// The text that the log and failed health probes show while etcd's data are converted.
 pub(super) const STATUS: &str = "taking over the data of etcd";
 
-/// Disk space that the conversion of etcd's data leaves free for Urd's first two small log segments and its first checkpoints.
+/// Disk space that the conversion of etcd's data leaves free for Urd's first two small log segments
+/// and its first checkpoints.
 const RESERVED_BYTES: u64 = 16 << 20;
 
-/// Finishes moving files if a process was killed while it swapped etcd's for Urd's, or swapped them back (`urdutl revert`).
+/// Finishes moving files if a process was killed while it swapped etcd's for Urd's, or swapped them
+/// back (`urdutl revert`).
 pub(super) fn finish_interrupted(config: &Config) -> Result<(), DataDirError> {
     TakeOverPaths::of(config).finish_interrupted()
 }
 
-/// Replays the log of a stopped etcd on an empty store, to find anything that a take-over would refuse. Changes no file.
+/// Replays the log of a stopped etcd on an empty store, to find anything that a take-over would
+/// refuse. Changes no file.
 pub(super) fn check_log_replay(config: &Config, stop: &Stop) -> Result<(), RunError> {
     let paths = TakeOverPaths::of(config);
     if !etcd_paths::database(&config.data_dir).exists() || !etcd_paths::has_log(&paths.etcd_log()) {
@@ -97,7 +111,8 @@ pub(super) fn check_log_replay(config: &Config, stop: &Stop) -> Result<(), RunEr
     let _locked = LockedEtcdData::open(config, stop)?;
     let source = EtcdFiles::open_lazily(&config.data_dir, Some(&paths.etcd_log()))
         .map_err(TakeoverError::from)?;
-    // `resume` replays the log. It needs the time for the TTLs in v2's events, and `max_learners` for changes of the members.
+    // `resume` replays the log. It needs the time for the TTLs in v2's events, and `max_learners`
+    // for changes of the members.
     source
         .resume(&mut Store::new(), unix_nanoseconds(), config.max_learners)
         .map_err(TakeoverError::from)?;
@@ -118,15 +133,15 @@ pub(super) struct LockedEtcdData<'a> {
 }
 
 impl<'a> LockedEtcdData<'a> {
-    /// Locks etcd's database. If an etcd still holds the lock, waits for a while, since that etcd may be shutting down.
+    /// Locks etcd's database. If an etcd still holds the lock, waits for a while, since that etcd
+    /// may be shutting down.
     pub(super) fn open(config: &'a Config, stop: &Stop) -> Result<Self, RunError> {
         let paths = TakeOverPaths::of(config);
         let path = etcd_paths::database(&config.data_dir);
         if !path.exists() {
             return Err(TakeoverError::NoDatabase { path, log: paths.etcd_log() }.into());
         }
-        // Refuse a directory that has both a log of Urd and etcd's data. The error names Urd's path as `state`, and etcd's as
-        // `other`.
+        // Refuse a directory that has both Urd's log and etcd's data.
         let default_log = urd_config::log_dir(&config.data_dir, None);
         if has_log(&default_log) {
             return Err(
@@ -152,8 +167,8 @@ impl<'a> LockedEtcdData<'a> {
         }
     }
 
-    /// Converts etcd's data to Urd's files, and moves etcd's files aside. An error before the moves changes nothing.
-    /// `converted_data` has the keys that were converted while etcd still ran.
+    /// Converts etcd's data to Urd's files, and moves etcd's files aside. An error before the moves
+    /// changes nothing. `converted_data` has the keys that were converted while etcd still ran.
     pub(super) fn run(
         self,
         converted_data: Option<LiveConversion>,
@@ -177,9 +192,7 @@ impl<'a> LockedEtcdData<'a> {
         Ok(())
     }
 
-    /// Builds Urd's files beside etcd's, with the same ids, term and vote. Committed entries go into the checkpoint, and later
-    /// ones into the log. `converted_data` has the keys that were converted while etcd still ran; without it, all are converted
-    /// now.
+    /// Builds Urd's files next to etcd's.
     fn build(
         &self,
         converted_data: Option<LiveConversion>,
@@ -204,7 +217,6 @@ impl<'a> LockedEtcdData<'a> {
             Some(converted) => converted,
             None => self.convert(&source, stop)?,
         };
-        // This applies the committed entries to `store`, and returns the later ones as `tail`.
         let Continuation { state: etcd_hard_state, tail } =
             source.resume(&mut store, unix_nanoseconds(), self.config.max_learners)?;
         let hard_state = HardState {
@@ -220,8 +232,6 @@ impl<'a> LockedEtcdData<'a> {
             last: last_entry,
         };
         record_restored_timeline(&source, &new_member)?;
-        // If this member has run Urd before, and etcd has not changed raft's state (`end`) since, it gets back the random ids of
-        // its data directory and its log, by which its peers know it.
         self.restore_directory_identity(&end, &new_member, &mut store)?;
         if store.members().get(own_id).is_none() && !store.members().is_removed(own_id) {
             tracing::warn!("etcd had not joined its cluster yet: this member begins without data");
@@ -245,7 +255,8 @@ impl<'a> LockedEtcdData<'a> {
         Ok(new_member.finish_with(Some(store), &hard_state, &entries)?)
     }
 
-    /// Builds a store from the whole database of etcd. Fails before it fills the disk, and after a signal.
+    /// Builds a store from the whole database of etcd. Fails before it fills the disk, and after a
+    /// signal.
     fn convert(
         &self,
         source: &EtcdFiles,
@@ -274,8 +285,8 @@ impl<'a> LockedEtcdData<'a> {
         Ok((member, store))
     }
 
-    /// Gives the member its former ids of disk and log, if it was reverted to etcd and raft's state `end` has not changed since.
-    /// The other members may still run Urd, and know it by these ids.
+    /// Restores the directory id and the log id if the member was reverted and `end` has not
+    /// changed since. Other members may still run Urd and know it by these ids.
     fn restore_directory_identity(
         &self,
         end: &RaftEnd,
@@ -286,14 +297,13 @@ impl<'a> LockedEtcdData<'a> {
             return Ok(());
         };
         if let Some(log_id) = record.log {
-            // This records the id of the raft log in the store.
             store.record_bootstrap(log_id)?;
         }
         Ok(disk_file::write(&member.state_dir(), &record)?)
     }
 
-    /// Free disk space that the conversion of etcd's data may fill. The space that it needs cannot be checked in advance, because
-    /// etcd's database file may consist mostly of free pages.
+    /// Free disk space that the conversion of etcd's data may fill. The space that it needs cannot
+    /// be checked in advance, because etcd's database file may consist mostly of free pages.
     fn usable_bytes(&self) -> Result<u64, TakeoverError> {
         let log = self.config.log_dir();
         let log_bytes = u64::from(limits::SEGMENT_BYTES) + RESERVED_BYTES;
@@ -309,32 +319,32 @@ impl<'a> LockedEtcdData<'a> {
             .ok_or_else(|| self.no_space_error())
     }
 
-    /// Bytes that the conversion of etcd's data must leave free on the data directory's disk, for Urd's log and checkpoints.
+    /// Bytes that the conversion of etcd's data must leave free on the data directory's disk, for
+    /// Urd's log and checkpoints.
     fn reserved_bytes(&self) -> u64 {
         RESERVED_BYTES
             + if self.is_log_on_other_device() { 0 } else { limits::SEGMENT_BYTES.into() }
     }
 
-    /// Whether the log is on another file system than the store.
     fn is_log_on_other_device(&self) -> bool {
         let log = device(&self.config.log_dir());
         log.is_some() && log != device(&self.paths.member_dir)
     }
 
-    /// The error for a conversion that has run out of disk space, with an estimate of the space that it needs.
     fn no_space_error(&self) -> TakeoverError {
         // Remove the incomplete store first, so that its space counts as free.
         self.paths.remove_partial_conversion().ok();
         let path = self.paths.member_dir.clone();
         let free = free_bytes(&path);
         let needed = self.database.database_bytes() + self.reserved_bytes();
-        // With many small keys, Urd's files are larger than etcd's database. Never report a `needed` that would fit in `free`.
+        // With many small keys, Urd's files are larger than etcd's database. Never report a
+        // `needed` that would fit in `free`.
         TakeoverError::NoSpace { path, free, needed: needed.max(free + self.reserved_bytes()) }
     }
 }
 
-/// If etcd's files were restored from a snapshot of Urd, records that they continue its cluster. The former members would
-/// otherwise take this member for one with foreign data, and supersede it.
+/// If etcd's files were restored from a snapshot of Urd, records that they continue its cluster.
+/// The former members would otherwise take this member for one with foreign data, and supersede it.
 fn record_restored_timeline(source: &EtcdFiles, member: &NewMember) -> Result<(), TakeoverError> {
     let taken = Taken::read(&source.database)
         .map_err(|error| ImportError::database(&source.path, error))?;

@@ -1,7 +1,8 @@
 //! Recognizes a member that was reverted, and is taken over again before etcd has used its files.
 //!
-//! The other members may never have been reverted. They know this member's disk and log, so it keeps both. Once etcd has voted or
-//! taken an entry, the members are those of etcd, and get a new history together.
+//! The other members may never have been reverted. They know this member's disk and log, so it
+//! keeps both. Once etcd has voted or taken an entry, the members are those of etcd, and get a new
+//! history together.
 
 use std::fs;
 use std::path::Path;
@@ -23,9 +24,6 @@ pub(super) struct RaftEnd {
 }
 
 impl RaftEnd {
-    /// The ids, term, vote and last entry as a line of text. It is saved when a member goes back from Urd to etcd. If it is
-    /// unchanged when the member returns to Urd, etcd has taken no part in raft, and the member keeps the ids of its data
-    /// directory and its log.
     fn to_line(&self) -> String {
         let Self { owner, term, vote, last } = self;
         format!(
@@ -34,14 +32,12 @@ impl RaftEnd {
         )
     }
 
-    /// Saves the ids, term, vote and last entry in the directory `state` of a member that goes back to etcd. A later take-over
-    /// sees from them whether etcd has taken part in the cluster since.
+    /// Saves this state during a revert, for a later take-over to compare.
     pub(super) fn write(&self, state: &Path) -> Result<(), DataDirError> {
         replace(state, REVERTED_AT_FILE, self.to_line().as_bytes())
     }
 
-    /// The random ids by which peers knew this member's data directory and raft log before it went back to etcd, from Urd's files
-    /// in `reverted`. `None` if its term, vote or last entry has changed since.
+    /// The identity in the `reverted` files. `None` if the raft state has changed since the revert.
     pub(super) fn former_directory_identity(
         &self,
         reverted: &Path,

@@ -1,10 +1,11 @@
 //! Writes a log file and rotates it.
 //!
-//! Rotated files have the names that etcd's library lumberjack gives them, because tools that collect logs match these
-//! names: `etcd.log` becomes `etcd-2026-01-02T03-04-05.678.log`, or `etcd-2026-01-02T03-04-05.678.log.gz` with compression.
+//! Rotated files have the names that etcd's library lumberjack gives them, because tools that
+//! collect logs match these names: `etcd.log` becomes `etcd-2026-01-02T03-04-05.678.log`, or
+//! `etcd-2026-01-02T03-04-05.678.log.gz` with compression.
 //!
-//! Before each write, the file at the path is compared with the open one. So if logrotate has moved the file, the next line
-//! is written to a new file, and no signal is needed.
+//! Before each write, the file at the path is compared with the open one. So if logrotate has moved
+//! the file, the next line is written to a new file, and no signal is needed.
 
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, Write};
@@ -36,20 +37,22 @@ pub(super) struct LogFile {
     path: PathBuf,
     file: File,
     rotation: Option<Rotating>,
-    /// Unix permission bits with which log files are created.
     mode: u32,
 }
 
-/// How a file is rotated, and a channel that wakes the thread which compresses and removes rotated files.
+/// How a file is rotated, and a channel that wakes the thread which compresses and removes rotated
+/// files.
 struct Rotating {
     rotation: Rotation,
     wake_cleanup: SyncSender<()>,
 }
 
 impl LogFile {
-    /// Opens the file for appending. Creates it with `mode` if it is missing, and with rotation its directory too.
+    /// Opens the file for appending. Creates it with `mode` if it is missing, and with rotation its
+    /// directory too.
     pub(super) fn open(path: &Path, rotation: Option<&Rotation>, mode: u32) -> io::Result<Self> {
-        // Ignore SIGHUP, which tools such as logrotate send and which would end the process. A moved file is reopened anyway.
+        // Ignore SIGHUP, which tools such as logrotate send and which would end the process. A
+        // moved file is reopened anyway.
         signal_hook::flag::register(SIGHUP, AtomicBool::default().into())?;
         if let (Some(_), Some(directory)) = (rotation, path.parent()) {
             fs::create_dir_all(directory)?;
@@ -65,7 +68,8 @@ impl LogFile {
         Ok(Self { path: path.to_owned(), file, rotation, mode })
     }
 
-    /// Reopens the log file by its path if it was moved or removed, as by logrotate. Returns the size of the open file.
+    /// Reopens the log file by its path if it was moved or removed, as by logrotate. Returns the
+    /// size of the open file.
     fn reopen_if_moved(&mut self) -> u64 {
         let is_moved = match (fs::metadata(&self.path), self.file.metadata()) {
             (Ok(at_path), Ok(opened))
@@ -73,7 +77,8 @@ impl LogFile {
             {
                 return opened.len();
             }
-            // If the log's path cannot be checked, for example for lack of permission, keep writing to the open file.
+            // If the log's path cannot be checked, for example for lack of permission, keep writing
+            // to the open file.
             (Err(error), _) => error.kind() == io::ErrorKind::NotFound,
             (Ok(_), _) => true,
         };
@@ -84,8 +89,8 @@ impl LogFile {
         self.file.metadata().as_ref().map_or(0, Metadata::len)
     }
 
-    /// Renames the log file, and creates a new one with the same owner and permissions. Exception: a private log (mode 0600) gets
-    /// that mode again if the old file was accessible to all users.
+    /// Renames the log file, and creates a new one with the same owner and permissions. Exception:
+    /// a private log (mode 0600) gets that mode again if the old file was accessible to all users.
     fn rotate(&mut self, is_local_time: bool) -> io::Result<()> {
         let old_metadata = self.file.metadata()?;
         let mut now = SystemTime::now();
@@ -108,7 +113,8 @@ impl LogFile {
 }
 
 impl Write for LogFile {
-    /// Writes as many whole lines as fit within the log file's size limit. Rotates the file first if no line fits.
+    /// Writes as many whole lines as fit within the log file's size limit. Rotates the file first
+    /// if no line fits.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let file_bytes = self.reopen_if_moved();
         let Some(Rotating { rotation, wake_cleanup }) = &self.rotation else {
@@ -119,7 +125,8 @@ impl Write for LogFile {
             length_of_fitting_lines(bytes, bytes_max.saturating_sub(file_bytes));
         if bytes_to_write == 0 && file_bytes > 0 {
             let wake_cleanup = wake_cleanup.clone();
-            // If the file cannot be rotated, for example without permission for its directory, keep writing to it.
+            // If the file cannot be rotated, for example without permission for its directory, keep
+            // writing to it.
             if self.rotate(rotation.is_local_time).is_ok() {
                 // Wake the cleanup thread. A full channel means that a wake-up is already pending.
                 wake_cleanup.try_send(()).ok();
@@ -140,7 +147,8 @@ impl Write for LogFile {
 }
 
 impl Rotating {
-    /// Starts the thread that compresses and removes the rotated files of `path`, each time that `wake_cleanup` wakes it.
+    /// Starts the thread that compresses and removes the rotated files of `path`, each time that
+    /// `wake_cleanup` wakes it.
     fn start(path: &Path, rotation: Rotation) -> io::Result<Self> {
         let (wake_cleanup, wake_ups) = mpsc::sync_channel(1);
         let path = path.to_owned();
@@ -153,7 +161,8 @@ impl Rotating {
                 }
             }
         })?;
-        // Wake the cleanup thread at once, for the rotated log files that earlier processes have left.
+        // Wake the cleanup thread at once, for the rotated log files that earlier processes have
+        // left.
         wake_cleanup.try_send(()).ok();
         Ok(Self { rotation, wake_cleanup })
     }
@@ -163,7 +172,8 @@ fn open_for_append(path: &Path, mode: u32) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(mode).open(path)
 }
 
-/// Returns the length of the longest beginning of `bytes` that has only whole lines and at most `bytes_max` bytes.
+/// Returns the length of the longest beginning of `bytes` that has only whole lines and at most
+/// `bytes_max` bytes.
 fn length_of_fitting_lines(bytes: &[u8], bytes_max: u64) -> usize {
     let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
     if bytes.len() <= bytes_max {
@@ -179,7 +189,6 @@ fn rotated_name_affixes(path: &Path) -> (String, String) {
     (format!("{stem}-"), extension.to_owned())
 }
 
-/// `time` in the zone of rotated files' names: the local one, or UTC.
 fn time_for_names(time: SystemTime, is_local_time: bool) -> NaiveDateTime {
     match is_local_time {
         true => DateTime::<Local>::from(time).naive_local(),
@@ -187,7 +196,6 @@ fn time_for_names(time: SystemTime, is_local_time: bool) -> NaiveDateTime {
     }
 }
 
-/// The path that the log file gets when it is rotated at `now`: `etcd.log` becomes `etcd-2026-01-02T03-04-05.678.log`.
 fn rotated_name(path: &Path, now: SystemTime, is_local_time: bool) -> PathBuf {
     let time = time_for_names(now, is_local_time).format(TIME_FORMAT);
     let (prefix, suffix) = rotated_name_affixes(path);
@@ -212,8 +220,8 @@ fn rotated_files(path: &Path) -> io::Result<Vec<(NaiveDateTime, PathBuf)>> {
     Ok(files)
 }
 
-/// Removes rotated files that are too many or too old, and compresses the others if `rotation` says so. Continues after an
-/// error, and returns the first one.
+/// Removes rotated files that are too many or too old, and compresses the others if `rotation` says
+/// so. Continues after an error, and returns the first one.
 fn clean_up(path: &Path, rotation: &Rotation, now: SystemTime) -> io::Result<()> {
     let now = time_for_names(now, rotation.is_local_time);
     let age_max = rotation.age_max.and_then(|age| chrono::Duration::from_std(age).ok());
@@ -221,7 +229,8 @@ fn clean_up(path: &Path, rotation: &Rotation, now: SystemTime) -> io::Result<()>
     let mut outcome = Ok(());
     // The newest file comes first, so the oldest ones exceed the limit on their number.
     for (time, file) in rotated_files(path)? {
-        // A crash during compression can leave both the file and its compressed copy. They count as one file.
+        // A crash during compression can leave both the file and its compressed copy. They count as
+        // one file.
         if rotation_times.last() != Some(&time) {
             rotation_times.push(time);
         }

@@ -16,10 +16,11 @@ use urd_config::log::LogFormat;
 
 use super::writer::LogQueue;
 
-/// The target of an error after which the process ends. Its line has the level `fatal`, which `tracing` lacks.
+/// The target of an error after which the process ends. Its line has the level `fatal`, which
+/// `tracing` lacks.
 pub const FATAL: &str = "urd::fatal";
 
-/// Formats the notice of how many log lines are missing. `error` is the write error, or `None` if the outputs were too slow.
+/// `error` is the write error, or `None` if the outputs were too slow.
 pub(super) fn loss_notice(format: LogFormat, lost_lines: u64, error: Option<&io::Error>) -> String {
     let mut fields = Fields::new(format);
     fields.message = match error {
@@ -34,7 +35,6 @@ pub(super) fn loss_notice(format: LogFormat, lost_lines: u64, error: Option<&io:
     fields.format_line("warn", None)
 }
 
-/// Returns the line that reports a panic.
 pub(super) fn panic_notice(format: LogFormat, info: &PanicHookInfo<'_>) -> String {
     let message = info.payload_as_str().unwrap_or("panic").to_owned();
     let fields = Fields { message, ..Fields::new(format) };
@@ -49,13 +49,11 @@ pub(super) struct LineLayer {
 }
 
 impl<S: Subscriber> Layer<S> for LineLayer {
-    /// Formats a `tracing` event as a line of etcd's log, and queues it for the writer thread.
     fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
         let mut fields = Fields::new(self.format);
         event.record(&mut fields);
         let metadata = event.metadata();
         let level = match *metadata.level() {
-            // `tracing` has no level `fatal`, so a special target marks an error that ends the process.
             tracing::Level::ERROR if metadata.target() == FATAL => "fatal",
             tracing::Level::ERROR => "error",
             tracing::Level::WARN => "warn",
@@ -64,14 +62,16 @@ impl<S: Subscriber> Layer<S> for LineLayer {
         };
         let caller = match (metadata.file(), metadata.line()) {
             (Some(file), Some(line)) => Some(format_caller(file, line)),
-            // An event from the `log` crate has no source location here: use the module that logged it.
+            // An event from the `log` crate has no source location here: use the module that logged
+            // it.
             _ => fields.log_target.take(),
         };
         self.queue.push(&fields.format_line(level, caller.as_deref()));
     }
 }
 
-/// Formats the field `ts` of a log line: UTC with microseconds, such as `2026-01-02T03:04:05.678901Z`.
+/// Formats the field `ts` of a log line: UTC with microseconds, such as
+/// `2026-01-02T03:04:05.678901Z`.
 pub fn timestamp(time: SystemTime) -> String {
     DateTime::<Utc>::from(time).to_rfc3339_opts(SecondsFormat::Micros, true)
 }
@@ -101,7 +101,8 @@ impl Fields {
         Self { format, message: String::new(), fields_json: String::new(), log_target: None }
     }
 
-    /// Appends a field with a JSON value. As in etcd's log, only console lines have spaces between fields.
+    /// Appends a field with a JSON value. As in etcd's log, only console lines have spaces between
+    /// fields.
     fn add(&mut self, name: &str, json_value: &str) {
         let (comma, colon) = match self.format {
             LogFormat::Json => (",", ":"),
@@ -115,8 +116,8 @@ impl Fields {
         self.fields_json.extend([&name, colon, json_value]);
     }
 
-    /// Adds a field of an event as a string. Fields named `log.*` are the metadata of an event from the `log` crate: only the
-    /// target is kept, which stands in for the caller.
+    /// Adds a field of an event as a string. Fields named `log.*` are the metadata of an event from
+    /// the `log` crate: only the target is kept, which stands in for the caller.
     fn add_text(&mut self, field: &Field, text: String) {
         match field.name() {
             "message" => self.message = text,
@@ -126,14 +127,12 @@ impl Fields {
         }
     }
 
-    /// Adds a number or a boolean. Skips fields named `log.*`, which are the metadata of an event from the `log` crate.
     fn add_unquoted(&mut self, field: &Field, value: impl ToString) {
         if !field.name().starts_with("log.") {
             self.add(field.name(), &value.to_string());
         }
     }
 
-    /// Formats the whole log line as etcd does, with the current time. `caller` is the source location of the event.
     fn format_line(&self, level: &str, caller: Option<&str>) -> String {
         let time = timestamp(SystemTime::now());
         let fields_json = &self.fields_json;

@@ -4,11 +4,12 @@
 //! {"level":"info","ts":"2026-01-02T03:04:05.678901Z","caller":"net/lib.rs:7","msg":"..","key":1}
 //! ```
 //!
-//! Events come from `tracing`. `line` formats them, and a queue passes the lines to the thread of `writer`, so that a
-//! slow output never blocks a shard. `file` appends to log files and rotates them. Fields of spans are not logged.
+//! Events come from `tracing`. `line` formats them, and a queue passes the lines to the thread of
+//! `writer`, so that a slow output never blocks a shard. `file` appends to log files and rotates
+//! them. Fields of spans are not logged.
 //!
-//! The configured level applies to Urd's own modules. Libraries log only warnings and errors, because an HTTP/2 library logs
-//! every frame at the level `debug`.
+//! The configured level applies to Urd's own modules. Libraries log only warnings and errors,
+//! because an HTTP/2 library logs every frame at the level `debug`.
 
 mod file;
 mod line;
@@ -44,16 +45,12 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The filter of the log, for changes of its level.
 static FILTER_HANDLE: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
-/// Why the log cannot be set up.
 #[derive(Debug, Error)]
 pub enum LogError {
-    /// A file of `--log-outputs` cannot be opened.
     #[error("open the log file {}: {error}{}", path.display(), ownership::explain(path, error))]
     Open { path: PathBuf, error: io::Error },
-    /// The thread that writes the log cannot be started.
     #[error("start the thread of the log: {0}")]
     Thread(io::Error),
-    /// Logging was already initialized in this process.
     #[error("the log is already set up")]
     Twice,
 }
@@ -93,12 +90,12 @@ pub fn init(options: &LoggingOptions) -> Result<Guard, LogError> {
 /// Changes the level of the log. Does nothing before [`init`].
 pub fn set_level(level: Level) {
     if let Some(handle) = FILTER_HANDLE.get() {
-        // Ignore the result: a reload fails only without the subscriber, which lives as long as the process.
+        // Ignore the result: a reload fails only without the subscriber, which lives as long as the
+        // process.
         handle.reload(level_filter(level)).ok();
     }
 }
 
-/// Opens an output of `--log-outputs`. A new file gets the permissions that the umask allows.
 fn open_output(
     output: &Output,
     rotation: Option<&Rotation>,
@@ -113,7 +110,6 @@ fn open_output(
     })
 }
 
-/// Applies `level` to Urd's own modules. Libraries log only warnings and errors, since an HTTP/2 library logs every frame.
 fn level_filter(level: Level) -> Targets {
     // A feature of `log` leaves the libraries' other messages out of the build.
     const { assert!(matches!(log::STATIC_MAX_LEVEL, log::LevelFilter::Warn)) };
@@ -125,8 +121,8 @@ fn level_filter(level: Level) -> Targets {
         .with_default(level.min(LevelFilter::WARN))
 }
 
-/// Installs a panic hook that logs the panic and waits until the queued lines are written. After a panic the process ends without
-/// dropping the [`Guard`], which would write them.
+/// Installs a panic hook that logs the panic and waits until the queued lines are written. After a
+/// panic the process ends without dropping the [`Guard`], which would write them.
 fn log_panics(queue: LogQueue, format: LogFormat) {
     let previous_hook = panic::take_hook();
     panic::set_hook(Box::new(move |info| {

@@ -1,4 +1,5 @@
-//! Outputs that go on after an error. Once an output works again, it first gets a line with the number of missing lines.
+//! Outputs that go on after an error. Once an output works again, it first gets a line with the
+//! number of missing lines.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -7,10 +8,12 @@ use urd_config::log::Rotation;
 
 use super::file::{LogFile, PRIVATE_MODE};
 
-/// Formats the notice about lost log lines from their number and the write error, which is `None` if the outputs were too slow.
+/// Formats the notice about lost log lines from their number and the write error, which is `None`
+/// if the outputs were too slow.
 pub type FormatLossNotice = dyn Fn(u64, Option<&io::Error>) -> String + Send;
 
-/// A log output that counts the lines it fails to write, and reports their number once it works again.
+/// A log output that counts the lines it fails to write, and reports their number once it works
+/// again.
 pub struct Sink {
     output: Box<dyn Write + Send>,
     /// Lines that could not be written since the last successful write.
@@ -25,12 +28,14 @@ impl Sink {
         Self { output, lost_lines: 0, last_error: None, ends_mid_line: false }
     }
 
-    /// Opens an output file apart from the server's log, such as the audit log. Only its owner may read a newly created file.
+    /// Opens an output file apart from the server's log, such as the audit log. Only its owner may
+    /// read a newly created file.
     pub fn open(path: &Path, rotation: Option<&Rotation>) -> io::Result<Self> {
         Ok(Self::new(Box::new(LogFile::open(path, rotation, PRIVATE_MODE)?)))
     }
 
-    /// Writes log lines, preceded by a notice if earlier ones were lost. Returns how many of `lines` could not be written.
+    /// Writes log lines, preceded by a notice if earlier ones were lost. Returns how many of
+    /// `lines` could not be written.
     pub fn write(&mut self, lines: &[u8], format_notice: &FormatLossNotice) -> u64 {
         if self.lost_lines > 0 {
             let mut notice = format_notice(self.lost_lines, self.last_error.as_ref());
@@ -48,7 +53,7 @@ impl Sink {
         self.lost_lines
     }
 
-    /// Writes `bytes` to the log output. Returns the bytes left unwritten by an error, which are none on success.
+    /// Returns the bytes that an error left unwritten.
     fn write_until_error<'a>(&mut self, mut bytes: &'a [u8]) -> &'a [u8] {
         while !bytes.is_empty() {
             let result = match self.output.write(bytes) {

@@ -162,7 +162,8 @@ fn a_blocked_output_does_not_block_the_logging_threads() {
 
     queue.push("first\n");
     has_begun.recv().expect("the first write begins");
-    // The writing thread is blocked. Lines are queued until the buffer is full, and then counted as lost.
+    // The writing thread is blocked. Lines are queued until the buffer is full, and then counted as
+    // lost.
     let big = "x".repeat(QUEUED_BYTES_MAX - 1) + "\n";
     queue.push(&big);
     queue.push("too much\n");
