@@ -1,7 +1,8 @@
 //! The busiest prefixes and clients, for the console.
 //!
-//! Each shard samples its calls into two small tables ([`Counts`]), and publishes them every few seconds. The interval
-//! between samples grows with the load, so that sampling takes less than a thousandth of the shard's time.
+//! Each shard samples its calls into two small tables ([`Counts`]), and publishes them every few
+//! seconds. The interval between samples grows with the load, so that sampling takes less than a
+//! thousandth of the shard's time.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -19,16 +20,15 @@ use urd_rpc::method::Method;
 use super::v3::requests::is_heavy;
 
 const PERIOD: Duration = Duration::from_secs(5);
-/// After each multiple of this many samples in a [`PERIOD`], a shard doubles the interval between its samples.
+/// After each multiple of this many samples in a [`PERIOD`], a shard doubles the interval between
+/// its samples.
 const SAMPLES_PER_DOUBLING: u32 = 2048;
 /// The most key prefixes, and the most clients, whose calls a shard counts at a time.
 const NAMES_MAX: usize = 64;
-/// The most prefixes, and the most clients, that are reported as the busiest.
 const SHOWN_NAMES_MAX: usize = 8;
-/// Longest key prefix for which calls are counted. Longer prefixes are truncated.
 const PREFIX_BYTES_MAX: usize = 256;
 
-/// Key prefixes or client addresses with their calls a second, the busiest first.
+/// Key prefixes or client addresses with their calls per second, busiest first.
 pub type Rates = Vec<(Vec<u8>, f64)>;
 
 /// The busiest key prefixes and clients of all shards.
@@ -38,7 +38,7 @@ pub struct BusiestRates {
     pub clients: Rates,
 }
 
-/// A shard's call counts by key prefix and by client, for one finished sampling period.
+/// A shard's counts for one finished sampling period.
 #[derive(Debug)]
 struct Period {
     begun: Instant,
@@ -47,19 +47,16 @@ struct Period {
     clients: Counts,
 }
 
-/// Each shard's call counts by key prefix and by client, from its last finished sampling period.
+/// Each shard's last finished period.
 #[derive(Debug)]
 pub struct Busiest(Vec<ArcSwapOption<Period>>);
 
 impl Busiest {
-    /// Creates an empty slot for each shard, in which it will publish its call counts by key prefix and by client.
     #[must_use]
     pub fn new(shards: usize) -> Self {
         Self((0..shards).map(|_| ArcSwapOption::empty()).collect())
     }
 
-    /// Creates the sampler that counts the calls of shard number `shard` by key prefix and by client, and publishes the counts
-    /// here. At first it samples every call.
     #[must_use]
     pub fn sampler(self: &Arc<Self>, shard: usize) -> Sampler {
         Sampler {
@@ -78,13 +75,11 @@ impl Period {
     }
 }
 
-/// The `SHOWN_NAMES_MAX` names (key prefixes or client addresses) with the most calls a second. Each of `tables` has the seconds
-/// that one shard has sampled, and its counts.
+/// Each of `tables` holds one shard's period length in seconds, and its counts.
 fn highest_rates<'a>(tables: impl Iterator<Item = (f64, &'a Counts)>) -> Rates {
     let mut rates = HashMap::<&[u8], f64>::new();
     for (seconds, counts) in tables {
         for NameCount { name, count, inherited_count } in &counts.0 {
-            // Leave out the calls that a name has taken over from the name that it replaced in a full table.
             *rates.entry(name).or_default() += (count - inherited_count) as f64 / seconds;
         }
     }
@@ -96,8 +91,8 @@ fn highest_rates<'a>(tables: impl Iterator<Item = (f64, &'a Counts)>) -> Rates {
     rates
 }
 
-/// Call counts of the most frequent key prefixes or clients. When the table is full, a new name replaces the rarest one and
-/// inherits its count (the Space-Saving algorithm).
+/// Call counts of the most frequent key prefixes or clients. When the table is full, a new name
+/// replaces the rarest one and inherits its count (the Space-Saving algorithm).
 #[derive(Debug, Default)]
 struct Counts(Vec<NameCount>);
 
@@ -110,8 +105,6 @@ struct NameCount {
 }
 
 impl Counts {
-    /// Counts `call_count` calls for `name`. In a full table, a new name replaces the rarest one and inherits its count (the
-    /// Space-Saving algorithm), so that it is not the next to be replaced.
     fn add(&mut self, name: &[u8], call_count: u64) {
         if let Some(entry) = self.0.iter_mut().find(|entry| entry.name == name) {
             entry.count += call_count;
@@ -127,21 +120,17 @@ impl Counts {
     }
 }
 
-/// Samples one shard's calls, to find the busiest key prefixes and clients.
 #[derive(Debug)]
 pub struct Sampler {
     busiest: Arc<Busiest>,
     shard: usize,
-    /// Countdown of the shard's calls until the next one is sampled.
     calls_until_sample: Cell<u32>,
     running_period: RefCell<RunningPeriod>,
 }
 
-/// The call counts of the sampling period that is still running.
 #[derive(Debug)]
 struct RunningPeriod {
     begun: Instant,
-    /// The sampling interval: one of this many calls is sampled.
     calls_per_sample: u32,
     sample_count: u32,
     prefixes: Counts,
@@ -149,7 +138,6 @@ struct RunningPeriod {
 }
 
 impl Sampler {
-    /// Counts a call, and samples it if the interval since the last sample is over.
     pub fn count_call(&self, call: &Call) {
         match self.calls_until_sample.get() {
             0 => self.sample(call, Instant::now()),
@@ -157,12 +145,12 @@ impl Sampler {
         }
     }
 
-    /// The busiest key prefixes, and the busiest clients, summed over each shard's last finished sampling period.
+    /// Sums the last finished periods of all shards.
     #[must_use]
     pub fn rates(&self) -> BusiestRates {
         let now = Instant::now();
         let periods = self.busiest.0.iter().filter_map(ArcSwapOption::load_full);
-        // Skip outdated counts: a shard without calls publishes no new sampling period, so its last one may be old.
+        // An idle shard publishes nothing, so its last period may be stale.
         let recent: Vec<_> =
             periods.filter(|period| now.duration_since(period.ended) < 2 * PERIOD).collect();
         BusiestRates {
@@ -173,15 +161,13 @@ impl Sampler {
         }
     }
 
-    /// Counts a sampled call for its key prefix and its client, with the weight of `calls_per_sample` calls. First publishes the
-    /// counts if the sampling period is over.
+    /// A sampled call counts for `calls_per_sample` calls.
     fn sample(&self, call: &Call, now: Instant) {
         let mut period = self.running_period.borrow_mut();
         if now.duration_since(period.begun) >= PERIOD {
             self.publish_period(&mut period, now);
         }
         period.sample_count += 1;
-        // Sample less often as the load grows, to bound the cost.
         if period.sample_count.is_multiple_of(SAMPLES_PER_DOUBLING) {
             period.calls_per_sample = period.calls_per_sample.saturating_mul(2);
         }
@@ -196,9 +182,7 @@ impl Sampler {
         self.calls_until_sample.set(period.calls_per_sample - 1);
     }
 
-    /// Ends the running sampling `period`, makes its counts visible to all shards, and begins the next period.
     fn publish_period(&self, period: &mut RunningPeriod, now: Instant) {
-        // After a period with few samples, the next period samples calls twice as often.
         let is_sparse = period.sample_count < SAMPLES_PER_DOUBLING / 2;
         let calls_per_sample =
             if is_sparse { (period.calls_per_sample / 2).max(1) } else { period.calls_per_sample };
@@ -211,7 +195,6 @@ impl Sampler {
 }
 
 impl RunningPeriod {
-    /// Begins a sampling period in which one of `calls_per_sample` calls is sampled.
     fn new(calls_per_sample: u32) -> Self {
         Self {
             begun: Instant::now(),
@@ -223,7 +206,8 @@ impl RunningPeriod {
     }
 }
 
-/// The first key that a request names. `None` if it has none, is malformed, or is a transaction that is costly to decode.
+/// The first key that a request names. `None` if it has none, is malformed, or is a transaction
+/// that is costly to decode.
 fn first_key(method: Method, message: &Bytes) -> Option<Bytes> {
     let message = message.clone();
     match method {
@@ -238,7 +222,8 @@ fn first_key(method: Method, message: &Bytes) -> Option<Bytes> {
     }
 }
 
-/// The key for which a transaction is counted: that of its first compare, or else of its first operation on success.
+/// The key for which a transaction is counted: that of its first compare, or else of its first
+/// operation on success.
 fn key_of_txn(request: TxnRequest) -> Option<Bytes> {
     if let Some(compare) = request.compare.into_iter().next() {
         return Some(compare.key);
@@ -251,7 +236,8 @@ fn key_of_txn(request: TxnRequest) -> Option<Bytes> {
     }
 }
 
-/// The folder of a key: everything up to and including the last slash, truncated to `PREFIX_BYTES_MAX`.
+/// The folder of a key: everything up to and including the last slash, truncated to
+/// `PREFIX_BYTES_MAX`.
 fn folder_of(key: &[u8]) -> &[u8] {
     let end = key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
     key.get(..end.min(PREFIX_BYTES_MAX)).unwrap_or_default()

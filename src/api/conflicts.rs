@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use urd_base::ids::MemberId;
 use urd_base::mutex::Mutex;
 
-/// Members connect again and again. So a conflict is over if no handshake has shown it for this long.
+/// Peers keep reconnecting, so a conflict is over if no handshake has shown it for this long.
 const FORGET_AFTER: Duration = Duration::from_secs(10);
 /// Most conflicts that are kept, so that a process at the peer port cannot fill the memory.
 const CONFLICTS_MAX: usize = 16;
@@ -23,8 +23,7 @@ struct Conflict {
 }
 
 impl Conflicts {
-    /// Records that the handshake with `peer` was refused, with the `explanation` for operators. A further peer is ignored while
-    /// `CONFLICTS_MAX` are recorded.
+    /// Records a refused handshake.
     pub fn report(&self, peer: MemberId, explanation: &str) {
         let mut conflicts = self.lock_unexpired();
         if conflicts.len() < CONFLICTS_MAX || conflicts.contains_key(&peer) {
@@ -35,7 +34,7 @@ impl Conflicts {
         }
     }
 
-    /// Removes `peer` from the members whose handshakes this member refuses, because one has succeeded.
+    /// Records a successful handshake.
     pub fn end(&self, peer: MemberId) {
         self.lock_unexpired().remove(&peer);
     }
@@ -44,8 +43,7 @@ impl Conflicts {
         self.lock_unexpired().contains_key(&peer)
     }
 
-    /// The peers whose handshakes this member refuses, each with an explanation for operators. Such a peer has data of another
-    /// cluster history, or another disk than the one recorded for it.
+    /// The refused peers, each with an explanation for operators.
     pub fn get(&self) -> Vec<(MemberId, String)> {
         self.lock_unexpired()
             .iter()
@@ -53,7 +51,6 @@ impl Conflicts {
             .collect()
     }
 
-    /// Locks the table of peers whose handshakes were refused, and drops those whose last refusal is older than `FORGET_AFTER`.
     fn lock_unexpired(&self) -> MutexGuard<'_, BTreeMap<MemberId, Conflict>> {
         let mut conflicts = self.0.lock();
         conflicts.retain(|_, conflict| conflict.last_refusal.elapsed() < FORGET_AFTER);

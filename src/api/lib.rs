@@ -2,26 +2,30 @@
 //!
 //! - [`v3`] has the gRPC services, [`v2`] the older API, and [`http`] the other pages.
 //! - `console` has the web page for people, and `profile` the CPU profiles.
-//! - [`auth`] has passwords and tokens, and [`migrate`] follows a running etcd.
+//! - [`auth`] has passwords and tokens, and [`migration`] replicates a running etcd.
 //! - [`quota`] is the space quota.
 //! - [`shard`] batches the services' requests to the member, and passes on its responses.
 //!
-//! Requests arrive through [`rpc`](urd_rpc), and [`node`] is the interface to the member. The scope of an address
-//! decides which APIs it serves.
+//! Requests arrive through [`rpc`](urd_rpc), and [`node`] is the interface to the member. The scope
+//! of an address decides which APIs it serves.
 //!
 //! # What it may know
 //!
-//! `urd_rpc`, the views and commands of `urd_store`, and what `urd_member` publishes. It writes snapshots with `urd_formats`, and
-//! reaches a migration's source with `urd_client`. It knows no listener and no executor of a shard: tasks, timers and proposals
-//! go through the traits of [`node`].
+//! `urd_rpc`, the views and commands of `urd_store`, and what `urd_member` publishes. It writes
+//! snapshots with `urd_formats`, and reaches a migration's source with `urd_client`. It knows no
+//! listener and no executor of a shard: tasks, timers and proposals go through the traits of
+//! [`node`].
 //!
 //! # What always holds
 //!
-//! - Data change only through the log. A read comes from one published view, and is checked against that view's users and roles.
-//! - A watcher gets its events in the order of their revisions, and a progress notification only after the events before it.
+//! - Data change only through the log. A read comes from one published view, and is checked against
+//!   that view's users and roles.
+//! - A watcher gets its events in the order of their revisions, and a progress notification only
+//!   after the events before it.
 //! - A response that is sent in parts is measured first, and has that length.
 //! - Long work is done in slices, between which the shard serves other calls.
-//! - A slow client costs bounded memory: a large response keeps a position and a view, and a watch stream a bounded outbox.
+//! - A slow client costs bounded memory: a large response keeps a position and a view, and a watch
+//!   stream a bounded outbox.
 
 pub mod auth;
 pub mod busiest;

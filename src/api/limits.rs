@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use urd_base::limits;
 
-/// The configured limits that the services check.
 #[derive(Clone, Copy, Debug)]
 pub struct ServiceLimits {
     /// `--max-request-bytes`.
@@ -15,7 +14,7 @@ pub struct ServiceLimits {
     pub watch_progress_interval: Duration,
     /// `--quota-backend-bytes`, or its default. Negative: no quota.
     pub quota_bytes: i64,
-    /// `--compress-values`: whether the long values of puts are stored compressed.
+    /// `--compress-values`.
     pub compresses_values: bool,
     pub roles: Roles,
     /// Shortest TTL of a lease in seconds. It depends on the election timeout.
@@ -26,15 +25,17 @@ pub struct ServiceLimits {
     pub gateway: bool,
     /// `--enable-v2`.
     pub v2: bool,
-    /// Whether `--enable-v2` was set to true explicitly, not by default. Then v3's authentication does not guard the v2 API.
+    /// Whether `--enable-v2` was set to true explicitly, not by default. Then v3's authentication
+    /// does not guard the v2 API.
     pub is_v2_open: bool,
-    /// Whether `--initial-root-password-file` is set. Then the member serves no client while authentication is disabled.
+    /// Whether `--initial-root-password-file` is set. Then the member serves no client while
+    /// authentication is disabled.
     pub requires_auth: bool,
     /// `--v2-history`: how many events of the v2 API are kept for watches.
     pub v2_history: u64,
     /// `--enable-pprof`.
     pub serves_profiles: bool,
-    /// `--enable-console`: whether the member serves its web console.
+    /// `--enable-console`.
     pub console: bool,
 }
 

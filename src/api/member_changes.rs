@@ -1,4 +1,4 @@
-//! Proposes changes of the members, for both v2 and v3.
+//! Proposes membership changes for both v2 and v3.
 
 use std::rc::Rc;
 
@@ -9,7 +9,7 @@ use urd_store::command::{BatchBuilder, Command, MemberAdd};
 
 use crate::node::{LogAccess, Tasks};
 
-/// The change that adds a voter with these sorted peer URLs. Its id is derived from the URLs and the time. The change carries
+/// `peer_urls` must be sorted, because the id is derived from them. The change carries
 /// `--max-learners` into the log.
 pub(crate) fn new_voter<N: Tasks>(node: &N, peer_urls: Vec<String>) -> MemberAdd {
     MemberAdd {
@@ -20,7 +20,7 @@ pub(crate) fn new_voter<N: Tasks>(node: &N, peer_urls: Vec<String>) -> MemberAdd
     }
 }
 
-/// Proposes a change of the members on behalf of the user of `reply`, or sends the error in `validated_change`.
+/// Proposes a membership change on behalf of the caller, or replies with the validation error.
 pub(crate) fn reconfigure<N: LogAccess>(
     node: &Rc<N>,
     validated_change: Result<Command, Status>,

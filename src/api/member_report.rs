@@ -1,4 +1,5 @@
-//! The report that a member sends to the other members, for their consoles and their initial checks.
+//! The report that a member sends to the other members, for their consoles and their initial
+//! checks.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -8,13 +9,13 @@ use arc_swap::ArcSwap;
 use prost::Message;
 use urd_base::ids::MemberId;
 
-/// The status that a member reports to its peers. A field is zero if the sender's release does not have it yet.
+/// The status that a member reports to its peers. A field is zero if the sender's release does not
+/// have it yet.
 #[derive(Clone, PartialEq, Message)]
 pub struct MemberReport {
     /// Newest committed entry that the member knows.
     #[prost(uint64, tag = "1")]
     pub committed: u64,
-    /// Newest entry that the member has applied.
     #[prost(uint64, tag = "2")]
     pub applied: u64,
     /// The store's revision after the entry `applied`.
@@ -63,10 +64,9 @@ pub struct MemberReport {
 pub struct UpkeepReport {
     #[prost(bool, tag = "1")]
     pub is_scrubbing: bool,
-    /// Unix time, in seconds, of the last scrub of the member's files that found no damage. 0: never.
+    /// When the last scrub that found no damage ran.
     #[prost(uint64, tag = "2")]
     pub scrubbed: u64,
-    /// Unix time, in seconds, at which the member last repaired damaged files. 0: never.
     #[prost(uint64, tag = "3")]
     pub repaired: u64,
     #[prost(bool, tag = "4")]
@@ -79,7 +79,8 @@ pub struct UpkeepReport {
     /// Age of the newest state that can be restored from the backup archive, in seconds.
     #[prost(uint64, tag = "7")]
     pub archive_age: u64,
-    /// Unix time, in seconds, up to which a migration has copied all changes of its source. Only the leader updates it.
+    /// The time up to which a migration has copied its source's changes. Only the leader updates
+    /// it.
     #[prost(uint64, tag = "8")]
     pub caught_up: u64,
 }
@@ -91,7 +92,8 @@ pub struct Reported {
     pub report: Result<MemberReport, String>,
 }
 
-/// The newest status reports of all members. They are collected together, so that their indexes and revisions are comparable.
+/// The newest status reports of all members. They are collected together, so that their indexes and
+/// revisions are comparable.
 #[derive(Default)]
 pub struct MemberReports {
     pub is_wanted: AtomicBool,
@@ -99,7 +101,8 @@ pub struct MemberReports {
 }
 
 impl MemberReports {
-    /// Returns the cached status reports of the members, and requests a refresh. Empty until the first refresh.
+    /// Returns the cached status reports of the members, and requests a refresh. Empty until the
+    /// first refresh.
     pub fn get(&self) -> Arc<Vec<Reported>> {
         self.is_wanted.store(true, Relaxed);
         self.known.load_full()

@@ -1,7 +1,7 @@
 //! The interface between the services and the member. [`Shard`](crate::shard::Shard) implements it.
 //!
-//! Each trait is one kind of need, so that a function's bounds show what it does to the member. [`ApiNode`] is all of
-//! them.
+//! Each trait is one kind of need, so that a function's bounds show what it does to the member.
+//! [`ApiNode`] is all of them.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -35,9 +35,11 @@ use crate::member_report::Reported;
 pub trait StateAccess: Sized + 'static {
     fn state(&self) -> &ShardState;
     fn published(&self) -> Arc<Published>;
-    /// Reports that a read of the store has met damage. The member restarts for a repair, but this call returns.
+    /// Reports that a read of the store has met damage. The member restarts for a repair, but this
+    /// call returns.
     fn report_damage(&self, damage: &Damage);
-    /// Whether the member does not accept clients yet. Until then only probes and other members reach it.
+    /// Whether the member does not accept clients yet. Until then only probes and other members
+    /// reach it.
     fn is_starting(&self) -> bool;
     fn is_learner(&self) -> bool;
     /// Whether v3's authentication is enabled.
@@ -51,7 +53,6 @@ pub trait StateAccess: Sized + 'static {
     fn header(&self, published: &Published) -> ResponseHeader {
         self.header_at(published, published.view.revision())
     }
-    /// The header of a response with `revision`, this member's ids, and the raft term of `published`.
     fn header_at(&self, published: &Published, revision: Revision) -> ResponseHeader {
         let identity = &self.state().identity;
         ResponseHeader {
@@ -68,7 +69,8 @@ pub trait Tasks: StateAccess {
     /// Starts a task on this shard.
     fn spawn(&self, task: impl Future<Output = ()> + 'static);
 
-    /// Starts a task on this shard. `task` makes its future from a clone of `self`, which the future may own.
+    /// Starts a task on this shard. `task` makes its future from a clone of `self`, which the
+    /// future may own.
     fn spawn_with<F: Future<Output = ()> + 'static>(
         self: &Rc<Self>,
         task: impl FnOnce(Rc<Self>) -> F,
@@ -80,7 +82,8 @@ pub trait Tasks: StateAccess {
     fn unix_seconds(&self) -> u64 {
         u64::try_from(self.unix_nanoseconds() / 1_000_000_000).unwrap_or_default()
     }
-    /// Whether reads of the store may wait for the disk. If so, [`Tasks::run_store_read`] runs them on another thread.
+    /// Whether reads of the store may wait for the disk: under memory pressure, and while the disk
+    /// stalls.
     fn reads_may_block(&self) -> bool;
     /// Runs a read on another thread if [`Tasks::reads_may_block`], else at once.
     fn run_store_read<T: Send + 'static>(
@@ -100,17 +103,19 @@ pub trait Tasks: StateAccess {
 
 /// Lets the services propose entries to the raft log, and make linearizable reads.
 pub trait LogAccess: Tasks {
-    /// Proposes a validated request to raft, on behalf of the user that `reply` names. The response goes to `reply`.
+    /// Proposes a validated request whose response has no key-values, on behalf of the user that
+    /// `reply` names.
     fn propose(&self, kind: CommandKind, message: &Bytes, reply: Box<dyn Respond>);
-    /// Proposes a validated put, deletion or transaction, whose response may be large. The outcome goes to
-    /// [`answer_write`](super::v3::txn::answer_write).
+    /// Proposes a validated put, deletion or transaction, whose response may be large. The outcome
+    /// goes to [`answer_write`](super::v3::txn::answer_write).
     fn propose_write(&self, kind: CommandKind, message: &Bytes, reply: Box<dyn Reply>);
-    /// Proposes a change of v2's keys. The implementor adds the value of `--v2-history` to the request.
+    /// Proposes a change of v2's keys. The implementor adds the value of `--v2-history` to the
+    /// request.
     fn propose_v2(&self, request: v2::V2Request) -> oneshot::Receiver<V2Response>;
-    /// Proposes a change of the members: an encoded batch with one request.
+    /// Proposes a membership change: an encoded batch with one request.
     fn reconfigure(&self, change: Bytes, reply: Box<dyn Respond>);
-    /// Passes `read` to [`resume_read`](super::v3::resume_read) once this member has applied all writes acknowledged before this
-    /// call.
+    /// Passes `read` to [`resume_read`](super::v3::resume_read) once this member has applied all
+    /// writes acknowledged before this call.
     fn queue_linearizable_read(&self, read: WaitingRead);
 }
 
@@ -121,7 +126,6 @@ pub type V2Response = Result<v2::Outcome, Error>;
 pub trait LeaderAccess: LogAccess {
     /// Sends a request about a lease to the leader.
     fn request_lease(&self, request: LeaseRequest) -> oneshot::Receiver<LeaseResponse>;
-    /// A random id for a new lease.
     fn random_lease_id(&self) -> LeaseId;
     /// Transfers leadership. The response comes when `to` leads, or has not become leader in time.
     fn move_leader(&self, to: MemberId) -> oneshot::Receiver<Result<(), Error>>;
@@ -139,13 +143,17 @@ pub struct KnownLeader {
     pub since: i64,
 }
 
-/// Lets a shard's watchers subscribe to changes of the store, and delay the compaction of events that they need.
+/// Lets a shard's watchers subscribe to changes of the store, and delay the compaction of events
+/// that they need.
 pub trait WatchAccess: StateAccess {
-    /// Sets whether v3's [`deliver_events`](super::v3::watch::deliver_events) is called after each change of the published state.
+    /// Sets whether v3's [`deliver_events`](super::v3::watch::deliver_events) is called after each
+    /// change of the published state.
     fn set_watching(&self, watching: bool);
-    /// Sets whether v2's [`deliver_events`](super::v2::deliver_events) is called after each change of the published state.
+    /// Sets whether v2's [`deliver_events`](super::v2::deliver_events) is called after each change
+    /// of the published state.
     fn set_v2_watching(&self, watching: bool);
-    /// Reports that this shard's watchers need no event before `next` any more, so that it may be compacted.
+    /// Reports that this shard's watchers need no event before `next` any more, so that it may be
+    /// compacted.
     fn allow_compaction_before(&self, next: Revision);
 }
 
@@ -161,11 +169,13 @@ pub enum MeasuredRead {
 pub trait MaintenanceAccess: Tasks {
     /// The part that only a server has.
     fn upkeep(&self) -> &dyn HostUpkeep;
-    /// Starts to defragment the member's store. Returns a number with which [`HostUpkeep::defragmentation_status`] polls.
+    /// Starts to defragment the member's store. Returns a number with which
+    /// [`HostUpkeep::defragmentation_status`] polls.
     fn defragment(&self) -> u64;
 }
 
-/// The probes, metrics and maintenance that only a server has. The defaults record and report nothing.
+/// The probes, metrics and maintenance that only a server has. The defaults record and report
+/// nothing.
 pub trait HostUpkeep {
     /// Lets the audit log and traces follow an admitted call.
     fn observe(&self, call: Call) -> Call {
@@ -175,49 +185,52 @@ pub trait HostUpkeep {
     fn is_traced(&self) -> bool {
         false
     }
-    /// Records that the shard has written the responses to an entry, which readers first saw at `published`.
+    /// Records that the shard has written the responses to an entry, which readers first saw at
+    /// `published`.
     fn record_responses(&self, _published: Instant, _responses: usize) {}
-    /// Requests a defragmentation, and returns the request's number. The default, for hosts that never defragment, does nothing.
+    /// Requests a defragmentation, and returns the request's number.
     fn add_defragmentation(&self) -> u64 {
         0
     }
-    /// The state of the defragmentation for which [`MaintenanceAccess::defragment`] returned `number`.
+    /// The state of the defragmentation for which [`MaintenanceAccess::defragment`] returned
+    /// `number`.
     fn defragmentation_status(&self, _number: u64) -> DefragmentationStatus {
         DefragmentationStatus::Done
     }
-    /// The time since the least recently active shard last ran. Health probes fail if it is long. The default, for hosts that do
-    /// not measure it, reports no stall.
+    /// The time since the least recently active shard last ran.
     fn longest_stop(&self) -> Duration {
         Duration::ZERO
     }
-    /// The `HashKV` result recorded for the compaction at `revision`. `None` unless that is one of the last compactions.
+    /// The `HashKV` result recorded for the compaction at `revision`. `None` unless that is one of
+    /// the last compactions.
     fn compaction_hash(&self, _revision: Revision) -> Option<HashKv> {
         None
     }
     fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>> {
         Arc::default()
     }
-    /// The peers whose handshakes this member refuses, each with an explanation for operators. Such a peer has data of another
-    /// cluster history, or another disk than the one recorded for it.
+    /// See [`crate::conflicts`].
     fn conflicts(&self) -> Vec<(MemberId, String)> {
         Vec::new()
     }
-    /// Counts a range request in the metrics.
     fn count_range(&self) {}
-    /// Records the duration of a read in the metrics.
     fn measure(&self, _read: MeasuredRead, _took: Duration) {}
-    /// Records in the metrics that a client begins to download a snapshot. Returns an id for [`HostUpkeep::snapshot_ended`].
+    /// Records in the metrics that a client begins to download a snapshot. Returns an id for
+    /// [`HostUpkeep::snapshot_ended`].
     fn snapshot_begun(&self) -> u64 {
         0
     }
     fn snapshot_ended(&self, _number: u64) {}
-    /// Counts a health check's result in the metrics. `check` names a check of `/livez` or `/readyz`, and is empty for `/health`.
+    /// Counts a health check's result in the metrics. `check` names a check of `/livez` or
+    /// `/readyz`, and is empty for `/health`.
     fn count_check(&self, _endpoint: &'static str, _check: &'static str, _passes: bool) {}
-    /// The newest status report of each member. A call requests newer ones, so there are none until shortly after the first call.
+    /// The newest status report of each member. A call requests newer ones, so there are none until
+    /// shortly after the first call.
     fn member_reports(&self) -> Arc<Vec<Reported>> {
         Arc::default()
     }
-    /// The request rates and put latencies sampled later than `after` (Unix time in milliseconds), the oldest first.
+    /// The request rates and put latencies sampled later than `after` (Unix time in milliseconds),
+    /// the oldest first.
     fn samples(&self, _after: i64) -> Vec<LoadSample> {
         Vec::new()
     }
@@ -236,7 +249,8 @@ pub trait ApiNode: LeaderAccess + WatchAccess + MaintenanceAccess {}
 
 impl<N: LeaderAccess + WatchAccess + MaintenanceAccess> ApiNode for N {}
 
-/// A function that serves a gRPC call after an admission check, such as authentication, has passed it.
+/// A function that serves a gRPC call after an admission check, such as authentication, has passed
+/// it.
 pub trait Serve<N>: Fn(&Rc<N>, Call) + 'static {}
 
 impl<N, F: Fn(&Rc<N>, Call) + 'static> Serve<N> for F {}
@@ -251,14 +265,14 @@ pub const DAMAGED: Status = fixed(
 #[inline]
 pub fn fail_if_damaged<N: StateAccess, T>(node: &N, read: Checked<T>) -> Result<T, Status> {
     read.map_err(|damage| {
-        // Record for the simulator's coverage check that this path was reached.
         RarePath::DamageInRead.mark_test_coverage();
         node.report_damage(&damage);
         DAMAGED
     })
 }
 
-/// Turns both failures of a read into the client's error: damage in the files, which it also reports, and a rejected request.
+/// Turns both failures of a read into the client's error: damage in the files, which it also
+/// reports, and a rejected request.
 #[inline]
 pub fn fail_if_damaged_or_rejected<N: StateAccess, T>(
     node: &N,
@@ -267,8 +281,8 @@ pub fn fail_if_damaged_or_rejected<N: StateAccess, T>(
     Ok(fail_if_damaged(node, read)??)
 }
 
-/// Waits until the fair scheduler lets a large read do its next step. Fails after the request timeout, because a read that builds
-/// its whole response holds memory while it waits. `share` names the user and the connection that are charged.
+/// Waits for a large read's next turn. Fails after the request timeout, because a read that builds
+/// its whole response holds memory while it waits.
 pub async fn wait_for_turn<N: Tasks>(node: &N, share: &Share) -> Result<(), Unavailable> {
     let state = node.state();
     let turn_granted = after(state.turns.wait_for_turn(share), Ok(()));
@@ -294,8 +308,8 @@ pub fn ask_leader<N: LeaderAccess>(
     async { response.await.unwrap_or(Err(Unavailable::Stopped)) }
 }
 
-/// Runs the `work` of a stream, which returns the stream's final status, or `None` if the client has gone. Ends with `Stopped` as
-/// soon as `stopping` is ready. That future signals the member's shutdown.
+/// Runs a stream's `work`, which returns its final status, or `None` if the client has gone. Ends
+/// with `Stopped` as soon as `stopping` is ready.
 pub fn until_stopped(
     stopping: impl Future<Output = ()>,
     work: impl Future<Output = Option<Status>>,
@@ -303,7 +317,8 @@ pub fn until_stopped(
     or(after(stopping, Some(Unavailable::Stopped.into())), work)
 }
 
-/// Makes a closure that owns `state`, so that it can run on another thread. It calls `work`, and returns `state` and the result.
+/// Makes a closure that owns `state`, so that it can run on another thread. It calls `work`, and
+/// returns `state` and the result.
 pub fn with_owned_state<S, T>(
     mut state: S,
     work: impl FnOnce(&mut S) -> T,
@@ -314,8 +329,7 @@ pub fn with_owned_state<S, T>(
     }
 }
 
-/// Runs one step of a long read, on another thread if reads may wait for the disk. Returns `read` and the step's result. If the
-/// step meets a damaged file, reports that and fails.
+/// Runs one step of a long read with [`Tasks::run_store_read`], and reports any damage.
 pub async fn run_read_step<N: Tasks, S: Send + 'static, T: Send + 'static>(
     node: &N,
     read: S,
@@ -325,8 +339,7 @@ pub async fn run_read_step<N: Tasks, S: Send + 'static, T: Send + 'static>(
     Ok((read, fail_if_damaged(node, result)?))
 }
 
-/// Runs the store read `read`, and passes its result to `then`: at once, or in a task that runs `read` on another thread if reads
-/// may wait for the disk.
+/// Passes the result of `read` to `then`. Spawns a task only if reads may block.
 #[inline]
 pub fn read_then<N: Tasks, T: Send + 'static>(
     node: &Rc<N>,
@@ -339,7 +352,7 @@ pub fn read_then<N: Tasks, T: Send + 'static>(
     node.spawn_with(|node| async move { then(&node, node.run_store_read(read).await) });
 }
 
-/// Runs `work` for at most `timeout`. After that, returns the result of `on_timeout`. Work that is ready at once sets no timer.
+/// Work that is ready at once sets no timer.
 pub fn with_timeout<N: Tasks, T>(
     node: &N,
     timeout: Duration,

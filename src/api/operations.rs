@@ -3,27 +3,22 @@
 use urd_proto::etcdserverpb::{TxnResponse, response_op};
 use urd_store::CommandResponse;
 
-/// Numbers of puts, deletions, transactions and ranges inside transactions, for the metrics.
+/// The counts include the operations nested in transactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Operations {
-    /// Number of puts, including those in transactions.
     pub puts: u64,
-    /// Number of `DeleteRange` operations, including those in transactions.
     pub deletes: u64,
-    /// Number of transactions, including nested ones.
     pub txns: u64,
     /// Ranges inside transactions. Standalone `Range` calls are not included.
     pub ranges: u64,
 }
 
 impl Operations {
-    /// Counts the puts, deletions, transactions and ranges in the response to an applied request.
     pub fn add(&mut self, response: &CommandResponse) {
         match response {
             CommandResponse::Put(_) => self.puts += 1,
             CommandResponse::DeleteRange(_) => self.deletes += 1,
             CommandResponse::Txn(txn) => self.add_txn(txn),
-            // A draft is a response whose key-values are not read yet.
             CommandResponse::Draft(draft) => self.add_operation(draft.response()),
             CommandResponse::Compaction(_)
             | CommandResponse::LeaseGrant(_)
@@ -45,7 +40,6 @@ impl Operations {
         }
     }
 
-    /// Counts a transaction, and the operations in its response, for the metrics.
     fn add_txn(&mut self, txn: &TxnResponse) {
         self.txns += 1;
         for response in txn.responses.iter().filter_map(|op| op.response.as_ref()) {
@@ -53,7 +47,6 @@ impl Operations {
         }
     }
 
-    /// Counts one operation by its response, for the metrics. Of a transaction it also counts the inner operations.
     pub fn add_operation(&mut self, response: &response_op::Response) {
         match response {
             response_op::Response::ResponsePut(_) => self.puts += 1,

@@ -6,8 +6,7 @@ use urd_base::error::Unavailable;
 use crate::auth::Passwords;
 use crate::node::Tasks;
 
-/// Whether `password` matches the bcrypt `hash` of a v2 or v3 user. bcrypt runs on another thread, unless `cache` has verified
-/// the password lately. Fails with `TooManyRequests` if the queue for bcrypt is full.
+/// See [`Passwords::verify`].
 pub(crate) async fn verify_password<N: Tasks>(
     node: &N,
     cache: &Passwords,

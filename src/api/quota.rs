@@ -1,13 +1,15 @@
 //! `--quota-backend-bytes`: rejects requests that need more space, and raises the NOSPACE alarm.
 //!
-//! As in etcd, a member checks the quota before it proposes a request, with the size of its data. Once the alarm is
-//! raised, all members reject such requests (`store::alarm`) until there is space again (`member::quota`) or a client disarms
-//! it. The size counts the data that are kept, so a compaction is enough to free space. Deletions and compactions are always
-//! allowed.
+//! As in etcd, a member checks the quota before it proposes a request, with the size of its data.
+//! Once the alarm is raised, all members reject such requests (`store::alarm`) until there is space
+//! again (`member::quota`) or a client disarms it. The size counts the data that are kept, so a
+//! compaction is enough to free space. Deletions and compactions are always allowed.
 //!
-//! The same requests are rejected while the disks of too many voters are full (`member::reserve`). That raises no alarm.
+//! The same requests are rejected while the disks of too many voters are full (`member::reserve`).
+//! That raises no alarm.
 //!
-//! The cost of a request is etcd's estimate. The quota holds for v2's keys, too. In etcd they are only in memory.
+//! The cost of a request is etcd's estimate. The quota holds for v2's keys, too. In etcd they are
+//! only in memory.
 
 use std::rc::Rc;
 
@@ -23,21 +25,20 @@ use urd_store::{View, v2};
 
 use crate::node::{LogAccess, StateAccess};
 
-/// Bytes that each put counts against the quota, in addition to the lengths of its key and its value.
+/// Bytes that each put counts against the quota, in addition to the lengths of its key and its
+/// value.
 const KEY_COST: u64 = 256;
 pub const LEASE_COST: u64 = 64;
 
-/// A put's bytes against the quota.
 pub fn put_cost(request: &PutRequest) -> u64 {
     KEY_COST + (request.key.len() + request.value.len()) as u64
 }
 
-/// A v2 write's bytes against the quota.
 pub fn v2_cost(request: &v2::V2Request) -> u64 {
     KEY_COST + (request.path.len() + request.value.len()) as u64
 }
 
-/// A transaction's bytes against the quota: those of the puts in its more expensive branch.
+/// A transaction costs as much as the puts in its more expensive branch.
 pub fn txn_cost(request: &TxnRequest) -> u64 {
     let branch_cost = |ops: &[RequestOp]| {
         let operation_cost = |op: &RequestOp| match &op.request {
@@ -61,12 +62,14 @@ pub fn cost(command: &Command) -> u64 {
     }
 }
 
-/// The most bytes that one request can count against the quota, given `--max-request-bytes` and `--max-txn-ops`.
+/// The most bytes that one request can count against the quota, given `--max-request-bytes` and
+/// `--max-txn-ops`.
 pub fn cost_max(request_bytes: usize, txn_ops: usize) -> u64 {
     (request_bytes as u64).saturating_add(KEY_COST.saturating_mul(txn_ops.max(1) as u64))
 }
 
-/// Whether a request of `cost` bytes would reach the quota. False if `cost` is 0, or if `quota_bytes` is not positive.
+/// Whether a request of `cost` bytes would reach the quota. False if `cost` is 0, or if
+/// `quota_bytes` is not positive.
 pub fn exceeds(quota_bytes: i64, bytes_in_use: u64, cost: u64) -> bool {
     let Ok(quota @ 1..) = u64::try_from(quota_bytes) else { return false };
     cost > 0 && bytes_in_use + cost >= quota
@@ -89,15 +92,14 @@ pub fn is_exceeded<N: StateAccess>(node: &Rc<N>, cost: u64) -> bool {
         || cost > 0 && node.refuses_growth()
 }
 
-/// The error of a request for which the quota or the disks have no space ([`is_exceeded`]).
+/// The error for a request that fails [`is_exceeded`]'s check.
 pub fn refusal<N: StateAccess>(node: &Rc<N>) -> Unavailable {
     if node.refuses_growth() { Unavailable::DiskFull } else { Unavailable::NoSpace }
 }
 
-/// Fails a request for which the quota or the disks have no space ([`is_exceeded`]). If the quota is the cause, first tries to
-/// raise the NOSPACE alarm.
+/// Fails a request for which there is no space. If the quota is the cause, first tries to raise the
+/// NOSPACE alarm.
 pub fn refuse<N: LogAccess>(node: &Rc<N>, reply: Box<dyn Respond>) {
-    // The disks of too many voters are full. That raises no alarm.
     if node.refuses_growth() {
         return reply.fail(Unavailable::DiskFull.into());
     }

@@ -5,13 +5,13 @@ use urd_base::error::Unavailable;
 use urd_proto::etcdserverpb::{RangeRequest, TxnRequest};
 use urd_rpc::reply::Reply;
 
-/// A linearizable read, which waits until this member has applied all writes that were acknowledged before the read began.
+/// A linearizable read that waits for its read index to be applied.
 pub enum WaitingRead {
     Range(RangeRequest, Box<dyn Reply>),
     RangeStream(RangeRequest, Box<dyn Reply>),
     /// A transaction that writes nothing.
     Txn(TxnRequest, Box<dyn Reply>),
     MemberList(Box<dyn Reply>),
-    /// A task that does the read itself. It is woken through this channel once the read index is applied.
+    /// Wakes a task that does the read itself.
     Wake(oneshot::Sender<Result<(), Unavailable>>),
 }

@@ -1,7 +1,8 @@
 //! Keeps a member with `--initial-root-password-file` closed while authentication is disabled.
 //!
-//! Such a member enables authentication before it accepts clients, and refuses to disable it. It can still be disabled: by a
-//! member without the flag, or at the source of a migration, whose users this cluster copies.
+//! Such a member enables authentication before it accepts clients, and refuses to disable it. It
+//! can still be disabled: by a member without the flag, or at the source of a migration, whose
+//! users this cluster copies.
 
 use urd_rpc::method::Method;
 use urd_rpc::status::{Code, Status};
@@ -18,8 +19,7 @@ pub(super) fn is_unmet<N: StateAccess>(node: &N) -> bool {
     node.state().limits.requires_auth && !node.is_auth_enabled()
 }
 
-/// Whether a member that requires authentication serves a method while authentication is disabled. These methods show no data,
-/// and let an operator see why a migration has not copied the users.
+/// These methods show no data, and let an operator see why a migration has not copied the users.
 pub(super) fn is_exempt(method: Method) -> bool {
     matches!(
         method,
@@ -31,12 +31,10 @@ pub(super) fn is_exempt(method: Method) -> bool {
     )
 }
 
-/// The error of a call to a member that requires authentication, while that is disabled.
 pub(super) fn unmet_error() -> Status {
     Status::new(Code::Unavailable, format!("urd: {REASON}"))
 }
 
-/// The error of `AuthDisable` on a member with `--initial-root-password-file`.
 pub(super) fn cannot_disable_error() -> Status {
     let text = "urd: this member has --initial-root-password-file, so authentication stays enabled: first restart all \
          members without that flag";

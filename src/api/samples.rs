@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use urd_base::mutex::Mutex;
 
-/// Time between two samples of the request rates and put latencies that the web console plots.
 pub const INTERVAL: Duration = Duration::from_secs(10);
 /// Samples that are kept: those of one hour.
 const SAMPLES_MAX: usize = 360;
@@ -15,17 +14,18 @@ const SAMPLES_MAX: usize = 360;
 pub struct LoadSample {
     /// End of the interval that this sample covers, in milliseconds of Unix time.
     pub time: i64,
-    /// gRPC calls a second to this member.
+    /// gRPC calls per second to this member.
     pub own_calls: f32,
-    /// gRPC calls a second in the cluster, summed over the members that have reported their call counts.
+    /// gRPC calls per second, summed over the members that have reported.
     pub calls: f32,
-    /// Requests a second that this member has applied.
+    /// Requests per second that this member has applied.
     pub writes: f32,
-    /// Median and 99th percentile, in seconds, of a put's stages: queue, log, replicate, apply, answer. `None` without puts.
+    /// Median and 99th percentile, in seconds, of a put's stages: queue, log, replicate, apply,
+    /// answer. `None` without puts.
     pub stages: [Option<[f32; 2]>; 5],
 }
 
-/// The last hour of request rates and put latencies, for the web console's plots. All shards share it.
+/// Shared by all shards.
 #[derive(Debug, Default)]
 pub struct LoadSamples(Mutex<VecDeque<LoadSample>>);
 

@@ -8,9 +8,11 @@ use urd_base::mutex::Mutex;
 pub struct ScrubState {
     /// Description of the first damage that this process has found in the member's files.
     pub damage: Option<String>,
-    /// Whether the damage found in the member's files is in an index file, whose content is derived from other files.
+    /// Whether the damage found in the member's files is in an index file, whose content is derived
+    /// from other files.
     pub is_index_damaged: bool,
-    /// Sequence number of the newest scrub that was requested. The fields `last_begun` and `ended` use the same numbers.
+    /// Sequence number of the newest scrub that was requested. The fields `last_begun` and `ended`
+    /// use the same numbers.
     last_requested: u64,
     last_begun: u64,
     pub ended: u64,
@@ -23,7 +25,6 @@ pub struct ScrubState {
 }
 
 impl ScrubState {
-    /// Whether a scrub (a check of all files for damage) is running. Both fields are sequence numbers of scrubs.
     pub fn is_scrubbing(&self) -> bool {
         self.last_begun > self.ended
     }
@@ -42,7 +43,7 @@ impl Scrubs {
         change(&mut self.0.lock())
     }
 
-    /// Requests a scrub (a check of all files for damage) that begins after this call. Returns its sequence number, which
+    /// Requests a scrub that begins after this call. Returns its sequence number, which
     /// `ScrubState::ended` reaches when it is over.
     pub fn request(&self) -> u64 {
         let mut state = self.0.lock();
@@ -50,8 +51,7 @@ impl Scrubs {
         state.last_requested
     }
 
-    /// Records that a scrub (a check of all files for damage) begins, and returns its sequence number. `None` if none `is_due` by
-    /// the schedule, and none is requested.
+    /// Begins a scrub if one is due or requested, and returns its sequence number.
     pub fn begin(&self, is_due: bool) -> Option<u64> {
         let mut state = self.0.lock();
         let is_requested = state.last_requested > state.last_begun;

@@ -17,14 +17,13 @@ use super::v3::watch::hub::WatchHub;
 use crate::auth::Authenticator;
 use crate::migration::Migration;
 
-/// The state that all services of one shard share.
 pub struct ShardState {
     pub identity: MemberIdentity,
     pub limits: ServiceLimits,
     /// Time of the member's start, in nanoseconds of Unix time.
     pub started: i64,
     pub origins: Origins,
-    /// The migration from an etcd. All shards share it.
+    /// Shared by all shards.
     pub migration: Arc<Migration>,
     /// v3's tokens and passwords that this shard has verified.
     pub authenticator: Authenticator,
@@ -40,8 +39,7 @@ pub struct ShardState {
     pub v2_logins: Logins,
     /// Counters for v2's statistics. All shards share them.
     pub v2_tally: Arc<v2_hub::V2Tally>,
-    /// The progress of scrubs, and the damage found in the member's files. All shards share this state.
+    /// Shared by all shards.
     pub scrubs: Arc<Scrubs>,
-    /// The queue in which this shard's large reads take turns, one slice at a time.
     pub turns: Turns,
 }

@@ -1,12 +1,13 @@
 //! etcd's two proxies: `gateway start` ([`tcp`]) and `grpc-proxy start` ([`grpc`]).
 //!
-//! As in etcd, their flags are parsed by another library than a member's flags: they need two dashes, may come before
-//! `start`, and have no environment variables.
+//! As in etcd, their flags are parsed by another library than a member's flags: they need two
+//! dashes, may come before `start`, and have no environment variables.
 //!
 //! # What it may know
 //!
-//! `urd_net` and `urd_rpc` towards its clients, and `urd_client` towards the cluster. It shares some decoding and encoding with
-//! `urd_api`, and metrics with `urd_monitoring`. It knows nothing of the server, and runs no member.
+//! `urd_net` and `urd_rpc` towards its clients, and `urd_client` towards the cluster. It shares
+//! some decoding and encoding with `urd_api`, and metrics with `urd_monitoring`. It knows nothing
+//! of the server, and runs no member.
 //!
 //! # What always holds
 //!

@@ -38,8 +38,8 @@ pub struct GatewayOptions {
 }
 
 impl GatewayOptions {
-    /// Validates the flags, and finds the members. Of those found by DNS, only members with a valid certificate are used, unless
-    /// `--insecure-discovery` is set.
+    /// Validates the flags, and finds the members. Of those found by DNS, only members with a valid
+    /// certificate are used, unless `--insecure-discovery` is set.
     pub fn check(&self) -> Result<Gateway, String> {
         let listen = listen_address("--listen-addr", &self.listen_addr)?;
         let mut found = self.discovery.endpoints(&self.endpoints)?;
@@ -72,7 +72,6 @@ struct DiscoveryOptions {
 }
 
 impl DiscoveryOptions {
-    /// The members' addresses: from DNS with `--discovery-srv`, or else from `endpoints`.
     fn endpoints(&self, endpoints: &[String]) -> Result<Vec<String>, String> {
         let domain = &self.discovery_srv;
         if domain.is_empty() {
@@ -104,7 +103,8 @@ pub struct GrpcOptions {
     /// Additional URL for metrics and health.
     #[arg(long, value_name = "URL", default_value = "")]
     metrics_addr: String,
-    /// Address of the proxy that MemberList returns to clients. If empty, MemberList returns the cluster's members.
+    /// Address of the proxy that MemberList returns to clients. If empty, MemberList returns the
+    /// cluster's members.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:23790")]
     advertise_client_url: String,
     /// Prefix that the proxy adds to all keys of clients.
@@ -247,7 +247,8 @@ pub(super) struct IdleOptions {
 }
 
 impl IdleOptions {
-    /// A warning for each flag that this proxy ignores, if its value would have an effect in etcd's proxy.
+    /// A warning for each flag that this proxy ignores, if its value would have an effect in etcd's
+    /// proxy.
     pub(super) fn warnings(&self) -> Vec<String> {
         let flags = [
             ("dial-keepalive-time", &self.dial_keepalive_time),
@@ -313,8 +314,9 @@ impl GrpcOptions {
                 is_read_order_enforced: self.experimental_serializable_ordering,
             },
             connections: net::Options {
-                // Accept at least 4 MiB from clients. A request over `--max-send-bytes` then fails when it is forwarded, not when
-                // it is received, and so gets the same error text as in etcd's proxy.
+                // Accept at least 4 MiB from clients. A request over `--max-send-bytes` then fails
+                // when it is forwarded, not when it is received, and so gets the same error text as
+                // in etcd's proxy.
                 message_bytes_max: self.cluster.max_send_bytes.max(4 << 20),
                 keepalive_min_time: self.connections.grpc_keepalive_min_time,
                 keepalive_interval: self.connections.grpc_keepalive_interval,
@@ -325,7 +327,8 @@ impl GrpcOptions {
         })
     }
 
-    /// How this proxy registers in the cluster's keys, so that proxies list each other in `MemberList`. `None`: it does not.
+    /// How this proxy registers in the cluster's keys, so that proxies list each other in
+    /// `MemberList`. `None`: it does not.
     fn resolver(&self) -> Result<Option<RegistrationSettings>, String> {
         match (self.resolver_prefix.as_str(), self.resolver_ttl) {
             ("", 0) => Ok(None),
@@ -340,8 +343,8 @@ impl GrpcOptions {
 }
 
 impl ClusterOptions {
-    /// The endpoints and TLS settings of the cluster that the proxy forwards to. An endpoint without a scheme uses TLS if a TLS
-    /// flag is set.
+    /// The endpoints and TLS settings of the cluster that the proxy forwards to. An endpoint
+    /// without a scheme uses TLS if a TLS flag is set.
     fn cluster_settings(&self) -> Result<SourceCluster, String> {
         if self.cert.is_some() != self.key.is_some() {
             return Err("--cert and --key must both be present or both absent".into());
@@ -386,7 +389,6 @@ impl ClusterOptions {
 }
 
 impl TlsOptions {
-    /// Validates the flags for TLS between clients and the proxy, and turns them into its TLS settings.
     fn check(&self) -> Result<tls::Settings, String> {
         if self.cert_file.is_some() != self.key_file.is_some() {
             return Err("--cert-file and --key-file must both be present or both absent".into());

@@ -1,7 +1,8 @@
 //! `gateway start`: a TCP proxy that forwards each connection to a member of the cluster.
 //!
-//! Members get connections in turn. A member that cannot be reached is skipped for `--retry-delay`, and then tried again. If all
-//! are skipped, each new connection tries them again, and is closed if none accepts it.
+//! Members get connections in turn. A member that cannot be reached is skipped for `--retry-delay`,
+//! and then tried again. If all are skipped, each new connection tries them again, and is closed if
+//! none accepts it.
 //!
 //! The gateway does not read the data. TLS is between clients and members.
 
@@ -22,7 +23,8 @@ use urd_system::resources::raise_limits;
 use urd_system::service_manager::ServiceManager;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Idle time before the first TCP keepalive probe, and interval between probes, as in etcd's gateway.
+/// Idle time before the first TCP keepalive probe, and interval between probes, as in etcd's
+/// gateway.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// Pause after a failed `accept`, mostly because there are no free descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -34,7 +36,8 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// Parses an item of `--endpoints`: `host:port`, or a URL with both. An IPv6 address must be in brackets.
+    /// Parses an item of `--endpoints`: `host:port`, or a URL with both. An IPv6 address must be in
+    /// brackets.
     pub fn parse(text: &str) -> Result<Endpoint, String> {
         let malformed = || format!("--endpoints: {text} does not have the form HOST:PORT");
         let authority = text.split_once("://").map_or(text, |(_, rest)| rest);
@@ -100,7 +103,8 @@ impl Gateway {
         })
     }
 
-    /// Fails if an endpoint does not resolve, or is the gateway's own address, to which it would forward in a loop.
+    /// Fails if an endpoint does not resolve, or is the gateway's own address, to which it would
+    /// forward in a loop.
     fn check_endpoints(&self) -> Result<(), GatewayError> {
         for endpoint @ Endpoint { host, port } in &self.endpoints {
             let addresses = (&**host, *port).to_socket_addrs();
@@ -117,14 +121,13 @@ impl Gateway {
     }
 }
 
-/// Whether a connection to `address` arrives at a listener on `listen`. One on all addresses also has the loopback addresses
-/// of both IP families: see [`tcp::listen`].
+/// Whether a connection to `address` arrives at a listener on `listen`. One on all addresses also
+/// has the loopback addresses of both IP families: see [`tcp::listen`].
 fn reaches(address: SocketAddr, listen: SocketAddr) -> bool {
     let is_covered = listen.ip().is_unspecified() && address.ip().is_loopback();
     address.port() == listen.port() && (address.ip() == listen.ip() || is_covered)
 }
 
-/// Accepts client connections for ever, and forwards each to a member in a separate task.
 async fn serve(listener: TcpListener, members: Rc<Members>) -> ! {
     loop {
         match listener.accept().await {
@@ -145,7 +148,6 @@ struct TargetMember {
 }
 
 impl TargetMember {
-    /// Opens a TCP connection to this member, within `CONNECT_TIMEOUT`.
     async fn connect(&self) -> io::Result<TcpStream> {
         let Endpoint { host, port } = &self.endpoint;
         timeout(CONNECT_TIMEOUT, TcpStream::connect((&**host, *port))).await?
@@ -168,7 +170,8 @@ impl Members {
         }
     }
 
-    /// The healthy members, or all if none is healthy, in the order in which a new connection tries them.
+    /// The healthy members, or all if none is healthy, in the order in which a new connection tries
+    /// them.
     fn round_robin_order(&self) -> Vec<Rc<TargetMember>> {
         let (skipped, healthy): (Vec<_>, Vec<_>) =
             self.all.iter().cloned().partition(|member| member.is_skipped.get());
@@ -179,19 +182,21 @@ impl Members {
         order
     }
 
-    /// Connects a client to the next member that accepts, and copies bytes both ways. Closes the connection if none accepts.
+    /// Connects a client to the next member that accepts, and copies bytes both ways. Closes the
+    /// connection if none accepts.
     async fn forward(self: Rc<Self>, mut client: TcpStream) {
         for member in self.round_robin_order() {
             match member.connect().await {
                 Ok(mut server) => {
                     member.is_skipped.set(false);
                     for socket in [&client, &server] {
-                        // Disable Nagle's algorithm, since both sides wait for responses to small messages. An error means a
-                        // closed socket, which the next read reports.
+                        // Disable Nagle's algorithm, since both sides wait for responses to small
+                        // messages. An error means a closed socket, which the next read reports.
                         socket.set_nodelay(true).ok();
                         enable_keepalive(socket).ok();
                     }
-                    // Ignore an error: it only ends the connection between this client and the member.
+                    // Ignore an error: it only ends the connection between this client and the
+                    // member.
                     tokio::io::copy_bidirectional(&mut client, &mut server).await.ok();
                     return;
                 }
@@ -200,7 +205,8 @@ impl Members {
         }
     }
 
-    /// Marks an unreachable member so that new connections skip it, and tries it after each `--retry-delay` until it accepts.
+    /// Marks an unreachable member so that new connections skip it, and tries it after each
+    /// `--retry-delay` until it accepts.
     fn skip_until_reachable(&self, member: &Rc<TargetMember>, error: &io::Error) {
         if member.is_skipped.replace(true) {
             return;
@@ -220,7 +226,8 @@ impl Members {
     }
 }
 
-/// Enables TCP keepalive, so that an idle connection, such as that of a watch, ends if the machine at its other end fails.
+/// Enables TCP keepalive, so that an idle connection, such as that of a watch, ends if the machine
+/// at its other end fails.
 fn enable_keepalive(socket: &TcpStream) -> rustix::io::Result<()> {
     sockopt::set_tcp_keepidle(socket, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepintvl(socket, KEEPALIVE_INTERVAL)?;
@@ -270,7 +277,8 @@ mod tests {
         assert_eq!([(); 4].map(|()| members.round_robin_order()[0].endpoint.port), [2, 3, 2, 3]);
     }
 
-    /// Responds to each connection with the request and `name`, after the client has closed its sending side.
+    /// Responds to each connection with the request and `name`, after the client has closed its
+    /// sending side.
     async fn member(name: &'static str) -> (Endpoint, tokio::task::JoinHandle<()>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();

@@ -5,7 +5,6 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use urd_base::limits;
 
-/// The body of a plain HTTP request or response.
 pub enum Body {
     Whole(Bytes),
     /// A body that arrives in pieces over time.
@@ -37,14 +36,15 @@ impl BodyPieces for Body {
 pub trait BodyPieces {
     /// The next piece; `None` ends the body.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>>;
-    /// Whether the streamed body ended in the middle of a message. If so, the response is aborted, so that the client notices.
+    /// Whether the streamed body ended in the middle of a message. If so, the response is aborted,
+    /// so that the client notices.
     fn is_cut_off(&self) -> bool {
         false
     }
 }
 
-/// Fails if a JSON text has more than [`limits::TEXT_REQUEST_ITEMS_MAX`] values. This bounds the parser's memory: a value of two
-/// bytes takes tens of bytes once parsed.
+/// Fails if a JSON text has more than [`limits::TEXT_REQUEST_ITEMS_MAX`] values. This bounds the
+/// parser's memory: a value of two bytes takes tens of bytes once parsed.
 pub fn check_json_value_count(json: &[u8]) -> Result<(), String> {
     let mut values = 0;
     let mut is_in_string = false;

@@ -1,7 +1,7 @@
 //! A gRPC call, as a codec hands it to the services.
 //!
-//! The codecs are gRPC over HTTP/2 (`net`) and the [JSON gateway](super::gateway). The services know neither frames nor
-//! sockets.
+//! The codecs are gRPC over HTTP/2 (`net`) and the [JSON gateway](super::gateway). The services
+//! know neither frames nor sockets.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -18,14 +18,16 @@ use crate::Redacted;
 pub struct ClientInfo {
     /// The client's address. `None` for a unix socket, or if the connection has ended.
     pub address: Option<SocketAddr>,
-    /// The common name of the client's verified TLS certificate. `None` if no certificate names a user.
+    /// The common name of the client's verified TLS certificate. `None` if no certificate names a
+    /// user.
     pub common_name: Option<Arc<str>>,
     /// The id of the client's connection, unique within its shard.
     pub connection: u64,
 }
 
 impl ClientInfo {
-    /// Copies this `ClientInfo` without its certificate's common name, which must not authenticate calls through a gateway.
+    /// Copies this `ClientInfo` without its certificate's common name, which must not authenticate
+    /// calls through a gateway.
     pub fn without_common_name(self: &Rc<Self>) -> Rc<Self> {
         match self.common_name {
             Some(_) => Rc::new(Self { common_name: None, ..**self }),
@@ -42,8 +44,9 @@ pub struct Credentials {
     pub client: Rc<ClientInfo>,
 }
 
-/// A call whose request has arrived. If the method [streams its requests](Method::streams_requests), the message is
-/// empty, and the requests come from [`ReplyStream::poll_request`](super::reply::ReplyStream::poll_request).
+/// A call whose request has arrived. If the method [streams its
+/// requests](Method::streams_requests), the message is empty, and the requests come from
+/// [`ReplyStream::poll_request`](super::reply::ReplyStream::poll_request).
 pub struct Call {
     pub method: Method,
     /// The call fails at once if no leader is known.

@@ -2,7 +2,6 @@
 
 use http::{HeaderMap, HeaderValue, header};
 
-/// The origins of `--cors`, whose web pages may use this member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Origins {
     /// Empty if all origins are allowed.
@@ -16,7 +15,8 @@ impl Origins {
         Self { allowed: if list.iter().any(|origin| origin == "*") { Vec::new() } else { list } }
     }
 
-    /// `Access-Control-Allow-Origin` for a request: `*` if all origins are allowed, as in etcd. `None` if its origin is not.
+    /// `Access-Control-Allow-Origin` for a request: `*` if all origins are allowed, as in etcd.
+    /// `None` if its origin is not.
     fn allow_origin_header(&self, request_headers: &HeaderMap) -> Option<HeaderValue> {
         if self.allowed.is_empty() {
             return Some(HeaderValue::from_static("*"));

@@ -12,7 +12,6 @@ use urd_base::go::CODE_NAMES;
 use super::method::{Method, Streaming};
 use super::status::Code;
 
-/// The number of gRPC status codes.
 pub const CODES: usize = CODE_NAMES.len();
 
 /// Upper bounds of the buckets for handling times: the defaults of Prometheus' Go client.
@@ -33,7 +32,8 @@ pub const BOUNDS: [Duration; 11] = [
 /// Upper bounds of the buckets of `etcd_server_request_duration_seconds`, as in etcd.
 pub const REQUEST_BOUNDS: [Duration; 14] = doubling(Duration::from_millis(1));
 
-/// Most client API versions that get their own counters. Clients choose the versions' texts, so there must be a limit.
+/// Most client API versions that get their own counters. Clients choose the versions' texts, so
+/// there must be a limit.
 pub const CLIENTS_MAX: usize = 16;
 
 /// A counter that only one thread writes.
@@ -41,7 +41,8 @@ pub const CLIENTS_MAX: usize = 16;
 pub struct Count(AtomicU64);
 
 impl Count {
-    /// Only one thread writes the counter, so a load and a store suffice. They cost less than `fetch_add`.
+    /// Only one thread writes the counter, so a load and a store suffice. They cost less than
+    /// `fetch_add`.
     #[inline]
     fn add(&self, amount: u64) {
         self.0.store(self.0.load(Relaxed).wrapping_add(amount), Relaxed);
@@ -52,7 +53,8 @@ impl Count {
     }
 }
 
-/// The version of etcd's API that a client sends, such as `3.7`. Empty if it sends none, truncated if it is long.
+/// The version of etcd's API that a client sends, such as `3.7`. Empty if it sends none, truncated
+/// if it is long.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClientVersion {
     /// The text, padded with zeros.
@@ -60,7 +62,6 @@ pub struct ClientVersion {
 }
 
 impl From<&str> for ClientVersion {
-    /// Copies the version that a client has sent into a fixed array. A longer text is truncated.
     #[inline]
     fn from(text: &str) -> Self {
         let mut version = Self::default();
@@ -88,7 +89,6 @@ pub struct ClientVersionCounts {
 #[derive(Debug)]
 pub struct MethodCounters {
     pub started: Count,
-    /// Messages received from clients.
     pub received: Count,
     /// Messages sent to clients: one for a successful unary call, any number for a stream.
     pub sent: Count,
@@ -105,14 +105,12 @@ pub struct MethodCounters {
 pub struct CallCounters {
     methods: [MethodCounters; Method::ALL.len()],
     pub clients: [ClientVersionCounts; CLIENTS_MAX],
-    /// Counts the calls of clients whose API version is not among the `CLIENTS_MAX` versions that have separate counters.
+    /// Counts the calls of clients whose API version is not among the `CLIENTS_MAX` versions that
+    /// have separate counters.
     pub other_clients: ClientVersionCounts,
 }
 
 impl Default for CallCounters {
-    /// All counters are zero. A call's duration goes into two metrics with different buckets: gRPC's handling time (`durations`),
-    /// and etcd's request duration, which separates failed and successful calls. `clients` counts calls by the client's API
-    /// version, and `other_clients` those of the versions that find no free slot there.
     fn default() -> Self {
         Self {
             methods: std::array::from_fn(|_| MethodCounters {
@@ -135,11 +133,12 @@ impl CallCounters {
         self.methods.get(method as usize).expect("invariant: every method has counters")
     }
 
-    /// Counts the start of a gRPC call. Returns the current time, from which [`CallCounters::handled`] computes the call's
-    /// duration.
+    /// Counts the start of a gRPC call. Returns the current time, from which
+    /// [`CallCounters::handled`] computes the call's duration.
     pub fn started(&self, method: Method, version: ClientVersion) -> Instant {
         self.method(method).started.add(1);
-        // A new client version takes the first free slot. Once all are taken, further versions are counted together.
+        // A new client version takes the first free slot. Once all are taken, further versions are
+        // counted together.
         let takes_version =
             |client: &&ClientVersionCounts| *client.version.get_or_init(|| version) == version;
         let client = self.clients.iter().find(takes_version).unwrap_or(&self.other_clients);
@@ -174,7 +173,6 @@ impl CallCounters {
         took
     }
 
-    /// The number of calls that have started on this shard, over all methods.
     pub fn started_in_all(&self) -> u64 {
         self.methods.iter().map(|method| method.started.get()).sum()
     }

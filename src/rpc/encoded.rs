@@ -12,12 +12,12 @@ pub struct Encoded {
 impl Encoded {
     /// Bytes of gRPC's frame head: a compression flag and the message's length, big-endian.
     pub const HEAD_BYTES: usize = 5;
-    /// Bytes to reserve before a protobuf field's content, for gRPC's frame head and the field's tag and length.
+    /// Bytes to reserve before a protobuf field's content, for gRPC's frame head and the field's
+    /// tag and length.
     pub const FIELD_HEAD_BYTES: usize = 24;
     /// A frame head with the compression flag set, and no length yet.
     const COMPRESSED_HEAD: [u8; Self::HEAD_BYTES] = [1, 0, 0, 0, 0];
 
-    /// An empty message with space for `payload_bytes` bytes, after the bytes that are reserved for gRPC's frame head.
     #[inline]
     pub fn with_capacity(payload_bytes: usize) -> Self {
         let mut buffer = BytesMut::with_capacity(Self::HEAD_BYTES + payload_bytes);
@@ -25,7 +25,8 @@ impl Encoded {
         Self { buffer }
     }
 
-    /// An empty message whose frame head has the compression flag set. The caller appends compressed bytes.
+    /// An empty message whose frame head has the compression flag set. The caller appends
+    /// compressed bytes.
     pub fn compressed() -> Self {
         Self { buffer: BytesMut::from(&Self::COMPRESSED_HEAD[..]) }
     }
@@ -36,8 +37,8 @@ impl Encoded {
         encoded
     }
 
-    /// Makes a protobuf message with one field, without copying. `buffer` has [`Encoded::FIELD_HEAD_BYTES`] spare bytes for the
-    /// headers, then the field's content.
+    /// Makes a protobuf message with one field, without copying. `buffer` has
+    /// [`Encoded::FIELD_HEAD_BYTES`] spare bytes for the headers, then the field's content.
     pub fn of_field(mut buffer: BytesMut, field_number: u32) -> Self {
         let content_bytes = buffer.len() - Self::FIELD_HEAD_BYTES;
         let mut head = vec![0; Self::HEAD_BYTES];
@@ -81,7 +82,8 @@ impl Encoded {
         [0, a, b, c, d]
     }
 
-    /// Writes the message's length into gRPC's frame head, and returns the frame. `None` if the length does not fit four bytes.
+    /// Writes the message's length into gRPC's frame head, and returns the frame. `None` if the
+    /// length does not fit four bytes.
     pub fn frame(&mut self) -> Option<&[u8]> {
         let length = u32::try_from(self.payload_len()).ok()?;
         let [_flag, length_bytes @ ..] =
@@ -90,7 +92,8 @@ impl Encoded {
         Some(&self.buffer)
     }
 
-    /// The message with gRPC's frame head. Call [`Encoded::frame`] first: it writes the length into the head.
+    /// The message with gRPC's frame head. Call [`Encoded::frame`] first: it writes the length into
+    /// the head.
     pub fn into_bytes(self) -> Bytes {
         self.buffer.freeze()
     }
@@ -120,7 +123,6 @@ impl Frames {
         self.message_count += 1;
     }
 
-    /// Number of gRPC messages in the buffer.
     pub fn len(&self) -> usize {
         self.message_count
     }
@@ -149,7 +151,7 @@ impl Frames {
         self.bytes.freeze()
     }
 
-    /// Splits the buffer into its messages, without copying. Each has a frame head: a compression flag and the length.
+    /// Splits the buffer into its messages, without copying.
     pub fn into_messages(mut self) -> impl Iterator<Item = Encoded> {
         std::iter::from_fn(move || {
             let payload_bytes = self.sizes().next()?;

@@ -1,7 +1,7 @@
 //! `--host-whitelist`: the host names that HTTP requests may have.
 //!
-//! It prevents DNS rebinding: a web page whose host name resolves to this member's address could read its responses.
-//! Over TLS the certificate prevents that.
+//! It prevents DNS rebinding: a web page whose host name resolves to this member's address could
+//! read its responses. Over TLS the certificate prevents that.
 
 use bytes::Bytes;
 use http::{HeaderMap, Response, StatusCode, Uri, header};
@@ -9,7 +9,8 @@ use http::{HeaderMap, Response, StatusCode, Uri, header};
 use super::responses::text;
 use super::scope::Scope;
 
-/// The error response for a request without TLS whose host is not in `--host-whitelist`. `None` if it is allowed.
+/// The error response for a request without TLS whose host is not in `--host-whitelist`. `None` if
+/// it is allowed.
 pub fn refusal_of_host(
     allowed: &[String],
     scope: Scope,
@@ -17,7 +18,8 @@ pub fn refusal_of_host(
     headers: &HeaderMap,
 ) -> Option<Response<Bytes>> {
     let host = host(uri, headers);
-    // The list applies only to addresses that serve the clients' HTTP API. An empty list allows all hosts.
+    // The list applies only to addresses that serve the clients' HTTP API. An empty list allows all
+    // hosts.
     let is_guarded = matches!(scope, Scope::Clients | Scope::Http | Scope::NotReady);
     if !is_guarded || allowed.is_empty() || allowed.iter().any(|name| name == host) {
         return None;

@@ -1,4 +1,5 @@
-//! Wraps the reply of a gRPC call. The wrapper forwards every method, and shows each step of the call to a [`Layer`].
+//! Wraps the reply of a gRPC call. The wrapper forwards every method, and shows each step of the
+//! call to a [`Layer`].
 
 use std::task::{Context, Poll};
 
@@ -8,7 +9,8 @@ use super::encoded::{Encoded, Frames};
 use super::reply::{CallEvent, Cancelled, Proven, Reply, ReplyStream, Respond};
 use super::status::Status;
 
-/// An event in the life of a gRPC call, such as a sent message. A `Layer` observes it before it is passed on.
+/// An event in the life of a gRPC call, such as a sent message. A `Layer` observes it before it is
+/// passed on.
 #[derive(Clone, Copy)]
 pub enum CallStep<'a> {
     /// The service has reported an event for the audit log and traces, with [`Respond::record`].
@@ -17,22 +19,27 @@ pub enum CallStep<'a> {
     Requested(&'a Bytes),
     /// A whole message of a stream is sent, with this many bytes.
     Sent(usize),
-    /// The server begins to send a response message in parts. The number is the size of the whole message, in bytes.
+    /// The server begins to send a response message in parts. The number is the size of the whole
+    /// message, in bytes.
     SentInParts(usize),
     /// A unary call succeeds. Holds the encoded response, and the wrapped reply that will send it.
     Unary(&'a [u8], &'a dyn Reply),
-    /// The call ends with this gRPC status. It is an error, except at the end of a stream, where it may be `OK`.
+    /// The call ends with this gRPC status. It is an error, except at the end of a stream, where it
+    /// may be `OK`.
     Status(&'a Status),
 }
 
-/// Observes a gRPC call by wrapping its reply. The layer is dropped after the wrapped reply has taken the response.
+/// Observes a gRPC call by wrapping its reply. The layer is dropped after the wrapped reply has
+/// taken the response.
 pub trait Layer: Sized + 'static {
-    /// Whether the layer observes the call's stream. Otherwise the layer is dropped when the stream begins.
+    /// Whether the layer observes the call's stream. Otherwise the layer is dropped when the stream
+    /// begins.
     const FOLLOWS_STREAM: bool;
 
     fn observe(&mut self, step: CallStep<'_>);
 
-    /// The authenticated user of the call. By default, the one that the wrapped reply `inner` reports.
+    /// The authenticated user of the call. By default, the one that the wrapped reply `inner`
+    /// reports.
     fn authenticated_user<'a>(&'a self, inner: &'a dyn Reply) -> Option<&'a Proven> {
         inner.authenticated_user()
     }
@@ -42,7 +49,6 @@ pub trait Layer: Sized + 'static {
     }
 }
 
-/// Wraps the reply or the response stream of a gRPC call, so that a [`Layer`] observes its messages and its end.
 struct Wrapped<L, R: ?Sized> {
     layer: L,
     inner: Box<R>,
@@ -78,7 +84,6 @@ impl<L: Layer> Reply for Wrapped<L, dyn Reply> {
         self.inner.connection()
     }
 
-    /// Starts the streaming response. The layer observes the stream if it has set `FOLLOWS_STREAM`, and is dropped otherwise.
     fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
         let Self { layer, inner } = *self;
         let inner = inner.stream();

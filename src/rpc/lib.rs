@@ -1,16 +1,21 @@
 //! The interface between connections (`net`) and services (`api`, `proxy`).
 //!
-//! - A [`Service`] takes a [`Call`] or an HTTP request. The [`Scope`] of an address decides which requests it gets.
-//! - The response to a call goes to its [`Reply`]: an [`Encoded`] message, a [`ReplyStream`], or a [`Status`].
-//! - `layer` wraps a reply, to follow the call or to add its user. `observed` is the layer of the audit log and of traces.
-//! - [`gateway`] translates JSON requests to calls. [`cors`] and `hosts` check the origin and host of HTTP requests.
+//! - A [`Service`] takes a [`Call`] or an HTTP request. The [`Scope`] of an address decides which
+//!   requests it gets.
+//! - The response to a call goes to its [`Reply`]: an [`Encoded`] message, a [`ReplyStream`], or a
+//!   [`Status`].
+//! - `layer` wraps a reply, to follow the call or to add its user. `observed` is the layer of the
+//!   audit log and of traces.
+//! - [`gateway`] translates JSON requests to calls. [`cors`] and `hosts` check the origin and host
+//!   of HTTP requests.
 //! - [`fair`] has the turns of connections, and the budget of memory.
-//! - [`slow`] logs slow calls, and `counters` counts all calls. `line_limit` bounds the log lines that clients can cause.
+//! - [`slow`] logs slow calls, and `counters` counts all calls. `line_limit` bounds the log lines
+//!   that clients can cause.
 //!
 //! # What it may know
 //!
-//! `urd_base`, `urd_proto`, and the commands of `urd_store`, which the log of slow calls describes. It knows neither sockets, nor
-//! an executor, nor the member.
+//! `urd_base`, `urd_proto`, and the commands of `urd_store`, which the log of slow calls describes.
+//! It knows neither sockets, nor an executor, nor the member.
 //!
 //! # What always holds
 //!

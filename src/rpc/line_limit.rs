@@ -16,8 +16,8 @@ pub struct LineLimit {
 }
 
 impl LineLimit {
-    /// Counts a line in `second`, of any clock. `None` if the line must be left out; otherwise the number of lines that were left
-    /// out since the last logged one.
+    /// Counts a line in `second`, of any clock. `None` if the line must be left out; otherwise the
+    /// number of lines that were left out since the last logged one.
     pub fn admit(&self, second: u64) -> Option<u64> {
         if self.last_line_second.swap(second, Relaxed) != second {
             self.lines_in_second.store(0, Relaxed);

@@ -6,7 +6,6 @@ pub enum Streaming {
     Unary,
     /// Only the server sends a stream.
     Answers,
-    /// The client and the server both send a stream.
     Both,
 }
 
@@ -36,7 +35,6 @@ macro_rules! methods {
                 }
             }
 
-            /// Which side of this method's calls sends a stream of messages.
             #[inline]
             pub const fn streaming(self) -> Streaming {
                 match self {

@@ -8,7 +8,8 @@ use crate::fair::Decoded;
 /// How a call has ended.
 #[derive(Clone, Copy, Debug)]
 pub enum CallEnding<'a> {
-    /// The call has ended with this response message. For a large response to a write, the bytes are only its beginning.
+    /// The call has ended with this response message. For a large response to a write, the bytes
+    /// are only its beginning.
     Message(&'a [u8]),
     /// A unary call has failed with this status, or a stream has ended with it, which may be OK.
     Status(&'a Status),
@@ -16,9 +17,11 @@ pub enum CallEnding<'a> {
     Dropped,
 }
 
-/// Follows one gRPC call, for the audit log or for traces: is notified of its messages and events, and of its outcome.
+/// Follows one gRPC call, for the audit log or for traces: is notified of its messages and events,
+/// and of its outcome.
 pub trait CallObserver: Sized + 'static {
-    /// Called for each stream message of the gRPC call, and for events such as its authentication. The outcome goes to `ended`.
+    /// Called for each stream message of the gRPC call, and for events such as its authentication.
+    /// The outcome goes to `ended`.
     fn observe(&mut self, _: CallStep<'_>) {}
 
     /// Called once with the call's outcome, before the client gets the response.
@@ -29,13 +32,13 @@ pub trait CallObserver: Sized + 'static {
     }
 }
 
-/// Connects an observer to a gRPC call's reply. Taking the observer out ensures that [`CallObserver::ended`] is called only once.
+/// Connects an observer to a gRPC call's reply. Taking the observer out ensures that
+/// [`CallObserver::ended`] is called only once.
 struct Observed<O: CallObserver> {
     observer: Option<O>,
 }
 
 impl<O: CallObserver> Observed<O> {
-    /// Reports the call's outcome to the observer. Only the first outcome counts: the observer is then gone.
     fn report_end(&mut self, end: CallEnding<'_>) {
         if let Some(observer) = self.observer.take() {
             observer.ended(end);
@@ -54,7 +57,8 @@ impl<O: CallObserver> Layer for Observed<O> {
 
     fn observe(&mut self, step: CallStep<'_>) {
         match step {
-            // The outcome of a write is known once it is applied, even if sending its response fails later.
+            // The outcome of a write is known once it is applied, even if sending its response
+            // fails later.
             CallStep::Unary(message, _) | CallStep::Event(CallEvent::Applied(message)) => {
                 self.report_end(CallEnding::Message(message));
             }
@@ -64,7 +68,8 @@ impl<O: CallObserver> Layer for Observed<O> {
     }
 }
 
-/// Lets a request's memory reservation be attached to its call, so that the memory is released when the call ends.
+/// Lets a request's memory reservation be attached to its call, so that the memory is released when
+/// the call ends.
 impl CallObserver for Decoded {
     fn ended(self, _: CallEnding<'_>) {}
 }

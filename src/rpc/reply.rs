@@ -1,7 +1,7 @@
 //! Where the services send their responses.
 //!
-//! [`Respond`] takes one response. [`Reply`] is the way back to the client of a call, which may also get a stream. Both
-//! are used once; a response to a client that has gone is dropped.
+//! [`Respond`] takes one response. [`Reply`] is the way back to the client of a call, which may
+//! also get a stream. Both are used once; a response to a client that has gone is dropped.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -23,7 +23,8 @@ use crate::fair::Share;
 /// The authenticated user of a call.
 pub struct Proven {
     pub caller: Caller,
-    /// Whether the credentials name an auth revision (`caller.revision`), and so become invalid when users or roles change.
+    /// Whether the credentials name an auth revision (`caller.revision`), and so become invalid
+    /// when users or roles change.
     pub is_at_revision: bool,
 }
 
@@ -32,13 +33,16 @@ pub struct Proven {
 pub enum CallEvent<'a> {
     /// The call's user has been authenticated.
     Identified(&'a Caller),
-    /// The timing of the call's completed write: how long each stage took, and when the write became visible to reads.
+    /// The timing of the call's completed write: how long each stage took, and when the write
+    /// became visible to reads.
     Written(&'a WriteStages, Instant),
-    /// The call's write was applied. Its response begins with these bytes, and may still fail or break off.
+    /// The call's write was applied. Its response begins with these bytes, and may still fail or
+    /// break off.
     Applied(&'a [u8]),
 }
 
-/// Delivers the response to one request. Default methods only call required ones, so a wrapper need not forward them.
+/// Delivers the response to one request. Default methods only call required ones, so a wrapper need
+/// not forward them.
 pub trait Respond {
     /// Requests of the client's connection that have no response yet.
     fn unanswered_on_connection(&self) -> usize;
@@ -51,10 +55,12 @@ pub trait Respond {
             Err(status) => self.fail(status),
         }
     }
-    /// The user that was authenticated when the call was admitted. `None` grants nothing: authentication is disabled, the request
-    /// is anonymous or internal, or its method checks credentials later or never.
+    /// The user that was authenticated when the call was admitted. `None` grants nothing:
+    /// authentication is disabled, the request is anonymous or internal, or its method checks
+    /// credentials later or never.
     fn authenticated_user(&self) -> Option<&Proven>;
-    /// The call's authenticated user, in the form in which the store checks permissions. `None` if no user was authenticated.
+    /// The call's authenticated user, in the form in which the store checks permissions. `None` if
+    /// no user was authenticated.
     fn caller(&self) -> Option<&Caller> {
         self.authenticated_user().map(|proven| &proven.caller)
     }
@@ -71,16 +77,16 @@ pub trait Reply: Respond {
         let user = self.caller().map(|caller| Arc::clone(&caller.user));
         Share { user, connection: self.connection() }
     }
-    /// Starts a streaming response, and returns the handle that sends its messages.
     fn stream(self: Box<Self>) -> Box<dyn ReplyStream>;
     /// Whether the client has gone, or its deadline has passed.
     fn cancelled(&self) -> bool;
     /// Ready once the client has gone, or its deadline has passed.
     fn poll_cancelled(&self, context: &mut Context<'_>) -> Poll<()>;
-    /// Whether so many bytes are queued for the client's connection that a large response has to wait.
+    /// Whether so many bytes are queued for the client's connection that a large response has to
+    /// wait.
     fn congested(&self) -> bool;
-    /// The user for a read's permission check. Its auth revision is the one that its credentials name (`is_at_revision`), or else
-    /// `current_revision`. `None` without authentication.
+    /// The user for a read's permission check. Its auth revision is the one that its credentials
+    /// name (`is_at_revision`), or else `current_revision`. `None` without authentication.
     fn caller_for_read(&self, current_revision: u64) -> Option<Caller> {
         let Proven { caller, is_at_revision } = self.authenticated_user()?;
         let revision = if *is_at_revision { caller.revision } else { current_revision };
@@ -98,13 +104,15 @@ impl From<Cancelled> for Status {
     }
 }
 
-/// A stream of messages to a client. Dropped without [`ReplyStream::finish`], it ends the call with an internal error.
+/// A stream of messages to a client. Dropped without [`ReplyStream::finish`], it ends the call with
+/// an internal error.
 pub trait ReplyStream {
     /// Ready once the client has taken enough for the next message to be queued.
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cancelled>>;
     /// Ready once the client has gone, or its deadline has passed.
     fn poll_cancelled(&mut self, context: &mut Context<'_>) -> Poll<()>;
-    /// The next request of a call that streams them. `None` after the last one. An error ends the call.
+    /// The next request of a call that streams them. `None` after the last one. An error ends the
+    /// call.
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>>;
     /// Queues a message, after [`ReplyStream::poll_ready`].
     fn send(&mut self, message: Encoded);
@@ -112,13 +120,16 @@ pub trait ReplyStream {
     fn send_all(&mut self, messages: Frames) {
         messages.into_messages().for_each(|message| self.send(message));
     }
-    /// Begins a message of `bytes` bytes, which is sent in parts, so that it is never in memory as a whole.
+    /// Begins a message of `bytes` bytes, which is sent in parts, so that it is never in memory as
+    /// a whole.
     fn begin_message(&mut self, bytes: u32);
-    /// Ready once the next part of a message can be sent, with the bytes that fit now: at least one.
+    /// Ready once the next part of a message can be sent, with the bytes that fit now: at least
+    /// one.
     fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>>;
     /// Queues the next part of the message that [`ReplyStream::begin_message`] has begun.
     fn send_part(&mut self, part: Bytes);
-    /// Ends the stream with `status`. If a message is only partly sent, aborts the stream instead, without a status.
+    /// Ends the stream with `status`. If a message is only partly sent, aborts the stream instead,
+    /// without a status.
     fn finish(self: Box<Self>, status: Status);
 }
 
@@ -127,7 +138,6 @@ struct Callback<F>(F);
 
 impl<F: FnOnce(Result<Encoded, Status>)> Respond for Callback<F> {
     fn unanswered_on_connection(&self) -> usize {
-        // An internal request has no client connection whose pending requests could be counted.
         0
     }
 
@@ -139,7 +149,6 @@ impl<F: FnOnce(Result<Encoded, Status>)> Respond for Callback<F> {
         self.0(Err(status));
     }
 
-    /// Always `None`: the member makes this request itself, without a user.
     fn authenticated_user(&self) -> Option<&Proven> {
         None
     }
@@ -152,7 +161,6 @@ pub fn callback(then: impl FnOnce(Result<Encoded, Status>) + 'static) -> Box<dyn
     Box::new(Callback(then))
 }
 
-/// Passes the response to an internal request, made on behalf of a client's call, to a closure.
 struct CallbackFor<F> {
     reply: Box<dyn Reply>,
     then: F,
@@ -176,12 +184,14 @@ impl<F: FnOnce(Box<dyn Reply>, Result<Encoded, Status>)> Respond for CallbackFor
     }
 
     fn record(&mut self, _: CallEvent<'_>) {
-        // Ignore the progress of this internal request: the audit log and traces follow only the client's own call.
+        // Ignore the progress of this internal request: the audit log and traces follow only the
+        // client's own call.
     }
 }
 
-/// Makes the responder for an internal request on behalf of the client's call `reply`, with the same user and connection. The
-/// responder calls `then` with `reply` and the internal request's response.
+/// Makes the responder for an internal request on behalf of the client's call `reply`, with the
+/// same user and connection. The responder calls `then` with `reply` and the internal request's
+/// response.
 pub fn callback_for(
     reply: Box<dyn Reply>,
     then: impl FnOnce(Box<dyn Reply>, Result<Encoded, Status>) + 'static,
@@ -194,7 +204,6 @@ pub async fn unless_cancelled<T>(
     reply: &dyn Reply,
     work: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
-    // `gone` yields the error once the call is cancelled. `or` returns the result of the future that is ready first.
     let gone = after(poll_fn(|context| reply.poll_cancelled(context)), Err(CANCELLED));
     or(gone, work).await
 }

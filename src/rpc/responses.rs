@@ -7,7 +7,6 @@ use urd_base::ids::ClusterId;
 pub const JSON: &str = "application/json";
 pub const TEXT: &str = "text/plain; charset=utf-8";
 
-/// An HTTP response with this status, `Content-Type` and body.
 pub fn with_type(
     status: StatusCode,
     content_type: &'static str,

@@ -1,5 +1,5 @@
-//! The services at a listening address. A member can have separate addresses, so that a firewall can restrict some of
-//! them.
+//! The services at a listening address. A member can have separate addresses, so that a firewall
+//! can restrict some of them.
 
 /// The error text for a client at an address of [`Scope::NotReady`].
 pub const NOT_READY_TEXT: &str = "this member is not ready: it reaches no majority, it is catching up, or other members have \
@@ -10,7 +10,8 @@ pub const NOT_READY_TEXT: &str = "this member is not ready: it reaches no majori
 pub enum Scope {
     /// `--listen-client-urls`: gRPC and HTTP.
     Clients,
-    /// `--listen-client-urls` if `--listen-client-http-urls` names other addresses for HTTP: gRPC alone.
+    /// `--listen-client-urls` if `--listen-client-http-urls` names other addresses for HTTP: gRPC
+    /// alone.
     Grpc,
     /// `--listen-client-http-urls`: HTTP alone.
     Http,
@@ -18,7 +19,8 @@ pub enum Scope {
     Metrics,
     /// `--listen-peer-urls`: a few HTTP pages for scripts, beside the protocol between members.
     Peers,
-    /// An address for clients, while the member is not ready and may never be: the console, metrics and health checks.
+    /// An address for clients, while the member is not ready and may never be: the console, metrics
+    /// and health checks.
     NotReady,
 }
 
@@ -27,7 +29,8 @@ impl Scope {
         matches!(self, Self::Clients | Self::Grpc)
     }
 
-    /// Whether listeners of this scope serve the JSON gateway, provided that the gateway is enabled.
+    /// Whether listeners of this scope serve the JSON gateway, provided that the gateway is
+    /// enabled.
     pub fn has_gateway(self) -> bool {
         matches!(self, Self::Clients | Self::Http)
     }

@@ -12,9 +12,11 @@ use super::scope::Scope;
 
 /// The services behind a listener. Each shard has an instance.
 pub trait Service: 'static {
-    /// Starts a call, without blocking. The response goes to its [`reply`](Call::reply), now or later.
+    /// Starts a call, without blocking. The response goes to its [`reply`](Call::reply), now or
+    /// later.
     fn call(self: &Rc<Self>, call: Call);
-    /// Answers a non-gRPC request whose body has arrived completely. `scope` says which services its listener offers.
+    /// Answers a non-gRPC request whose body has arrived completely. `scope` says which services
+    /// its listener offers.
     fn http(
         self: &Rc<Self>,
         scope: Scope,

@@ -1,10 +1,10 @@
-//! Warnings about slow requests, with the messages and field names of etcd's log: `request stats` for calls, and
-//! `apply request took too long` for commands and reads.
+//! Warnings about slow requests, with the messages and field names of etcd's log: `request stats`
+//! for calls, and `apply request took too long` for commands and reads.
 //!
-//! The codec measures each call anyway, for the metrics, and records the slow ones in its shard's [`SlowCalls`]. The
-//! service that has just answered the call adds the request's content, so nothing is kept for calls that are fast.
-//! Values and passwords are never logged, only their sizes. All shards share one [`SlowLog`], which bounds the number
-//! of lines.
+//! The codec measures each call anyway, for the metrics, and records the slow ones in its shard's
+//! [`SlowCalls`]. The service that has just answered the call adds the request's content, so
+//! nothing is kept for calls that are fast. Values and passwords are never logged, only their
+//! sizes. All shards share one [`SlowLog`], which bounds the number of lines.
 
 mod content;
 
@@ -29,15 +29,14 @@ pub struct SlowLog {
     pub apply: Duration,
     /// `--warning-unary-request-duration`: a slower call is logged.
     pub request: Duration,
-    /// The rate limits count seconds from this time on. A warning reports how many were left out before it.
+    /// The rate limits count seconds from this time on. A warning reports how many were left out
+    /// before it.
     created_at: Instant,
     apply_line_limit: LineLimit,
     request_line_limit: LineLimit,
 }
 
 impl SlowLog {
-    /// Creates the log of slow requests. It warns of an apply that takes longer than `apply`, and of a call that takes longer
-    /// than `request`. Each kind of warning has its own rate limit.
     pub fn new(apply: Duration, request: Duration) -> Self {
         Self {
             apply,
@@ -48,8 +47,9 @@ impl SlowLog {
         }
     }
 
-    /// Logs etcd's warning that a write or a read took long to apply, unless the rate limit leaves it out. `prefix` is the log
-    /// field of that name in etcd: empty for writes. The field `requests` counts the writes that were applied together.
+    /// Logs etcd's warning that a write or a read took long to apply, unless the rate limit leaves
+    /// it out. `prefix` is the log field of that name in etcd: empty for writes. The field
+    /// `requests` counts the writes that were applied together.
     pub fn warn_of_apply(
         &self,
         took: Duration,
@@ -80,7 +80,8 @@ impl SlowLog {
         );
     }
 
-    /// Logs etcd's warning `request stats` for a slow call, with etcd's field names, unless the rate limit leaves it out.
+    /// Logs etcd's warning `request stats` for a slow call, with etcd's field names, unless the
+    /// rate limit leaves it out.
     fn warn_of_request(&self, call: &SlowCall, details: impl FnOnce() -> SlowCallDetails) {
         let Some(left_out) = self.request_line_limit.admit(self.created_at.elapsed().as_secs())
         else {
@@ -118,7 +119,8 @@ impl SlowLog {
 #[derive(Debug)]
 pub struct SlowCall {
     pub method: Method,
-    /// Time from the arrival of the whole request to the response, as measured for the gRPC metrics.
+    /// Time from the arrival of the whole request to the response, as measured for the gRPC
+    /// metrics.
     pub took: Duration,
     /// The client's address. `None` for a unix socket.
     pub client: Option<SocketAddr>,
@@ -129,11 +131,13 @@ pub struct SlowCall {
 /// The stages of a write, as measured by the member that sends the response.
 #[derive(Clone, Copy, Debug)]
 pub struct WriteStages {
-    /// Time from the arrival of the first request in the write's batch until the batch was proposed to raft.
+    /// Time from the arrival of the first request in the write's batch until the batch was proposed
+    /// to raft.
     pub queue: Duration,
     /// Time in which this member wrote the request to its log.
     pub log_write: Duration,
-    /// Time from the end of this member's log write until a majority of the members had written the request.
+    /// Time from the end of this member's log write until a majority of the members had written the
+    /// request.
     pub replication: Duration,
     /// Time from the commit of the write's raft entry until it was applied and visible to readers.
     pub apply: Duration,
@@ -144,34 +148,34 @@ pub struct WriteStages {
 pub struct SlowCallDetails {
     /// The request without values and passwords.
     content: String,
-    /// etcd's log field `request count`: 1 for a put, 0 for a range or a deletion, `None` for other requests.
+    /// etcd's log field `request count`: 1 for a put, 0 for a range or a deletion, `None` for other
+    /// requests.
     request_count: Option<i64>,
-    /// Number of keys in the range that was read. `None` if it is unknown, or the request is not a `Range`.
+    /// Number of keys in the range that was read. `None` if it is unknown, or the request is not a
+    /// `Range`.
     response_count: Option<i64>,
     response_bytes: Option<usize>,
     stages: Option<WriteStages>,
-    /// For a warning about a slow apply of writes: the number of requests that were applied together. Otherwise `None`.
+    /// For a warning about a slow apply of writes: the number of requests that were applied
+    /// together. Otherwise `None`.
     requests: Option<usize>,
 }
 
 impl SlowCallDetails {
-    /// The log fields for a warning about a slow `Range`. `count` is the number of keys in the range, if known.
+    /// `count` is the number of keys in the range, if known.
     pub fn of_range(request: &RangeRequest, count: Option<i64>) -> Self {
         Self {
             content: content::of_range(request),
-            // etcd logs a `request count` of 0 for a range.
             request_count: Some(0),
             response_count: count,
             ..Self::default()
         }
     }
 
-    /// The log fields for a warning about a slow read-only transaction.
     pub fn of_txn(request: &TxnRequest) -> Self {
         Self { content: content::of_txn(request), ..Self::default() }
     }
 
-    /// The log fields for a warning about a slow write. etcd logs a `request count` of 1 for a put, and of 0 for a deletion.
     pub fn of_command(command: &Command, stages: Option<WriteStages>) -> Self {
         let request_count = match command {
             Command::Put(_) | Command::CompressedPut(_) => Some(1),
@@ -181,7 +185,8 @@ impl SlowCallDetails {
         Self { content: content::of_command(command), request_count, stages, ..Self::default() }
     }
 
-    /// Sets the number of requests that were applied together. The other details describe the first of them.
+    /// Sets the number of requests that were applied together. The other details describe the first
+    /// of them.
     pub fn among(self, requests: usize) -> Self {
         Self { requests: Some(requests), ..self }
     }
@@ -191,19 +196,19 @@ impl SlowCallDetails {
 #[derive(Debug)]
 pub struct SlowCalls {
     log: Arc<SlowLog>,
-    /// True while `SlowCalls::answer` runs. It defers the warning about a slow call, in order to add the request's details.
+    /// True while `SlowCalls::answer` runs. It defers the warning about a slow call, in order to
+    /// add the request's details.
     is_answering: Cell<bool>,
     deferred_call: RefCell<Option<SlowCall>>,
 }
 
 impl SlowCalls {
-    /// Creates a shard's reporter of slow calls. While a service sends a response (`is_answering`), a slow call waits in
-    /// `deferred_call`, so that the service can add the request's content to the warning.
     pub fn new(log: Arc<SlowLog>) -> Self {
         Self { log, is_answering: Cell::new(false), deferred_call: RefCell::default() }
     }
 
-    /// Logs a slow unary call, or keeps it until the responding service has added the request's content. Ignores streams.
+    /// Logs a slow unary call, or keeps it until the responding service has added the request's
+    /// content. Ignores streams.
     #[cold]
     pub fn record(&self, call: SlowCall) {
         if call.method.streaming() != Streaming::Unary {
@@ -219,14 +224,16 @@ impl SlowCalls {
         }
     }
 
-    /// Runs `answer`, which sends a call's response. If the call was slow, logs a warning with the fields from `details`.
+    /// Runs `answer`, which sends a call's response. If the call was slow, logs a warning with the
+    /// fields from `details`.
     #[inline]
     pub fn answer(&self, answer: impl FnOnce(), details: impl Fn() -> SlowCallDetails) {
         self.answer_measured(None, answer, details);
     }
 
-    /// Runs `answer`, which sends a call's response, and warns if the call was slow. `took`, if given, replaces the duration in
-    /// the warning, which would otherwise include the time that the client took to read the response.
+    /// Runs `answer`, which sends a call's response, and warns if the call was slow. `took`, if
+    /// given, replaces the duration in the warning, which would otherwise include the time that the
+    /// client took to read the response.
     #[inline]
     pub fn answer_measured(
         &self,
@@ -234,7 +241,8 @@ impl SlowCalls {
         answer: impl FnOnce(),
         details: impl Fn() -> SlowCallDetails,
     ) {
-        // If the call is slow, its connection calls `record` during `answer`. With this flag, `record` defers the warning.
+        // If the call is slow, its connection calls `record` during `answer`. With this flag,
+        // `record` defers the warning.
         self.is_answering.set(true);
         answer();
         self.is_answering.set(false);
@@ -243,7 +251,6 @@ impl SlowCalls {
         }
     }
 
-    /// Logs the slow call that `record` has kept until the service could add `details`. `took`, if given, replaces its duration.
     #[cold]
     fn warn_of_deferred_call(&self, took: Option<Duration>, details: impl Fn() -> SlowCallDetails) {
         if let Some(call) = self.deferred_call.take() {
@@ -251,7 +258,6 @@ impl SlowCalls {
         }
     }
 
-    /// Logs the warnings whose thresholds a call has exceeded: that of a slow apply, that of a slow request, or both.
     fn warn(&self, call: &SlowCall, details: impl Fn() -> SlowCallDetails) {
         // Warn of a slow apply only for ranges: the log shard measures and logs writes itself.
         if call.method == Method::Range && call.took > self.log.apply {

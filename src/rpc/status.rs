@@ -1,4 +1,5 @@
-//! The gRPC code and the text of each error. Clients compare the texts, so they are those of `rpctypes` in etcd 3.7.
+//! The gRPC code and the text of each error. Clients compare the texts, so they are those of
+//! `rpctypes` in etcd 3.7.
 
 use std::borrow::Cow;
 
@@ -10,7 +11,6 @@ pub enum Code {
     Ok = 0,
     /// The client has gone.
     Cancelled = 1,
-    /// No other code fits.
     Unknown = 2,
     /// The request is invalid, whatever state the cluster is in.
     InvalidArgument = 3,
@@ -30,7 +30,6 @@ pub enum Code {
     Unauthenticated = 16,
 }
 
-/// The gRPC status code and text with which a call ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     pub code: Code,
@@ -181,7 +180,8 @@ impl From<Unavailable> for Status {
             Unavailable::NoSpace => {
                 fixed(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
             }
-            // etcd has no error text for a full disk, because it exits then. So this text is Urd's own.
+            // etcd has no error text for a full disk, because it exits then. So this text is Urd's
+            // own.
             Unavailable::DiskFull => fixed(
                 Code::ResourceExhausted,
                 "etcdserver: no space left on the member's disk: free some space there",

@@ -14,13 +14,15 @@ pub struct TraceParent {
 }
 
 impl TraceParent {
-    /// Parses the header `traceparent`: `VERSION-TRACE-SPAN-FLAGS`. `None` if it is invalid: then the call begins a new trace.
+    /// Parses the header `traceparent`: `VERSION-TRACE-SPAN-FLAGS`. `None` if it is invalid: then
+    /// the call begins a new trace.
     pub fn parse(text: &[u8]) -> Option<Self> {
         let (version, rest) = parse_hex::<1>(text)?;
         let (trace, rest) = parse_hex::<16>(rest.strip_prefix(b"-")?)?;
         let (span, rest) = parse_hex::<8>(rest.strip_prefix(b"-")?)?;
         let ([flags], rest) = parse_hex::<1>(rest.strip_prefix(b"-")?)?;
-        // Only version 0 must end after the flags: later versions may have more fields. Version 0xff is invalid.
+        // Only version 0 must end after the flags: later versions may have more fields. Version
+        // 0xff is invalid.
         let is_valid = match version {
             [0] => rest.is_empty(),
             [0xff] => false,

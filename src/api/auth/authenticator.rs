@@ -11,7 +11,6 @@ use super::jwt::Verified;
 use super::simple::SimpleTokens;
 use super::{Passwords, SimpleToken, Tokens};
 
-/// Finds the user of each request on one shard.
 #[derive(Debug)]
 pub struct Authenticator {
     pub tokens: Arc<Tokens>,
@@ -20,7 +19,6 @@ pub struct Authenticator {
     pub passwords: Passwords,
     /// The bcrypt cost of new password hashes, from `--bcrypt-cost`.
     pub bcrypt_cost: u32,
-    /// Limits the log lines about rejected requests.
     pub refusal_log_limit: LineLimit,
 }
 
@@ -33,23 +31,21 @@ pub enum Proof {
     User(Arc<str>),
     /// A user, and the auth revision at which its token was signed.
     UserAt(Arc<str>, u64),
-    /// The simple token is not known, but may come from a login that has not reached this shard yet.
+    /// The simple token is not known, but may come from a login that has not reached this shard
+    /// yet.
     Unknown,
     /// The token is malformed, expired or forged, or of a kind that this member does not accept.
     Invalid,
 }
 
-/// The current time on the monotonic clock and the wall clock, to check whether a token has expired.
+/// Simple tokens expire by the monotonic clock, and JWTs by the wall clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// The current monotonic time, against which the expiry of a simple token is checked.
     pub instant: Instant,
-    /// The current Unix time in seconds, against which the expiry of a JWT is checked.
     pub unix_seconds: u64,
 }
 
 impl Authenticator {
-    /// Creates an authenticator with empty caches. `bcrypt_cost` is the cost of new password hashes.
     pub fn new(tokens: Arc<Tokens>, bcrypt_cost: u32) -> Self {
         let ttl = match &*tokens {
             Tokens::Simple { ttl } => *ttl,
@@ -66,8 +62,7 @@ impl Authenticator {
         }
     }
 
-    /// Adds the simple tokens of applied logins. `invalidates_earlier`: all earlier tokens have become invalid, and are removed
-    /// first.
+    /// Adds the simple tokens of applied logins.
     pub fn learn(&self, tokens: &[Arc<SimpleToken>], invalidates_earlier: bool) {
         let mut simple_tokens = self.simple_tokens.borrow_mut();
         if invalidates_earlier {
@@ -80,8 +75,8 @@ impl Authenticator {
         }
     }
 
-    /// Finds the user of a token, or else of a certificate with this common name. `password_hash` returns a user's present bcrypt
-    /// hash. A well-formed simple token that is rejected is `Unknown`, since its login may not have reached this shard yet.
+    /// Finds the user of the token, or else of the certificate. `password_hash` returns a user's
+    /// current bcrypt hash.
     pub fn identify<'a>(
         &self,
         token: Option<&[u8]>,
@@ -96,7 +91,6 @@ impl Authenticator {
         match &*self.tokens {
             Tokens::None => Proof::Invalid,
             Tokens::Simple { .. } => {
-                // A token is valid only while its user has the password hash of the login, so a new password ends it.
                 match self.simple_tokens.borrow().use_token(token, now.instant, password_hash) {
                     Some(user) => Proof::User(user),
                     None if SimpleToken::is_well_formed(token) => Proof::Unknown,

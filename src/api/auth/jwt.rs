@@ -1,7 +1,7 @@
-//! JSON Web Tokens (RFC 7519) with the claims of etcd: `username`, `revision` and `exp`.
+//! JSON Web Tokens (RFC 7519) with etcd's claims: `username`, `revision` and `exp`.
 //!
-//! `revision` is the auth revision at which the user was authenticated. Each change of users or roles increases it,
-//! which ends all tokens.
+//! `revision` is the auth revision at which the user was authenticated. Every change to users or
+//! roles increases it, which invalidates all tokens. All times are Unix seconds.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -26,7 +26,7 @@ use urd_base::pem;
 use urd_client::tls::certificate_public_key;
 use urd_config::auth::{Algorithm, JwtOptions};
 
-/// Signed with the private key and verified with the public key at the start, to detect keys that are not a pair.
+/// Signed and verified at startup, to detect keys that are not a pair.
 const KEY_PAIR_PROBE: &[u8] = b"urd";
 /// Most verified tokens that a shard caches, to skip the check of their signatures.
 const VERIFIED_MAX: usize = 16 * 1024;
@@ -41,24 +41,19 @@ pub enum KeyError {
         path: PathBuf,
         source: io::Error,
     },
-    /// A key file of `--auth-token` has no key that suits the configured signing algorithm.
     #[error(
         "--auth-token: {setting} {} is not a key for {algorithm}: it must be a PEM file with {expected}",
         path.display()
     )]
     Invalid {
-        /// The setting of `--auth-token` that names the file: `pub-key` or `priv-key`.
         setting: &'static str,
         path: PathBuf,
         algorithm: &'static str,
-        /// The kind of key that the algorithm needs.
         expected: &'static str,
     },
-    /// No key is given that the algorithm can use.
     #[error("--auth-token: sign-method={algorithm} needs {needed}")]
     Missing {
         algorithm: &'static str,
-        /// The key options of `--auth-token` that the signing algorithm needs, such as `priv-key=FILE`.
         needed: &'static str,
     },
     #[error(
@@ -73,7 +68,6 @@ pub enum KeyError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claims {
     pub user: Arc<str>,
-    /// The auth revision at which the user was authenticated.
     pub revision: u64,
     /// The token is valid before this second of Unix time.
     pub expires_at: u64,
@@ -84,7 +78,7 @@ pub struct Jwt {
     algorithm: Algorithm,
     ttl: Duration,
     verifying: Verifying,
-    /// The key that signs tokens. `None` without a private key.
+    /// `None` without a private key.
     signing: Option<Signing>,
 }
 
@@ -108,7 +102,8 @@ impl fmt::Debug for Jwt {
 }
 
 impl Jwt {
-    /// Reads the key files of `--auth-token`, and checks that the public and the private key are a pair.
+    /// Reads the key files of `--auth-token`, and checks that the public and the private key are a
+    /// pair.
     pub fn load(options: &JwtOptions) -> Result<Self, KeyError> {
         let algorithm = options.algorithm;
         let private_key_file =
@@ -129,7 +124,6 @@ impl Jwt {
         Ok(Self { algorithm, ttl: options.ttl, verifying, signing })
     }
 
-    /// Signs a token for `user`. `auth_revision` is the auth store's revision at the login. `now` is in seconds of Unix time.
     /// Returns `None` without a private key.
     pub fn sign(&self, user: &str, auth_revision: u64, now: u64) -> Option<String> {
         let signing_key = self.signing.as_ref()?;
@@ -144,7 +138,7 @@ impl Jwt {
         Some(token)
     }
 
-    /// The content of a token, or the reason why it is invalid at `now`, in seconds of Unix time.
+    /// Returns the token's claims, or the reason why it is invalid.
     pub fn verify(&self, token: &[u8], now: u64) -> Result<Claims, &'static str> {
         let text = std::str::from_utf8(token).map_err(|_| "it is not a text")?;
         let (signed_part, signature) =
@@ -177,18 +171,17 @@ impl Jwt {
     }
 }
 
-/// Decodes the header or the claims of a token: JSON in URL-safe base64.
 fn decode_json_part(part: &str) -> Option<Value> {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
 }
 
-/// A claim's value without its fraction, clamped to the range of `u64`. `None` if it is not a number.
+/// A claim's value without its fraction, clamped to the range of `u64`. `None` if it is not a
+/// number.
 fn whole_number(claim: &Value) -> Option<u64> {
     claim.as_u64().or_else(|| claim.as_f64().map(|number| number as u64))
 }
 
 impl Signing {
-    /// The signature of `message` with this key. `None` if the crypto library fails.
     fn sign(&self, message: &[u8]) -> Option<Vec<u8>> {
         let random = SystemRandom::new();
         match self {
@@ -215,7 +208,7 @@ impl Signing {
     }
 }
 
-/// The crypto library's HMAC for a JWT algorithm. `None` if the algorithm is asymmetric.
+/// `None` if the algorithm is asymmetric.
 fn hmac_algorithm(algorithm: Algorithm) -> Option<hmac::Algorithm> {
     match algorithm {
         Algorithm::Hs256 => Some(hmac::HMAC_SHA256),
@@ -232,7 +225,7 @@ enum Scheme {
     Ed25519,
 }
 
-/// For an asymmetric JWT algorithm: how to sign, how to verify, and the kind of key that it needs, as a text for errors.
+/// Returns how to sign, how to verify, and a description of the required key for error messages.
 fn asymmetric_scheme(
     algorithm: Algorithm,
 ) -> (Scheme, &'static dyn VerificationAlgorithm, &'static str) {
@@ -279,7 +272,7 @@ fn read_key_file(setting: &'static str, path: &Path) -> Result<Vec<u8>, KeyError
     fs::read(path).map_err(|source| KeyError::Read { setting, path: path.to_owned(), source })
 }
 
-/// Reads the keys that verify and sign JWTs. `private_key_file` is the content of `priv-key`; without it there is no signing key.
+/// `private_key_file` is the content of `priv-key`.
 fn load_asymmetric_keys(
     options: &JwtOptions,
     private_key_file: Option<Vec<u8>>,
@@ -313,7 +306,6 @@ fn load_asymmetric_keys(
     let signing_key = signing_key.ok_or_else(|| invalid_key("priv-key", path))?;
     let derived_public_key = ParsedPublicKey::new(verification, signing_key.public_key());
     let derived_public_key = derived_public_key.map_err(|_| invalid_key("priv-key", path))?;
-    // Sign a sample, so that `pub-key` can be checked against `priv-key`.
     let signature =
         signing_key.sign(KEY_PAIR_PROBE).ok_or_else(|| invalid_key("priv-key", path))?;
     match configured_public_key {
@@ -324,7 +316,8 @@ fn load_asymmetric_keys(
     }
 }
 
-/// Parses a public key, or the public key of a certificate. `None` if `der` has no key for `algorithm`.
+/// Parses a public key, or the public key of a certificate. `None` if `der` has no key for
+/// `algorithm`.
 fn parse_public_key(
     algorithm: &'static dyn VerificationAlgorithm,
     der: &[u8],
@@ -332,7 +325,7 @@ fn parse_public_key(
     ParsedPublicKey::new(algorithm, certificate_public_key(der).unwrap_or(der)).ok()
 }
 
-/// Parses a private key in DER. `None` if it does not suit `scheme`. An RSA key may be in PKCS #8 or PKCS #1.
+/// An RSA key may be in PKCS #8 or PKCS #1.
 fn parse_private_key(scheme: Scheme, der: &[u8]) -> Option<Signing> {
     match scheme {
         Scheme::Rsa(encoding) => {
@@ -351,13 +344,10 @@ fn parse_private_key(scheme: Scheme, der: &[u8]) -> Option<Signing> {
 pub struct Verified(HashMap<Bytes, Claims>);
 
 impl Verified {
-    /// The claims of a cached token. `None` if it is not cached, or has expired at `now`, in seconds of Unix time.
     pub fn get(&self, token: &[u8], now: u64) -> Option<&Claims> {
         self.0.get(token).filter(|claims| now < claims.expires_at)
     }
 
-    /// Caches a token. A full cache first drops its expired tokens, and all tokens if it is still half full after that. `now` is
-    /// in seconds of Unix time.
     pub fn insert(&mut self, token: &[u8], claims: Claims, now: u64) {
         if self.0.len() >= VERIFIED_MAX {
             self.0.retain(|_, claims| now < claims.expires_at);

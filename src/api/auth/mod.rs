@@ -6,8 +6,8 @@
 //! - `authenticator`: all of these for one shard.
 //! - `jwt`: signed tokens with the name of their user.
 //!
-//! `store::auth` checks permissions. This module has no threads: the caller runs slow work, and passes the time at which
-//! a token or password is checked.
+//! `store::auth` checks permissions. This module has no threads: the caller runs slow work, and
+//! passes the time at which a token or password is checked.
 
 mod authenticator;
 mod jwt;
@@ -31,16 +31,14 @@ pub use self::simple::{SimpleToken, new_token};
 pub enum Tokens {
     /// No tokens are issued or accepted. Users can authenticate only with a TLS client certificate.
     None,
-    /// Tokens that expire when they are not used for `ttl`.
+    /// Tokens that expire when they are not used for `ttl` (`--auth-token-ttl`).
     Simple {
-        /// Time without use after which a simple token expires (`--auth-token-ttl`).
         ttl: Duration,
     },
     Jwt(Arc<Jwt>),
 }
 
 impl Tokens {
-    /// Sets up the kind of tokens that `--auth-token` selects. For JWT, this reads the key files.
     pub fn load(options: &TokenOptions) -> Result<Self, KeyError> {
         Ok(match options {
             TokenOptions::None => Self::None,

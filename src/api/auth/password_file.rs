@@ -9,10 +9,9 @@ use urd_rpc::Redacted;
 
 use super::passwords::Passwords;
 
-/// Most bytes that are read. The path may name a device without an end.
+/// Bounds the read, because the path may name an endless device.
 const FILE_BYTES_MAX: u64 = 4096;
 
-/// The file has no usable password.
 #[derive(Debug, Error)]
 #[error(
     "--initial-root-password-file {}: {problem}; the file must have root's password, 1 to {} bytes on one line",
@@ -46,15 +45,12 @@ pub fn read_root_password(path: &Path) -> Result<Redacted<String>, PasswordFileE
     read(path).map_err(|problem| PasswordFileError { path: path.to_owned(), problem })
 }
 
-/// Reads root's password from a file. Reads at most `FILE_BYTES_MAX`, since the path may name a device without an end.
 fn read(path: &Path) -> Result<Redacted<String>, Problem> {
     let mut bytes = Vec::new();
     File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
     parse(&bytes)
 }
 
-/// The password in a file's content: its only line, without the line breaks at its end. Fails if it is empty or too long for
-/// bcrypt.
 fn parse(bytes: &[u8]) -> Result<Redacted<String>, Problem> {
     let text = std::str::from_utf8(bytes).map_err(|_| Problem::NotText)?;
     let password = text.trim_end_matches(['\r', '\n']);

@@ -1,8 +1,9 @@
 //! Passwords and their bcrypt hashes.
 //!
-//! bcrypt is slow on purpose, so callers use another thread, with a permit for its bounded queue. A correct
-//! password is remembered for a while by a keyed hash, until its user's bcrypt hash changes. If many clients log in as
-//! the same user at once, the password is compared once, and all wait for the result.
+//! bcrypt is slow on purpose, so callers use another thread, with a permit for its bounded queue. A
+//! correct password is remembered for a while by a keyed hash, until its user's bcrypt hash
+//! changes. If many clients log in as the same user at once, the password is compared once, and all
+//! wait for the result.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -21,17 +22,17 @@ const CACHED_SECONDS: u64 = 300;
 
 /// A shard's cache of verified passwords, for either v2's or v3's users.
 pub struct Passwords {
-    /// Random keys for the two 64-bit halves of a password's digest, so that clients cannot find a collision.
+    /// Random keys for the two 64-bit halves of a password's digest, so that clients cannot find a
+    /// collision.
     digest_keys: [RandomState; 2],
     cache: RefCell<HashMap<String, CachedPassword>>,
-    /// The bcrypt comparisons in progress. Concurrent logins with the same user and password share one.
+    /// The bcrypt comparisons in progress. Concurrent logins with the same user and password share
+    /// one.
     attempts: RefCell<HashMap<Attempt, Weak<OnceCell<bool>>>>,
-    /// The free slots in the bcrypt thread's queue.
     bcrypt_queue_slots: Semaphore,
 }
 
 impl Default for Passwords {
-    /// An empty cache of verified passwords, with new random keys for their digests.
     fn default() -> Self {
         Self {
             digest_keys: Default::default(),
@@ -62,13 +63,14 @@ impl Passwords {
     /// Longest password. bcrypt ignores further bytes, and etcd rejects longer passwords.
     pub const BYTES_MAX: usize = 72;
 
-    /// A fast hash of `password` with this cache's random keys. The cache stores it instead of the password.
+    /// A fast hash of `password` with this cache's random keys. The cache stores it instead of the
+    /// password.
     fn digest(&self, password: &[u8]) -> [u64; 2] {
         self.digest_keys.each_ref().map(|key| key.hash_one(password))
     }
 
-    /// Checks a password against a user's bcrypt hash. `compare` runs bcrypt; it is skipped if the password is cached or is being
-    /// compared already. `now` is the time for the cache's expiry, in seconds. Fails if the bcrypt thread's queue is full.
+    /// Checks a password against a user's bcrypt hash. `compare` runs bcrypt, unless the password
+    /// is cached or already being compared. `now` is in seconds. Fails if the bcrypt queue is full.
     pub async fn verify<F: Future<Output = bool>>(
         &self,
         user: &str,
@@ -83,7 +85,6 @@ impl Passwords {
         let shared_result =
             self.shared_comparison((user.to_owned(), hash.clone(), self.digest(password)));
         let compared = shared_result.get_or_try_init(|| async {
-            // Hold a slot in the bcrypt thread's queue during the comparison.
             let _permit = self.try_bcrypt_permit().ok_or(Unavailable::TooManyRequests)?;
             let is_match = compare().await;
             if is_match {
@@ -94,7 +95,6 @@ impl Passwords {
         compared.await.copied()
     }
 
-    /// The result cell of the running bcrypt comparison for this user and password, or a new cell if none is running.
     fn shared_comparison(&self, attempt: Attempt) -> Rc<OnceCell<bool>> {
         let mut attempts = self.attempts.borrow_mut();
         if let Some(running) = attempts.get(&attempt).and_then(Weak::upgrade) {
@@ -107,15 +107,12 @@ impl Passwords {
         cell
     }
 
-    /// Whether bcrypt has verified `password` against the user's `hash`, and the cache's entry has not expired at `now`
-    /// (seconds).
     fn is_cached(&self, user: &str, hash: &[u8], password: &[u8], now: u64) -> bool {
         self.cache.borrow().get(user).is_some_and(|entry| {
             entry.hash == hash && entry.digest == self.digest(password) && now < entry.expires_at
         })
     }
 
-    /// Caches the digest of a password that bcrypt has verified against `hash`. A full cache is emptied first.
     fn cache_verified(&self, user: &str, hash: Bytes, password: &[u8], now: u64) {
         let mut cache = self.cache.borrow_mut();
         if cache.len() >= CACHED_MAX {
@@ -126,7 +123,7 @@ impl Passwords {
         cache.insert(user.to_owned(), CachedPassword { hash, digest, expires_at });
     }
 
-    /// A slot in the bounded queue for the bcrypt thread, which is freed when the permit is dropped. `None` if the queue is full.
+    /// Reserves a slot in the bcrypt thread's queue, unless it is full.
     pub fn try_bcrypt_permit(&self) -> Option<SemaphorePermit<'_>> {
         self.bcrypt_queue_slots.try_acquire().ok()
     }

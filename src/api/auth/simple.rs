@@ -1,11 +1,12 @@
 //! etcd's simple tokens: 16 random letters, a dot, and a number.
 //!
-//! In etcd the number is the index of the entry that assigns the token. Here it is the last index that was applied at
-//! the login, and is not used: a shard that does not know a token makes a linearizable read before it rejects the
-//! token.
+//! In etcd the number is the index of the entry that assigns the token. Here it is the last index
+//! that was applied at the login, and is not used: a shard that does not know a token makes a
+//! linearizable read before it rejects the token.
 //!
-//! Members get a token by applying its entry, and lose all tokens when they stop. As in etcd, a token expires if it is
-//! not used on this member for its time to live. It also ends when its user is deleted or gets another password.
+//! Members get a token by applying its entry, and lose all tokens when they stop. As in etcd, a
+//! token expires if it is not used on this member for its time to live. It also ends when its user
+//! is deleted or gets another password.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -16,14 +17,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use urd_rpc::Redacted;
 
-/// Number of random letters in a token, before its dot.
 const LETTERS: usize = 16;
-/// Maximum number of tokens in a shard. Beyond that, the least recently used ones end.
+/// Beyond this many tokens, a shard evicts the least recently used ones.
 const TOKENS_MAX: usize = 256 * 1024;
-/// Expired tokens are removed when the map has twice as many tokens as after the last removal, and at least this many.
+/// Expired tokens are removed when the map has twice as many tokens as after the last removal, and
+/// at least this many.
 const SWEEP_LEN_MIN: usize = 1024;
 
-/// Creates an auth token of random letters, a dot and the applied raft `index`. Fails if the system gives no random numbers.
+/// Fails if the system provides no random numbers.
 pub fn new_token(index: u64) -> Result<Redacted<String>, aws_lc_rs::error::Unspecified> {
     let mut letters = String::new();
     while letters.len() < LETTERS {
@@ -44,7 +45,6 @@ pub struct SimpleToken {
     /// The user's bcrypt hash when the token was assigned.
     password_hash: Bytes,
     assigned: Instant,
-    /// Milliseconds from `assigned` to the last use.
     age_at_last_use_ms: AtomicU64,
 }
 
@@ -56,7 +56,6 @@ impl fmt::Debug for SimpleToken {
 }
 
 impl SimpleToken {
-    /// Creates a token that is assigned at `now`, which counts as its first use. `password_hash` is the user's bcrypt hash.
     pub fn new(text: Redacted<String>, user: Arc<str>, password_hash: Bytes, now: Instant) -> Self {
         Self {
             text: text.0.into(),
@@ -71,7 +70,8 @@ impl SimpleToken {
         &self.user
     }
 
-    /// Whether a text has the form of a token: 16 letters, a dot, and a number of at most 20 digits, as a `u64` has.
+    /// Whether a text has the form of a token: 16 letters, a dot, and a number of at most 20
+    /// digits, as a `u64` has.
     pub fn is_well_formed(text: &[u8]) -> bool {
         let Some((letters, [b'.', digits @ ..])) = text.split_at_checked(LETTERS) else {
             return false;
@@ -81,13 +81,11 @@ impl SimpleToken {
             && digits.iter().all(u8::is_ascii_digit)
     }
 
-    /// The time from the token's last use, or from its assignment, until `now`.
     fn idle_time(&self, now: Instant) -> Duration {
         let age = now.saturating_duration_since(self.assigned);
         age.saturating_sub(Duration::from_millis(self.age_at_last_use_ms.load(Relaxed)))
     }
 
-    /// Records a use of the token at `now`, from which its TTL counts again.
     fn renew(&self, now: Instant) {
         let age_ms = now.saturating_duration_since(self.assigned).as_millis();
         self.age_at_last_use_ms.store(u64::try_from(age_ms).unwrap_or(u64::MAX), Relaxed);
@@ -98,7 +96,6 @@ impl SimpleToken {
 pub struct SimpleTokens {
     ttl: Duration,
     by_text: HashMap<Bytes, Arc<SimpleToken>>,
-    /// The number of tokens at which the expired ones are removed next.
     next_sweep_len: usize,
 }
 
@@ -109,13 +106,11 @@ impl fmt::Debug for SimpleTokens {
 }
 
 impl SimpleTokens {
-    /// Creates an empty set, whose tokens expire when they are not used for `ttl`.
     pub fn new(ttl: Duration) -> Self {
         Self { ttl, by_text: HashMap::new(), next_sweep_len: SWEEP_LEN_MIN }
     }
 
-    /// Adds a token. Expired tokens are removed only when the map has doubled, which keeps the average cost constant. A map that
-    /// is still full then loses its least recently used half.
+    /// Expired tokens are swept only when the map has doubled, so the amortized cost is constant.
     pub fn insert(&mut self, token: Arc<SimpleToken>, now: Instant) {
         if self.by_text.len() >= self.next_sweep_len {
             self.by_text.retain(|_, token| token.idle_time(now) < self.ttl);
@@ -142,7 +137,8 @@ impl SimpleTokens {
         *self = Self::new(self.ttl);
     }
 
-    /// Renews a token and returns its user; `None` if unknown or invalid. `password_hash` returns a user's current bcrypt hash.
+    /// Renews a token and returns its user; `None` if unknown or invalid. `password_hash` returns a
+    /// user's current bcrypt hash.
     pub fn use_token<'a>(
         &self,
         token: &[u8],

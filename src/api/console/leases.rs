@@ -1,7 +1,7 @@
 //! `/console/leases`: a page of the leases, or one lease with its first keys.
 //!
-//! The API returns all leases, or all keys of a lease, in one response. These responses are bounded instead. They show the
-//! keys of all users, so they are for `root`.
+//! The API returns all leases, or all keys of a lease, in one response. These responses are bounded
+//! instead. They show the keys of all users, so they are for `root`.
 //!
 //! | query | response |
 //! |---|---|
@@ -28,19 +28,14 @@ use crate::v3::migration;
 const PAGE_LEASES: usize = 50;
 /// The keys of a lease are counted up to this number.
 const COUNTED_KEYS_MAX: usize = 1000;
-/// Limit of the bytes of keys that the console lists for one lease.
 const LISTED_BYTES_MAX: usize = 32 * 1024;
-/// Most bytes of a key that the console shows. Longer keys are truncated.
 const KEY_BYTES_MAX: usize = 1024;
 
-/// Answers `/console/leases`: a page of the leases from the id `from` on, or the first keys of the lease `id`. Only root may ask,
-/// since the keys belong to all users.
 pub(super) async fn serve<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>) -> Response<Bytes> {
-    // The lease pages list keys, which plain HTTP must not expose while the JSON gateway is disabled. So respond with 404.
+    // Plain HTTP must not expose keys while the JSON gateway is disabled.
     if !node.state().limits.gateway {
         return responses::not_found();
     }
-    // Refuse while a migration's copy of etcd is incomplete.
     if let Some(reason) = migration::why_incomplete(&**node) {
         return error_response(StatusCode::SERVICE_UNAVAILABLE, Code::FailedPrecondition, reason);
     }
@@ -83,7 +78,8 @@ fn error_response(status: StatusCode, code: Code, message: &str) -> Response<Byt
     responses::json(status, json!({"code": code as u8, "message": message}).to_string())
 }
 
-/// One page of leases as JSON. Ids and TTLs are strings, as in the gateway: JavaScript's numbers have 53 bits.
+/// One page of leases as JSON. Ids and TTLs are strings, as in the gateway: JavaScript's numbers
+/// have 53 bits.
 fn lease_page_json(view: &View, from: LeaseId) -> Checked<Value> {
     let mut leases = Vec::new();
     let mut listed = Vec::new();
@@ -104,7 +100,6 @@ fn lease_page_json(view: &View, from: LeaseId) -> Checked<Value> {
     Ok(json!({"leases": leases, "next": next_id.map(|id| id.0.to_string())}))
 }
 
-/// The first keys of lease `id` as JSON, up to about `LISTED_BYTES_MAX`, and whether the lease has `more`.
 fn lease_keys_json(view: &View, id: LeaseId) -> Checked<Value> {
     let mut keys = Vec::new();
     let next_key =
@@ -112,7 +107,6 @@ fn lease_keys_json(view: &View, id: LeaseId) -> Checked<Value> {
     Ok(json!({"keys": keys, "more": next_key.is_some()}))
 }
 
-/// A key as JSON: in base64, and `cut` if it is longer than `KEY_BYTES_MAX`.
 fn key_json(bytes: &[u8]) -> Value {
     let shown = bytes.get(..KEY_BYTES_MAX).unwrap_or(bytes);
     json!({"key": BASE64.encode(shown), "cut": shown.len() < bytes.len()})

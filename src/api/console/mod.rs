@@ -1,10 +1,12 @@
-//! `/console`: a web page that shows the cluster, the load and the keys, if `--enable-console` is set.
+//! `/console`: a web page that shows the cluster, the load and the keys, if `--enable-console` is
+//! set.
 //!
-//! The page is static. It gets its data from the JSON gateway, with the rights of the user who logged in, and from
-//! [`status`] and [`leases`]. Its files are in `page/`: plain HTML, CSS and JavaScript modules.
+//! The page is static. It gets its data from the JSON gateway, with the rights of the user who
+//! logged in, and from [`status`] and [`leases`]. Its files are in `page/`: plain HTML, CSS and
+//! JavaScript modules.
 //!
-//! Browsers load nothing from elsewhere ([`POLICY`]). Since the policy also forbids to turn text into HTML, keys and
-//! values cannot run scripts.
+//! Browsers load nothing from elsewhere ([`POLICY`]). Since the policy also forbids to turn text
+//! into HTML, keys and values cannot run scripts.
 
 mod leases;
 
@@ -19,7 +21,6 @@ use urd_rpc::responses::{method_not_allowed, not_found, with_status, with_type};
 use super::node::{LogAccess, MaintenanceAccess};
 use crate::http::paths::below;
 
-/// The URL path of the console's page. The page's scripts and styles are served below this path.
 const PAGE: &str = "/console";
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -70,12 +71,10 @@ const FILES: &[(&str, &str, &str)] = &[
     script!("yaml.js"),
 ];
 
-/// Whether a path belongs to the console.
 pub(super) fn is_console_path(path: &str) -> bool {
     below(path, PAGE).is_some()
 }
 
-/// Answers a request for `/console` or a path below it.
 pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -84,7 +83,6 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
         return method_not_allowed("GET");
     }
     let name = match request.uri().path().strip_prefix(PAGE).unwrap_or_default() {
-        // In `FILES`, the HTML page has the empty name.
         "" => "",
         "/" => return redirect_to_page(),
         "/status" => return with_security_headers(status::serve(node, request).await),
@@ -96,7 +94,8 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     with_security_headers(with_type(StatusCode::OK, content_type, *text))
 }
 
-/// Like [`serve`], but without the leases, which are the only data of clients that the console serves itself.
+/// Like [`serve`], but without the leases, which are the only data of clients that the console
+/// serves itself.
 pub(super) async fn serve_without_data<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -107,21 +106,21 @@ pub(super) async fn serve_without_data<N: LogAccess + MaintenanceAccess>(
     }
 }
 
-/// Redirects `/console/`, where the page's relative links would break, to `/console`. `Location` is relative, since a proxy may
-/// add a path prefix.
+/// Redirects `/console/`, where the page's relative links would break, to `/console`. `Location` is
+/// relative, since a proxy may add a path prefix.
 fn redirect_to_page() -> Response<Bytes> {
     let mut response = with_status(StatusCode::PERMANENT_REDIRECT);
     response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("../console"));
     response
 }
 
-/// Adds the headers that restrict what a browser may do with a response of the console.
 fn with_security_headers(mut response: Response<Bytes>) -> Response<Bytes> {
     let fields = [
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
-        // Browsers must revalidate the console's files, which change with each upgrade of the binary.
+        // Browsers must revalidate the console's files, which change with each upgrade of the
+        // binary.
         (header::CACHE_CONTROL, "no-cache"),
     ];
     for (name, value) in fields {

@@ -1,9 +1,11 @@
 //! `/console/status`: what the console's page shows and the JSON gateway does not have.
 //!
-//! Metrics are for everybody, like `/metrics`. While authentication is enabled, the members need a token of any user, as
-//! `MemberList` does. The busiest prefixes show other users' keys, so they are for `root`.
+//! Metrics are for everybody, like `/metrics`. While authentication is enabled, the members need a
+//! token of any user, as `MemberList` does. The busiest prefixes show other users' keys, so they
+//! are for `root`.
 //!
-//! With `?samples=TIME`, the status has the samples of the load after that time, in milliseconds of Unix time.
+//! With `?samples=TIME`, the status has the samples of the load after that time, in milliseconds of
+//! Unix time.
 
 use std::rc::Rc;
 
@@ -25,9 +27,6 @@ use crate::samples::LoadSample;
 use crate::v2;
 use crate::v3::migration;
 
-/// Answers `/console/status`: the JSON from which the console draws its overview. The caller's rank decides its fields: members
-/// and alarms need a user, and the busiest prefixes need root. `?samples=TIME` adds the samples of the cluster's load that were
-/// taken after that time, in milliseconds of Unix time.
 pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -36,8 +35,8 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     let samples = query_number(request.uri().query(), "samples")
         .map(|after| node.upkeep().samples(after))
         .unwrap_or_default();
-    // Without a leader, do not check whether this member can catch up with a migration's source: that needs a linearizable read.
-    // The console reports a missing leader separately.
+    // `why_reads_blocked` makes a linearizable read, which needs a leader. The console reports a
+    // missing leader separately.
     let migration_obstacle = match node.is_leaderless() {
         true => migration::why_incomplete(&**node),
         false => migration::why_reads_blocked(node).await,
@@ -65,7 +64,8 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     responses::json(StatusCode::OK, status.to_string())
 }
 
-/// Whether a leader is known, and how many voters are connected. Everybody may see this, since the metrics show it as well.
+/// Whether a leader is known, and how many voters are connected. Everybody may see this, since the
+/// metrics show it as well.
 fn majority_json<N: MaintenanceAccess>(node: &N) -> Value {
     let published = node.published();
     let traffic = node.upkeep().peer_traffic();
@@ -81,17 +81,15 @@ fn majority_json<N: MaintenanceAccess>(node: &N) -> Value {
     })
 }
 
-/// The peers that this member refuses in handshakes, because they have another cluster history or another disk, as JSON.
-/// Everybody may see them: without a leader nobody can log in.
+/// Conflicts are public, because nobody can log in without a leader.
 fn conflicts_json<N: MaintenanceAccess>(node: &N) -> Value {
     let entry =
         |(member, text): (MemberId, String)| json!({"member": member.to_string(), "text": text});
     node.upkeep().conflicts().into_iter().map(entry).collect()
 }
 
-/// One measurement of the cluster's load as a JSON array: time, calls and writes a second, and for each stage of a put its median
-/// and 99th percentile in microseconds. For an anonymous caller, the calls are this member's instead of the whole cluster's. The
-/// other values are public, like `/metrics`.
+/// An anonymous caller sees this member's calls instead of the cluster's. The other values are
+/// public, like `/metrics`.
 fn sample_json(sample: &LoadSample, rank: CallerRank) -> Value {
     let calls = if rank >= CallerRank::User { sample.calls } else { sample.own_calls };
     let rounded = |value: f32| (f64::from(value) * 10.0).round() / 10.0;
@@ -101,7 +99,6 @@ fn sample_json(sample: &LoadSample, rank: CallerRank) -> Value {
     json!([sample.time, rounded(calls), rounded(sample.writes), stages])
 }
 
-/// The members as JSON for the console, each with its newest report about itself, and with this member's connection to it.
 fn members_json<N: MaintenanceAccess>(node: &N) -> Value {
     let published = node.published();
     let reports = node.upkeep().member_reports();
@@ -118,7 +115,7 @@ fn members_json<N: MaintenanceAccess>(node: &N) -> Value {
             "leader": published.leader == Some(id),
             "report": member_report.and_then(|member_report| member_report.report.as_ref().ok()).map(report_json),
             "error": member_report.and_then(|member_report| member_report.report.as_ref().err()),
-            // The network round-trip time from this member to the listed one; `null` for this member itself.
+            // `null` for this member itself.
             "round_trip_seconds": peer.map(|peer| peer.round_trips.last.as_secs_f64()),
             "connected": peer.map(|peer| peer.is_active),
         })
@@ -126,8 +123,7 @@ fn members_json<N: MaintenanceAccess>(node: &N) -> Value {
     published.view.members().iter().map(entry).collect()
 }
 
-/// A member's report about itself, as JSON for the console. `time` and `started` become seconds of Unix time. `upkeep` is the
-/// state of its background work: checks of its files, repairs, backups and a migration.
+/// `time` and `started` are converted to Unix seconds.
 fn report_json(report: &MemberReport) -> Value {
     json!({
         "committed": report.committed,
@@ -148,9 +144,6 @@ fn report_json(report: &MemberReport) -> Value {
     })
 }
 
-/// The state of a member's background work, as JSON for the console. Three fields are Unix times in seconds, or 0 for never:
-/// `scrubbed` (the last check of its files that found no damage), `repaired` (the last repair), and `caught_up` (up to when a
-/// migration has copied etcd's changes). `archive_age` is the age of the newest backup, in seconds.
 fn upkeep_json(report: &UpkeepReport) -> Value {
     json!({
         "scrubbing": report.is_scrubbing,
@@ -164,7 +157,7 @@ fn upkeep_json(report: &UpkeepReport) -> Value {
     })
 }
 
-/// All raised alarms as JSON for the console, each with its member. `AlarmType::None` selects every kind.
+/// `AlarmType::None` selects every kind of alarm.
 fn alarms_json<N: StateAccess>(node: &N) -> Value {
     let alarms = node.published().view.alarms(AlarmType::None);
     let entry = |alarm: &AlarmMember| {
@@ -174,7 +167,7 @@ fn alarms_json<N: StateAccess>(node: &N) -> Value {
     alarms.iter().map(entry).collect()
 }
 
-/// The key prefixes and clients with the highest request rates, as JSON. Prefixes are in base64, since they may have any bytes.
+/// Prefixes are in base64, because keys may contain any bytes.
 fn busiest_json<N: StateAccess>(node: &N) -> Value {
     let BusiestRates { prefixes, clients } =
         node.state().sampler.as_ref().map(Sampler::rates).unwrap_or_default();
@@ -187,7 +180,8 @@ fn busiest_json<N: StateAccess>(node: &N) -> Value {
     })
 }
 
-/// The text of `/metrics` without its comments and its `grpc_` series of value 0, which leaves about a tenth.
+/// The text of `/metrics` without its comments and its `grpc_` series of value 0, which leaves
+/// about a tenth.
 fn shorten_metrics(metrics: &str) -> String {
     let is_shown =
         |line: &&str| !(line.starts_with('#') || line.starts_with("grpc_") && line.ends_with(" 0"));

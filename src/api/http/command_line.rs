@@ -6,7 +6,6 @@ pub(super) fn arguments() -> Vec<String> {
     hide_passwords(std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()))
 }
 
-/// Replaces the values of the flags with passwords by `***`, for pages that need no authentication.
 fn hide_passwords(arguments: impl Iterator<Item = String>) -> Vec<String> {
     let mut shown: Vec<String> = Vec::new();
     for argument in arguments {
@@ -22,7 +21,8 @@ fn hide_passwords(arguments: impl Iterator<Item = String>) -> Vec<String> {
     shown
 }
 
-/// Whether a flag's value may have a password. That of `--discovery-user` may have the form `name:password`.
+/// Whether a flag's value may have a password. That of `--discovery-user` may have the form
+/// `name:password`.
 fn is_secret_flag(flag: &str) -> bool {
     flag.starts_with('-') && (flag.ends_with("-password") || flag.ends_with("-discovery-user"))
 }

@@ -1,4 +1,5 @@
-//! Reports members that still run etcd. They connect to the peer port with etcd's protocol, which Urd does not have.
+//! Reports members that still run etcd. They connect to the peer port with etcd's protocol, which
+//! Urd does not have.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +8,8 @@ use http::Request;
 use urd_base::mutex::Mutex;
 use urd_base::throttle::Throttle;
 
-/// How long this member reports that a peer still runs etcd, after etcd's last raft request. etcd retries several times a second.
+/// How long this member reports that a peer still runs etcd, after etcd's last raft request. etcd
+/// retries several times a second.
 const REPORTED_FOR: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -18,8 +20,6 @@ const REASON: &str =
 static LAST_RAFT_REQUEST: Mutex<Option<Instant>> = Mutex::new(None);
 static WARNING_THROTTLE: Mutex<Throttle> = Mutex::new(Throttle::new(WARNING_INTERVAL));
 
-/// Records a request to the peer port, if it is a raft stream of etcd, and warns that its sender still runs etcd. Urd does not
-/// speak that protocol, so the sender does not count for a majority.
 pub(super) fn warn_if_raft_stream(request: &Request<Bytes>) {
     if !request.uri().path().starts_with("/raft") {
         return;
@@ -34,7 +34,8 @@ pub(super) fn warn_if_raft_stream(request: &Request<Bytes>) {
     }
 }
 
-/// A suffix for this member's "not ready" message, saying that a peer still runs etcd. Empty if none has connected lately.
+/// A suffix for this member's "not ready" message, saying that a peer still runs etcd. Empty if
+/// none has connected lately.
 pub(super) fn hint_if_peer_runs_etcd() -> String {
     match *LAST_RAFT_REQUEST.lock() {
         Some(last_request) if last_request.elapsed() < REPORTED_FOR => format!(": {REASON}"),

@@ -1,10 +1,12 @@
 //! Health checks: `/health`, and the named checks of `/livez` and `/readyz`.
 //!
-//! Each named check also has a path, as in Kubernetes. `/readyz` has a check that etcd does not have: `disk_space`. A
-//! member with a full disk serves reads, so it stays ready, as with etcd's NOSPACE alarm. `/readyz?verbose` shows the
-//! check when it fails, and `/readyz/disk_space` fails then.
+//! Each named check also has a path, as in Kubernetes. `/readyz` has a check that etcd does not
+//! have: `disk_space`. A member with a full disk serves reads, so it stays ready, as with etcd's
+//! NOSPACE alarm. `/readyz?verbose` shows the check when it fails, and `/readyz/disk_space` fails
+//! then.
 //!
-//! A member without a complete copy of the etcd that it follows refuses all reads. It is alive, but neither ready nor healthy.
+//! A member without a complete copy of the etcd that it follows refuses all reads. It is alive, but
+//! neither ready nor healthy.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,7 +20,7 @@ use crate::node::{LogAccess, MaintenanceAccess, linearizable};
 use crate::required_auth;
 use crate::v3::migration;
 
-/// A member is not ready while one of its shards has not run for this long, and not alive after the second time.
+/// How long a shard may stall before the member is no longer ready, and no longer alive.
 const STOP_WHILE_READY_MAX: Duration = Duration::from_secs(2);
 const STOP_WHILE_ALIVE_MAX: Duration = Duration::from_secs(60);
 
@@ -28,7 +30,8 @@ enum Check {
     DiskSpace,
     LinearizableRead,
     NonLearner,
-    /// The liveness check, which passes if all shards run. As in etcd, its name is `serializable_read`.
+    /// The liveness check, which passes if all shards run. As in etcd, its name is
+    /// `serializable_read`.
     Responsive,
     SerializableRead,
 }
@@ -45,7 +48,6 @@ impl Check {
         Self::SerializableRead,
     ];
 
-    /// The check's name in paths and reports. As in etcd, the liveness check is named `serializable_read`, too.
     const fn name(self) -> &'static str {
         match self {
             Self::DataCorruption => "data_corruption",
@@ -56,8 +58,7 @@ impl Check {
         }
     }
 
-    /// Runs one health check. The error is the reason that the probe's response shows. Both checks of reads fail while a
-    /// migration's copy of etcd's data is incomplete.
+    /// The error is the reason shown in the probe's response.
     async fn run<N: LogAccess + MaintenanceAccess>(self, node: &Rc<N>) -> Result<(), String> {
         let roles = node.state().limits.roles;
         let serving = node.published().serving;
@@ -69,12 +70,12 @@ impl Check {
             Self::DiskSpace if node.published().is_disk_full => {
                 Err("the disk is full: writes are refused, reads go on".to_owned())
             }
-            // An arbiter is usually far away. Like a learner, it must not get a load balancer's traffic.
+            // An arbiter is usually far away. Like a learner, it must not get a load balancer's
+            // traffic.
             Self::NonLearner if roles.is_arbiter => fail(ARBITER),
             Self::NonLearner if node.is_learner() && !roles.learner_serves_clients => {
                 Err("not supported for learner".to_owned())
             }
-            // `longest_stop` is the time since the least recently active shard last ran.
             Self::Responsive if node.upkeep().longest_stop() > STOP_WHILE_ALIVE_MAX => {
                 fail(SHARD_STALLED)
             }
@@ -85,8 +86,8 @@ impl Check {
             Self::SerializableRead | Self::LinearizableRead if serving.has_yielded() => {
                 fail(&serving.to_string())
             }
-            // With `--initial-root-password-file`, a member refuses clients while authentication is disabled. A starting member
-            // is exempt: `/health?serializable=true` is a liveness probe in some manifests.
+            // A starting member is exempt, because some manifests use `/health?serializable=true`
+            // as their liveness probe.
             Self::SerializableRead | Self::LinearizableRead
                 if required_auth::is_unmet(&**node) && !serving.is_starting() =>
             {
@@ -97,7 +98,6 @@ impl Check {
                 "{STARTING} ({serving}){}",
                 super::etcd_peers::hint_if_peer_runs_etcd()
             )),
-            // With `--shed-clients`, a member that cannot keep up, as with a stuck disk, sends its clients to the others.
             Self::LinearizableRead if node.published().sheds_clients => fail(SHEDS_CLIENTS),
             // Without a leader or a quorum, this check fails when its linearizable read times out.
             Self::LinearizableRead => {
@@ -109,12 +109,12 @@ impl Check {
     }
 }
 
-/// The error text if a scrub has found damage. It names no file, since the endpoint needs no credentials.
+/// The error text if a scrub has found damage. It names no file, since the endpoint needs no
+/// credentials.
 fn damage_reason(node: &impl LogAccess) -> Option<&'static str> {
     node.state().scrubs.get().damage.map(|_| "this member's files are damaged")
 }
 
-/// Fails a health check with `obstacle` as its reason, if there is one.
 fn fail_if_some(obstacle: Option<&str>) -> Result<(), String> {
     obstacle.map_or(Ok(()), fail)
 }
@@ -133,7 +133,8 @@ pub(super) struct HealthChecks {
 }
 
 impl HealthChecks {
-    /// The checks that a path selects: all of `/livez` or `/readyz`, or one, as in `/readyz/disk_space`. Otherwise `None`.
+    /// The checks that a path selects: all of `/livez` or `/readyz`, or one, as in
+    /// `/readyz/disk_space`. Otherwise `None`.
     pub(super) fn parse(path: &str) -> Option<Self> {
         let (endpoint, checks, rest) =
             match (path.strip_prefix("/livez"), path.strip_prefix("/readyz")) {
@@ -149,7 +150,7 @@ impl HealthChecks {
         Some(Self { endpoint, chosen: vec![*check], is_single_check: true })
     }
 
-    /// Runs the checks of `/livez` or `/readyz`. The query parameter `exclude` skips checks, unless the path names a single one.
+    /// The query parameter `exclude` skips checks, unless the path names a single one.
     pub(super) async fn run<N: LogAccess + MaintenanceAccess>(
         self,
         node: &Rc<N>,
@@ -164,7 +165,6 @@ impl HealthChecks {
             }
             let outcome = check.run(node).await;
             node.upkeep().count_check(endpoint, check.name(), outcome.is_ok());
-            // A member with a full disk still serves reads, so it stays ready. That check fails only its own path.
             let is_only_reported = check == Check::DiskSpace && !is_single_check;
             match outcome {
                 Ok(()) if is_only_reported => {}
@@ -187,7 +187,6 @@ impl HealthChecks {
 pub(super) struct HealthQuery<'a>(pub(super) &'a str);
 
 impl HealthQuery<'_> {
-    /// The values of all query parameters called `name`. They are not unescaped.
     fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.0.split('&').filter_map(move |pair| {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -200,8 +199,8 @@ impl HealthQuery<'_> {
     }
 }
 
-/// `/health`: whether a leader is known and a linearizable read works. With `serializable=true`, no leader is needed. The
-/// parameter `exclude` names alarms to ignore.
+/// `/health`: whether a leader is known and a linearizable read works. With `serializable=true`, no
+/// leader is needed. The parameter `exclude` names alarms to ignore.
 pub(super) async fn health<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     parameters: &HealthQuery<'_>,
@@ -245,5 +244,4 @@ pub const STARTING: &str = "the member is starting";
 const SHEDS_CLIENTS: &str =
     "this member cannot keep up with the cluster, and sends its clients to the others";
 const SHARD_STALLED: &str = "a shard of this member does not run: it may wait for the disk";
-/// The reason why an arbiter is not ready.
 const ARBITER: &str = "an arbiter takes no traffic from load balancers";

@@ -1,7 +1,8 @@
-//! `PUT /config/local/log` changes the log level until the process ends. etcd has this path up to 3.4.
+//! `PUT /config/local/log` changes the log level until the process ends. etcd has this path up to
+//! 3.4.
 //!
-//! While authentication is enabled, only `root` may do so. `Authorization` has a token of v3, or a password if only
-//! v2's authentication is enabled.
+//! While authentication is enabled, only `root` may do so. `Authorization` has a token of v3, or a
+//! password if only v2's authentication is enabled.
 
 use std::rc::Rc;
 
@@ -17,7 +18,6 @@ use crate::{required_auth, v2, v3};
 
 pub(super) const PATH: &str = "/config/local/log";
 
-/// Answers `PUT /config/local/log`, with which root changes the log level until the process ends.
 pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -44,9 +44,9 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     }
 }
 
-/// Whether a request has root's rights: by a v3 token, or by v2's rules if v3's authentication is disabled.
 async fn is_root<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>) -> Result<bool, Status> {
-    // Nobody is root while authentication is still to come: from a migration, or from `--initial-root-password-file`.
+    // Nobody is root while authentication is still to come: from a migration, or from
+    // `--initial-root-password-file`.
     if v3::migration::awaits_etcd_users(&**node) || required_auth::is_unmet(&**node) {
         return Ok(false);
     }
@@ -54,11 +54,12 @@ async fn is_root<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>) -> Result
         return v2::is_root(node, request).await;
     }
     let is_root = || rank_by_local_state(&**node, request) == CallerRank::Root;
-    // A new auth token may not have reached this shard yet, so check again after a linearizable read, which waits for it.
+    // A new token may not have reached this shard yet, so catch up and check again.
     Ok(is_root() || (linearizable(node).await.is_ok() && is_root()))
 }
 
-/// The field `level` of a JSON body, translated to Urd's names of log levels. `None` if the body has no such string.
+/// The field `level` of a JSON body, translated to Urd's names of log levels. `None` if the body
+/// has no such string.
 fn requested_level(body: &[u8]) -> Option<String> {
     urd_rpc::body::check_json_value_count(body).ok()?;
     let body: Value = serde_json::from_slice(body).ok()?;

@@ -1,5 +1,5 @@
-//! Plain HTTP. The [`Scope`] of an address decides which paths it serves. Paths that begin with `/v2` go to [`v2`], if
-//! it is enabled.
+//! Plain HTTP. The [`Scope`] of an address decides which paths it serves. Paths that begin with
+//! `/v2` go to [`v2`], if it is enabled.
 
 mod command_line;
 mod etcd_peers;
@@ -26,7 +26,6 @@ use urd_rpc::status::Status;
 use super::node::ApiNode;
 use super::{console, required_auth, v2, v3};
 
-/// Answers a plain HTTP request. `scope` is the kind of listener that has received it, and decides which paths are served.
 pub async fn serve<N: ApiNode>(
     node: &Rc<N>,
     scope: Scope,
@@ -49,8 +48,8 @@ pub async fn serve<N: ApiNode>(
     }
 }
 
-/// Serves a client address while the member is not ready and may never be. The console, metrics and health checks show an
-/// operator why. None of the member's data are served.
+/// Serves a client address while the member is not ready and may never be. The console, metrics and
+/// health checks show an operator why. None of the member's data are served.
 async fn serve_while_not_ready<N: ApiNode>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -70,7 +69,6 @@ async fn serve_while_not_ready<N: ApiNode>(
     response
 }
 
-/// Routes a plain HTTP request at a client address, and adds the CORS headers to its response.
 async fn serve_clients<N: ApiNode>(
     node: &Rc<N>,
     client: &Rc<ClientInfo>,
@@ -79,11 +77,9 @@ async fn serve_clients<N: ApiNode>(
     let path = request.uri().path();
     let limits = &node.state().limits;
     let mut response = if request.method() == Method::OPTIONS {
-        // Any `OPTIONS` request gets an empty body: a browser's CORS preflight needs only the headers.
+        // A CORS preflight needs only the headers.
         Response::new(Body::Whole(Bytes::new()))
     } else if limits.v2 && v2::is_ours(path) {
-        // The v2 API is unavailable while authentication is still to come: from
-        // `--initial-root-password-file`, or from a migration's copy of etcd's users.
         if required_auth::is_unmet(&**node) {
             v2_unavailable(&required_auth::unmet_error())
         } else if v3::migration::awaits_etcd_users(&**node) {
@@ -104,7 +100,6 @@ async fn serve_clients<N: ApiNode>(
     response
 }
 
-/// The v2 API's response of a member that serves no client.
 fn v2_unavailable(status: &Status) -> Response<Body> {
     let body = serde_json::json!({"message": status.message}).to_string();
     responses::json(StatusCode::SERVICE_UNAVAILABLE, body + "\n").map(Body::Whole)

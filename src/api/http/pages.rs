@@ -22,7 +22,6 @@ enum Page {
 }
 
 impl Page {
-    /// The page at a URL's path. `None` if there is none.
     fn parse(path: &str) -> Option<Self> {
         match path {
             "/health" => Some(Self::Health),
@@ -33,12 +32,10 @@ impl Page {
     }
 }
 
-/// Whether a path is for metrics or health.
 pub(super) fn is_monitoring(path: &str) -> bool {
     path == "/metrics" || matches!(Page::parse(path), Some(Page::Health | Page::Checks(_)))
 }
 
-/// Answers the paths that need no credentials: `/metrics`, the health checks, `/version` and `/debug/vars`.
 pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -67,9 +64,10 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     }
 }
 
-/// Answers `/version`: etcd's fields with the versions of its API, then Urd's release and its cluster version.
+/// Answers `/version`: etcd's fields with the versions of its API, then Urd's release and its
+/// cluster version.
 fn version<N: StateAccess>(node: &N) -> Response<Bytes> {
-    // The JSON of `/version` is formatted by hand, to keep etcd's order of fields. No field needs escaping.
+    // Formatted by hand to keep etcd's field order. No field needs escaping.
     let published = node.published();
     let members = published.view.members();
     let cluster = members.etcd_version();

@@ -1,4 +1,5 @@
-//! URLs of requests: cleaning their paths, redirects to the clean form, and numbers in their queries.
+//! URLs of requests: cleaning their paths, redirects to the clean form, and numbers in their
+//! queries.
 
 use std::str::FromStr;
 
@@ -17,7 +18,8 @@ pub fn normalize(path: &str) -> String {
     clean
 }
 
-/// Redirects a path with empty, `.` or `..` segments, such as `//health`, to its clean form. `None` if it is already clean.
+/// Redirects a path with empty, `.` or `..` segments, such as `//health`, to its clean form. `None`
+/// if it is already clean.
 pub fn redirect_if_unclean(request: &Request<Bytes>) -> Option<Response<Bytes>> {
     let path = request.uri().path();
     let clean_path = normalize(path);
@@ -27,7 +29,8 @@ pub fn redirect_if_unclean(request: &Request<Bytes>) -> Option<Response<Bytes>> 
     Some(redirect_to(request, &clean_path, StatusCode::TEMPORARY_REDIRECT))
 }
 
-/// Redirects a request to the path `clean_path`, as Go's server does. The caller chooses `status`: Go's versions use 301 or 307.
+/// Redirects a request to the path `clean_path`, as Go's server does. The caller chooses `status`:
+/// Go's versions use 301 or 307.
 pub fn redirect_to(
     request: &Request<Bytes>,
     clean_path: &str,
@@ -59,12 +62,12 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'$').remove(b'&').remove(b'+').remove(b',').remove(b'/')
     .remove(b':').remove(b';').remove(b'=').remove(b'@').remove(b'!').remove(b'\'').remove(b'(').remove(b')').remove(b'*');
 
-/// Escapes the bytes that are not allowed in a URL's path.
 fn escape(path: &str) -> String {
     utf8_percent_encode(path, ESCAPED).to_string()
 }
 
-/// The rest of `path` after `root`: empty, or beginning with a slash. `None` unless `path` is `root` or below it.
+/// The rest of `path` after `root`: empty, or beginning with a slash. `None` unless `path` is
+/// `root` or below it.
 pub fn below<'a>(path: &'a str, root: &str) -> Option<&'a str> {
     path.strip_prefix(root).filter(|rest| rest.is_empty() || rest.starts_with('/'))
 }

@@ -1,4 +1,5 @@
-//! HTTP on the peer port: `/version`, `/health`, `/members` and `/raft/probing`, which scripts and load balancers use.
+//! HTTP on the peer port: `/version`, `/health`, `/members` and `/raft/probing`, which scripts and
+//! load balancers use.
 
 use std::rc::Rc;
 
@@ -12,7 +13,6 @@ use super::pages;
 use super::paths::redirect_if_unclean;
 use crate::node::{LogAccess, MaintenanceAccess, StateAccess};
 
-/// Answers a plain HTTP request at the peer port. Also notices if the sender is a member that still runs etcd.
 pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -25,14 +25,14 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
         "/raft/probing" => json(StatusCode::OK, "{\"OK\":true}\n".to_owned()),
         _ => redirect_if_unclean(request).unwrap_or_else(not_found),
     };
-    // A member's upgrade is recognized only as the first request of a connection. So a proxy must not reuse this one.
+    // A member's upgrade is recognized only as the first request of a connection. So a proxy must
+    // not reuse this one.
     if request.version() == Version::HTTP_11 {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     response
 }
 
-/// Answers `/members` at the peer port: a JSON list of all members, for scripts.
 fn members(node: &impl StateAccess) -> Response<Bytes> {
     let published = node.published();
     let entries: Vec<EtcdMember> = published.view.members().iter().map(EtcdMember::from).collect();

@@ -1,4 +1,5 @@
-//! `/debug/pprof/` with `--enable-pprof`: CPU profiles for `go tool pprof http://HOST:2379/debug/pprof/profile`.
+//! `/debug/pprof/` with `--enable-pprof`: CPU profiles for
+//! `go tool pprof http://HOST:2379/debug/pprof/profile`.
 //!
 //! The routes are those of Go's `net/http/pprof`, without profiles of goroutines and of the heap.
 
@@ -13,18 +14,16 @@ use super::paths::{below, query_number};
 use crate::profile;
 
 const ROOT: &str = "/debug/pprof";
-/// Duration of a CPU profile if the request names none: Go's default.
+/// Go's default.
 const SECONDS_DEFAULT: u64 = 30;
 const SECONDS_MAX: u64 = 600;
 const INDEX: &str = "/debug/pprof/profile?seconds=30  CPU profile, for `go tool pprof`\n\
                      /debug/pprof/cmdline             command line, its parts separated by zero bytes\n";
 
-/// Whether a path is `/debug/pprof` or below it.
 pub(super) fn is_pprof_path(path: &str) -> bool {
     below(path, ROOT).is_some()
 }
 
-/// Answers a request for `/debug/pprof` or a path below it, with the routes of Go's `net/http/pprof`.
 pub(super) async fn serve(request: &Request<Bytes>) -> Response<Bytes> {
     let name = request.uri().path().strip_prefix(ROOT).unwrap_or_default();
     match name.trim_start_matches('/') {
@@ -38,7 +37,6 @@ pub(super) async fn serve(request: &Request<Bytes>) -> Response<Bytes> {
     }
 }
 
-/// Records a CPU profile for the `seconds` of the query, and responds with it as a file for `go tool pprof`.
 async fn record(query: &str) -> Response<Bytes> {
     let seconds = requested_seconds(query);
     if seconds > SECONDS_MAX {
@@ -61,7 +59,7 @@ async fn record(query: &str) -> Response<Bytes> {
     }
 }
 
-/// The duration of a profile that a query asks for. As in Go, anything but a positive number means the default.
+/// As in Go, anything but a positive number means the default.
 fn requested_seconds(query: &str) -> u64 {
     query_number(Some(query), "seconds").filter(|seconds| *seconds > 0).unwrap_or(SECONDS_DEFAULT)
 }

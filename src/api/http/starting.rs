@@ -1,5 +1,5 @@
-//! Metrics and probes of a member that has not opened its data yet. It is alive, since a restart would only repeat the wait,
-//! and it is not ready.
+//! Metrics and probes of a member that has not opened its data yet. It is alive, since a restart
+//! would only repeat the wait, and it is not ready.
 
 use std::rc::Rc;
 
@@ -39,7 +39,6 @@ impl Service for Starting {
         call.reply.fail(Unavailable::NoLeader.into());
     }
 
-    /// Answers probes and `/metrics` while the member has not opened its data yet, at any kind of address.
     async fn http(
         self: &Rc<Self>,
         _: Scope,
@@ -50,8 +49,6 @@ impl Service for Starting {
     }
 }
 
-/// Answers a probe or `/metrics` before the member has opened its data. It counts as alive, since a restart would only repeat the
-/// wait, but as not ready, for `reason`.
 fn respond(request: &Request<Bytes>, reason: &str) -> Response<Bytes> {
     let mut parameters = request.uri().query().unwrap_or_default().split('&');
     match request.uri().path() {
@@ -60,7 +57,8 @@ fn respond(request: &Request<Bytes>, reason: &str) -> Response<Bytes> {
             let page = format!("{METRICS}urd_damaged {}\n", u8::from(reason == REPAIRING));
             with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", page)
         }
-        // A starting member passes this check: Kubernetes manifests for an etcd without `/livez` use it as their liveness probe.
+        // A starting member passes this check: Kubernetes manifests for an etcd without `/livez`
+        // use it as their liveness probe.
         "/health" if parameters.any(|parameter| parameter == "serializable=true") => {
             with_type(StatusCode::OK, TEXT, r#"{"health":"true","reason":""}"#)
         }

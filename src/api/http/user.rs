@@ -23,7 +23,8 @@ pub(crate) struct HttpUser {
     pub(crate) password_hash: Bytes,
 }
 
-/// Authenticates an HTTP request by password, token, or else client certificate. `None` if the credentials are missing or wrong.
+/// Authenticates an HTTP request by password, token, or else client certificate. `None` if the
+/// credentials are missing or wrong.
 pub(crate) async fn identify<N: LogAccess>(
     node: &Rc<N>,
     client: &Rc<ClientInfo>,
@@ -41,7 +42,8 @@ pub(crate) async fn identify<N: LogAccess>(
         let is_match = v3::auth::password_matches(node, user, &Redacted(password.into())).await?;
         return Ok(if is_match { Some(http_user(user)) } else { None });
     }
-    // Ignore the client certificate of a request with `Origin`: a browser presents it for the scripts and forms of any site.
+    // Ignore the client certificate of a request with `Origin`: a browser presents it for the
+    // scripts and forms of any site.
     if authorization.is_none() && request.headers().contains_key(header::ORIGIN) {
         return Ok(None);
     }
@@ -51,14 +53,15 @@ pub(crate) async fn identify<N: LogAccess>(
         let published = node.published();
         let auth = published.view.auth();
         let caller = v3::identify(&**node, auth, &credentials).ok()??;
-        // Reject a JWT that was signed before the last change of users or roles, as v3's KV service does.
+        // Reject a JWT that was signed before the last change of users or roles, as v3's KV service
+        // does.
         if caller.revision != auth.revision() {
             return None;
         }
         auth.user(&caller.user).map(http_user)
     };
     let user_found = find_user();
-    // An unknown auth token may be too new for this shard. Retry after a linearizable read, by which time it has arrived.
+    // A new token may not have reached this shard yet, so catch up and retry.
     let may_be_new = user_found.is_none() && credentials.token.is_some();
     Ok(if may_be_new && linearizable(node).await.is_ok() { find_user() } else { user_found })
 }
@@ -70,12 +73,14 @@ pub(crate) enum CallerRank {
     Nobody,
     /// An authenticated user without the role `root`, who may see the members and alarms.
     User,
-    /// A caller with the role `root`, who may see all information. Every caller has this rank while authentication is disabled.
+    /// A caller with the role `root`, who may see all information. Every caller has this rank while
+    /// authentication is disabled.
     Root,
 }
 
-/// The access level of the user whose token is in the request's `Authorization` header. Everybody is `Root` while authentication
-/// is disabled, unless it is still to come: from a migration's copy of etcd's users, or from `--initial-root-password-file`.
+/// The access level of the user whose token is in the request's `Authorization` header. Everybody
+/// is `Root` while authentication is disabled, unless it is still to come: from a migration's copy
+/// of etcd's users, or from `--initial-root-password-file`.
 pub(crate) async fn caller_rank<N: LogAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -90,7 +95,7 @@ pub(crate) async fn caller_rank<N: LogAccess>(
         return CallerRank::Nobody;
     }
     let rank = rank_by_local_state(&**node, request);
-    // An unknown auth token may be too new for this shard, so catch up by a linearizable read and retry. That needs a leader.
+    // As in `identify`, but catching up needs a leader.
     let may_be_new = rank == CallerRank::Nobody && !node.is_leaderless();
     if may_be_new && linearizable(node).await.is_ok() {
         rank_by_local_state(&**node, request)
@@ -99,7 +104,8 @@ pub(crate) async fn caller_rank<N: LogAccess>(
     }
 }
 
-/// The access level that a request's token proves, by the tokens and users that this shard knows now.
+/// The access level that a request's token proves, by the tokens and users that this shard knows
+/// now.
 pub(super) fn rank_by_local_state<N: Tasks>(node: &N, request: &Request<Bytes>) -> CallerRank {
     let token = request.headers().get(header::AUTHORIZATION);
     let token = token.map(|token| Redacted(Bytes::copy_from_slice(token.as_bytes())));
@@ -112,7 +118,8 @@ pub(super) fn rank_by_local_state<N: Tasks>(node: &N, request: &Request<Bytes>) 
     }
 }
 
-/// The name and password in the value of an `Authorization: Basic` header. `None` for another scheme or a malformed value.
+/// The name and password in the value of an `Authorization: Basic` header. `None` for another
+/// scheme or a malformed value.
 pub(crate) fn parse_basic_auth(value: &[u8]) -> Option<(String, Vec<u8>)> {
     const SCHEME: &[u8] = b"Basic ";
     let (scheme, encoded) = value.split_at_checked(SCHEME.len())?;

@@ -1,4 +1,5 @@
-//! Migration from a running etcd: copies its data and every later change. [`mod@urd_client`] has the connection.
+//! Migration from a running etcd: copies its data and every later change. [`mod@urd_client`] has
+//! the connection.
 
 pub mod follow;
 mod state;

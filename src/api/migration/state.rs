@@ -1,4 +1,5 @@
-//! One member's state of a migration: the connection to etcd, and the progress in the newest view of the store.
+//! One member's state of a migration: the connection to etcd, and the progress in the newest view
+//! of the store.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -11,22 +12,20 @@ use urd_client::Client;
 use urd_store::View;
 use urd_store::migration::Phase;
 
-/// Bytes that a request forwarded to etcd counts against the limit on forwarded bytes, besides its message.
+/// Added to a message's size when it counts against the limit on forwarded bytes.
 const FORWARDED_REQUEST_OVERHEAD_BYTES: usize = 4096;
-/// How long the migration's status shows an error in copying: longer than the pause before a retry (5 s) plus the retry (7 s).
+/// How long the migration's status shows an error in copying: longer than the pause before a retry
+/// (5 s) plus the retry (7 s).
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(15);
 
 /// A member's state of the migration from etcd. All shards share it.
 #[derive(Default)]
 pub struct Migration {
-    /// The connection to etcd. `None` without `--migrate-from`.
     client: Option<Client>,
     is_on: AtomicBool,
     /// Id of etcd's cluster. 0: not known yet.
     source_cluster_id: AtomicU64,
-    /// Whether this member has had a complete copy of etcd's data and users at any time since its start.
     has_copied_data: AtomicBool,
-    /// Whether etcd's users have been copied, perhaps without the data.
     has_users: AtomicBool,
     /// This member's last error in copying from etcd, and its time.
     failure: watch::Sender<Option<(Instant, String)>>,
@@ -36,7 +35,8 @@ pub struct Migration {
     is_aborted: watch::Sender<bool>,
 }
 
-/// A guard that counts a request against the limit on bytes forwarded to etcd, until the guard is dropped.
+/// A guard that counts a request against the limit on bytes forwarded to etcd, until the guard is
+/// dropped.
 #[derive(Debug)]
 pub struct ForwardedRequest<'a> {
     forwarded_bytes: &'a AtomicUsize,
@@ -57,7 +57,8 @@ pub struct MigrationProgress {
     pub phase: Option<Phase>,
     /// The revision of this member's newest published view. It is updated only during a migration.
     pub revision: Revision,
-    /// During the switch from etcd to this cluster: whether the copied compactions, leases and users match etcd's.
+    /// During the switch from etcd to this cluster: whether the copied compactions, leases and
+    /// users match etcd's.
     pub is_settled: bool,
 }
 
@@ -69,8 +70,8 @@ impl MigrationProgress {
 }
 
 impl Migration {
-    /// Creates the initial state. With a `client` for the source etcd, it starts as `Copying`, so that no client can write to the
-    /// empty cluster before the migration begins.
+    /// Creates the initial state. With a `client` for the source etcd, it starts as `Copying`, so
+    /// that no client can write to the empty cluster before the migration begins.
     #[must_use]
     pub fn new(client: Option<Client>) -> Migration {
         let phase = if client.is_some() { Some(Phase::Copying) } else { None };
@@ -90,8 +91,8 @@ impl Migration {
         self.client.as_ref()
     }
 
-    /// Counts a request of `bytes` against the limit on bytes that wait for etcd, until the result is dropped. `None` if that
-    /// limit is reached.
+    /// Counts a request of `bytes` against the limit on bytes that wait for etcd, until the result
+    /// is dropped. `None` if that limit is reached.
     pub fn reserve_forwarding(&self, bytes: usize) -> Option<ForwardedRequest<'_>> {
         let bytes = bytes + FORWARDED_REQUEST_OVERHEAD_BYTES;
         let bytes_before = self.forwarded_bytes.fetch_add(bytes, Relaxed);
@@ -100,7 +101,8 @@ impl Migration {
         if bytes_before < FORWARDED_BYTES_MAX { Some(forwarded) } else { None }
     }
 
-    /// Whether this member has had all of etcd's data at some time since its start, and so can check key and lease permissions.
+    /// Whether this member has had a complete copy at any time since startup, and so can check key
+    /// and lease permissions.
     pub fn has_copied_data(&self) -> bool {
         self.has_copied_data.load(Relaxed)
     }
@@ -116,13 +118,13 @@ impl Migration {
         self.is_on() && self.progress().is_incomplete()
     }
 
-    /// Records why an attempt to copy from etcd has failed. It is retried, and `urdctl migrate status` shows `text` while it is
-    /// recent.
+    /// Records a failed copy attempt for `urdctl migrate status`.
     pub fn record_failure(&self, text: String) {
         self.failure.send_replace(Some((Instant::now(), text)));
     }
 
-    /// The last error in copying from etcd, unless it is older than `FAILURE_AGE_MAX`. Only the leader has one.
+    /// The last error in copying from etcd, unless it is older than `FAILURE_AGE_MAX`. Only the
+    /// leader has one.
     pub fn recent_failure(&self) -> Option<String> {
         let (time, text) = self.failure.borrow().clone()?;
         if time.elapsed() < FAILURE_AGE_MAX { Some(text) } else { None }
@@ -132,7 +134,6 @@ impl Migration {
         *self.progress.borrow()
     }
 
-    /// Waits until the migration's progress meets `condition`.
     pub async fn wait_for(
         &self,
         condition: impl Fn(&MigrationProgress) -> bool,
@@ -142,7 +143,8 @@ impl Migration {
         matching.expect("invariant: the sender is borrowed while callers wait")
     }
 
-    /// Waits until this member has copied etcd's `revision`, or the cluster does not follow etcd, so that it may never arrive.
+    /// Waits until this member has copied etcd's `revision`, or the cluster does not follow etcd,
+    /// so that it may never arrive.
     pub async fn wait_for_copy(&self, revision: Revision) -> MigrationProgress {
         self.wait_for(|progress| {
             !matches!(progress.phase, Some(Phase::Following | Phase::Switching))
@@ -151,33 +153,32 @@ impl Migration {
         .await
     }
 
-    /// Waits until the migration is aborted.
     pub async fn wait_until_aborted(&self) {
         let mut is_aborted = self.is_aborted.subscribe();
         is_aborted.wait_for(|it| *it).await.expect("invariant: the sender is borrowed");
     }
 
-    /// Updates this member's state of the migration from a published view, and wakes the waiting calls. Only needed if the view
-    /// has a [`MigrationRecord`](urd_store::migration::MigrationRecord), the replicated progress of a migration, or while [`Migration::is_on`].
+    /// Updates the progress from a published view, and wakes the waiting calls. Only needed if the
+    /// view has a migration record, or while [`Migration::is_on`].
     pub fn update_progress(&self, view: &View) {
         let migration_record = view.migration_record();
-        // After the migration, the hold on etcd's leases still names that cluster, which is asked when they expire.
+        // After the migration, the hold on etcd's leases still names that cluster, which is asked
+        // when they expire.
         let cluster_id = migration_record
             .map(|migration_record| migration_record.cluster_id)
             .or(view.lease_hold().map(|hold| hold.cluster_id));
         if let (Some(cluster_id), Some(client)) = (cluster_id, &self.client)
             && self.source_cluster_id.swap(cluster_id, Relaxed) != cluster_id
         {
-            // Accept only the etcd cluster with which the migration began: `--migrate-from` may name another one by now.
+            // Accept only the etcd cluster with which the migration began: `--migrate-from` may
+            // name another one by now.
             client.stay_with(cluster_id);
         }
         let phase = match migration_record {
             Some(migration_record) => Some(migration_record.phase()),
-            // With `--migrate-from`, an empty store counts as copying before the first entry, so that no client writes to it.
             None if self.client.is_some() && is_empty(view) => Some(Phase::Copying),
             None => None,
         };
-        // The copy is settled once its compactions, leases and users match those of an etcd whose writes are stopped.
         let is_settled =
             migration_record.is_some_and(|migration_record| migration_record.is_settled);
         let new_progress = MigrationProgress { phase, revision: view.revision(), is_settled };

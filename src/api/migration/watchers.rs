@@ -6,7 +6,8 @@ use urd_proto::urdpb::Watchers;
 const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
 const STREAMS: &str = "etcd_debugging_mvcc_watch_stream_total";
 
-/// Reads the number of watchers from the metrics of each etcd endpoint in `--migrate-from`. Takes up to two seconds.
+/// Reads the number of watchers from the metrics of each etcd endpoint in `--migrate-from`. Takes
+/// up to two seconds.
 pub async fn count(client: &Client) -> Vec<Watchers> {
     let pages = client.get_each("/metrics").await.into_iter();
     let counts =
@@ -17,7 +18,6 @@ pub async fn count(client: &Client) -> Vec<Watchers> {
     counts.collect()
 }
 
-/// Reads the numbers of watchers and of watch streams from etcd's `/metrics` page.
 fn parse_watch_gauges(page: &[u8]) -> Result<Watchers, String> {
     let page = String::from_utf8_lossy(page);
     let gauge = |name: &str| {

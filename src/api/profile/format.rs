@@ -1,4 +1,5 @@
-//! The messages and fields of `profile.proto` that a CPU profile needs. A text is the index of an entry in the string table.
+//! The messages and fields of `profile.proto` that a CPU profile needs. A text is the index of an
+//! entry in the string table.
 
 use prost::Message;
 
@@ -57,7 +58,8 @@ pub(super) struct Label {
     pub(super) str: i64,
 }
 
-/// A file in the process's address space. Its `has_...` flags tell `pprof` not to resolve the addresses again.
+/// A file in the process's address space. Its `has_...` flags tell `pprof` not to resolve the
+/// addresses again.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct Mapping {
     #[prost(uint64, tag = "1")]

@@ -1,8 +1,10 @@
-//! Records CPU profiles of this process in the format of Google's `pprof`, which `go tool pprof` reads.
+//! Records CPU profiles of this process in the format of Google's `pprof`, which `go tool pprof`
+//! reads.
 //!
-//! During a recording, a timer of the kernel interrupts the running threads after every 10 ms of CPU time, as in Go, and the
-//! crate `pprof` saves their stacks. Waiting threads are not interrupted. Addresses are resolved to functions after the
-//! recording. Without a recording, nothing is set up.
+//! During a recording, a timer of the kernel interrupts the running threads after every 10 ms of
+//! CPU time, as in Go, and the crate `pprof` saves their stacks. Waiting threads are not
+//! interrupted. Addresses are resolved to functions after the recording. Without a recording,
+//! nothing is set up.
 
 use std::collections::HashMap;
 use std::io::{self, Write};
@@ -25,7 +27,8 @@ mod format;
 const FREQUENCY: i32 = 100;
 const PERIOD_NANOSECONDS: i64 = 1_000_000_000 / FREQUENCY as i64;
 
-/// Id of the only memory mapping in a pprof profile. Shared libraries are treated as part of the binary.
+/// Id of the only memory mapping in a pprof profile. Shared libraries are treated as part of the
+/// binary.
 const MAPPING_ID: u64 = 1;
 
 /// The signal handler that saves the stacks. Its own frames are on top of each stack.
@@ -36,7 +39,6 @@ static RECORDING: Mutex<()> = Mutex::const_new(());
 
 #[derive(Debug, Error)]
 pub enum ProfileError {
-    /// Another profile is being recorded.
     #[error("cpu profiling already in use")]
     InUse,
     /// The profiler, its thread or its temporary file cannot be created.
@@ -47,18 +49,19 @@ pub enum ProfileError {
     Read(String),
 }
 
-/// Records a gzip-compressed profile of the whole process for `duration`. Dropping the future ends the recording.
+/// Records a gzip-compressed profile of the whole process for `duration`. Dropping the future ends
+/// the recording.
 pub async fn record(duration: Duration) -> Result<Vec<u8>, ProfileError> {
     let recording_lock = RECORDING.try_lock().map_err(|_| ProfileError::InUse)?;
     let (profile_sender, profile_receiver) = oneshot::channel();
-    // If the caller drops the future, `_caller` is dropped, which makes the recording thread stop early.
+    // If the caller drops the future, `_caller` is dropped, which makes the recording thread stop
+    // early.
     let (_caller, caller_is_gone) = mpsc::channel::<()>();
     let thread = urd_base::thread::spawn("urd-profile", move || {
         let wait_for_duration =
             || caller_is_gone.recv_timeout(duration) == Err(RecvTimeoutError::Timeout);
         let recorded = record_blocking(wait_for_duration);
         drop(recording_lock);
-        // If the caller has dropped the future, nobody needs the profile: ignore the error.
         profile_sender.send(recorded).ok();
     });
     thread.map_err(|error| ProfileError::Start(error.to_string()))?;
@@ -69,7 +72,8 @@ pub async fn record(duration: Duration) -> Result<Vec<u8>, ProfileError> {
 
 /// Records a profile of the process until `wait` returns. Returns no bytes if `wait` returns false.
 fn record_blocking(wait: impl FnOnce() -> bool) -> Result<Vec<u8>, ProfileError> {
-    // Skip samples in libgcc and the vDSO, whose stacks cannot be unwound safely in a signal handler.
+    // Skip samples in libgcc and the vDSO, whose stacks cannot be unwound safely in a signal
+    // handler.
     let profiler =
         ProfilerGuardBuilder::default().frequency(FREQUENCY).blocklist(&["libgcc", "vdso"]).build();
     let profiler = profiler.map_err(|error| ProfileError::Start(error.to_string()))?;
@@ -82,7 +86,8 @@ fn record_blocking(wait: impl FnOnce() -> bool) -> Result<Vec<u8>, ProfileError>
     encode(&report).map_err(|error| ProfileError::Read(error.to_string()))
 }
 
-/// Resolves the sampled stacks to functions, and encodes them as a gzip-compressed profile for `go tool pprof`.
+/// Resolves the sampled stacks to functions, and encodes them as a gzip-compressed profile for
+/// `go tool pprof`.
 fn encode(report: &UnresolvedReport) -> io::Result<Vec<u8>> {
     let mut tables = Tables::default();
     // The pprof format requires the empty string as the first entry of the string table.
@@ -137,35 +142,31 @@ fn encode(report: &UnresolvedReport) -> io::Result<Vec<u8>> {
     encoder.finish()
 }
 
-/// The result of resolving the address of a stack frame.
 #[derive(Clone, Copy)]
 enum Resolved {
-    /// The profiler's signal handler.
     Handler,
     /// No known function, such as code of the kernel.
     Unknown,
-    /// The stack frame resolves to the entry with this id in the pprof profile's table of locations.
+    /// An id in the table of locations.
     Location(u64),
 }
 
-/// The strings, functions and locations of a pprof profile, referred to by number. Ids of locations and functions begin at 1.
+/// The strings, functions and locations of a pprof profile, referred to by number. Ids of locations
+/// and functions begin at 1.
 #[derive(Default)]
 struct Tables {
     strings: IndexSet<String>,
     /// The name and the file of each function, as numbers of strings.
     functions: IndexSet<(i64, i64)>,
-    /// The resolved locations, by address.
     resolved_by_address: HashMap<usize, Resolved>,
     location_table: Vec<Location>,
 }
 
 impl Tables {
-    /// Adds `text` to the profile's string table unless it is there, and returns its index.
     fn intern_string(&mut self, text: &str) -> i64 {
         self.strings.insert_full(text.to_owned()).0 as i64
     }
 
-    /// Adds a function to the profile's table of functions unless it is there, and returns its id. Ids begin at 1.
     fn intern_function(&mut self, name: &str, file: &str) -> u64 {
         let name = self.intern_string(name);
         let filename = self.intern_string(file);
@@ -181,7 +182,8 @@ impl Tables {
                 Resolved::Location(id) => stack.push(id),
                 Resolved::Unknown => {}
                 Resolved::Handler => {
-                    // Drop the frames of the profiler's signal handler, and the frame from which the kernel calls it.
+                    // Drop the frames of the profiler's signal handler, and the frame from which
+                    // the kernel calls it.
                     stack.clear();
                     frames.next();
                 }
@@ -190,9 +192,7 @@ impl Tables {
         stack
     }
 
-    /// Resolves a frame's address to source lines, several if functions are inlined there, and adds them to the profile's table
-    /// of locations. The result is cached by address. Returns `Handler` for the profiler's signal handler, whose frames the
-    /// caller drops.
+    /// Adds a frame to the table of locations. It has several lines if functions are inlined there.
     fn resolve_frame(&mut self, frame: &backtrace::Frame) -> Resolved {
         let address = frame.ip() as usize;
         if let Some(cached) = self.resolved_by_address.get(&address) {
@@ -230,8 +230,8 @@ impl Tables {
     }
 }
 
-/// Adds the file to the name of an inlined function, such as `server/shard.rs:flush`: debug information has only the last
-/// part of its name.
+/// Adds the file to the name of an inlined function, such as `server/shard.rs:flush`: debug
+/// information has only the last part of its name.
 fn qualify_inlined(name: String, file: &str) -> String {
     let mut parts = file.rsplit('/');
     match (name.contains("::"), parts.next(), parts.next()) {
@@ -254,8 +254,8 @@ mod tests {
 
     /// Uses 0.3 s of CPU time, in stretches of several ticks of the kernel.
     ///
-    /// The kernel samples at its ticks. A read of the CPU clock ends a time slice that is used up, so on a busy core
-    /// a thread that reads it often may never run at a tick.
+    /// The kernel samples at its ticks. A read of the CPU clock ends a time slice that is used up,
+    /// so on a busy core a thread that reads it often may never run at a tick.
     #[inline(never)]
     fn a_busy_function() {
         let used = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();

@@ -1,7 +1,8 @@
-//! The trait through which a [`Shard`](super::Shard) reaches tasks, clocks, threads and the log shard.
+//! The trait through which a [`Shard`](super::Shard) reaches tasks, clocks, threads and the log
+//! shard.
 //!
-//! The server's host has an executor, threads and metrics. That of the simulator and the fuzzers has queues and a clock that they
-//! set.
+//! The server's host has an executor, threads and metrics. That of the simulator and the fuzzers
+//! has queues and a clock that they set.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,6 @@ use super::publication::Publication;
 use super::watching::WatcherProgress;
 use crate::node::HostUpkeep;
 
-/// A shard's access to tasks, clocks, helper threads and the log shard.
 pub trait ShardHost: HostUpkeep + 'static {
     /// The monotonic clock.
     fn now(&self) -> Instant;
@@ -38,7 +38,8 @@ pub trait ShardHost: HostUpkeep + 'static {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static;
 
-    /// Sends a request to the log shard. Its response goes to [`Shard::receive`](super::Shard::receive), after this has returned.
+    /// Sends a request to the log shard. Its response goes to
+    /// [`Shard::receive`](super::Shard::receive), after this has returned.
     fn post(&self, request: ShardRequest);
     fn publication(&self) -> &Publication;
     /// The progress of this shard's watchers, which the log shard reads.

@@ -8,10 +8,8 @@ use urd_base::ids::MemberId;
 
 use crate::node::KnownLeader;
 
-/// Tracks the leader as one shard sees it, and since when there has been none.
 #[derive(Default)]
 pub(super) struct LeaderWatch {
-    /// The time since which no leader is known. `None` while there is a leader.
     leaderless_since: Cell<Option<Instant>>,
     /// Whether no leader has been known for three election timeouts.
     pub(super) is_lost: watch::Sender<bool>,
@@ -19,8 +17,7 @@ pub(super) struct LeaderWatch {
 }
 
 impl LeaderWatch {
-    /// Records whether there is a leader. After `timeout` without one, sets `is_lost`, which ends the streams that require a
-    /// leader.
+    /// Setting `is_lost` ends the streams that require a leader.
     pub(super) fn update_is_lost(&self, leader: Option<MemberId>, now: Instant, timeout: Duration) {
         let leaderless_since = match leader {
             Some(_) => None,
@@ -31,7 +28,6 @@ impl LeaderWatch {
         self.is_lost.send_if_modified(|was_lost| std::mem::replace(was_lost, is_lost) != is_lost);
     }
 
-    /// Records `leader`, and returns it with the Unix time in nanoseconds at which this shard learned of it.
     pub(super) fn update_leader_since(
         &self,
         leader: Option<MemberId>,

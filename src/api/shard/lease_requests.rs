@@ -9,7 +9,6 @@ use urd_base::random::SplitMix64;
 use urd_member::RequestKey;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 
-/// A caller that waits for the response to a lease request.
 struct LeaseWaiter {
     requested_at: Instant,
     /// `None` once the caller has a response, such as a timeout.
@@ -17,7 +16,6 @@ struct LeaseWaiter {
 }
 
 impl LeaseWaiter {
-    /// Sends `response`, unless the caller has one already or has gone.
     fn respond(&mut self, response: LeaseResponse) {
         if let Some(sender) = self.sender.take() {
             sender.send(response).ok();
@@ -29,14 +27,13 @@ impl LeaseWaiter {
 pub(super) struct LeaseRequests {
     /// The requests that are not sent to the log shard yet, each with its key in `waiters`.
     unsent: RefCell<Vec<(RequestKey, LeaseRequest)>>,
-    /// The callers that wait for a response, whether or not their request has been sent to the log shard yet.
+    /// The callers that wait for a response, whether or not their request has been sent to the log
+    /// shard yet.
     waiters: RefCell<Slab<LeaseWaiter>>,
-    /// Chooses ids for new leases.
     pub(super) new_lease_ids: RefCell<SplitMix64>,
 }
 
 impl LeaseRequests {
-    /// Creates an empty queue of requests. `seed` chooses the ids of new leases.
     pub(super) fn new(seed: u64) -> Self {
         Self {
             unsent: RefCell::default(),
@@ -49,7 +46,6 @@ impl LeaseRequests {
         self.waiters.borrow().len()
     }
 
-    /// Queues a request for the next batch to the log shard. `waiter` gets the response, and the timeout counts from `now`.
     pub(super) fn add(
         &self,
         now: Instant,
@@ -63,12 +59,10 @@ impl LeaseRequests {
         self.unsent.borrow_mut().push((key, request));
     }
 
-    /// Takes the requests that were not sent to the log shard yet.
     pub(super) fn take_unsent(&self) -> Vec<(RequestKey, LeaseRequest)> {
         self.unsent.take()
     }
 
-    /// Passes the log shard's responses to their callers. A caller that has timed out has had its error, and is skipped.
     pub(super) fn deliver_responses(&self, responses: Vec<(RequestKey, LeaseResponse)>) {
         let mut waiters = self.waiters.borrow_mut();
         for (key, response) in responses {
@@ -77,7 +71,8 @@ impl LeaseRequests {
         }
     }
 
-    /// Sends `response` to each caller whose request has timed out. Its entry stays until the log shard responds to the request.
+    /// Sends `response` to each caller whose request has timed out. Its entry stays until the log
+    /// shard responds to the request.
     pub(super) fn end_overdue(
         &self,
         is_overdue: impl Fn(Instant) -> bool,

@@ -1,8 +1,8 @@
 //! One shard: the requests that its services have sent to the log shard, and their responses.
 //!
-//! Requests that arrive in one pass of the executor's loop are sent together: a task that runs at the end of the pass
-//! hands them to the log shard. The responses to a batch arrive together, too, and are written before any connection
-//! flushes.
+//! Requests that arrive in one pass of the executor's loop are sent together: a task that runs at
+//! the end of the pass hands them to the log shard. The responses to a batch arrive together, too,
+//! and are written before any connection flushes.
 //!
 //! The server, the simulator and the fuzzers run the same [`Shard`], each with a [`ShardHost`].
 
@@ -43,14 +43,14 @@ use crate::read::WaitingRead;
 use crate::state::ShardState;
 use crate::{v2, v3};
 
-/// While a shard is at half of its limit of waiting writes, a connection with more requests in progress than this gets "too many
-/// requests", so that other connections find capacity.
+/// While a shard is at half of its limit of waiting writes, a connection with more requests in
+/// progress than this gets "too many requests", so that other connections find capacity.
 const REQUESTS_OF_A_BUSY_CONNECTION_MAX: usize = 5_000;
 
-/// The state of one executor that serves clients, with the requests that it has sent to the log shard.
+/// The state of one executor that serves clients, with the requests that it has sent to the log
+/// shard.
 pub struct Shard<H> {
     host: H,
-    /// The state that the API's handlers keep on this shard, such as watchers and authentication tokens.
     state: ShardState,
     batches: RefCell<Batches<WriteWaiter, WaitingRead>>,
     /// Reads that must wait until this member has caught up with the etcd that the cluster follows.
@@ -67,14 +67,12 @@ pub struct Shard<H> {
 }
 
 impl<H: ShardHost> Shard<H> {
-    /// Creates a shard: the state of one thread that serves clients. Call [`Shard::start`] to start its tasks. `seed` chooses the
-    /// ids of new leases.
+    /// Call [`Shard::start`] next. `seed` determines the ids of new leases.
     pub fn new(host: H, state: ShardState, seed: u64) -> Rc<Self> {
         Rc::new(Self {
             host,
             state,
             batches: RefCell::default(),
-            // During a migration etcd takes the writes, so linearizable reads wait for its newest revision.
             reads_awaiting_etcd: RefCell::default(),
             lease_requests: LeaseRequests::new(seed),
             leadership_transfers: RefCell::default(),
@@ -89,8 +87,8 @@ impl<H: ShardHost> Shard<H> {
         &self.host
     }
 
-    /// Spawns this shard's background tasks, which notify watchers, send client requests to the log shard, and time them out. The
-    /// caller must spawn one more: the task that lets the large reads queued in [`ShardState::turns`] run.
+    /// Spawns the shard's background tasks. The caller must spawn one more, which grants the turns
+    /// queued in [`ShardState::turns`].
     pub fn start(self: &Rc<Self>) {
         self.spawn_with(Self::run_event_delivery);
         self.spawn_with(Self::run_progress_notifications);
@@ -98,7 +96,6 @@ impl<H: ShardHost> Shard<H> {
         self.spawn_with(Self::run_timeouts);
     }
 
-    /// Delivers the events of each newly published view to the watchers of both APIs. Never returns.
     async fn run_event_delivery(self: Rc<Self>) {
         loop {
             self.events_signal.wait().await;
@@ -111,7 +108,6 @@ impl<H: ShardHost> Shard<H> {
         }
     }
 
-    /// Sends progress notifications to idle watchers, once in each `--watch-progress-notify-interval`. Never returns.
     async fn run_progress_notifications(self: Rc<Self>) {
         loop {
             self.sleep(self.state.limits.watch_progress_interval).await;
@@ -123,8 +119,6 @@ impl<H: ShardHost> Shard<H> {
         }
     }
 
-    /// At the end of each pass of the executor, sends the queued requests to the log shard. During a migration it also starts the
-    /// queued linearizable reads that need etcd's newest revision. Never returns.
     async fn run_request_sending(self: Rc<Self>) {
         loop {
             self.send_signal.wait().await;
@@ -135,7 +129,6 @@ impl<H: ShardHost> Shard<H> {
         }
     }
 
-    /// At each tick, fails the overdue requests, and records whether the leader has changed or is lost. Never returns.
     async fn run_timeouts(self: Rc<Self>) {
         loop {
             let now = self.host.tick().await;
@@ -148,10 +141,10 @@ impl<H: ShardHost> Shard<H> {
         }
     }
 
-    /// Admits a call, and passes it to its service. The response goes to `call.reply`, now or later.
+    /// Admits a call, and passes it to its service. The response goes to `call.reply`, now or
+    /// later.
     pub fn call(self: &Rc<Self>, call: Call) {
         let Some(call) = v3::cost::admit(&**self, call) else { return };
-        // `observe` wraps the call's reply handle, so that the audit log and traces see the outcome.
         v3::dispatch(self, self.host.observe(call));
     }
 
@@ -163,14 +156,14 @@ impl<H: ShardHost> Shard<H> {
         self.state.v2_watchers.borrow_mut().wake_all();
     }
 
-    /// Drops the waiting calls without a response. They may hold the shard, so a host that outlives it needs this to free it.
+    /// Drops the waiting calls without a response. They may hold the shard, so a host that outlives
+    /// it needs this to free it.
     pub fn abandon(&self) {
         self.batches.take();
         self.reads_awaiting_etcd.take();
     }
 
-    /// Sends the queued lease requests, reads and writes to the log shard, which runs raft. Writes stay queued while too many
-    /// batches are in flight.
+    /// Writes stay queued while too many batches are in flight.
     fn send_requests(&self) {
         let requests = self.lease_requests.take_unsent();
         if !requests.is_empty() {
@@ -184,7 +177,8 @@ impl<H: ShardHost> Shard<H> {
         }
     }
 
-    /// During a migration, resumes the waiting linearizable reads once this member has applied all that etcd has.
+    /// During a migration, resumes the waiting linearizable reads once this member has applied all
+    /// that etcd has.
     fn start_migration_reads(self: &Rc<Self>) {
         let reads = self.reads_awaiting_etcd.take();
         if reads.is_empty() {
@@ -198,7 +192,6 @@ impl<H: ShardHost> Shard<H> {
         });
     }
 
-    /// Completes the calls that wait for a response of the log shard, the shard that runs raft and the store.
     pub fn receive(self: &Rc<Self>, response: ShardResponse) {
         match response {
             ShardResponse::Applied { key, outcomes, view, stages, slow: slow_entry } => {
@@ -210,7 +203,8 @@ impl<H: ShardHost> Shard<H> {
                     "invariant: an entry is published before its responses"
                 );
                 let waiters = self.take_write_waiters(key);
-                // The entry comes from the leader, and a faulty peer must not crash a release build.
+                // The entry comes from the leader, and a faulty peer must not crash a release
+                // build.
                 debug_assert_eq!(
                     waiters.len(),
                     request_count,
@@ -219,7 +213,7 @@ impl<H: ShardHost> Shard<H> {
                 for (request_index, (waiter, outcome)) in
                     waiters.into_iter().zip(outcomes).enumerate()
                 {
-                    // The waiter is `None` if its call has timed out. `stages` times the entry's way from proposal to apply.
+                    // The waiter is `None` if its call has timed out.
                     if let Some(mut waiter) = waiter {
                         if is_traced && let Some(stages) = &stages {
                             waiter.trace_stages(&api_stages(stages), stages.published);
@@ -227,7 +221,6 @@ impl<H: ShardHost> Shard<H> {
                         let answer = || waiter.answer(self, &published, &view, outcome);
                         let details =
                             || slow_entry.as_ref().map(|entry| details_of(entry, request_index));
-                        // Send the response, and warn with the details if the call was slow.
                         self.state.slow_calls.answer(answer, || details().unwrap_or_default());
                     }
                 }
@@ -240,7 +233,6 @@ impl<H: ShardHost> Shard<H> {
                     waiter.fail(unavailable);
                 }
             }
-            // The read index of a round of linearizable reads is applied, or has failed.
             ShardResponse::Readable { key, outcome } => {
                 let reads = self.batches.borrow_mut().settle_reads(key);
                 for read in reads {
@@ -251,19 +243,17 @@ impl<H: ShardHost> Shard<H> {
             ShardResponse::LeaderMoved { key, outcome } => {
                 let caller = self.leadership_transfers.borrow_mut().try_remove(key);
                 let caller = caller.expect("invariant: a transfer of leadership has one response");
-                // Ignore a failed send: the client that requested the leadership transfer has disconnected.
+                // The client may have disconnected.
                 caller.send(outcome).ok();
             }
         }
     }
 
-    /// Wakes the task that sends the events of a newly published view to this shard's watchers.
     pub fn wake_watchers(&self) {
         self.events_signal.set();
     }
 
-    /// Adds a write of about `bytes` bytes to the next batch for the log shard: `encode` appends it, and `waiter` gets its
-    /// outcome. Fails the write if too many are waiting.
+    /// Adds a write of about `bytes` bytes to the next batch, or fails it if too many are waiting.
     fn append_write(
         &self,
         bytes: usize,
@@ -283,7 +273,7 @@ impl<H: ShardHost> Shard<H> {
         self.send_signal.set();
     }
 
-    /// Takes the callers of the batch of writes `key`, whose outcome has arrived. `None` means one that has timed out.
+    /// `None` stands for a caller that has timed out.
     fn take_write_waiters(&self, key: RequestKey) -> Vec<Option<WriteWaiter>> {
         let waiters = self.batches.borrow_mut().settle_writes(key);
         // Only a few batches may be in flight, so the next one may have waited for this one.
@@ -309,7 +299,7 @@ impl<H: ShardHost> Shard<H> {
     }
 }
 
-/// Describes the request with index `request_index` in a slow raft entry, for the warning about slow requests.
+/// Describes one request of a slow entry, for the warning about slow requests.
 fn details_of(entry: &SlowEntry, request_index: usize) -> SlowCallDetails {
     let Some((command, stages)) = entry.request(request_index) else {
         return SlowCallDetails::default();

@@ -1,4 +1,5 @@
-//! The newest state that the log shard has published. Shards and background threads read it without a lock.
+//! The newest state that the log shard has published. Shards and background threads read it without
+//! a lock.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,7 +9,8 @@ use arc_swap::{ArcSwap, Guard};
 use urd_member::published::Published;
 use urd_store::Store;
 
-/// The newest [`Published`], and copies of the values that a put or a get needs, so that these need not load it.
+/// The newest [`Published`], and copies of the values that a put or a get needs, so that these need
+/// not load it.
 pub struct Publication {
     newest: ArcSwap<Published>,
     is_auth_enabled: AtomicBool,
@@ -25,20 +27,17 @@ impl Default for Publication {
 }
 
 impl Publication {
-    /// Wraps the first published state, and copies the values that a put or a get reads without loading it.
     pub fn new(published: Published) -> Self {
         Self {
             is_auth_enabled: AtomicBool::new(published.view.auth().is_enabled()),
             bytes_in_use: AtomicU64::new(published.sizes.bytes_in_use),
-            // Requests that add data are refused while the disks of too many voters are full.
             refuses_growth: AtomicBool::new(published.refuses_growth),
-            // While the disk stalls, reads run on another thread, so that they do not block a shard.
             reads_may_block: AtomicBool::new(published.is_disk_stalled),
             newest: ArcSwap::from_pointee(published),
         }
     }
 
-    /// Replaces the state that all readers see, and the copies of its most used values. Only the log shard calls this.
+    /// Only the log shard calls this.
     pub fn store(&self, published: Published, is_under_memory_pressure: bool) {
         debug_assert!(
             published.view.applied() >= self.load().view.applied(),
@@ -47,13 +46,12 @@ impl Publication {
         debug_assert!(published.term >= self.load().term, "invariant: the term never decreases");
         let is_auth_enabled = published.view.auth().is_enabled();
         self.bytes_in_use.store(published.sizes.bytes_in_use, Relaxed);
-        // Requests that add data are refused while the disks of too many voters are full.
         self.refuses_growth.store(published.refuses_growth, Relaxed);
-        // In both cases a read may wait for the disk, so it runs on another thread.
         self.reads_may_block.store(published.is_disk_stalled || is_under_memory_pressure, Relaxed);
         self.newest.store(Arc::new(published));
-        // Set last, so that a call is not authenticated against a view without the users. A call that still reads `false` is
-        // concurrent with `AuthEnable`, which this member answers only after this function.
+        // Set last, so that a call is not authenticated against a view without the users. A call
+        // that still reads `false` is concurrent with `AuthEnable`, which this member answers only
+        // after this function.
         self.is_auth_enabled.store(is_auth_enabled, Relaxed);
     }
 
@@ -69,26 +67,21 @@ impl Publication {
         self.newest.load_full()
     }
 
-    /// Whether v3's authentication is enabled.
     #[inline]
     pub fn is_auth_enabled(&self) -> bool {
         self.is_auth_enabled.load(Relaxed)
     }
 
-    /// Bytes of the store that count against the quota: its size without the free space.
     #[inline]
     pub fn bytes_in_use(&self) -> u64 {
         self.bytes_in_use.load(Relaxed)
     }
 
-    /// Whether requests that add data to the store are refused, because the disks of too many voters are full.
     #[inline]
     pub fn refuses_growth(&self) -> bool {
         self.refuses_growth.load(Relaxed)
     }
 
-    /// Whether a read of the store risks blocking on the disk, and so must run on another thread: under memory pressure, and
-    /// while the disk stalls.
     #[inline]
     pub fn reads_may_block(&self) -> bool {
         self.reads_may_block.load(Relaxed)

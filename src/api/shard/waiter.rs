@@ -15,19 +15,18 @@ use urd_store::{CommandOutcome, CommandResponse, View};
 use crate::node::{Tasks, V2Response};
 use crate::v3;
 
-/// A caller that waits for the outcome of a proposed request.
 pub(super) enum WriteWaiter {
     /// The caller of a v3 request whose response has no key-values, such as a lease grant.
     OtherV3(Box<dyn Respond>),
     /// The caller of a put, a deletion or a transaction of the v3 API.
     KeyWrite(Box<dyn Reply>),
-    /// The caller of a write through the v2 API.
     V2(oneshot::Sender<V2Response>),
 }
 
 impl WriteWaiter {
-    /// Sends the outcome of a write to the client. `published` is the member's newest state, for the response's header. `view` is
-    /// the first state that includes the write, from which the response's key-values are read.
+    /// Sends the outcome of a write to the client. `published` is the member's newest state, for
+    /// the response's header. `view` is the first state that includes the write, from which the
+    /// response's key-values are read.
     pub(super) fn answer<N: Tasks>(
         self,
         shard: &Rc<N>,
@@ -49,7 +48,8 @@ impl WriteWaiter {
         }
     }
 
-    /// Adds the durations of a write's stages to its call's trace. `published` is when readers first saw the write.
+    /// Adds the durations of a write's stages to its call's trace. `published` is when readers
+    /// first saw the write.
     pub(super) fn trace_stages(&mut self, stages: &WriteStages, published: Instant) {
         match self {
             Self::OtherV3(reply) => reply.record(CallEvent::Written(stages, published)),
@@ -58,7 +58,6 @@ impl WriteWaiter {
         }
     }
 
-    /// The authenticated user of a v3 call.
     pub(super) fn caller(&self) -> Option<&Caller> {
         match self {
             Self::OtherV3(reply) => reply.caller(),
@@ -76,7 +75,6 @@ impl WriteWaiter {
         }
     }
 
-    /// Sends the error to the caller. For v2 it is dropped if the client has disconnected.
     pub(super) fn fail(self, unavailable: Unavailable) {
         match self {
             Self::OtherV3(reply) => reply.fail(unavailable.into()),

@@ -5,14 +5,17 @@ use std::sync::atomic::{AtomicBool, AtomicI64};
 
 use urd_base::ids::Revision;
 
-/// The state of one shard's watchers, which the log shard reads without a lock.
+/// While a shard has watchers, the log shard notifies it of changes. A compaction waits until every
+/// shard with v3 watchers has read the events that it removes.
 #[derive(Default)]
 pub struct WatcherProgress {
     pub has_watchers: AtomicBool,
     pub has_v2_watchers: AtomicBool,
-    /// Whether a notification of new changes is on its way to the shard, so that the log shard need not send another.
+    /// Whether a notification of new changes is on its way to the shard, so that the log shard need
+    /// not send another.
     pub is_notified: AtomicBool,
-    /// The next revision whose events the shard must read for its watchers. It has read all earlier ones.
+    /// The next revision whose events the shard must read for its watchers. It has read all earlier
+    /// ones.
     pub next: AtomicI64,
 }
 

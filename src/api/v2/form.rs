@@ -1,19 +1,19 @@
 //! The fields in the query and the form body of a request, as Go's `ParseForm` reads them.
 //!
-//! Of several fields with the same name the first one counts, and those of the body come before those of the query.
-//! Clients see Go's error texts.
+//! Of several fields with the same name the first one counts, and those of the body come before
+//! those of the query. Clients see Go's error texts.
 
 use bytes::Bytes;
 use http::{Method, Request, header};
 use urd_base::limits;
 use urd_base::url::unescape;
 
-/// The names and values in the query and the form body of a request.
 #[derive(Debug, Default)]
 pub(super) struct Form(Vec<(Vec<u8>, Vec<u8>)>);
 
 impl Form {
-    /// Reads the fields of the body and the query. Any malformed field is an error, even an unused one.
+    /// Reads the fields of the body and the query. Any malformed field is an error, even an unused
+    /// one.
     pub(super) fn read(request: &Request<Bytes>) -> Result<Self, String> {
         let mut form = Self::default();
         if [Method::PUT, Method::POST, Method::PATCH].contains(request.method())
@@ -27,7 +27,6 @@ impl Form {
         Ok(form)
     }
 
-    /// Adds the fields of a query or a form body, which `&` separates. Fails if there are too many, or if one is malformed.
     fn read_fields(&mut self, text: &[u8]) -> Result<(), String> {
         if text.iter().filter(|byte| **byte == b'&').count() >= limits::TEXT_REQUEST_ITEMS_MAX {
             let max = limits::TEXT_REQUEST_ITEMS_MAX;
@@ -37,7 +36,8 @@ impl Form {
         fields.try_for_each(|field| self.read_field(field))
     }
 
-    /// Adds one `name=value` of a form, unescaped, with `+` as a space. As in Go, a semicolon is an error.
+    /// Adds one `name=value` of a form, unescaped, with `+` as a space. As in Go, a semicolon is an
+    /// error.
     fn read_field(&mut self, field: &[u8]) -> Result<(), String> {
         if field.contains(&b';') {
             return Err("invalid semicolon separator in query".to_owned());
@@ -55,7 +55,8 @@ impl Form {
     }
 }
 
-/// The type in a `Content-Type`, in lower case. An invalid header gets the error text of Go's `mime` package.
+/// The type in a `Content-Type`, in lower case. An invalid header gets the error text of Go's
+/// `mime` package.
 pub(super) fn media_type(header: &str) -> Result<String, String> {
     let (media_type, parameters) = header.split_once(';').unwrap_or((header, ""));
     let media_type = media_type.trim().to_ascii_lowercase();
@@ -66,7 +67,8 @@ pub(super) fn media_type(header: &str) -> Result<String, String> {
     validity.map(|()| media_type).map_err(|text| format!("mime: {text}"))
 }
 
-/// Checks the syntax of a media type such as `text/plain`; the subtype is optional. Errors have the texts of Go's `mime` package.
+/// Checks the syntax of a media type such as `text/plain`; the subtype is optional. Errors have the
+/// texts of Go's `mime` package.
 fn check_type(media_type: &str) -> Result<(), &'static str> {
     if !media_type.starts_with(is_token_char) {
         return Err("no media type");
@@ -122,7 +124,8 @@ fn after_closing_quote(text: &str) -> Option<&str> {
     }
 }
 
-/// Whether a character may be part of a token in a media type: printable ASCII other than a separator.
+/// Whether a character may be part of a token in a media type: printable ASCII other than a
+/// separator.
 fn is_token_char(character: char) -> bool {
     character.is_ascii_graphic() && !"()<>@,;:\\\"/[]?=".contains(character)
 }

@@ -1,10 +1,12 @@
 //! Guards the v2 API with v3's users, while v3's authentication is enabled and v2's own is not.
 //!
-//! Both APIs share the log and the quota, so a guest (a v2 client without credentials) could stop the writes of v3's users. So
-//! every request needs a v3 user with the role `root`. Only an explicit `--enable-v2=true` leaves the API open, as in etcd 3.4.
+//! Both APIs share the log and the quota, so a guest (a v2 client without credentials) could stop
+//! the writes of v3's users. Every request therefore needs a v3 user with the role `root`. Only an
+//! explicit `--enable-v2=true` (`is_v2_open`) leaves the API open, as in etcd 3.4.
 //!
-//! A lagging member must not accept a guest because it has not applied `auth enable` yet. So the entry of a guest's write has a
-//! mark, by which the store rejects it. Before any other write the member makes a linearizable read, and checks the user again.
+//! A lagging member must not accept a guest just because it has not applied `auth enable` yet. So
+//! the entry of a guest's write carries a flag, by which the store rejects it. Before any other
+//! write, the member makes a linearizable read and checks the user again.
 
 use std::rc::Rc;
 
@@ -22,7 +24,6 @@ use crate::http::user::{HttpUser, identify};
 use crate::limits::ServiceLimits;
 use crate::node::{LogAccess, Tasks, linearizable};
 
-/// Error text of a denied request.
 pub(super) const NEEDS_ROOT: &str = "Insufficient credentials: authentication is enabled, so the v2 API needs a v3 user \
      with the role root";
 
@@ -34,23 +35,24 @@ pub(super) enum Denied {
     Unavailable(Status),
 }
 
-/// The result of a v2 request's access check, kept so that access can be checked again on later states of the store.
+/// The result of a v2 request's access check, kept so that access can be checked again on later
+/// states of the store.
 #[derive(Clone, Default)]
 pub(super) struct Admission {
     /// The request's v3 user. `None` if the request needed no user.
     user: Option<HttpUser>,
-    /// The write has no user. The store rejects its entry if authentication requires a user by the time it is applied.
+    /// The write has no user. The store rejects its entry if authentication requires a user by the
+    /// time it is applied.
     pub(super) is_guest: bool,
 }
 
 impl Admission {
-    /// Whether a v2 request that was admitted earlier, such as a watch, may still read `view`. While only v3 has authentication
-    /// enabled, it needs a v3 user with the role `root` and an unchanged password, unless `--enable-v2=true` is set explicitly.
+    /// Whether a request that was admitted earlier, such as a watch, may still read `view`.
     pub(super) fn permits_access(&self, limits: &ServiceLimits, view: &View) -> bool {
         !requires_v3_root(limits, view) || self.is_root(view)
     }
 
-    /// Whether the v2 request was authenticated as a v3 user who, in `view`, has the role `root` and an unchanged password.
+    /// Whether the user still has the role `root`, and an unchanged password.
     pub(super) fn is_root(&self, view: &View) -> bool {
         self.user.as_ref().is_some_and(|HttpUser { name, password_hash }| {
             let user = view.auth().user(name);
@@ -63,19 +65,15 @@ fn is_only_v3_auth_enabled(view: &View) -> bool {
     view.auth().is_enabled() && !view.v2_auth_enabled()
 }
 
-/// Whether v2 requests must authenticate as a v3 user with the role `root`. An explicit `--enable-v2=true` (`is_v2_open`) waives
-/// that.
 pub(super) fn requires_v3_root(limits: &ServiceLimits, view: &View) -> bool {
     !limits.is_v2_open && is_only_v3_auth_enabled(view)
 }
 
-/// Whether clients without credentials can use the v2 API although v3's authentication is enabled. An explicit `--enable-v2=true`
-/// sets `is_v2_open`, which turns off the check for a v3 user, as in etcd 3.4.
+/// Whether guests can use the v2 API although v3's authentication is enabled.
 pub fn is_open_to_guests(limits: &ServiceLimits, view: &View) -> bool {
     limits.is_v2_open && is_only_v3_auth_enabled(view)
 }
 
-/// The group of v2 endpoints that a request is for: keys, users and roles, or the rest.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum EndpointGroup {
     Keys,
@@ -84,9 +82,6 @@ pub(super) enum EndpointGroup {
     Other,
 }
 
-/// Checks that a v2 request has a v3 user with the role `root`, if authentication is enabled for v3 but not for v2. An explicit
-/// `--enable-v2=true` turns the check off. This member may not have applied `auth enable` yet, so writes and `/v2/auth` are
-/// checked again after a linearizable read.
 pub(super) async fn admit<N: LogAccess>(
     node: &Rc<N>,
     client: &Rc<ClientInfo>,
@@ -96,14 +91,13 @@ pub(super) async fn admit<N: LogAccess>(
     if node.state().limits.is_v2_open {
         return Ok(Admission::default());
     }
-    // Check the user against this member's local state first, so that a denied request costs no linearizable read.
+    // Check locally first, so that a denied request costs no linearizable read.
     let admission = check_locally(node, client, request).await?;
     let is_write = [Method::PUT, Method::POST, Method::DELETE].contains(request.method());
     if !is_write && endpoint_group != EndpointGroup::Auth {
         return Ok(admission);
     }
-    // An anonymous write of a key needs no such read if its raft entry can carry the flag `is_guest`: the store rejects such an
-    // entry if a user is required by the time it is applied. All members must support the flag.
+    // A guest's key write needs no linearizable read if all members support `is_guest`.
     let store_checks_guests = node.published().view.members().version().has(Feature::GuestsOfV2);
     if endpoint_group == EndpointGroup::Keys && admission.user.is_none() && store_checks_guests {
         return Ok(Admission { user: None, is_guest: true });
@@ -112,7 +106,7 @@ pub(super) async fn admit<N: LogAccess>(
     check_locally(node, client, request).await
 }
 
-/// Checks that a v2 request has a v3 user with the role `root`, if it needs one. Uses this member's local state, which may lag.
+/// Checks against this member's state, which may lag.
 async fn check_locally<N: LogAccess>(
     node: &Rc<N>,
     client: &Rc<ClientInfo>,
@@ -120,11 +114,9 @@ async fn check_locally<N: LogAccess>(
 ) -> Result<Admission, Denied> {
     let limits = &node.state().limits;
     if !requires_v3_root(limits, &node.published().view) {
-        // Admit the request without a user.
         return Ok(Admission::default());
     }
     let user = identify(node, client, request).await.map_err(Denied::Unavailable)?;
-    // The caller sets `is_guest` later, for an anonymous write that the store must check again.
     let admission = Admission { user, is_guest: false };
     let user = admission.user.as_ref().map(|user| &*user.name);
     if let Some(user) = user {
@@ -155,7 +147,6 @@ fn log_denial<N: Tasks>(node: &N, client: &ClientInfo, user: &str) {
 }
 
 impl From<Denied> for V2Refusal {
-    /// The response to a v2 request that was denied: 401 without root's credentials, 500 if they cannot be checked now.
     fn from(denied: Denied) -> Self {
         match denied {
             Denied::NotRoot => refusal(StatusCode::UNAUTHORIZED, NEEDS_ROOT),

@@ -1,10 +1,11 @@
 //! The v2 watches of one shard.
 //!
-//! After each change of the published state, the hub reads the new events once ([`V2WatchHub::deliver`]), finds the watches of
-//! each event by its path, and gives all of them the same bytes.
+//! After each change of the published state, the hub reads the new events once
+//! ([`V2WatchHub::deliver`]), finds the watches of each event by its path, and gives all of them
+//! the same bytes.
 //!
-//! A watch whose client does not read keeps at most [`EVENTS_PER_WATCH_MAX`] events here. It reads the others from the
-//! history.
+//! A watch whose client does not read keeps at most [`EVENTS_PER_WATCH_MAX`] events here. It reads
+//! the others from the history.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::AtomicU64;
@@ -18,12 +19,10 @@ use urd_store::{Checked, View};
 
 use super::json;
 
-/// Most events that are queued for one streaming watch.
 const EVENTS_PER_WATCH_MAX: usize = 100;
 /// Most v2 events that a shard delivers to its watches before it lets other tasks run.
 const EVENTS_PER_SLICE: usize = 256;
 
-/// The v2 watches of one shard, which wait for events.
 #[derive(Default)]
 pub struct V2WatchHub {
     watches: Slab<Watch>,
@@ -31,7 +30,6 @@ pub struct V2WatchHub {
     by_path: BTreeMap<String, BTreeSet<usize>>,
     /// The v2 index of the next event to deliver to this shard's watches.
     next_index: u64,
-    /// The state of authentication at the last delivery of events. A change wakes all watches.
     checked_auth: V2AuthStamp,
 }
 
@@ -60,11 +58,13 @@ pub struct V2Tally {
     pub gets_failed: AtomicU64,
     /// Number of v2 watches that are waiting for events now.
     pub waiters: AtomicU64,
-    /// Watches that have waited for events since the member's start, including those that still wait.
+    /// Watches that have waited for events since the member's start, including those that still
+    /// wait.
     pub waits: AtomicU64,
 }
 
-/// A v2 watch did not get the events from this index on through its queue, and has to look for them in the event history.
+/// A v2 watch did not get the events from this index on through its queue, and has to look for them
+/// in the event history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct MissedSince(pub(super) u64);
 
@@ -79,8 +79,9 @@ impl V2WatchHub {
         self.watches.len()
     }
 
-    /// Registers a watch for events from index `first_index` on, and returns its id. The watch has read the history up to
-    /// `last_read_index`. Unless it `is_stream`, it ends with its first event, so its queue holds only one.
+    /// Registers a watch for events from index `first_index` on, and returns its id. The watch has
+    /// read the history up to `last_read_index`. Unless it `is_stream`, it ends with its first
+    /// event, so its queue holds only one.
     pub(super) fn register(
         &mut self,
         interest: Interest,
@@ -105,7 +106,6 @@ impl V2WatchHub {
         watch_id
     }
 
-    /// Removes a watch. `watch_id` is the result of `register`.
     pub(super) fn unregister(&mut self, watch_id: usize) {
         let watch = self.watches.remove(watch_id);
         let path = watch.interest.path.as_str();
@@ -121,8 +121,8 @@ impl V2WatchHub {
         );
     }
 
-    /// Takes the next queued event of a watch: its v2 index and its JSON. After the queued events,
-    /// `MissedSince` names the index from which the watch must read the history itself, for example because its queue was full.
+    /// Takes a watch's next queued event, as its index and JSON. [`MissedSince`] comes only after
+    /// the queued events.
     pub(super) fn poll(
         &mut self,
         watch_id: usize,
@@ -146,20 +146,20 @@ impl V2WatchHub {
         }
     }
 
-    /// Queues up to [`EVENTS_PER_SLICE`] new events of `view` for their watches. Returns whether `view` has more events.
+    /// Queues up to [`EVENTS_PER_SLICE`] new events of `view` for their watches. Returns whether
+    /// `view` has more events.
     pub(super) fn deliver(&mut self, view: &View) -> Checked<bool> {
         self.wake_if_auth_changed(view);
         let read = view.v2_for_each_event(self.next_index, EVENTS_PER_SLICE, |event| {
             self.queue_event(&event);
-            // If damage ends this read, the watches must continue after the events that they already have.
+            // If damage ends this read, the watches must continue after the events that they
+            // already have.
             self.next_index = event.index() + 1;
             // Go on with the next event.
             true
         });
         match read {
             Ok(Ok(next_index)) => self.next_index = next_index,
-            // The event `self.next_index` is evicted, or damaged. Each watch then reads the history itself from that index, so
-            // that only those which need the event fail.
             Ok(Err(_evicted)) => {
                 self.send_watches_to_history();
                 self.next_index = view.v2_index() + 1;
@@ -172,7 +172,8 @@ impl V2WatchHub {
         Ok(self.next_index <= view.v2_index())
     }
 
-    /// Wakes all watches if authentication has changed since the last call, so that each checks whether it still has access.
+    /// Wakes all watches if authentication has changed since the last call, so that each checks
+    /// whether it still has access.
     fn wake_if_auth_changed(&mut self, view: &View) {
         let auth = V2AuthStamp {
             is_v3_enabled: view.auth().is_enabled(),
@@ -185,7 +186,8 @@ impl V2WatchHub {
         }
     }
 
-    /// Encodes an event once, and queues it for all its watches. The refresh of a TTL is not reported.
+    /// Encodes an event once, and queues it for all its watches. The refresh of a TTL is not
+    /// reported.
     fn queue_event(&mut self, event: &FoundEvent<'_>) {
         if event.is_refresh() {
             return;
@@ -200,7 +202,8 @@ impl V2WatchHub {
         }
     }
 
-    /// Ids of the watches that get an event: those on its path, on directories above it, and below it if it removes a directory.
+    /// Ids of the watches that get an event: those on its path, on directories above it, and below
+    /// it if it removes a directory.
     fn watches_of(&self, event: &FoundEvent<'_>) -> Vec<usize> {
         let path = event.key();
         let parent_dirs = path.match_indices('/').skip(1).filter_map(|(end, _)| path.get(..end));
@@ -214,13 +217,14 @@ impl V2WatchHub {
             let below = below.take_while(|(path, _)| path.starts_with(&prefix));
             watch_ids.extend(below.flat_map(|(_, ids)| ids));
         }
-        // Keep those whose options match: a watch above the path needs `recursive`, and gets no events of hidden nodes.
+        // Keep those whose options match: a watch above the path needs `recursive`, and gets no
+        // events of hidden nodes.
         watch_ids.retain(|watch_id| event.concerns(&self.watches[*watch_id].interest));
         watch_ids
     }
 
-    /// Called when the hub cannot read the event `next_index`, because it is evicted or its file is damaged. Makes each watch
-    /// read the event history itself from there, so that only the watches which need that event get the error.
+    /// The event `next_index` is evicted or damaged. Each watch now reads the history itself, so
+    /// that only those that need the event fail.
     fn send_watches_to_history(&mut self) {
         for (_, watch) in &mut self.watches {
             watch.missed_since.get_or_insert(MissedSince(watch.first_index.max(self.next_index)));
@@ -230,8 +234,7 @@ impl V2WatchHub {
 }
 
 impl Watch {
-    /// Queues the JSON of the event at v2 index `index`, and wakes the watch. A full queue takes no more events: the watch later
-    /// reads them from the history, from `missed_since` on. So a slow client costs bounded memory.
+    /// Once its queue has overflowed, a watch takes no more events until it has read the history.
     fn add(&mut self, index: u64, event_json: &Bytes) {
         if index < self.first_index || self.missed_since.is_some() {
             return;

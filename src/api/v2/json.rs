@@ -6,7 +6,6 @@ use urd_base::go::push_json;
 use urd_base::rfc3339::Rfc3339Time;
 use urd_store::v2::{EventNode, V2Error, V2Event};
 
-/// An event as JSON.
 pub(super) fn event(event: &V2Event) -> String {
     let mut text = format!(r#"{{"action":"{}""#, event.action.name());
     push_node(begin_field(&mut text, "node"), &event.node);
@@ -42,14 +41,16 @@ fn push_display(text: &mut String, value: impl Display) {
     write!(text, "{value}").expect("invariant: a String takes any text");
 }
 
-/// Begins a field of the JSON object that `text` ends in. The caller appends the value to the returned text.
+/// Begins a field of the JSON object that `text` ends in. The caller appends the value to the
+/// returned text.
 fn begin_field<'a>(text: &'a mut String, name: &str) -> &'a mut String {
     let opening = if text.ends_with('{') { "\"" } else { ",\"" };
     text.extend([opening, name, "\":"]);
     text
 }
 
-/// Appends a v2 key or directory as JSON, with the nodes below it. As in etcd, empty and zero fields are left out.
+/// Appends a v2 key or directory as JSON, with the nodes below it. As in etcd, empty and zero
+/// fields are left out.
 fn push_node(text: &mut String, node: &EventNode) {
     text.push('{');
     // As in etcd, the JSON of the root directory has no field `key`.
@@ -94,8 +95,8 @@ fn is_plain(byte: &u8) -> bool {
     matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\' | b'<' | b'>' | b'&')
 }
 
-/// Appends a string in quotes. Bytes that are not UTF-8 are replaced one by one. Characters with a meaning in HTML or
-/// JavaScript are escaped.
+/// Appends a string in quotes. Bytes that are not UTF-8 are replaced one by one. Characters with a
+/// meaning in HTML or JavaScript are escaped.
 fn push_string(text: &mut String, bytes: &[u8]) {
     text.push('"');
     for chunk in bytes.utf8_chunks() {
@@ -119,7 +120,6 @@ fn push_string(text: &mut String, bytes: &[u8]) {
     text.push('"');
 }
 
-/// A text as a JSON string, with the escapes of [`push_string`].
 pub(super) fn quoted(text: &str) -> String {
     let mut json = String::with_capacity(text.len() + 2);
     push_string(&mut json, text.as_bytes());

@@ -26,15 +26,15 @@ use super::watch::V2WatchBody;
 use crate::node::{LogAccess, Tasks, WatchAccess, linearizable, wait_for_turn, with_owned_state};
 use crate::quota;
 
-/// Size above which the JSON of a v2 directory listing is encoded on another thread, so that it does not block the shard.
+/// Size above which the JSON of a v2 directory listing is encoded on another thread, so that it
+/// does not block the shard.
 const JSON_ON_SHARD_BYTES_MAX: usize = 256 * 1024;
 /// v2 nodes that a read lists before its shard does other work.
 const V2_NODES_PER_SLICE: usize = 256;
 const NANOSECONDS: i64 = 1_000_000_000;
 
-/// Answers a request to `/v2/keys`. Permissions are checked against `url_key`: the key as in the URL, with any trailing slash.
-/// `admitted` is the result of checking the request's v3 user, which v2 needs while only v3 has authentication. `connection` is
-/// the id of the client's connection, to which the fair scheduler charges long reads.
+/// Permissions are checked against `url_key`, the key as in the URL, with any trailing slash. Long
+/// reads are charged to `connection`.
 pub(super) async fn serve<N: LogAccess + WatchAccess>(
     node: &Rc<N>,
     connection: u64,
@@ -52,9 +52,6 @@ pub(super) async fn serve<N: LogAccess + WatchAccess>(
     response
 }
 
-/// Checks a request's parameters and permissions, and then waits, reads or writes. `url_key` is the key as in the URL. `admitted`
-/// is the result of checking the request's v3 user, which v2 needs while only v3 has authentication. `connection` is the id of
-/// the client's connection, to which the fair scheduler charges long reads.
 async fn respond<N: LogAccess + WatchAccess>(
     node: &Rc<N>,
     connection: u64,
@@ -90,8 +87,7 @@ async fn respond<N: LogAccess + WatchAccess>(
     }
 }
 
-/// Answers a read of a v2 key or directory. `share` names the connection to which the fair scheduler charges the work.
-/// `admission`, the earlier check of the request's v3 user, is repeated on the state that is read.
+/// `admission` is checked again on the view that is read.
 async fn read<N: LogAccess>(
     node: &Rc<N>,
     path: V2Path,
@@ -113,14 +109,12 @@ async fn read<N: LogAccess>(
     let index = listing.index;
     let json = match listing_bytes {
         ..=JSON_ON_SHARD_BYTES_MAX => json::event(&listing),
-        // Encode a large listing on another thread, so that it does not block the shard.
         _ => node.compute(move || json::event(&listing)).await,
     };
     Ok(with_indexes(Body::Whole(json.into()), &published, index))
 }
 
-/// Reads a v2 key or directory in steps, between which the shard does other work. Returns the result and its size in bytes. Each
-/// further step waits for a turn of the connection in `share`, and `held_memory` charges the nodes so far to the memory budget.
+/// Reads a key or directory in slices. Returns the result and its size in bytes.
 async fn list<N: Tasks>(
     node: &Rc<N>,
     published: &Published,
@@ -150,8 +144,7 @@ async fn list<N: Tasks>(
     }
 }
 
-/// Answers `wait=true`: the headers are sent at once, and the body follows with the events. The watch ends if `admission`, the
-/// check of the request's v3 user, no longer holds.
+/// Answers `wait=true`: the headers are sent at once, and the body follows with the events.
 fn start_watch<N: Tasks + WatchAccess>(
     node: &Rc<N>,
     path: V2Path,
@@ -163,8 +156,6 @@ fn start_watch<N: Tasks + WatchAccess>(
     Ok(with_indexes(Body::Pieces(Box::new(watch)), &published, published.view.v2_index()))
 }
 
-/// Proposes a write of a v2 key, and responds with its event. `admission` says whether the client is a guest: it has no v3 user,
-/// so the store rejects the write if authentication requires one by the time it is applied.
 async fn write<N: LogAccess>(
     node: &Rc<N>,
     action: WriteAction,
@@ -191,12 +182,14 @@ async fn write<N: LogAccess>(
         return Err(internal_error(REQUEST_TOO_LARGE));
     }
     if !action.deletes() && quota::is_exceeded(node, quota::v2_cost(&change)) {
-        // Wait until the NOSPACE alarm is raised, if it is due. The reply is always an error, and is not needed.
+        // Wait until the NOSPACE alarm is raised, if it is due. The reply is always an error, and
+        // is not needed.
         response_to(|reply| quota::refuse(node, reply)).await.ok();
         return Err(internal_error(quota::refusal(node)));
     }
     let outcome = node.propose_v2(change).await;
-    // If the proposal was dropped without an outcome, it may still have been applied. `TimedOut` leaves that open.
+    // If the proposal was dropped without an outcome, it may still have been applied. `TimedOut`
+    // leaves that open.
     let outcome = outcome.unwrap_or(Err(Unavailable::TimedOut.into()));
     let applied_event = outcome.map_err(|error| match Status::from(error) {
         // The store has rejected a guest's write.
@@ -210,12 +203,12 @@ async fn write<N: LogAccess>(
     Ok(event_response(&node.published(), &applied_event, body))
 }
 
-/// The expiry time `ttl` seconds after `now`, in nanoseconds of Unix time. `None` on overflow: the key then never expires.
+/// The expiry time `ttl` seconds after `now`, in nanoseconds of Unix time. `None` on overflow: the
+/// key then never expires.
 fn expiration(now: i64, ttl: u64) -> Option<i64> {
     now.checked_add(i64::try_from(ttl).ok()?.checked_mul(NANOSECONDS)?)
 }
 
-/// The response with an event's JSON as its `body`, and status 201 if the event has created a node.
 fn event_response(published: &Published, event: &V2Event, body: String) -> Response<Body> {
     let mut response = with_indexes(Body::Whole(body.into()), published, event.index);
     if event.is_created() {
@@ -224,7 +217,6 @@ fn event_response(published: &Published, event: &V2Event, body: String) -> Respo
     response
 }
 
-/// A response with a JSON `body`, and with v2's `index` and raft's index and term in its headers.
 fn with_indexes(body: Body, published: &Published, index: u64) -> Response<Body> {
     let mut response = Response::new(body);
     let headers = response.headers_mut();
@@ -235,7 +227,6 @@ fn with_indexes(body: Body, published: &Published, index: u64) -> Response<Body>
     response
 }
 
-/// The HTTP response for an error about a v2 key: the status of its code, its JSON, and its v2 index in a header.
 fn error_response(error: &V2Error) -> Response<Bytes> {
     let status = StatusCode::from_u16(error.code.status());
     let status = status.expect("invariant: the table of errors has statuses");
@@ -244,7 +235,6 @@ fn error_response(error: &V2Error) -> Response<Bytes> {
     response
 }
 
-/// The error about a v2 key for a request that needs the v3 user `root`, and lacks it or cannot be checked.
 fn denial_error(denied: Denied) -> V2Error {
     match denied {
         Denied::NotRoot => error_of(V2ErrorCode::Unauthorized, NEEDS_ROOT),
@@ -261,7 +251,6 @@ fn too_large_error() -> V2Error {
     )
 }
 
-/// The error of a v2 listing for which the memory budget has no space.
 fn no_memory_error() -> V2Error {
     let cause = "urd: the listing needs more memory than --memory-limit leaves now; \
                  list a smaller directory";

@@ -2,7 +2,6 @@
 
 use crate::auth::Passwords;
 
-/// A shard's cache of password checks for v2's requests.
 #[derive(Debug)]
 pub struct Logins {
     pub(super) passwords: Passwords,

@@ -1,4 +1,4 @@
-//! `/v2/members` and `/v2/machines`: the members, and changes of the membership, which are those of the v3 API.
+//! `/v2/members` and `/v2/machines`. Membership changes are proposed as v3 requests.
 
 use std::rc::Rc;
 
@@ -24,7 +24,7 @@ use super::{form, json};
 use crate::member_changes;
 use crate::node::{LogAccess, StateAccess};
 
-/// Answers a request to `/v2/members`. `rest` is the path after that prefix, and `admission` has the request's v3 user, if any.
+/// `rest` is the path after `/v2/members`.
 pub(super) async fn serve<N: LogAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -67,7 +67,6 @@ pub(super) fn machines<N: StateAccess>(node: &N, method: &Method) -> Response<By
     responses::with_type(StatusCode::OK, responses::TEXT, urls.join(", "))
 }
 
-/// Answers `GET /v2/members` and `GET /v2/members/leader`. `rest` is the path after `/v2/members`.
 fn get<N: StateAccess>(node: &N, rest: &str) -> V2Result {
     let published = node.published();
     let text = match rest {
@@ -84,7 +83,6 @@ fn get<N: StateAccess>(node: &N, rest: &str) -> V2Result {
     Ok(responses::json(StatusCode::OK, text + "\n"))
 }
 
-/// Answers `POST /v2/members`: adds a voter with the body's peer URLs. `admission` has the request's v3 user, if any.
 async fn add<N: LogAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -102,7 +100,6 @@ async fn add<N: LogAccess>(
     Ok(responses::json(StatusCode::CREATED, member_json(&added) + "\n"))
 }
 
-/// Answers `DELETE /v2/members/ID`. `admission` has the request's v3 user, if any.
 async fn remove<N: LogAccess>(node: &Rc<N>, id_text: &str, admission: &Admission) -> V2Result {
     let id = parse_member_id(id_text)?;
     check_permission(&**node, admission)?;
@@ -112,7 +109,6 @@ async fn remove<N: LogAccess>(node: &Rc<N>, id_text: &str, admission: &Admission
     Ok(responses::with_status(StatusCode::NO_CONTENT))
 }
 
-/// Answers `PUT /v2/members/ID`: replaces a member's peer URLs. `admission` has the request's v3 user, if any.
 async fn update<N: LogAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -131,8 +127,8 @@ async fn update<N: LogAccess>(
     Ok(responses::with_status(StatusCode::NO_CONTENT))
 }
 
-/// While v3's authentication is enabled, rejects membership changes except from a v3 user with the role `root`. The status is
-/// 500, because etcd's v2 API reports this denial as an internal error.
+/// While v3's authentication is enabled, rejects membership changes except from a v3 user with the
+/// role `root`. The status is 500, because etcd's v2 API reports this denial as an internal error.
 fn check_permission<N: StateAccess>(node: &N, admission: &Admission) -> Result<(), V2Refusal> {
     let published = node.published();
     if published.view.auth().is_enabled() && !admission.is_root(&published.view) {
@@ -141,7 +137,6 @@ fn check_permission<N: StateAccess>(node: &N, admission: &Admission) -> Result<(
     Ok(())
 }
 
-/// Parses a member id in hexadecimal. Fails with 404 for any other text.
 fn parse_member_id(id_text: &str) -> Result<MemberId, V2Refusal> {
     // `from_str_radix` alone would also accept a leading plus sign.
     let is_hexadecimal = id_text.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -151,7 +146,7 @@ fn parse_member_id(id_text: &str) -> Result<MemberId, V2Refusal> {
     }
 }
 
-/// Fails with 410 if the member was removed, and with 404 if it is unknown. `id_text` is its id as the client wrote it.
+/// `id_text` is the id as the client wrote it.
 fn check_known<N: StateAccess>(node: &N, id: MemberId, id_text: &str) -> Result<(), V2Refusal> {
     let published = node.published();
     if published.view.members().is_removed(id) {
@@ -193,7 +188,8 @@ fn parse_peer_urls_field(body: &[u8]) -> Result<Vec<String>, String> {
         Value::Null => return Ok(Vec::new()),
         _ => return Err("the body is not a JSON object".to_owned()),
     };
-    // The body may have several spellings of the name. `fields` is sorted by name, and the last match in that order is used.
+    // The body may have several spellings of the name. `fields` is sorted by name, and the last
+    // match in that order is used.
     let field = fields.into_iter().rfind(|(name, _)| name.eq_ignore_ascii_case("peerURLs"));
     match field {
         Some((_, Value::Null)) | None => Ok(Vec::new()),
@@ -203,14 +199,13 @@ fn parse_peer_urls_field(body: &[u8]) -> Result<Vec<String>, String> {
     }
 }
 
-/// Proposes a change of the members, and waits for its outcome. Returns the encoded response of the v3 API.
+/// Proposes a membership change, and returns the encoded v3 response.
 async fn reconfigure<N: LogAccess>(node: &Rc<N>, change: Command) -> Result<Bytes, Status> {
     response_to(|reply| member_changes::reconfigure(node, Ok(change), reply))
         .await
         .map(Encoded::into_payload)
 }
 
-/// The v2 error for a failed membership change: a conflict, an unknown member, a request too large, or else an internal error.
 fn change_error(status: &Status, id_text: &str) -> V2Refusal {
     let is_error = |rejected: Rejected| *status == Status::from(rejected);
     if is_error(Rejected::PeerUrlExists) {
@@ -226,7 +221,6 @@ fn change_error(status: &Status, id_text: &str) -> V2Refusal {
     }
 }
 
-/// A member as JSON of the v2 API.
 fn member_json(member: &Member) -> String {
     format!(
         r#"{{"id":"{:x}","name":{},"peerURLs":{},"clientURLs":{}}}"#,

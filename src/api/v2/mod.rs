@@ -1,13 +1,14 @@
 //! etcd's v2 API over plain HTTP, as etcd 3.4 serves it with `--enable-v2`.
 //!
 //! - `form` and `parameters` read requests, with Go's and etcd's error texts.
-//! - `keys` is `/v2/keys`. `watch` and [`hub`] are for requests that wait for events. `members` and `stats` are the
-//!   rest.
-//! - `auth` has users, roles and permissions. `guard` asks for a user of v3 instead, if only v3 has authentication.
+//! - `keys` is `/v2/keys`. `watch` and [`hub`] are for requests that wait for events. `members` and
+//!   `stats` are the rest.
+//! - `auth` has users, roles and permissions. `guard` asks for a user of v3 instead, if only v3 has
+//!   authentication.
 //! - `json` writes the same bytes as etcd.
 //!
-//! Reads are served from this member's newest state; with `quorum=true` they are linearizable. Writes go through the
-//! log. Chunked responses need HTTP/1.1.
+//! Reads are served from this member's newest state; with `quorum=true` they are linearizable.
+//! Writes go through the log. Chunked responses need HTTP/1.1.
 
 mod auth;
 mod form;
@@ -47,7 +48,6 @@ pub fn is_ours(path: &str) -> bool {
     below(path, "/v2").is_some()
 }
 
-/// Answers a request for `/v2` or a path below it.
 pub async fn serve<N: ApiNode>(
     node: &Rc<N>,
     client: &Rc<ClientInfo>,
@@ -63,7 +63,6 @@ pub async fn serve<N: ApiNode>(
         return redirect_to(request, &clean_path, StatusCode::MOVED_PERMANENTLY).map(Body::Whole);
     }
     if let Some(key) = below(&path, "/v2/keys") {
-        // While only v3 has authentication, `admit` requires a v3 user with the role `root`.
         let admitted = guard::admit(node, client, request, EndpointGroup::Keys).await;
         return keys::serve(node, client.connection, request, key, admitted).await;
     }
@@ -97,8 +96,8 @@ pub async fn serve<N: ApiNode>(
     response.map(Body::Whole)
 }
 
-/// Replaces `%XX` by its byte, and each byte that is not UTF-8 by a replacement character. `None` if an escape is
-/// invalid.
+/// Replaces `%XX` by its byte, and each byte that is not UTF-8 by a replacement character. `None`
+/// if an escape is invalid.
 fn unescape(path: &str) -> Option<String> {
     if !path.contains('%') {
         return Some(path.to_owned());

@@ -1,4 +1,5 @@
-//! The fields of a request for a key. They are checked in etcd's order, since the error names the first invalid one.
+//! The fields of a request for a key. They are checked in etcd's order, since the error names the
+//! first invalid one.
 
 use std::fmt::Display;
 
@@ -13,9 +14,11 @@ use super::form::Form;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct KeyParameters {
     pub value: Bytes,
-    /// `prevValue`: the write succeeds only if the key has this value. Empty means no such condition.
+    /// `prevValue`: the write succeeds only if the key has this value. Empty means no such
+    /// condition.
     pub prev_value: Bytes,
-    /// `prevIndex`: the write succeeds only if the key was last modified at this index. 0 means no such condition.
+    /// `prevIndex`: the write succeeds only if the key was last modified at this index. 0 means no
+    /// such condition.
     pub prev_index: u64,
     /// The index at which a watch begins. 0: from now on.
     pub wait_index: u64,
@@ -33,7 +36,6 @@ pub(super) struct KeyParameters {
 }
 
 impl KeyParameters {
-    /// Reads and checks the fields of a request. An error has index 0, since the store is not involved.
     pub(super) fn read(request: &Request<Bytes>) -> Result<Self, V2Error> {
         let form = Form::read(request).map_err(|text| error_of(V2ErrorCode::InvalidForm, text))?;
         let mut parameters = Self {
@@ -73,7 +75,6 @@ impl KeyParameters {
         Ok(parameters)
     }
 
-    /// Whether the request has a `prevValue` or `prevIndex` condition.
     pub(super) fn compares(&self) -> bool {
         self.prev_index > 0 || !self.prev_value.is_empty()
     }
@@ -88,7 +89,8 @@ pub(super) fn error_of(code: V2ErrorCode, cause: impl Into<String>) -> V2Error {
     V2Error { code, cause: cause.into(), index: 0 }
 }
 
-/// Reads a field with `parse`; `None` if it is missing. The error has `code`, and names the field as `name_in_error`.
+/// Reads a field with `parse`; `None` if it is missing. The error has `code`, and names the field
+/// as `name_in_error`.
 fn parse_field<T>(
     form: &Form,
     name: &str,
@@ -102,13 +104,14 @@ fn parse_field<T>(
         .ok_or_else(|| error_of(code, format!("invalid value for {name_in_error}")))
 }
 
-/// Reads a field with a v2 index; 0 if it is missing. As in etcd, the text of the error has the field's name in quotes.
+/// As in etcd, the error quotes the field's name.
 fn index_field(form: &Form, name: &str) -> Result<u64, V2Error> {
     Ok(parse_field(form, name, parse_unsigned, V2ErrorCode::IndexNaN, format_args!("{name:?}"))?
         .unwrap_or(0))
 }
 
-/// Parses a decimal `u64`. `None` on overflow or for anything but digits: unlike Rust, Go rejects a plus sign.
+/// Parses a decimal `u64`. `None` on overflow or for anything but digits: unlike Rust, Go rejects a
+/// plus sign.
 fn parse_unsigned(text: &[u8]) -> Option<u64> {
     if !text.iter().all(u8::is_ascii_digit) {
         return None;
@@ -116,13 +119,13 @@ fn parse_unsigned(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// Reads a boolean field; false if it is missing. As in etcd, the error's text has the name in quotes (the last argument).
+/// As in etcd, the error quotes the field's name.
 fn flag(form: &Form, name: &str) -> Result<bool, V2Error> {
     Ok(parse_field(form, name, parse_boolean, V2ErrorCode::InvalidField, format_args!("{name:?}"))?
         .unwrap_or(false))
 }
 
-/// Reads a boolean field; `None` if it is missing. As in etcd, the error's text has the name without quotes (the last argument).
+/// As in etcd, the error does not quote the field's name.
 fn optional_flag(form: &Form, name: &str) -> Result<Option<bool>, V2Error> {
     parse_field(form, name, parse_boolean, V2ErrorCode::InvalidField, name)
 }

@@ -44,10 +44,8 @@ pub(super) fn into_cluster_response(cluster: ClusterId, outcome: V2Result) -> Re
     response
 }
 
-/// Error text of a v2 request whose caller lacks the required permission.
 pub(super) const INSUFFICIENT: &str = "Insufficient credentials";
 
-/// Reports the damage that `read` has met, if any, and turns it into an error of v2's keys with status 500.
 pub(super) fn v2_fail_if_damaged<N: StateAccess, T>(
     node: &N,
     read: Checked<T>,
@@ -55,7 +53,8 @@ pub(super) fn v2_fail_if_damaged<N: StateAccess, T>(
     fail_if_damaged(node, read).map_err(internal_error)
 }
 
-/// The v2 error for a failure of the server. As in etcd, it is reported as an internal error of raft.
+/// The v2 error for a failure of the server. As in etcd, it is reported as an internal error of
+/// raft.
 pub(super) fn internal_error(status: impl Into<Status>) -> v2::V2Error {
     error_of(v2::V2ErrorCode::RaftInternal, status.into().message)
 }

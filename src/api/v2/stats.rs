@@ -1,8 +1,8 @@
 //! `/v2/stats`: statistics of this member, its store and the leader's followers.
 //!
-//! The fields are etcd's. "Appends" are raft's append messages. A follower's latency is measured by pings: a success is a
-//! round trip, a failure is a connection that broke or could not be established. In etcd most of these numbers are zero,
-//! since it counts only some appends.
+//! The fields are etcd's. "Appends" are raft's append messages. A follower's latency is measured by
+//! pings: a success is a round trip, a failure is a connection that broke or could not be
+//! established. In etcd most of these numbers are zero, since it counts only some appends.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -18,7 +18,6 @@ use urd_store::v2::Counts;
 use super::json;
 use crate::node::{LeaderAccess, MaintenanceAccess, StateAccess};
 
-/// Answers `/v2/stats/self`: this member's raft state, its leader, and its counts of appends.
 pub(super) fn self_stats<N: LeaderAccess + MaintenanceAccess>(node: &N) -> Response<Bytes> {
     let published = node.published();
     let own_id = node.state().identity.member;
@@ -44,7 +43,6 @@ pub(super) fn self_stats<N: LeaderAccess + MaintenanceAccess>(node: &N) -> Respo
     responses::json(StatusCode::OK, text)
 }
 
-/// Answers `/v2/stats/store`: the counts of v2 operations and watchers.
 pub(super) fn store_stats<N: StateAccess>(node: &N) -> Response<Bytes> {
     let tally = &node.state().v2_tally;
     let gets = tally.gets.load(Relaxed);
@@ -56,13 +54,12 @@ pub(super) fn store_stats<N: StateAccess>(node: &N) -> Response<Bytes> {
     )
 }
 
-/// The JSON of `/v2/stats/store`, with its fields in etcd's order. `counts` has the numbers of writes by kind and outcome.
+/// The fields are in etcd's order.
 fn store_stats_json(gets: u64, gets_failed: u64, mut counts: Counts, watchers: u64) -> String {
     let writes = counts.by_name().map(|(name, count)| format!("\"{name}\":{count},")).concat();
     format!("{{\"getsSuccess\":{gets},\"getsFail\":{gets_failed},{writes}\"watchers\":{watchers}}}")
 }
 
-/// `/v2/stats/leader`: the followers, as the leader sees them.
 pub(super) fn leader_stats<N: MaintenanceAccess>(node: &N) -> Response<Bytes> {
     let published = node.published();
     let own_id = node.state().identity.member;
@@ -83,7 +80,8 @@ pub(super) fn leader_stats<N: MaintenanceAccess>(node: &N) -> Response<Bytes> {
     responses::json(StatusCode::OK, text)
 }
 
-/// The statistics of one follower as JSON: its ping times in milliseconds, and its failed connections.
+/// The statistics of one follower as JSON: its ping times in milliseconds, and its failed
+/// connections.
 fn follower_json(round_trips: &RoundTrips, failures: u64) -> String {
     let milliseconds = |time: Duration| time.as_secs_f64() * 1000.0;
     let average = milliseconds(round_trips.total) / round_trips.count.max(1) as f64;

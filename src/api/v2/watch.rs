@@ -1,7 +1,9 @@
-//! `wait=true`: a response whose body comes with the next event, or with `stream=true` a piece for each event.
+//! `wait=true`: a response whose body comes with the next event, or with `stream=true` a piece for
+//! each event.
 //!
-//! A watch reads the history first, and then waits in the shard's [`V2WatchHub`](super::hub::V2WatchHub). etcd's stream gets no
-//! more events if its first event was in the history. Urd's stream goes on.
+//! A watch reads the history first, and then waits in the shard's
+//! [`V2WatchHub`](super::hub::V2WatchHub). etcd's stream gets no more events if its first event was
+//! in the history. Urd's stream goes on.
 //!
 //! A watch ends without an event when its [`Admission`] no longer holds.
 
@@ -23,13 +25,13 @@ use crate::node::{StateAccess, Tasks, WatchAccess, fail_if_damaged};
 /// Most events of the v2 history that a watch searches before it yields to other tasks.
 const EVENTS_PER_SLICE: usize = 1024;
 
-/// Sends a limited number of new v2 events to this shard's watches. Returns true if events remain for another call.
+/// Sends a limited number of new v2 events to this shard's watches. Returns true if events remain
+/// for another call.
 pub fn deliver_events<N: StateAccess>(node: &N) -> bool {
     let mut hub = node.state().v2_watchers.borrow_mut();
     !hub.is_empty() && fail_if_damaged(node, hub.deliver(&node.published().view)) == Ok(true)
 }
 
-/// The response body of a v2 request with `wait=true`: it waits for the next event, or with `stream=true` sends each event.
 pub(super) struct V2WatchBody<N: Tasks + WatchAccess> {
     node: Rc<N>,
     interest: Interest,
@@ -43,11 +45,8 @@ pub(super) struct V2WatchBody<N: Tasks + WatchAccess> {
 }
 
 impl<N: Tasks + WatchAccess> V2WatchBody<N> {
-    /// Watches `path` from the request's `waitIndex` on, or from now on if that is 0. The watch ends once `admission`, the check
-    /// of its v3 user, fails.
-    ///
-    /// # Errors
-    /// The history no longer has that index.
+    /// Watches `path` from `waitIndex` on, or from now on if that is 0. Fails if the history no
+    /// longer has that index.
     pub(super) fn new(
         node: &Rc<N>,
         path: V2Path,
@@ -57,8 +56,8 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         let store_index = node.published().view.v2_index();
         let mut watch = Self {
             node: Rc::clone(node),
-            // As in etcd, hidden nodes (names that begin with `_`) match among past events. `register` excludes them from new
-            // ones.
+            // As in etcd, hidden nodes (names that begin with `_`) match among past events.
+            // `register` excludes them from new ones.
             interest: Interest { path, recursive: parameters.recursive, hidden: true },
             is_stream: parameters.stream,
             next_index: match parameters.wait_index {
@@ -72,7 +71,8 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         if watch.next_index > store_index {
             watch.register(store_index);
         } else {
-            // Read one event only to learn whether the history reaches back that far, while an error can still be the response.
+            // Read one event only to learn whether the history reaches back that far, while an
+            // error can still be the response.
             v2_fail_if_damaged(
                 &**node,
                 node.published().view.v2_event_since(
@@ -85,10 +85,10 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         Ok(watch)
     }
 
-    /// Registers the watch for the events after `last_read_index`, up to which it has read the history. `self.next_index` is
-    /// beyond that if the client waits for a future index, and the hub then skips the events between them.
+    /// Registers the watch for the events after `last_read_index`, up to which it has read the
+    /// history. `self.next_index` is beyond that if the client waits for a future index, and the
+    /// hub then skips the events between them.
     fn register(&mut self, last_read_index: u64) {
-        // As in etcd, hidden nodes (names that begin with `_`) below the path match only among past events.
         self.interest.hidden = false;
         let mut hub = self.node.state().v2_watchers.borrow_mut();
         self.hub_id = Some(hub.register(
@@ -97,7 +97,6 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
             last_read_index,
             self.is_stream,
         ));
-        // For the statistics, `waiters` counts the watches that wait now, and `waits` all since the start.
         self.node.state().v2_tally.waiters.fetch_add(1, Relaxed);
         self.node.state().v2_tally.waits.fetch_add(1, Relaxed);
         // A shard reads new v2 events only while it has watches.
@@ -106,8 +105,6 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         }
     }
 
-    /// Unregisters the watch from the hub, which queues new events for this shard's watches. The shard stops reading new events
-    /// when its last watch leaves.
     fn unregister(&mut self) {
         let Some(hub_id) = self.hub_id.take() else { return };
         let mut hub = self.node.state().v2_watchers.borrow_mut();
@@ -118,8 +115,8 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         }
     }
 
-    /// The index and the JSON of the watch's next event. A watch that has caught up has a `hub_id` in the shard's hub, which
-    /// queues new events for it. If it misses some there, it leaves the hub, and searches the history in slices.
+    /// The index and JSON of the next event. A watch that misses events in the hub leaves it, and
+    /// searches the history in slices until it has caught up.
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<(u64, Bytes), V2Error>> {
         loop {
             if let Some(hub_id) = self.hub_id {
@@ -147,19 +144,20 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         }
     }
 
-    /// Ends the response body, and unregisters the watch from the shard's hub.
     fn end_body(&mut self) -> Poll<Option<Bytes>> {
         self.has_ended = true;
         self.unregister();
         Poll::Ready(None)
     }
 
-    /// The JSON of the next event. `None` ends the body: after one event unless the watch is a stream, or when the member stops.
+    /// The JSON of the next event. `None` ends the body: after one event unless the watch is a
+    /// stream, or when the member stops.
     fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         if self.has_ended || self.node.is_draining() {
             return self.end_body();
         }
-        // The v2 history may no longer have the watch's next index. The HTTP status is already sent, so just end the body.
+        // The v2 history may no longer have the watch's next index. The HTTP status is already
+        // sent, so just end the body.
         let Ok((index, event_json)) = ready!(self.poll_next(context)) else {
             return self.end_body();
         };
@@ -173,11 +171,10 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
 }
 
 impl<N: Tasks + WatchAccess> BodyPieces for V2WatchBody<N> {
-    /// The next chunk of the response body: one event as JSON. `None` ends the body, also once the request's user has lost
-    /// access.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let event = self.poll_event(context);
-        // Check access after reading the event, so that a client gets no event from after the loss of its permission.
+        // Check access after reading the event, so that a client gets no event from after the loss
+        // of its permission.
         match self.admission.permits_access(&self.node.state().limits, &self.node.published().view)
         {
             true => event,

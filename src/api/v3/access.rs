@@ -1,11 +1,11 @@
 //! Finds the user of a call, and checks that the method allows it.
 //!
-//! While authentication is enabled, [`admit`] finds the user of each call: by its token, or else by the common name of
-//! the client's certificate, as in etcd. The call's reply handle then carries the user. Permissions for keys are checked
-//! later: by the service or by the store.
+//! While authentication is enabled, [`admit`] finds the user of each call: by its token, or else by
+//! the common name of the client's certificate, as in etcd. The call's reply handle then carries
+//! the user. Permissions for keys are checked later: by the service or by the store.
 //!
-//! The requests of a stream have its credentials. The user is looked up for each request ([`identify`]), since a token
-//! may expire.
+//! The requests of a stream have its credentials. The user is looked up for each request
+//! ([`identify`]), since a token may expire.
 
 use std::rc::Rc;
 use std::time::Instant;
@@ -29,7 +29,6 @@ use crate::auth::{Now, Proof};
 use crate::node::{ApiNode, Serve, Tasks, linearizable};
 use crate::required_auth;
 
-/// A user's name is cut to this many bytes in the log line about a rejected request.
 const LOGGED_NAME_BYTES: usize = 64;
 
 /// The credentials that a gRPC method requires of its caller while authentication is enabled.
@@ -37,19 +36,21 @@ const LOGGED_NAME_BYTES: usize = 64;
 enum Need {
     /// The method needs no user, and the credentials are not read.
     NoCheck,
-    /// For lock and election methods: credentials are checked only in the calls that these make on the caller's behalf.
+    /// For lock and election methods: credentials are checked only in the calls that these make on
+    /// the caller's behalf.
     CheckInInnerCalls,
-    /// The method admits anonymous callers, but rejects invalid credentials. Its service checks the permissions.
+    /// The method admits anonymous callers, but rejects invalid credentials. Its service checks the
+    /// permissions.
     ValidOrAnonymous,
-    /// The stream admits any caller. Its service checks credentials and permissions for each request on the stream.
+    /// The stream admits any caller. Its service checks credentials and permissions for each
+    /// request on the stream.
     CheckPerRequest,
     /// The method needs an authenticated user, with any roles.
     User,
-    /// The method needs a user with the role `root`.
     Root,
 }
 
-/// The credentials that a request requires while authentication is enabled, by etcd's rules.
+/// These are etcd's rules.
 fn required_credentials(method: Method, message: &Bytes) -> Need {
     match method {
         Method::Authenticate
@@ -58,7 +59,6 @@ fn required_credentials(method: Method, message: &Bytes) -> Need {
         | Method::HealthWatch
         | Method::Reflection
         | Method::ReflectionAlpha => Need::NoCheck,
-        // Locks and elections call the KV, Lease and Watch services with the client's credentials.
         Method::Lock
         | Method::Unlock
         | Method::Campaign
@@ -66,7 +66,6 @@ fn required_credentials(method: Method, message: &Bytes) -> Need {
         | Method::Leader
         | Method::Observe
         | Method::Resign => Need::CheckInInnerCalls,
-        // Only invalid credentials are rejected at once. The services and the store check the permissions.
         Method::Range
         | Method::RangeStream
         | Method::Put
@@ -119,7 +118,6 @@ fn required_credentials(method: Method, message: &Bytes) -> Need {
     }
 }
 
-/// Passes a call to `serve` while authentication is enabled, if its credentials are valid and sufficient for the method.
 pub(super) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     let needed = required_credentials(call.method, &call.message);
     if needed == Need::NoCheck {
@@ -130,7 +128,7 @@ pub(super) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) 
         return serve_if_sufficient(node, call, needed, proof, serve);
     }
     node.spawn_with(|node| async move {
-        // An unknown auth token may be too new for this shard. Retry after a linearizable read, by which time it has arrived.
+        // A new token may not have reached this shard yet, so catch up and retry.
         if let Err(unavailable) = linearizable(&node).await {
             return call.reply.fail(unavailable.into());
         }
@@ -139,8 +137,6 @@ pub(super) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) 
     });
 }
 
-/// Passes a call to `serve` if the user that its credentials prove has the rights that are `needed`, and fails it otherwise. The
-/// call's reply handle then carries the user, for the later checks of permissions.
 fn serve_if_sufficient<N: ApiNode>(
     node: &Rc<N>,
     mut call: Call,
@@ -148,19 +144,18 @@ fn serve_if_sufficient<N: ApiNode>(
     proof: Proof,
     serve: impl Serve<N>,
 ) {
-    // A stream's service checks the credentials again for each request.
     if needed == Need::CheckPerRequest {
         return serve(node, call);
     }
     let published = node.published();
     let auth = published.view.auth();
-    // A JWT names the auth revision at which it was signed, and is outdated once users or roles change.
+    // A JWT names the auth revision at which it was signed, and is outdated once users or roles
+    // change.
     let is_tied_to_auth_revision = matches!(proof, Proof::UserAt(..));
     let caller = caller_of(proof, auth);
     if let Ok(Some(caller)) = &caller {
         call.reply.record(CallEvent::Identified(caller));
     }
-    // A lock or an election is checked in the calls that it makes for the client.
     if needed == Need::CheckInInnerCalls {
         return serve(node, call);
     }
@@ -170,7 +165,6 @@ fn serve_if_sufficient<N: ApiNode>(
         .map(|caller| Proven { caller, is_at_revision: is_tied_to_auth_revision });
     let method = call.method;
     let client = Rc::clone(&call.credentials.client);
-    // The wrapper carries the user, and logs the call if it is denied later.
     call.reply = ReplyWithUser { node: Rc::clone(node), method, client, user }.wrap(call.reply);
     match check_caller(&**node, auth, &call, needed, caller) {
         Ok(()) => serve(node, call),
@@ -178,8 +172,7 @@ fn serve_if_sufficient<N: ApiNode>(
     }
 }
 
-/// Checks that a call's user has the rights that are `needed`. `caller` is `Ok(None)` without credentials, and an error for
-/// invalid ones. `call.reply.caller()` is the same user.
+/// `caller` is `Ok(None)` without credentials, and an error for invalid ones.
 fn check_caller<N: Tasks>(
     node: &N,
     auth: &Auth,
@@ -189,21 +182,24 @@ fn check_caller<N: Tasks>(
 ) -> Result<(), Status> {
     let verdict = caller.and_then(|caller| match needed {
         Need::User if caller.is_none() => Err(Rejected::UserNameEmpty),
-        // The store would reject an anonymous write, so do not decode or replicate a large one first.
+        // The store would reject an anonymous write, so do not decode or replicate a large one
+        // first.
         Need::ValidOrAnonymous if caller.is_none() && is_costly_write(call) => {
             Err(Rejected::UserNameEmpty)
         }
         Need::Root => auth.check_root(caller.as_ref()),
         _ => Ok(()),
     });
-    // As in etcd, a validation error has precedence over invalid credentials, unless the request is costly to decode.
+    // As in etcd, a validation error has precedence over invalid credentials, unless the request is
+    // costly to decode.
     if matches!(verdict, Err(Rejected::InvalidAuthToken | Rejected::UserNameEmpty))
         && !is_heavy(call.method, &call.message)
     {
         kv::validate_request(node, call.method, &call.message)?;
     }
     verdict?;
-    // With `--initial-root-password-file`, authentication stays enabled. Only root gets that reason.
+    // With `--initial-root-password-file`, authentication stays enabled. Only root gets that
+    // reason.
     if call.method == Method::AuthDisable && node.state().limits.requires_auth {
         auth.check_root(call.reply.caller())?;
         return Err(required_auth::cannot_disable_error());
@@ -211,16 +207,12 @@ fn check_caller<N: Tasks>(
     Ok(())
 }
 
-/// Whether a call is a write that is costly to decode or to append to the raft log. If anonymous, it is rejected before that
-/// work, since applying it would fail anyway.
 fn is_costly_write(call: &Call) -> bool {
     matches!(call.method, Method::Put | Method::DeleteRange | Method::Txn)
         && (call.message.len() > limits::GUEST_WRITE_BYTES_MAX
             || is_heavy(call.method, &call.message))
 }
 
-/// Finds the user of a token, or else of the client's certificate. A token that may be from a login that has not reached this
-/// shard yet gives `Proof::Unknown`.
 fn check_credentials<N: Tasks>(node: &N, auth: &Auth, credentials: &Credentials) -> Proof {
     let now = Now { instant: Instant::now(), unix_seconds: node.unix_seconds() };
     let Credentials { token, client } = credentials;
@@ -230,19 +222,17 @@ fn check_credentials<N: Tasks>(node: &N, auth: &Auth, credentials: &Credentials)
     node.state().authenticator.identify(token, common_name, now, password_hash_of)
 }
 
-/// The user that `proof` names, with the auth revision at which it was authenticated. `None` without credentials.
 fn caller_of(proof: Proof, auth: &Auth) -> Result<Option<Caller>, Rejected> {
     match proof {
         Proof::Nothing => Ok(None),
         Proof::User(user) => Ok(Some(Caller { user, revision: auth.revision() })),
         Proof::UserAt(user, revision) => Ok(Some(Caller { user, revision })),
-        // `Unknown` is a well-formed simple token that this shard does not have.
         Proof::Unknown | Proof::Invalid => Err(Rejected::InvalidAuthToken),
     }
 }
 
-/// The user that `credentials` authenticate; `Ok(None)` without a token or a certificate. Does not wait for a newly issued token
-/// to reach this shard.
+/// The user that `credentials` authenticate; `Ok(None)` without a token or a certificate. Does not
+/// wait for a newly issued token to reach this shard.
 pub(crate) fn identify<N: Tasks>(
     node: &N,
     auth: &Auth,
@@ -251,7 +241,8 @@ pub(crate) fn identify<N: Tasks>(
     caller_of(check_credentials(node, auth, credentials), auth)
 }
 
-/// Wraps a call's reply handle, so that it carries the authenticated user and logs requests that are denied.
+/// Wraps a call's reply handle, so that it carries the authenticated user and logs requests that
+/// are denied.
 struct ReplyWithUser<N> {
     node: Rc<N>,
     method: Method,
@@ -262,7 +253,6 @@ struct ReplyWithUser<N> {
 impl<N: Tasks> Layer for ReplyWithUser<N> {
     const FOLLOWS_STREAM: bool = false;
 
-    /// Logs the call if it ends with an error about its user or its credentials.
     fn observe(&mut self, step: CallStep<'_>) {
         if let CallStep::Status(status) = step {
             let user = self.user.as_ref().map(|proven| &*proven.caller.user);
@@ -275,7 +265,8 @@ impl<N: Tasks> Layer for ReplyWithUser<N> {
     }
 }
 
-/// Logs a request that was rejected because of its user or its credentials, at a limited rate. Ignores other errors.
+/// Logs a request that was rejected because of its user or its credentials, at a limited rate.
+/// Ignores other errors.
 pub(super) fn log_refusal<N: Tasks>(
     node: &N,
     method: Method,
@@ -311,7 +302,6 @@ pub(super) fn log_refusal<N: Tasks>(
     );
 }
 
-/// Logs a stream's request if it was rejected for its credentials or permissions. Returns `rejected` as a gRPC status.
 pub(super) fn log_stream_refusal<N: Tasks>(
     node: &N,
     method: Method,

@@ -1,6 +1,8 @@
-//! The calls that the lock and election services make to other services. etcd uses a client inside the server for them.
+//! The calls that the lock and election services make to other services. etcd uses a client inside
+//! the server for them.
 //!
-//! These calls have the credentials of the lock's client, and the same checks as a client's calls, also during a migration.
+//! These calls have the credentials of the lock's client, and the same checks as a client's calls,
+//! also during a migration.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -28,17 +30,16 @@ use super::access;
 use super::requests::decode;
 use crate::node::ApiNode;
 
-/// Most bytes of a large response that a lock or an election takes at a time from a service that it has called.
+/// The largest part of a large response that is taken at a time.
 const PART_BYTES_MAX: usize = 256 * 1024;
-/// Most attempts to remove the key or the lease that a failed lock or election call has left.
+/// Bounds the retries of [`QueueAgent::remove_leftover`].
 const REMOVAL_ATTEMPTS_MAX: u32 = 10;
 const REMOVAL_PAUSE: Duration = Duration::from_secs(1);
 
-/// The functions through which the lock and election services call the KV, Lease and Watch services.
 pub(super) struct Routes<N> {
     /// Starts a call with all checks of a client's call.
     pub(super) authenticating: fn(&Rc<N>, Call),
-    /// Starts a call without checking credentials, so that a lock or election can remove its key or lease with an expired token.
+    /// Skips the credential check, so that cleanup works with an expired token.
     pub(super) already_authenticated: fn(&Rc<N>, Call),
 }
 
@@ -47,20 +48,16 @@ pub(super) struct QueueAgent<N> {
     pub(super) node: Rc<N>,
     credentials: Credentials,
     routes: Routes<N>,
-    /// The caller's user, kept so that [`QueueAgent::remove_leftover`] can clean up even after the caller's token has expired.
+    /// Remembered while the token is valid, for [`QueueAgent::remove_leftover`].
     user: RefCell<Option<Caller>>,
 }
 
 impl<N: ApiNode> QueueAgent<N> {
-    /// Creates the in-process client through which a lock or an election manages its queue of waiting keys. It calls the KV,
-    /// Lease and Watch services by the functions in `routes`, with the `credentials` of the real client. `user` is filled in by a
-    /// successful call, for cleaning up after the token has expired.
     pub(super) fn new(node: &Rc<N>, credentials: Credentials, routes: Routes<N>) -> Self {
         Self { node: Rc::clone(node), credentials, routes, user: RefCell::default() }
     }
 
-    /// Makes a unary call with the credentials of a lock's or an election's client. As in etcd, its errors get the code
-    /// `Unknown`. If the future is dropped, the request may still be applied.
+    /// Makes a unary call. If the future is dropped, the request may still be applied.
     pub(super) async fn call<A: Message + Default>(
         &self,
         method: Method,
@@ -69,7 +66,6 @@ impl<N: ApiNode> QueueAgent<N> {
         let mut responses =
             self.start_call(self.routes.authenticating, method, request, /* caller */ None);
         let response = responses.next().await.map_err(with_code_unknown)?;
-        // Remember the user while its token is valid, so that `remove_leftover` can clean up after the token has expired.
         if self.node.is_auth_enabled() && self.user.borrow().is_none() {
             let published = self.node.published();
             let user = access::identify(&*self.node, published.view.auth(), &self.credentials);
@@ -78,11 +74,8 @@ impl<N: ApiNode> QueueAgent<N> {
         decode(&response)
     }
 
-    /// Starts a watch with the credentials of a lock's or an election's client. Dropping the result ends it.
     pub(super) fn watch(&self, request: WatchCreateRequest) -> AgentWatch {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) };
-        // `start_call` attaches `self.credentials`, and this route checks them as for an external call. So no caller that is
-        // already authenticated is passed.
         AgentWatch(self.start_call(
             self.routes.authenticating,
             Method::Watch,
@@ -91,31 +84,32 @@ impl<N: ApiNode> QueueAgent<N> {
         ))
     }
 
-    /// Removes a key or a lease that a lock or election call has left, even if the client's token has expired. Retries while the
-    /// cluster is unavailable, and after changes of users or roles.
+    /// Removes a key or a lease that a lock or election call has left, even if the client's token
+    /// has expired. Retries while the cluster is unavailable, and after changes of users or roles.
     pub(super) async fn remove_leftover(&self, method: Method, request: &impl Message) {
         let is_temporary = |status: &Status| {
             status.code == Code::Unavailable || *status == Rejected::AuthOldRevision.into()
         };
         for _ in 0..REMOVAL_ATTEMPTS_MAX {
-            // Act as the remembered user at the present auth revision, so that a change of users does not outdate the call.
+            // Act as the remembered user at the present auth revision, so that a change of users
+            // does not outdate the call.
             let auth_revision = self.node.published().view.auth().revision();
             let user =
                 self.user.borrow().clone().map(|user| Caller { revision: auth_revision, ..user });
             let mut responses =
                 self.start_call(self.routes.already_authenticated, method, request, user);
             match responses.next().await {
-                // Retry the removal of the leftover key or lease after a temporary error, unless the member is stopping.
                 Err(status) if is_temporary(&status) && !self.node.is_draining() => {
                     self.node.sleep(REMOVAL_PAUSE).await;
                 }
-                // Stop after success or a permanent error. A key that could not be removed is deleted when its lease expires.
+                // A key that could not be removed is deleted when its lease expires.
                 _ => return,
             }
         }
     }
 
-    /// Runs `work`, but ends with an error as soon as the client cancels its call or the member stops.
+    /// Runs `work`, but ends with an error as soon as the client cancels its call or the member
+    /// stops.
     pub(super) async fn unless_cancelled_or_stopped<T>(
         &self,
         reply: &dyn Reply,
@@ -125,8 +119,7 @@ impl<N: ApiNode> QueueAgent<N> {
         unless_cancelled(reply, or(stopped, work)).await
     }
 
-    /// Starts a call to another service of this member through `route`, and returns the reader of its responses. `caller` is a
-    /// user that is already authenticated.
+    /// `caller` is a user that is already authenticated.
     fn start_call(
         &self,
         route: fn(&Rc<N>, Call),
@@ -138,7 +131,6 @@ impl<N: ApiNode> QueueAgent<N> {
         let pipe = Rc::new(RefCell::new(Pipe::default()));
         let reply = Box::new(ResponseWriter {
             pipe: Rc::clone(&pipe),
-            // `is_at_revision`: the call fails if users or roles have changed since the auth revision in `caller`.
             user: caller.map(|caller| Proven { caller, is_at_revision: true }),
             connection: self.credentials.client.connection,
             // A streaming method reads its request from the stream, not from `Call::message`.
@@ -151,14 +143,13 @@ impl<N: ApiNode> QueueAgent<N> {
             announced_bytes: 0,
         });
         let credentials = self.credentials.clone();
-        // The inner call has no `parent` span for tracing.
         let call = Call { method, needs_leader: false, credentials, parent: None, message, reply };
         route(&self.node, call);
         ResponseReader(pipe)
     }
 }
 
-/// Sets an error's gRPC code to `Unknown`, as etcd's lock and election services do with errors of the services that they call.
+/// etcd's lock and election services report the errors of inner calls with this code.
 fn with_code_unknown(status: Status) -> Status {
     Status { code: Code::Unknown, ..status }
 }
@@ -167,7 +158,8 @@ fn with_code_unknown(status: Status) -> Status {
 pub(super) struct AgentWatch(ResponseReader);
 
 impl AgentWatch {
-    /// The watch's next response. `None` if the watch was cancelled because its revision is compacted.
+    /// The watch's next response. `None` if the watch was cancelled because its revision is
+    /// compacted.
     pub(super) async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         let response: WatchResponse = decode(&self.0.next().await.map_err(with_code_unknown)?)?;
         match response {
@@ -180,13 +172,12 @@ impl AgentWatch {
     }
 }
 
-/// An in-memory channel for one inner call that a lock or an election makes to another service.
+/// The in-memory channel of one inner call.
 #[derive(Default)]
 struct Pipe {
-    /// Responses of the called service that the calling lock or election has not read yet.
     messages: VecDeque<Bytes>,
     final_status: Option<Status>,
-    /// Whether the lock or election has dropped its reader of responses, which cancels its KV, Lease or Watch call.
+    /// Set when the reader is dropped.
     is_cancelled: bool,
     reader_waker: WakerSlot,
     writer_waker: WakerSlot,
@@ -204,11 +195,10 @@ impl Pipe {
     }
 }
 
-/// The reader from which a lock or an election takes the responses to its call to the KV, Lease or Watch service.
 struct ResponseReader(Rc<RefCell<Pipe>>);
 
 impl ResponseReader {
-    /// The next response of the KV, Lease or Watch service, or the status with which that service has ended the call.
+    /// The next response, or the status that ended the call.
     async fn next(&mut self) -> Result<Bytes, Status> {
         poll_fn(|context| {
             let mut pipe = self.0.borrow_mut();
@@ -227,7 +217,6 @@ impl ResponseReader {
 }
 
 impl Drop for ResponseReader {
-    /// Cancels the inner call of a lock or an election, and wakes the service that it has called.
     fn drop(&mut self) {
         let mut pipe = self.0.borrow_mut();
         pipe.is_cancelled = true;
@@ -235,12 +224,12 @@ impl Drop for ResponseReader {
     }
 }
 
-/// The writer through which the KV, Lease or Watch service responds to a call of a lock or an election.
+/// The end of the pipe to which the called service responds.
 struct ResponseWriter {
     pipe: Rc<RefCell<Pipe>>,
-    /// The already authenticated user for a call that cleans up after a lock or an election. `None` for all other calls.
+    /// Set only for cleanup calls.
     user: Option<Proven>,
-    /// The id of the connection on which the client's lock or election call arrived.
+    /// The connection of the client's own call.
     connection: u64,
     /// The request that creates a watch, until the Watch service reads it. `None` for unary calls.
     request: Option<Bytes>,
@@ -256,10 +245,9 @@ impl Drop for ResponseWriter {
 }
 
 impl Respond for ResponseWriter {
-    /// The number of requests in progress on the caller's connection, by which a busy shard refuses writes.
     fn unanswered_on_connection(&self) -> usize {
-        // Report one call in flight: a lock or election makes one at a time. With a higher number, the call that deletes the
-        // lock's or candidate's key could be refused for overload.
+        // An agent makes one call at a time. With the connection's real number, the call that
+        // deletes its key could be refused for overload.
         1
     }
 
@@ -271,7 +259,6 @@ impl Respond for ResponseWriter {
         self.pipe.borrow_mut().end(status);
     }
 
-    /// The user that was authenticated before this inner call began. `None` if the call's credentials are still to be checked.
     fn authenticated_user(&self) -> Option<&Proven> {
         self.user.as_ref()
     }
@@ -280,7 +267,6 @@ impl Respond for ResponseWriter {
 }
 
 impl Reply for ResponseWriter {
-    /// The id, within this member, of the client connection on which the lock or election call arrived.
     fn connection(&self) -> u64 {
         self.connection
     }
@@ -302,19 +288,19 @@ impl Reply for ResponseWriter {
         Poll::Pending
     }
 
-    /// Whether a response must wait for a client's full connection. Never: these responses stay within the process.
     fn congested(&self) -> bool {
         false
     }
 }
 
 impl ReplyStream for ResponseWriter {
-    /// Ready once the lock or election has read all earlier responses, so that they do not pile up.
+    /// Ready once all earlier responses are read, so that they do not pile up.
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cancelled>> {
         if !self.cancelled() && self.pipe.borrow().messages.is_empty() {
             return Poll::Ready(Ok(()));
         }
-        // This registers the waker for a cancellation. The reader also wakes it when it takes a message.
+        // This registers the waker for a cancellation. The reader also wakes it when it takes a
+        // message.
         Reply::poll_cancelled(self, context).map(|()| Err(Cancelled))
     }
 
@@ -322,7 +308,7 @@ impl ReplyStream for ResponseWriter {
         Reply::poll_cancelled(self, context)
     }
 
-    /// Yields the call's only request. After that the stream of requests stays open, until the lock or election cancels the call.
+    /// Yields the call's only request. The stream then stays open until the call is cancelled.
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         match self.request.take() {
             Some(request) => Poll::Ready(Some(Ok(request))),
@@ -339,12 +325,11 @@ impl ReplyStream for ResponseWriter {
         self.partial_message.reserve(self.announced_bytes);
     }
 
-    /// The bytes that the next part of a response may have. The receiver is in this process, so there is no flow control.
+    /// The receiver is in this process, so there is no flow control.
     fn poll_capacity(&mut self, _: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
         Poll::Ready(if self.cancelled() { Err(Cancelled) } else { Ok(PART_BYTES_MAX) })
     }
 
-    /// Collects a part of a large response. Once it has the announced length, the response goes to the calling lock or election.
     fn send_part(&mut self, part: Bytes) {
         self.partial_message.extend_from_slice(&part);
         if self.partial_message.len() >= self.announced_bytes {

@@ -15,7 +15,8 @@ use urd_store::{CommandOutcome, CommandResponse};
 
 use crate::node::{LogAccess, StateAccess, Tasks};
 
-/// Sends the outcome of an applied request to its client, with cluster id, member id and term in the response header.
+/// Sends the outcome of an applied request to its client, with cluster id, member id and term in
+/// the response header.
 pub fn answer<N: StateAccess>(
     node: &N,
     published: &Published,
@@ -66,7 +67,8 @@ pub fn answer<N: StateAccess>(
     reply.unary(encoded);
 }
 
-/// Runs `serve` in a new task, and sends its response. The task goes on if the client cancels the call.
+/// Runs `serve` in a new task, and sends its response. The task goes on if the client cancels the
+/// call.
 pub(super) fn respond_in_task<N: Tasks>(
     node: &Rc<N>,
     reply: Box<dyn Reply>,
@@ -100,7 +102,8 @@ pub(super) fn plan_in_task<N: LogAccess>(
     });
 }
 
-/// First and longest polling interval of a read that waits for its client to take earlier responses.
+/// First and longest polling interval of a read that waits for its client to take earlier
+/// responses.
 const CONGESTED_PAUSE_MIN: Duration = Duration::from_millis(1);
 const CONGESTED_PAUSE_MAX: Duration = Duration::from_millis(100);
 

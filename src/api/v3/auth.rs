@@ -1,10 +1,11 @@
 //! `etcdserverpb.Auth`: users, roles, permissions and logins.
 //!
-//! Changes go through the log, and the store checks them (`store::auth`). Passwords are hashed here, so that the log
-//! has none in plain text. Reads are linearizable.
+//! Changes go through the log, and the store checks them (`store::auth`). Passwords are hashed
+//! here, so that the log has none in plain text. Reads are linearizable.
 //!
-//! A login compares the password with the user's hash. Then an entry assigns a token, or the member signs one. The
-//! entry names the auth revision of the hash: if users have changed since, the login starts again.
+//! A login compares the password with the user's hash. Then an entry assigns a token, or the member
+//! signs one. The entry names the auth revision of the hash: if users have changed since, the login
+//! starts again.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -36,10 +37,8 @@ use crate::auth::{Passwords, Tokens, new_token};
 use crate::node::{LogAccess, Tasks, linearizable};
 use crate::password_check::verify_password;
 
-/// Most attempts of one login. A login starts again if users or roles change meanwhile.
 const LOGIN_ATTEMPTS: usize = 16;
 
-/// Serves all methods of the Auth service.
 pub fn call<N: LogAccess>(
     node: &Rc<N>,
     method: Method,
@@ -55,7 +54,8 @@ pub fn call<N: LogAccess>(
     });
 }
 
-/// Serves a read of users or roles. For a change, returns the request to propose, with its password hashed.
+/// Serves a read of users or roles. For a change, returns the request to propose, with its password
+/// hashed.
 async fn read_or_prepare_change<N: LogAccess>(
     node: &Rc<N>,
     method: Method,
@@ -83,7 +83,6 @@ async fn read_or_prepare_change<N: LogAccess>(
     Ok(CallPlan::Propose(CommandKind::Auth, encode(node, &change).await?))
 }
 
-/// Serves the methods of the Auth service that change nothing, after a linearizable read.
 async fn serve_read<N: LogAccess>(
     node: &Rc<N>,
     method: Method,
@@ -148,8 +147,8 @@ fn get_role(
     Ok(Encoded::new(&AuthRoleGetResponse { header, perm: role.permissions() }))
 }
 
-/// Encodes a change of users and roles for the log. First waits briefly for a cluster version that has authentication. Fails
-/// above `--max-request-bytes`.
+/// Encodes a change of users and roles for the log. First waits briefly for a cluster version that
+/// has authentication. Fails above `--max-request-bytes`.
 pub async fn encode<N: Tasks>(node: &Rc<N>, request: &AuthRequest) -> Result<Bytes, Status> {
     await_feature(node, Feature::Authentication, "users and roles").await?;
     let mut message = BytesMut::with_capacity(request.encoded_len());
@@ -167,7 +166,6 @@ pub async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, St
         let text = format!("bcrypt: password length exceeds {} bytes", Passwords::BYTES_MAX);
         return Err(Status::new(Code::Unknown, text));
     }
-    // Hold a slot in the bounded queue for bcrypt until the hash is done.
     let _permit =
         authenticator.passwords.try_bcrypt_permit().ok_or(Unavailable::TooManyRequests)?;
     let bcrypt_cost = authenticator.bcrypt_cost;
@@ -176,7 +174,8 @@ pub async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, St
     Ok(BASE64.encode(hash))
 }
 
-/// Replaces a new user's `password` by its hash. As in etcd, this overwrites a `hashed_password` that the client has sent.
+/// Replaces a new user's `password` by its hash. As in etcd, this overwrites a `hashed_password`
+/// that the client has sent.
 async fn hash_new_user_password<N: Tasks>(
     node: &Rc<N>,
     mut request: AuthUserAddRequest,
@@ -188,7 +187,8 @@ async fn hash_new_user_password<N: Tasks>(
     Ok(request)
 }
 
-/// Replaces the request's `password` by its hash. If it is empty, keeps the `hashed_password` that the client sent, as etcd does.
+/// Replaces the request's `password` by its hash. If it is empty, keeps the `hashed_password` that
+/// the client sent, as etcd does.
 async fn hash_changed_password<N: Tasks>(
     node: &Rc<N>,
     mut request: AuthUserChangePasswordRequest,
@@ -200,8 +200,6 @@ async fn hash_changed_password<N: Tasks>(
     Ok(request)
 }
 
-/// `Authenticate`: checks a password, and returns a token. Starts again if users or roles have changed meanwhile, since the
-/// password may be outdated then.
 async fn authenticate<N: LogAccess>(
     node: &Rc<N>,
     message: &Bytes,
@@ -223,8 +221,8 @@ async fn authenticate<N: LogAccess>(
     Err(Rejected::AuthOldRevision.into())
 }
 
-/// One attempt to log in: checks the password, and issues a token. Fails with `AuthOldRevision` if users or roles change between
-/// these two steps.
+/// One attempt to log in: checks the password, and issues a token. Fails with `AuthOldRevision` if
+/// users or roles change between these two steps.
 async fn login<N: LogAccess>(
     node: &Rc<N>,
     name: &str,
@@ -262,7 +260,8 @@ async fn login<N: LogAccess>(
             let header = Some(node.header(&published));
             Ok(Encoded::new(&AuthenticateResponse { header, token }))
         }
-        // A simple token goes through the log, so that all members know it. As in etcd, it ends in a raft index.
+        // A simple token goes through the log, so that all members know it. As in etcd, it ends in
+        // a raft index.
         Tokens::Simple { .. } => {
             let token = new_token(published.view.applied().0);
             let Redacted(token) =
@@ -272,18 +271,17 @@ async fn login<N: LogAccess>(
                 token: token.clone(),
                 revision: auth_revision,
             };
-            // This waits for a cluster version that has authentication, and checks the request's size.
             let message = encode(node, &AuthRequest::Authenticate(request)).await?;
             let proposal = response_to(|reply| node.propose(CommandKind::Auth, &message, reply));
             let mut response = proposal.await?;
-            // The outcome of the entry has the header. Append the token to it: protobuf decoders merge the two messages.
+            // The outcome of the entry has the header. Append the token to it: protobuf decoders
+            // merge the two messages.
             response.append(&AuthenticateResponse { header: None, token });
             Ok(response)
         }
     }
 }
 
-/// Whether `password` matches the user's bcrypt hash. Compares on another thread, unless the shard has verified it lately.
 pub(crate) async fn password_matches<N: Tasks>(
     node: &Rc<N>,
     user: &User,

@@ -1,7 +1,8 @@
-//! `etcdserverpb.Cluster`: the members, and changes of the membership.
+//! `etcdserverpb.Cluster`: the member list, and membership changes.
 //!
-//! A request is validated here. The leader checks that the cluster keeps a quorum (`raft::membership`), and the store
-//! checks the rest when the change is applied (`store::members`). As in etcd, the responses have no revision.
+//! A request is validated here. The leader checks that the cluster keeps a quorum
+//! (`raft::membership`), and the store checks the rest when the change is applied
+//! (`store::members`). As in etcd, the responses have no revision.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -28,13 +29,13 @@ use crate::member_changes::{new_voter, reconfigure};
 use crate::node::{LogAccess, StateAccess};
 use crate::read::WaitingRead;
 
-/// The error for a request that asks for automatic promotion, but adds the member as a voter.
 const AUTO_PROMOTE_NEEDS_LEARNER: Status = Status {
     code: Code::InvalidArgument,
     message: Cow::Borrowed("etcdserver: urdAutoPromote is for learners: set isLearner, too"),
 };
 
-/// `MemberAdd`. A learner that is to be promoted automatically first waits for a cluster version that supports this.
+/// `MemberAdd`. A learner that is to be promoted automatically first waits for a cluster version
+/// that supports this.
 pub fn member_add<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let validated = decode::<MemberAddRequest>(message).and_then(|request| {
         check_size(node, message)?;
@@ -68,7 +69,8 @@ pub fn member_promote<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dy
     reconfigure(node, decode(message).map(Command::MemberPromote), reply);
 }
 
-/// Proposes `MemberUpdate` as an ordinary entry, since it changes no voter or learner. As in etcd, the URLs are not sorted.
+/// Proposes `MemberUpdate` as an ordinary entry, since it changes no voter or learner. As in etcd,
+/// the URLs are not sorted.
 pub fn member_update<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let validated = decode::<MemberUpdateRequest>(message).and_then(|request| {
         check_size(node, message)?;
@@ -82,8 +84,9 @@ pub fn member_update<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn
     }
 }
 
-/// Validates the peer URLs of a `MemberUpdate`. As in etcd, "member not found" takes precedence over invalid URLs. With valid
-/// URLs an unknown id passes, because `members` may be outdated: the store checks the id later.
+/// Validates the peer URLs of a `MemberUpdate`. As in etcd, "member not found" takes precedence
+/// over invalid URLs. With valid URLs an unknown id passes, because `members` may be outdated: the
+/// store checks the id later.
 fn checked_update(
     request: MemberUpdateRequest,
     members: &Members,
@@ -101,7 +104,6 @@ fn checked_urls(peer_urls: &[String]) -> Result<Vec<String>, Status> {
     url::peer_urls(peer_urls).map_err(|_| Rejected::MemberBadUrls.into())
 }
 
-/// `MemberList`: from this member's own state, after a linearizable read if the request asks for one.
 pub fn member_list<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     match decode::<MemberListRequest>(message) {
         Ok(request) if request.linearizable => {
@@ -112,7 +114,6 @@ pub fn member_list<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn R
     }
 }
 
-/// Responds to `MemberList` with the members that this member knows. As in etcd, the header has no revision.
 pub fn answer_member_list<N: StateAccess>(node: &Rc<N>, reply: Box<dyn Reply>) {
     let published = node.published();
     let header = node.header_at(&published, Revision(0));

@@ -1,8 +1,9 @@
 //! Counts the items of a request before anything decodes it.
 //!
-//! Most requests share their bytes with their decoded form. Only transactions and lists of URLs can take many times their
-//! size. Such a *heavy* request is refused if it is certain to be invalid. Otherwise it reserves memory until its call ends, as
-//! do lighter transactions with more than a few items. Heavy ones together may reserve as much as the memory budget has.
+//! Most requests share their bytes with their decoded form. Only transactions and lists of URLs can
+//! take many times their size. Such a *heavy* request is refused if it is certain to be invalid.
+//! Otherwise it reserves memory until its call ends, as do lighter transactions with more than a
+//! few items. Heavy ones together may reserve as much as the memory budget has.
 
 use std::sync::Arc;
 
@@ -22,30 +23,36 @@ use urd_store as store;
 use super::requests::{LIGHT_BYTES_MAX, LIGHT_REQUEST_ITEMS_MAX, decode_txn, is_heavy, malformed};
 use crate::node::StateAccess;
 
-/// Bytes reserved for each operation or compare of a transaction: its decoded form, its response, and spare list capacity.
+/// Bytes reserved for each operation or compare of a transaction: its decoded form, its response,
+/// and spare list capacity.
 const REQUEST_ITEM_BYTES: usize = 512;
-/// A transaction with at most this many operations and compares reserves nothing from the memory budget.
+/// A transaction with at most this many operations and compares reserves nothing from the memory
+/// budget.
 const UNCOUNTED_ITEMS_MAX: usize = 16;
 
-// Light transactions are admitted without `count_txn` and its depth check, so they must be too small to exceed `DEPTH_MAX`.
+// Light transactions are admitted without `count_txn` and its depth check, so they must be too
+// small to exceed `DEPTH_MAX`.
 const _: () = assert!(LIGHT_REQUEST_ITEMS_MAX <= txn::DEPTH_MAX);
 
-/// Checks a request before it is decoded, and reserves memory for a transaction. Fails the call and returns `None` for too many
-/// member URLs, or for a transaction that exceeds the memory budget, is too long or too deep, or is large and malformed.
+/// Checks a request before it is decoded, and reserves memory for a transaction. Returns `None` if
+/// it has failed the call.
 pub fn admit<N: StateAccess>(node: &N, mut call: Call) -> Option<Call> {
     let state = node.state();
     let items = match call.method {
-        // An item (an operation or a compare) takes two bytes or more, so a shorter transaction need not be counted.
+        // An item (an operation or a compare) takes two bytes or more, so a shorter transaction
+        // need not be counted.
         Method::Txn if call.message.len() > 2 * UNCOUNTED_ITEMS_MAX => {
             match Census::of_request(&call.message).map(|census| census.items) {
                 Some(..=UNCOUNTED_ITEMS_MAX) => return Some(call),
-                // A small transaction's limits are checked later, by validation, which reports errors in etcd's order.
+                // A small transaction's limits are checked later, by validation, which reports
+                // errors in etcd's order.
                 Some(items @ ..=LIGHT_REQUEST_ITEMS_MAX) => Ok(items),
                 None if call.message.len() <= LIGHT_BYTES_MAX => return Some(call),
                 _ => count_txn(&call.message, state.limits.txn_ops),
             }
         }
-        // Besides transactions, only `MemberAdd` and `MemberUpdate` can have too many items: their URLs.
+        // Besides transactions, only `MemberAdd` and `MemberUpdate` can have too many items: their
+        // URLs.
         method if is_heavy(method, &call.message) => Err(Rejected::MemberBadUrls.into()),
         _ => return Some(call),
     };
@@ -62,12 +69,13 @@ pub fn admit<N: StateAccess>(node: &N, mut call: Call) -> Option<Call> {
     }
 }
 
-/// Counts all operations and compares of an encoded transaction. Fails if it breaks `--max-txn-ops` or nests too deeply.
+/// Counts all operations and compares of an encoded transaction. Fails if it breaks `--max-txn-ops`
+/// or nests too deeply.
 fn count_txn(message: &[u8], ops_max: usize) -> Result<usize, Status> {
     let census = Census::of_request(message);
     let census = census.ok_or_else(|| malformed("a field of the transaction is malformed"))?;
-    // As in etcd, the limit is not on the total (`items`), but on `ops`: the longest list of compares or operations, plus the
-    // highest `ops` of a nested transaction.
+    // As in etcd, the limit is not on the total (`items`), but on `ops`: the longest list of
+    // compares or operations, plus the highest `ops` of a nested transaction.
     if census.ops > ops_max {
         return Err(Rejected::TooManyOps.into());
     }
@@ -79,14 +87,15 @@ fn count_txn(message: &[u8], ops_max: usize) -> Result<usize, Status> {
     Ok(census.items)
 }
 
-/// Reserves memory for the decoded form of a transaction with `items` operations and compares. Fails with "too many requests" if
-/// the budget is used up for now, and with another error if the transaction can never fit.
+/// Fails with "too many requests" if the budget is used up for now, and with another error if the
+/// transaction can never fit.
 fn reserve_for_decoding(memory: &Arc<MemoryBudget>, items: usize) -> Result<Decoded, Status> {
     let items_max = memory.budget() / REQUEST_ITEM_BYTES;
     if items > items_max {
         return Err(too_many_items(items, items_max, "the member's --memory-limit"));
     }
-    // Small transactions may exceed the memory budget by half, so that large ones cannot starve them.
+    // Small transactions may exceed the memory budget by half, so that large ones cannot starve
+    // them.
     let extra_bytes = if items > LIGHT_REQUEST_ITEMS_MAX { 0 } else { memory.budget() / 2 };
     Decoded::reserve(
         memory,
@@ -96,7 +105,6 @@ fn reserve_for_decoding(memory: &Arc<MemoryBudget>, items: usize) -> Result<Deco
     .ok_or_else(|| Unavailable::TooManyRequests.into())
 }
 
-/// The error of a transaction with too many operations and compares. `limit_source` names what allows only `items_max`.
 fn too_many_items(items: usize, items_max: usize, limit_source: &str) -> Status {
     let text = format!(
         "etcdserver: the transaction has {items} operations and compares in all, and {limit_source} allows {items_max}"
@@ -113,10 +121,12 @@ pub fn decode_proxied_txn(message: &Bytes) -> Result<TxnRequest, Status> {
     decode_txn(message)
 }
 
-/// Whether a valid transaction with writes nests more deeply than members at the current cluster version can decode.
-/// `txn::PROST_REJECTED_DEPTH` is the least depth that needs `Feature::DeepTransactions`.
+/// Whether a valid transaction with writes nests more deeply than members at the current cluster
+/// version can decode. `txn::PROST_REJECTED_DEPTH` is the least depth that needs
+/// `Feature::DeepTransactions`.
 pub(super) fn is_too_deep_for_cluster<N: StateAccess>(node: &N, message: &Bytes) -> bool {
-    // A short message cannot be nested too deeply: each level of transactions takes four bytes or more.
+    // A short message cannot be nested too deeply: each level of transactions takes four bytes or
+    // more.
     message.len() >= 4 * txn::PROST_REJECTED_DEPTH
         && !node.published().view.members().version().has(Feature::DeepTransactions)
         && Census::of_request(message)

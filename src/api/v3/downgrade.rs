@@ -1,8 +1,10 @@
-//! `Maintenance.Downgrade`: announces that the cluster will go back to the previous minor version of etcd.
+//! `Maintenance.Downgrade`: announces that the cluster will go back to the previous minor version
+//! of etcd.
 //!
-//! While a downgrade is enabled, `Status`, `/version` and the metrics report its target as the version of the cluster
-//! and its storage. Nothing else changes: all members of Urd have the same version of etcd's API. A downgrade lasts
-//! until it is canceled, and Urd's [cluster version](urd_base::version) never decreases.
+//! While a downgrade is enabled, `Status`, `/version` and the metrics report its target as the
+//! version of the cluster and its storage. Nothing else changes: all members of Urd have the same
+//! version of etcd's API. A downgrade lasts until it is canceled, and Urd's [cluster
+//! version](urd_base::version) never decreases.
 
 use std::rc::Rc;
 
@@ -22,12 +24,12 @@ use super::requests::decode;
 use super::waits::await_feature;
 use crate::node::{LogAccess, linearizable};
 
-/// `Downgrade`: validates, enables or cancels a downgrade. It changes only the version of etcd that the cluster reports.
 pub fn downgrade<N: LogAccess>(node: &Rc<N>, message: Bytes, reply: Box<dyn Reply>) {
     plan_in_task(node, reply, async move |node, _| plan_downgrade(node, decode(&message)?).await);
 }
 
-/// Checks a request against the cluster's newest version and downgrade, and decides whether it needs an entry.
+/// Checks a request against the cluster's newest version and downgrade, and decides whether it
+/// needs an entry.
 async fn plan_downgrade<N: LogAccess>(
     node: &Rc<N>,
     request: DowngradeRequest,
@@ -51,7 +53,8 @@ async fn plan_downgrade<N: LogAccess>(
         Some(requested) if requested != (major, previous_minor) => return Err(DOWNGRADE_TARGET),
         Some(_) if is_enabled => return Err(Rejected::DowngradeInProgress.into()),
         Some(_) if action == DowngradeAction::Enable => format!("{major}.{previous_minor}.0"),
-        // A validation needs no entry. As in etcd, it is no error to cancel while no downgrade is enabled.
+        // A validation needs no entry. As in etcd, it is no error to cancel while no downgrade is
+        // enabled.
         Some(_) | None => {
             let response = DowngradeResponse {
                 header: Some(node.header(&published)),
@@ -67,7 +70,8 @@ async fn plan_downgrade<N: LogAccess>(
     Ok(CallPlan::Propose(CommandKind::Downgrade, change.encode_to_vec().into()))
 }
 
-/// The major and the minor number of a version such as `3.6`, `3.6.1` or `3.6.0-rc.1+build`. `None` if it is malformed.
+/// The major and the minor number of a version such as `3.6`, `3.6.1` or `3.6.0-rc.1+build`. `None`
+/// if it is malformed.
 fn parse_version(text: &str) -> Option<(i64, i64)> {
     let (version, metadata) = text.split_once('+').unwrap_or((text, ""));
     let (version, pre_release) = version.split_once('-').unwrap_or((version, ""));

@@ -1,5 +1,5 @@
-//! `v3electionpb.Election`: elections for clients that cannot use a [queue](super::queue) directly. The leader's key
-//! has the value that it proclaims.
+//! `v3electionpb.Election`: elections for clients that cannot use a [queue](super::queue) directly.
+//! The leader's key has the value that it proclaims.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -71,7 +71,8 @@ async fn campaign<N: ApiNode>(
 ) -> Result<Encoded, Status> {
     let CampaignRequest { name, lease, value } = request;
     let queue_key = QueueKey::create(agent, &name, LeaseId(lease), value.clone()).await?;
-    // As in etcd, a repeated campaign with the same lease updates the candidate's value at once, even before it is elected.
+    // As in etcd, a repeated campaign with the same lease updates the candidate's value at once,
+    // even before it is elected.
     if queue_key.previous_value.as_ref().is_some_and(|previous_value| *previous_value != value)
         && let Err(status) = put_if_created_at(
             agent,
@@ -85,14 +86,16 @@ async fn campaign<N: ApiNode>(
         queue_key.leave(agent).await;
         return Err(status);
     }
-    // Fail if the candidate's key was deleted while it waited. etcd lacks this check, and may elect two leaders.
+    // Fail if the candidate's key was deleted while it waited. etcd lacks this check, and may elect
+    // two leaders.
     let queue_key = queue_key.wait_until_first(agent, reply).await?.ok_or_else(not_leader)?;
     let QueueKey { key, lease, create_revision, entry_header, .. } = queue_key;
     let leader = LeaderKey { name, key, rev: create_revision.0, lease: lease.id.0 };
     Ok(Encoded::new(&CampaignResponse { header: entry_header, leader: Some(leader) }))
 }
 
-/// Changes the value of a candidate's key. Fails with "not leader" unless the key was created at `revision`.
+/// Changes the value of a candidate's key. Fails with "not leader" unless the key was created at
+/// `revision`.
 async fn put_if_created_at<N: ApiNode>(
     agent: &QueueAgent<N>,
     key: &Bytes,
@@ -110,12 +113,12 @@ async fn put_if_created_at<N: ApiNode>(
     if response.succeeded { Ok(response.header) } else { Err(not_leader()) }
 }
 
-/// Unwraps the field `leader` of a `Proclaim` or `Resign` request, which is required.
 fn required_leader_key(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
     leader.ok_or_else(|| election_error("\"leader\" field must be provided"))
 }
 
-/// `Proclaim`: changes the value of the leader's key. A lease that was granted only for this call is revoked if that fails.
+/// `Proclaim`: changes the value of the leader's key. A lease that was granted only for this call
+/// is revoked if that fails.
 async fn proclaim<N: ApiNode>(
     agent: &QueueAgent<N>,
     request: ProclaimRequest,
@@ -143,7 +146,6 @@ async fn resign<N: ApiNode>(
     Ok(Encoded::new(&ResignResponse { header: response.header }))
 }
 
-/// `Leader`: the key and value of the election's leader, which has the oldest key under the election's name.
 async fn leader<N: ApiNode>(
     agent: &QueueAgent<N>,
     request: LeaderRequest,
@@ -154,8 +156,8 @@ async fn leader<N: ApiNode>(
     Ok(Encoded::new(&LeaderResponse { header: oldest.header, kv: Some(kv) }))
 }
 
-/// `Observe`: streams each new leader of an election, and each of its proclamations. With `needs_leader`, the stream ends when
-/// the raft leader is lost. It always ends if a migration from etcd is aborted, since this cluster then serves no data.
+/// `Observe`: streams each new leader of an election, and its proclamations. `needs_leader` refers
+/// to the raft leader.
 pub(super) fn observe<N: ApiNode>(
     agent: QueueAgent<N>,
     needs_leader: bool,
@@ -169,13 +171,13 @@ pub(super) fn observe<N: ApiNode>(
     };
     let stream = RefCell::new(reply.stream());
     node.spawn_with(|node| async move {
-        // The first of these futures to finish gives the stream's final status. `None` means that the client has gone, so no
-        // status is sent. `after` awaits a future, and then returns its second argument.
+        // The first future to finish gives the final status, or `None` if the client has gone.
         let client_gone =
             after(poll_fn(|context| stream.borrow_mut().poll_cancelled(context)), None);
         let must_end = until_leaderless_or_migration_aborted(&*node, needs_leader);
         let reporting = async {
-            // As in etcd, a failed inner read or watch ends the `Observe` stream with OK, without the reason.
+            // As in etcd, a failed inner read or watch ends the `Observe` stream with OK, without
+            // the reason.
             let Err(final_status) = report_leaders(&agent, &prefix_of(&name), &stream).await;
             final_status.and(Some(Status::OK))
         };
@@ -187,8 +189,7 @@ pub(super) fn observe<N: ApiNode>(
     });
 }
 
-/// Sends the successive leaders of the election whose keys have `prefix`, and their proclamations. The error is that of an inner
-/// call, or `None` if the client has gone.
+/// The error is that of an inner call, or `None` if the client has gone.
 async fn report_leaders<N: ApiNode>(
     agent: &QueueAgent<N>,
     prefix: &Bytes,
@@ -219,7 +220,8 @@ async fn report_leaders<N: ApiNode>(
     }
 }
 
-/// The election's current leader, or else its next candidate. `None` if a compaction has ended the wait for a candidate.
+/// The election's current leader, or else its next candidate. `None` if a compaction has ended the
+/// wait for a candidate.
 async fn next_leader<N: ApiNode>(
     agent: &QueueAgent<N>,
     prefix: &Bytes,

@@ -20,18 +20,16 @@ use super::requests::decode;
 use crate::node::{StateAccess, Tasks, until_stopped};
 use crate::required_auth;
 
-/// Interval at which a health watch checks whether authentication is enabled, on a member that requires it.
 const AUTH_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether the member may not serve, a migration's copy of etcd is incomplete, or required authentication is disabled.
 fn refuses_reads<N: StateAccess>(node: &N) -> bool {
     !node.published().serving.may_serve()
         || node.state().migration.is_incomplete()
         || required_auth::is_unmet(node)
 }
 
-/// The health status. As in etcd, no leader is needed: serializable reads still work, and probes would otherwise restart the
-/// remaining members of a cluster that has lost its quorum.
+/// The health status. As in etcd, no leader is needed: serializable reads still work, and probes
+/// would otherwise restart the remaining members of a cluster that has lost its quorum.
 fn serving_unless(refuses_clients: bool) -> ServingStatus {
     if refuses_clients { ServingStatus::NotServing } else { ServingStatus::Serving }
 }
@@ -40,14 +38,14 @@ fn serving_unless(refuses_clients: bool) -> ServingStatus {
 pub fn check<N: StateAccess>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
     let is_not_serving = match decode::<HealthCheckRequest>(message)?.service.as_str() {
         "" => refuses_reads(node),
-        // Urd's own service name: it is not serving while this member sends its clients to other members.
+        // Urd's own service name: it is not serving while this member sends its clients to other
+        // members.
         NEW_CLIENTS_SERVICE => node.published().sheds_clients,
         _ => return Err(Status::new(Code::NotFound, "unknown service")),
     };
     Ok(Encoded::new(&HealthCheckResponse { status: serving_unless(is_not_serving).into() }))
 }
 
-/// Answers `Health.List` with only the status of the whole server, under the empty service name.
 pub fn list<N: StateAccess>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
     let HealthListRequest {} = decode(message)?;
     let status = serving_unless(refuses_reads(node)).into();
@@ -55,8 +53,8 @@ pub fn list<N: StateAccess>(node: &N, message: &Bytes) -> Result<Encoded, Status
     Ok(Encoded::new(&HealthListResponse { statuses }))
 }
 
-/// `Health.Watch`: sends the status and each change of it, until either side ends the stream. Only the empty service name, the
-/// whole server, is known.
+/// `Health.Watch`: sends the status and each change of it, until either side ends the stream. Only
+/// the empty service name, the whole server, is known.
 pub fn watch<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let mut status = match decode::<HealthCheckRequest>(message) {
         Ok(request) if request.service.is_empty() => serving_unless(refuses_reads(&**node)),
@@ -71,18 +69,19 @@ pub fn watch<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
                 let changed = async { Some(next_status(&*node, status).await) };
                 let client_gone = poll_fn(|context| stream.poll_cancelled(context));
                 status = or(after(client_gone, None), changed).await?;
-                // No flow control is needed: the status changes only with a migration's phase, or with authentication.
+                // No flow control is needed: the status changes only with a migration's phase, or
+                // with authentication.
                 stream.send(Encoded::new(&HealthCheckResponse { status: status.into() }));
             }
         };
-        // `reporting` ends only with `None`, when the client has gone. The member's shutdown gives a gRPC error.
         if let Some(error) = until_stopped(node.until_draining(), reporting).await {
             stream.finish(error);
         }
     });
 }
 
-/// Waits until the health status of the whole server differs from `reported`, and returns it. An unknown service never changes.
+/// Waits until the health status of the whole server differs from `reported`, and returns it. An
+/// unknown service never changes.
 async fn next_status<N: Tasks>(node: &N, reported: ServingStatus) -> ServingStatus {
     let was_refusing = match reported {
         ServingStatus::Serving => false,
@@ -94,8 +93,7 @@ async fn next_status<N: Tasks>(node: &N, reported: ServingStatus) -> ServingStat
         return pending().await;
     }
     if node.state().limits.requires_auth {
-        // With `--initial-root-password-file`, the member also refuses reads while authentication is disabled. Nothing signals a
-        // change of that, so poll for it.
+        // Nothing signals that authentication was enabled or disabled, so poll for it.
         while refuses_reads(node) == was_refusing {
             node.sleep(AUTH_POLL_INTERVAL).await;
         }

@@ -1,7 +1,8 @@
 //! `LeaseKeepAlive`.
 //!
-//! A stream takes keep-alives while earlier ones wait for the leader, up to [`limits::KEEP_ALIVES_PER_STREAM`]. The
-//! responses have the order of the requests. If a client does not read them, its requests are not read either.
+//! A stream takes keep-alives while earlier ones wait for the leader, up to
+//! [`limits::KEEP_ALIVES_PER_STREAM`]. The responses have the order of the requests. If a client
+//! does not read them, its requests are not read either.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -33,7 +34,6 @@ use crate::required_auth;
 /// Keep-alives that a stream handles before other tasks run.
 const KEEP_ALIVES_PER_PASS: usize = 256;
 
-/// Serves a `LeaseKeepAlive` stream in a new task. With `needs_leader`, the stream ends when the leader is lost.
 pub fn keep_alive<N: LeaderAccess>(
     node: &Rc<N>,
     needs_leader: bool,
@@ -76,7 +76,8 @@ struct KeepAlives<N> {
 }
 
 impl<N: LeaderAccess> KeepAlives<N> {
-    /// Answers a batch of keep-alives. Ready when the stream ends: with its status, or with `None` if the client has gone.
+    /// Answers a batch of keep-alives. Ready when the stream ends: with its status, or with `None`
+    /// if the client has gone.
     fn poll_serve(&mut self, context: &mut Context<'_>) -> Poll<Option<Status>> {
         for _ in 0..KEEP_ALIVES_PER_PASS {
             if let Err(status) = self.read_requests(context) {
@@ -90,7 +91,8 @@ impl<N: LeaderAccess> KeepAlives<N> {
                     Poll::Pending
                 };
             };
-            // Wait until the stream can send before polling for the renewed TTL: the poll consumes it, so it must be sent now.
+            // Wait until the stream can send before polling for the renewed TTL: the poll consumes
+            // it, so it must be sent now.
             if ready!(self.stream.poll_ready(context)).is_err() {
                 return Poll::Ready(None);
             }
@@ -126,8 +128,8 @@ impl<N: LeaderAccess> KeepAlives<N> {
         Ok(())
     }
 
-    /// Starts to renew a lease, and queues the response, whose TTL is filled in later. A denied renewal ends the stream, after
-    /// the responses before it.
+    /// Starts to renew a lease, and queues the response, whose TTL is filled in later. A denied
+    /// renewal ends the stream, after the responses before it.
     fn renew(&mut self, id: LeaseId) {
         let published = self.node.published();
         let permitted = self.check_permission(&published.view, id);
@@ -138,12 +140,12 @@ impl<N: LeaderAccess> KeepAlives<N> {
         self.pending_responses.push_back(PendingRenewal { response, pending_ttl });
     }
 
-    /// Checks that the user may renew a lease. As in etcd, that needs write permission for all keys of the lease.
+    /// Checks that the user may renew a lease. As in etcd, that needs write permission for all keys
+    /// of the lease.
     fn check_permission(&self, view: &View, id: LeaseId) -> Result<(), Status> {
         let auth = view.auth();
         if !auth.is_enabled() {
             if self.node.state().limits.requires_auth {
-                // With `--initial-root-password-file`, the member serves no client while authentication is disabled.
                 return Err(required_auth::unmet_error());
             }
             return Ok(());

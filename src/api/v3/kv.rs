@@ -1,7 +1,8 @@
 //! `etcdserverpb.KV`: writes go through the log, and ranges are read from the published state.
 //!
-//! A write is decoded to validate it. The log gets its original bytes, unless it has long values, which are compressed
-//! (`store/compressed`). A small range is encoded at once. A longer one is measured first, and then sent in parts (`large`).
+//! A write is decoded to validate it. The log gets its original bytes, unless it has long values,
+//! which are compressed (`store/compressed`). A small range is encoded at once. A longer one is
+//! measured first, and then sent in parts (`large`).
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -42,7 +43,8 @@ use crate::read::WaitingRead;
 /// Initial capacity of the buffer for a range's response.
 const RANGE_FIRST_BYTES: usize = 512;
 
-/// Decodes and validates a KV request. As in etcd, its errors have precedence over invalid credentials.
+/// Decodes and validates a KV request. As in etcd, its errors have precedence over invalid
+/// credentials.
 pub(super) fn validate_request<N: StateAccess>(
     node: &N,
     method: Method,
@@ -58,7 +60,6 @@ pub(super) fn validate_request<N: StateAccess>(
     }
 }
 
-/// Decodes a transaction, and validates it, also against `--max-txn-ops`.
 #[inline]
 fn decode_valid_txn<N: StateAccess>(node: &N, message: &Bytes) -> Result<TxnRequest, Status> {
     let request = decode_txn(message)?;
@@ -66,7 +67,6 @@ fn decode_valid_txn<N: StateAccess>(node: &N, message: &Bytes) -> Result<TxnRequ
     Ok(request)
 }
 
-/// Checks that the users and roles of `view` allow the caller to read the requested range.
 fn check_range_permission(
     view: &View,
     reply: &dyn Reply,
@@ -80,7 +80,6 @@ fn check_range_permission(
     auth.check_range(reader.as_ref(), &request.key, &request.range_end)
 }
 
-/// `Put`: checks the request and the quota, and proposes it, with its value compressed if that is long.
 pub fn put<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let checked = decode_valid(message, validate::put)
         .and_then(|request| check_size(node, message).map(|()| request));
@@ -96,7 +95,7 @@ pub fn put<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     }
 }
 
-/// `DeleteRange`: checks the request and its size, and proposes it. A deletion needs no space, so the quota is not checked.
+/// A deletion needs no space, so the quota is not checked.
 pub fn delete_range<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     match decode_valid(message, validate::delete_range).and_then(|_| check_size(node, message)) {
         Ok(()) => node.propose_write(CommandKind::DeleteRange, message, reply),
@@ -130,7 +129,8 @@ pub fn txn<N: LogAccess + MaintenanceAccess>(node: &Rc<N>, message: &Bytes, repl
     }
 }
 
-/// Re-encodes a write request with compressed values. `None` if the original `message` is to be proposed instead.
+/// Re-encodes a write request with compressed values. `None` if the original `message` is to be
+/// proposed instead.
 fn encode_compressed<N: StateAccess, M: Message>(
     node: &N,
     message: &Bytes,
@@ -172,7 +172,6 @@ pub fn compact<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply
     }
 }
 
-/// `Range`: served at once if it is serializable, otherwise after the wait for a read index.
 pub fn range<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     message: &Bytes,
@@ -185,7 +184,8 @@ pub fn range<N: LogAccess + MaintenanceAccess>(
     }
 }
 
-/// `RangeStream`: a range in pieces of limited size. Only the last one has `header`, `more` and `count`.
+/// `RangeStream`: a range in pieces of limited size. Only the last one has `header`, `more` and
+/// `count`.
 pub fn range_stream<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     message: &Bytes,
@@ -198,7 +198,6 @@ pub fn range_stream<N: LogAccess + MaintenanceAccess>(
     }
 }
 
-/// Serves a `Range` request from the store's newest published view.
 pub fn answer_range<N: MaintenanceAccess>(
     node: &Rc<N>,
     request: RangeRequest,
@@ -231,7 +230,8 @@ fn begin_range(
     Ok(start.map(|start| (start, encoded)))
 }
 
-/// Sends a range's response if the first scan has completed it, or else queues the rest as a large read.
+/// Sends a range's response if the first scan has completed it, or else queues the rest as a large
+/// read.
 #[inline]
 fn finish_or_queue_range<N: MaintenanceAccess>(
     node: &Rc<N>,
@@ -246,13 +246,11 @@ fn finish_or_queue_range<N: MaintenanceAccess>(
             node.upkeep().measure(MeasuredRead::Range { is_success: false }, started_at.elapsed());
             reply.fail(status);
         }
-        // `encoded` has the key-values, and `tail` the response's other fields: revision, `count` and `more`.
         Ok((RangeStart::Done(tail), encoded)) => {
             node.upkeep().measure(MeasuredRead::Range { is_success: true }, started_at.elapsed());
             finish_range(&**node, &published, &request, &tail, encoded, reply);
         }
         Ok((RangeStart::More(scan), encoded)) => {
-            // The wrapper records the duration in the metrics when the call ends.
             let reply = LargeRangeTimer { node: Rc::clone(node), started_at }.attach(reply);
             continue_range_in_turn(node, published, request, *scan, encoded, reply);
         }
@@ -270,19 +268,18 @@ fn finish_range<N: StateAccess>(
     reply: Box<dyn Reply>,
 ) {
     encoded.append(&range_tail(node, published, tail));
-    // Send the response, and warn with the details if the call was slow.
     let details = || SlowCallDetails::of_range(request, Some(tail.count));
     node.state().slow_calls.answer(|| reply.unary(encoded), details);
 }
 
-/// Records a large range's duration in the metrics when its call ends. The time includes waits for the client.
+/// Records a large range's duration in the metrics when its call ends. The time includes waits for
+/// the client.
 struct LargeRangeTimer<N> {
     node: Rc<N>,
     started_at: Instant,
 }
 
 impl<N: MaintenanceAccess> CallObserver for LargeRangeTimer<N> {
-    /// Records the duration and the outcome of a large `Range` in the metrics, when its call ends.
     fn ended(self, end: CallEnding<'_>) {
         let is_success = match end {
             CallEnding::Message(_) => true,
@@ -293,8 +290,8 @@ impl<N: MaintenanceAccess> CallObserver for LargeRangeTimer<N> {
     }
 }
 
-/// Scans one more slice of a range, once it has its turn among the shard's large reads. Responds at once if that completes the
-/// range, or else in parts. Turns are divided fairly by `share`: the call's user and connection.
+/// Scans one more slice of a range in its turn. Responds at once if that completes the range, or
+/// else in parts.
 fn continue_range_in_turn<N: Tasks>(
     node: &Rc<N>,
     published: Arc<Published>,
@@ -308,11 +305,13 @@ fn continue_range_in_turn<N: Tasks>(
         return reply.fail(Unavailable::TooManyRequests.into());
     }
     let memory = node.state().turns.memory();
-    // Under memory pressure, drop the key-values that are encoded so far, rather than hold them during the wait.
+    // Under memory pressure, drop the key-values that are encoded so far, rather than hold them
+    // during the wait.
     if memory.pressure() != MemoryPressure::Low {
         return read_in_parts(node, &published, request, None, reply);
     }
-    // The encoded key-values are charged here only during the wait. After it they go into the response, or are dropped.
+    // The encoded key-values are charged here only during the wait. After it they go into the
+    // response, or are dropped.
     let mut held_memory = HeldMemory::until_call_end(Arc::clone(memory));
     held_memory.set(encoded.payload_len() + scan.held_bytes());
     node.spawn_with(|node| async move {
@@ -322,7 +321,6 @@ fn continue_range_in_turn<N: Tasks>(
             scan.step(limits::RANGE_SLICE_BYTES, encoded.buffer())
         });
         let Ok(((scan, encoded), step)) = scan_slice.await else { return reply.fail(DAMAGED) };
-        // `tail` has the response's other fields: revision, `count` and `more`.
         if let RangeStep::Done(tail) = &step {
             return finish_range(&*node, &published, &request, tail, encoded, reply);
         }
@@ -332,8 +330,9 @@ fn continue_range_in_turn<N: Tasks>(
     });
 }
 
-/// Sends a large `Range` response in parts. `partial_scan` is the scan so far, with the key-values that it has encoded. Pass
-/// `None` to scan from the start, which saves that memory while the request waits for its turn.
+/// Sends a large `Range` response in parts. `partial_scan` is the scan so far, with the key-values
+/// that it has encoded. Pass `None` to scan from the start, which saves that memory while the
+/// request waits for its turn.
 fn read_in_parts<N: Tasks>(
     node: &Rc<N>,
     published: &Published,
@@ -356,7 +355,6 @@ fn read_in_parts<N: Tasks>(
     large::answer(node, read, ResponseOrigin::Read, header, reply, details);
 }
 
-/// Serves a `RangeStream` request from the store's newest published view.
 pub fn answer_range_stream<N: MaintenanceAccess>(
     node: &Rc<N>,
     request: RangeRequest,
@@ -367,7 +365,6 @@ pub fn answer_range_stream<N: MaintenanceAccess>(
     if let Err(rejected) = check_range_permission(&published.view, &*reply, &request) {
         return reply.fail(rejected.into());
     }
-    // Refuse the call if its user or its connection has too many large reads already.
     let share = reply.scheduler_share();
     if node.state().turns.refuse_if_queue_full(&share) {
         return reply.fail(Unavailable::TooManyRequests.into());
@@ -380,7 +377,6 @@ pub fn answer_range_stream<N: MaintenanceAccess>(
             Err(status) => return reply.fail(status),
         };
         let mut stream = reply.stream();
-        // Large reads take turns on the shard. `credit` is the unused rest of this one's turn.
         let mut credit = Credit::default();
         while poll_fn(|context| stream.poll_ready(context)).await.is_ok() {
             let slice_bytes = limits::RANGE_SLICE_BYTES;
@@ -403,7 +399,8 @@ pub fn answer_range_stream<N: MaintenanceAccess>(
     });
 }
 
-/// Encodes the key-values of the next `RangeStream` message, after space for the head that [`Encoded::of_field`] fills in.
+/// Encodes the key-values of the next `RangeStream` message, after space for the head that
+/// [`Encoded::of_field`] fills in.
 fn scan_piece(scan: &mut RangeScan) -> Checked<(BytesMut, RangeStep)> {
     let mut piece = BytesMut::with_capacity(PIECE_BYTES);
     piece.put_bytes(0, Encoded::FIELD_HEAD_BYTES);
@@ -411,7 +408,8 @@ fn scan_piece(scan: &mut RangeScan) -> Checked<(BytesMut, RangeStep)> {
     Ok((piece, step))
 }
 
-/// Initial capacity of a `RangeStream` message: the byte limit of a scan step, plus a margin for the key-value that crosses it.
+/// Initial capacity of a `RangeStream` message: the byte limit of a scan step, plus a margin for
+/// the key-value that crosses it.
 const PIECE_BYTES: usize = limits::RANGE_SLICE_BYTES + 64 * 1024;
 /// Protobuf's field number of `RangeStreamResponse.range_response`.
 const RANGE_STREAM_RESPONSE_FIELD: u32 = 1;

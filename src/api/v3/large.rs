@@ -1,8 +1,9 @@
 //! Responses that are too large to be encoded at once.
 //!
-//! Each part is encoded when the connection has space for it. A slow client costs only a position and the view that is
-//! read, so the number of large responses is not limited. The keys of a sort and the operations of a long transaction have to
-//! stay in memory, and count against the memory budget.
+//! Each part is encoded when the connection has space for it. A slow client costs only a position
+//! and the view that is read, so the number of large responses is not limited. The keys of a sort
+//! and the operations of a long transaction have to stay in memory, and count against the memory
+//! budget.
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -21,17 +22,19 @@ use urd_store::{LargeMessage, LargeRead};
 use super::waits::unless_stalled;
 use crate::node::{DAMAGED, Tasks, fail_if_damaged, run_read_step, with_owned_state};
 
-/// Bytes of key-values that one step counts to find a large response's size. Twice an encoding step, because counting is faster.
+/// Bytes of key-values that one step counts to find a large response's size. Twice an encoding
+/// step, because counting is faster.
 const MEASURE_BYTES: usize = 2 * limits::RANGE_SLICE_BYTES;
 
-/// A response that holds more bytes than this is freed on another thread: it may consist of millions of allocations.
+/// A response that holds more bytes than this is freed on another thread: it may consist of
+/// millions of allocations.
 const FREED_ON_SHARD_BYTES_MAX: usize = 4 << 20;
 
-/// The kind of request that a response is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ResponseOrigin {
     Read,
-    /// The response is for a write that was applied. An error must report that, or the client would repeat the write.
+    /// The response is for a write that was applied. An error must report that, or the client would
+    /// repeat the write.
     Write,
 }
 
@@ -44,8 +47,6 @@ enum Unsent {
 }
 
 impl Unsent {
-    /// The error for a large response that is not sent. For a write that exceeds a limit, it says that the write was applied at
-    /// `revision`, so that the client does not repeat it.
     fn status(self, origin: ResponseOrigin, revision: Revision) -> Status {
         let max = limits::RESPONSE_BYTES_MAX;
         let text = match (self, origin) {
@@ -72,9 +73,8 @@ impl Unsent {
     }
 }
 
-/// Computes the size of the response to `read`, then sends it in parts. Fails if it exceeds [`limits::RESPONSE_BYTES_MAX`], or if
-/// the memory budget is too low, such as for sorting its keys. `details` are for the log of slow calls. If `origin` is a write,
-/// those errors say that it was applied, so that the client does not repeat it.
+/// Measures the response to `read`, then sends it in parts. Fails if it exceeds
+/// [`limits::RESPONSE_BYTES_MAX`] or the memory budget.
 pub(super) fn answer<N: Tasks>(
     node: &Rc<N>,
     read: LargeRead,
@@ -86,7 +86,6 @@ pub(super) fn answer<N: Tasks>(
     let share = reply.scheduler_share();
     let started_at = Instant::now();
     let revision = Revision(header.revision);
-    // `turns` is the shard's scheduler of large reads, which has the memory budget.
     let mut held_memory = HeldMemory::until_call_end(Arc::clone(node.state().turns.memory()));
     if !held_memory.try_set(read.held_bytes()) {
         return reply.fail(Unsent::NoMemory.status(origin, revision));
@@ -95,12 +94,14 @@ pub(super) fn answer<N: Tasks>(
         let (read, measured) = measure(&*node, read, &mut held_memory, &*reply, &share).await;
         let held_bytes = read.held_bytes();
         if let Err(unsent) = measured {
-            // Free the failed read's memory before the error is sent: the client may retry with a smaller request at once.
+            // Free the failed read's memory before the error is sent: the client may retry with a
+            // smaller request at once.
             drop_off_thread_if_large(&*node, read, held_bytes).await;
             drop(held_memory);
             return reply.fail(unsent.status(origin, revision));
         }
-        // Stop timing the call for the slow-call log now: the time to send the response depends on the client.
+        // Stop timing the call for the slow-call log now: the time to send the response depends on
+        // the client.
         let took = Some(started_at.elapsed());
         let mut stream = reply.stream();
         let sent = send(&*node, read.into_message(header), &mut *stream, &share).await;
@@ -118,8 +119,6 @@ pub(super) fn answer<N: Tasks>(
     });
 }
 
-/// Frees a read or a message that is not sent. One that holds many bytes is freed on another thread, since it may consist of
-/// millions of allocations.
 async fn drop_off_thread_if_large<N: Tasks>(
     node: &N,
     unsent: impl Send + 'static,
@@ -130,9 +129,7 @@ async fn drop_off_thread_if_large<N: Tasks>(
     }
 }
 
-/// Computes the response's size in steps, between which the shard does other work. Returns `read`, which then knows the size.
-/// Each step waits in the shard's fair queue of large reads, as the user and connection in `share`. The read's memory is charged
-/// to `held_memory`.
+/// Computes the response's size, one step per turn. The returned `read` knows the size.
 async fn measure<N: Tasks>(
     node: &N,
     mut read: LargeRead,
@@ -163,14 +160,16 @@ async fn measure<N: Tasks>(
     }
 }
 
-/// Waits until the client can take a part of the response, and returns the part's best size. `None` if the client has gone, or
-/// has read nothing for [`limits::RESPONSE_STALL_MAX`]: a stalled response keeps obsolete data files on the disk.
+/// Waits until the client can take a part of the response, and returns the part's best size. `None`
+/// if the client has gone, or has read nothing for [`limits::RESPONSE_STALL_MAX`]: a stalled
+/// response keeps obsolete data files on the disk.
 async fn wait_for_capacity<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Option<usize> {
     let capacity = poll_fn(|context| stream.poll_capacity(context));
     unless_stalled(node, "response", limits::RESPONSE_STALL_MAX, capacity).await?.ok()
 }
 
-/// Sends `message` in parts, without the final gRPC status. Returns `message`, with unsent bytes if the client left or stalled.
+/// Sends `message` in parts, without the final gRPC status. Returns `message`, with unsent bytes if
+/// the client left or stalled.
 async fn send<N: Tasks>(
     node: &N,
     mut message: LargeMessage,
@@ -180,13 +179,13 @@ async fn send<N: Tasks>(
     let message_bytes =
         u32::try_from(message.left()).expect("invariant: the size of the response is limited");
     stream.begin_message(message_bytes);
-    // Large reads take turns on the shard. `credit` has the bytes that are left of this one's turn.
     let mut credit = Credit::default();
     let mut sent_bytes = 0;
     while message.left() > 0 {
         let Some(wanted_bytes) = wait_for_capacity(node, stream).await else { break };
         let granted_bytes = node.state().turns.next_part(share, &mut credit, wanted_bytes).await;
-        // Check the capacity again: while this call was queued, other calls may have filled the connection's send buffer.
+        // Check the capacity again: while this call was queued, other calls may have filled the
+        // connection's send buffer.
         let Some(free_bytes) = wait_for_capacity(node, stream).await else { break };
         let part_bytes = free_bytes.min(granted_bytes);
         let part;

@@ -1,5 +1,5 @@
-//! `etcdserverpb.Lease` without `LeaseKeepAlive`: grants and revocations go through the log, and the leader knows the
-//! time that a lease has left.
+//! `etcdserverpb.Lease` without `LeaseKeepAlive`: grants and revocations go through the log, and
+//! the leader knows the time that a lease has left.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -37,7 +37,8 @@ const LEASES_PER_SLICE: usize = 16 * 1024;
 /// Leases for whose keys `LeaseLeases` checks the read permission before the shard does other work.
 const LEASES_PER_CHECK: usize = 1024;
 
-/// `LeaseGrant`. As in etcd, a TTL below the minimum is raised to it, and the member chooses the id if the request has none.
+/// `LeaseGrant`. As in etcd, a TTL below the minimum is raised to it, and the member chooses the id
+/// if the request has none.
 pub fn grant<N: LeaderAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let mut request = match decode_valid(message, validate::lease_grant) {
         Ok(request) => request,
@@ -54,7 +55,6 @@ pub fn grant<N: LeaderAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Repl
     }
 }
 
-/// Grants a lease with a random id. Retries with another id if a lease with that id exists.
 fn grant_with_random_id<N: LeaderAccess>(
     node: &Rc<N>,
     request: LeaseGrantRequest,
@@ -72,13 +72,11 @@ fn grant_with_random_id<N: LeaderAccess>(
     node.propose(CommandKind::LeaseGrant, &message, retry_on_conflict);
 }
 
-/// `LeaseRevoke`: proposes the revocation of a lease, which deletes its keys.
 pub fn revoke<N: LeaderAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let id = match decode::<LeaseRevokeRequest>(message) {
         Ok(request) => LeaseId(request.id),
         Err(status) => return reply.fail(status),
     };
-    // A held lease was copied from etcd by a migration, and its client may still renew it there.
     match fail_if_damaged(&**node, node.published().view.is_held(id)) {
         Ok(true) => hold::revoke(node, id, message.clone(), reply),
         Ok(false) => node.propose(CommandKind::LeaseRevoke, message, reply),
@@ -98,7 +96,7 @@ pub fn time_to_live<N: LeaderAccess>(node: &Rc<N>, message: &Bytes, reply: Box<d
     });
 }
 
-/// The response to `LeaseTimeToLive`. `remaining_ttl` is the leader's answer: the seconds that the lease has left.
+/// `remaining_ttl` is the leader's answer.
 async fn time_to_live_response<N: LeaderAccess>(
     node: &Rc<N>,
     request: &LeaseTimeToLiveRequest,
@@ -114,7 +112,8 @@ async fn time_to_live_response<N: LeaderAccess>(
     // A lease that a migration has copied may have more time left at etcd.
     let remaining_ttl = hold::remaining_ttl(&**node, id, remaining_ttl).await?;
     let published = node.published();
-    // Look the lease up locally: if it has ended since the leader reported its TTL, the response has TTL -1.
+    // Look the lease up locally: if it has ended since the leader reported its TTL, the response
+    // has TTL -1.
     let view = published.view.clone();
     let ttl_and_lease = remaining_ttl
         .zip(fail_if_damaged(&**node, node.run_store_read(move || view.lease(id)).await)?);
@@ -152,7 +151,8 @@ async fn time_to_live_response<N: LeaderAccess>(
 /// Protobuf's field number of `LeaseTimeToLiveResponse.keys`.
 const KEYS_FIELD: u32 = 5;
 
-/// Answers `LeaseLeases` from this member's local state, sorted by id. As in etcd, no leader is needed.
+/// Answers `LeaseLeases` from this member's local state, sorted by id. As in etcd, no leader is
+/// needed.
 pub fn leases<N: Tasks>(node: &Rc<N>, message: Bytes, reply: Box<dyn Reply>) {
     respond_in_task(node, reply, async move |node, reply| {
         let LeaseLeasesRequest {} = decode(&message)?;
@@ -183,7 +183,8 @@ pub fn leases<N: Tasks>(node: &Rc<N>, message: Bytes, reply: Box<dyn Reply>) {
     });
 }
 
-/// Checks that the caller may list the leases. As in etcd, that needs read permission for all keys of all leases.
+/// Checks that the caller may list the leases. As in etcd, that needs read permission for all keys
+/// of all leases.
 pub(super) async fn check_list_permission<N: Tasks>(
     node: &N,
     view: &View,
@@ -228,7 +229,6 @@ struct Listing<P, F> {
 }
 
 impl<P, F: FnMut(P, &mut Encoded) -> Checked<Option<P>>> Listing<P, F> {
-    /// Encodes the next slice of the list, if it has one.
     fn step(&mut self) -> Checked<()> {
         if let Some(position) = self.next_position.take() {
             self.next_position = (self.append_slice)(position, &mut self.encoded)?;
@@ -237,8 +237,8 @@ impl<P, F: FnMut(P, &mut Encoded) -> Checked<Option<P>>> Listing<P, F> {
     }
 }
 
-/// Completes a long list response in slices, with other work between them. The future must run to its end to release its count in
-/// `listings_in_progress`, so it notices a cancelled call itself.
+/// Completes a long list response in slices, with other work between them. The future must run to
+/// its end to release its count in `listings_in_progress`, so it notices a cancelled call itself.
 async fn build_in_slices<N: Tasks, P: Send + 'static>(
     node: &N,
     reply: &dyn Reply,
@@ -273,15 +273,14 @@ async fn build_in_slices<N: Tasks, P: Send + 'static>(
     response
 }
 
-/// Pause before building a large response is tried again, if the connection is congested or the shard builds too many.
 const LISTING_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Fails if the client has gone, or would refuse the large response `encoded`.
+/// Fails if the client has gone, or if the response is so large that etcd's clients would refuse
+/// it.
 fn check_deliverable(reply: &dyn Reply, encoded: &Encoded) -> Result<(), Status> {
     if reply.cancelled() {
         return Err(CANCELLED);
     }
-    // Fail a response above the size limit, since etcd's clients would refuse it.
     let max = limits::RESPONSE_BYTES_MAX;
     if encoded.payload_len() > max {
         let text = format!("etcdserver: the answer is larger than {max} bytes");

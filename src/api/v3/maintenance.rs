@@ -1,4 +1,5 @@
-//! `urdpb.Repair`, and `etcdserverpb.Maintenance` without [`Snapshot`](super::snapshot) and [`Downgrade`](super::downgrade).
+//! `urdpb.Repair`, and `etcdserverpb.Maintenance` without [`Snapshot`](super::snapshot) and
+//! [`Downgrade`](super::downgrade).
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -33,12 +34,11 @@ use crate::node::{
 };
 use crate::scrubs::ScrubState;
 
-/// Interval at which a call checks whether its defragmentation has ended.
 const DEFRAGMENTATION_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Interval at which a call checks whether its scrub has ended.
 const SCRUB_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Serves `Defragment`, `Hash`, `HashKV`, `MoveLeader` and `Scrub`, each in a separate task, since they take long.
+/// Serves `Defragment`, `Hash`, `HashKV`, `MoveLeader` and `Scrub`, each in a separate task, since
+/// they take long.
 pub(super) fn call<N: ApiNode>(
     node: &Rc<N>,
     method: Method,
@@ -54,8 +54,8 @@ pub(super) fn call<N: ApiNode>(
     });
 }
 
-/// `Status`, from this member's own state. Besides etcd's alarms and "no leader", `errors` lists an incomplete copy of etcd, and
-/// a full or slow disk.
+/// `Status`, from this member's own state. Besides etcd's alarms and "no leader", `errors` lists an
+/// incomplete copy of etcd, and a full or slow disk.
 pub fn status<N: StateAccess>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
     let StatusRequest {} = decode(message)?;
     let published = node.published();
@@ -93,8 +93,9 @@ pub fn status<N: StateAccess>(node: &N, message: &Bytes) -> Result<Encoded, Stat
             target_version: members.downgrade().unwrap_or_default().to_owned(),
         }),
         urd_cluster_version: members.version().0.into(),
-        // A cluster that follows this one notices a restore or a replacement by a change of `urd_history`. It skips that check
-        // while this cluster itself follows another (a standby), since the end of that also changes the history.
+        // A cluster that follows this one notices a restore or a replacement by a change of
+        // `urd_history`. It skips that check while this cluster itself follows another (a standby),
+        // since the end of that also changes the history.
         urd_history: members.history().map(ClusterHistory::encode).unwrap_or_default().into(),
         urd_is_standby: node.state().migration.is_on(),
     }))
@@ -109,7 +110,8 @@ fn saturating_i64(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-/// `Alarm`. Raising or disarming an alarm goes through the log, and listing the alarms is a linearizable read.
+/// `Alarm`. Raising or disarming an alarm goes through the log, and listing the alarms is a
+/// linearizable read.
 pub fn alarm<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let request = match decode::<AlarmRequest>(message) {
         Ok(request) => request,
@@ -127,7 +129,8 @@ pub fn alarm<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>)
     });
 }
 
-/// `Defragment`: returns free space to the file system without blocking requests. As in etcd, the response has no header.
+/// `Defragment`: returns free space to the file system without blocking requests. As in etcd, the
+/// response has no header.
 async fn defragment<N: MaintenanceAccess>(
     node: &N,
     _: DefragmentRequest,
@@ -147,10 +150,9 @@ async fn defragment<N: MaintenanceAccess>(
     Err(CANCELLED)
 }
 
-/// `Scrub`: responds after a whole check of the member's files, or once damage is known. Waiting calls share the next check. The
-/// response also shows whether the members' data belong together: it has the random ids of the cluster's first start (`origin`)
-/// and of its current branch, which a restore changes (`timeline`), and the reasons for which this member refuses peers
-/// (`conflicts`).
+/// `Scrub`: responds after a complete scrub, or as soon as damage is known. Concurrent calls share
+/// the next scrub. The response also has the cluster's history and this member's conflicts, which
+/// show whether the members' data belong together.
 async fn scrub<N: Tasks + MaintenanceAccess>(
     node: &N,
     _: ScrubRequest,
@@ -206,7 +208,6 @@ async fn hash<N: MaintenanceAccess>(
     unless_cancelled(reply, hashing).await
 }
 
-/// `HashKV` of the keys' history up to a revision.
 async fn hash_kv<N: MaintenanceAccess>(
     node: &N,
     request: HashKvRequest,
@@ -218,8 +219,9 @@ async fn hash_kv<N: MaintenanceAccess>(
     Ok(Encoded::new(&hash))
 }
 
-/// Hashes the keys' history up to `revision`, or all of it if that is 0. The hash equals that of an etcd with the same history.
-/// If `revision` was the target of a recent compaction, returns the hash that was saved at that compaction.
+/// Hashes the keys' history up to `revision`, or all of it if that is 0. The hash equals that of an
+/// etcd with the same history. If `revision` was the target of a recent compaction, returns the
+/// hash that was saved at that compaction.
 pub(super) async fn hash_history<N: MaintenanceAccess>(
     node: &N,
     share: &Share,
@@ -231,8 +233,6 @@ pub(super) async fn hash_history<N: MaintenanceAccess>(
         Some(hash) => hash,
         None => {
             let mut scan = HashScan::new(published.view.clone(), revision)?;
-            // Hash in slices that alternate with the shard's other large reads. `share` names the user and the connection to
-            // which the fair scheduler charges them.
             run_in_turns(node, share, move || scan.step(limits::HASH_SLICE_BYTES)).await?
         }
     };
@@ -245,8 +245,7 @@ pub(super) async fn hash_history<N: MaintenanceAccess>(
     })
 }
 
-/// Calls `step`, a part of a long read, until it returns a result. Between the calls it waits for a turn of `share` among the
-/// shard's large reads.
+/// Calls `step` once per turn, until it returns a result.
 async fn run_in_turns<N: Tasks, T: Send + 'static>(
     node: &N,
     share: &Share,

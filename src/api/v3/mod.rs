@@ -41,8 +41,8 @@ use super::node::{ApiNode, MaintenanceAccess};
 use super::read::WaitingRead;
 use super::required_auth;
 
-/// Checks that this member may serve a call, finds its user, and passes it to its service. The response goes to `call.reply`, now
-/// or later. During a migration, `serve` forwards some calls to etcd. `serve_here` never does.
+/// Checks that this member may serve a call, finds its user, and passes it to its service. The
+/// response goes to `call.reply`, now or later.
 pub fn dispatch<N: ApiNode>(node: &Rc<N>, call: Call) {
     if let Some(sampler) = &node.state().sampler {
         sampler.count_call(&call);
@@ -58,7 +58,6 @@ pub fn dispatch<N: ApiNode>(node: &Rc<N>, call: Call) {
     if call.needs_leader && node.is_leaderless() {
         return call.reply.fail(Unavailable::NoLeader.into());
     }
-    // With `--initial-root-password-file`, the member serves no data while authentication is disabled.
     if required_auth::is_unmet(&**node) && !required_auth::is_exempt(call.method) {
         return call.reply.fail(required_auth::unmet_error());
     }
@@ -76,8 +75,7 @@ pub fn dispatch<N: ApiNode>(node: &Rc<N>, call: Call) {
     }
 }
 
-/// Passes a call to its service. While this cluster copies a running etcd (a migration), that etcd gets the calls that only it
-/// can answer, and a call whose data are not copied yet fails.
+/// Passes a call to its service or, during a migration, possibly to etcd.
 fn serve<N: ApiNode>(node: &Rc<N>, call: Call) {
     if !node.state().migration.is_on() {
         return serve_here(node, call);
@@ -95,8 +93,6 @@ fn serve<N: ApiNode>(node: &Rc<N>, call: Call) {
 /// Passes a call to the service of this member that handles its method.
 fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
     let Call { method, needs_leader, credentials, message, reply, .. } = call;
-    // Locks and elections call the KV, Lease and Watch services through this in-process client. Its second route skips
-    // authentication, so that it can remove a key after the client's token has expired.
     let agent = |credentials| {
         QueueAgent::new(
             node,
@@ -109,7 +105,6 @@ fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
         Method::RangeStream => kv::range_stream(node, &message, reply),
         Method::Put => kv::put(node, &message, reply),
         Method::DeleteRange => kv::delete_range(node, &message, reply),
-        // Members of older releases cannot decode such deep nesting, so it is served only once the cluster version allows it.
         Method::Txn if cost::is_too_deep_for_cluster(&**node, &message) => {
             serve_deep_txn(node, message, reply);
         }
@@ -173,7 +168,8 @@ fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
     }
 }
 
-/// Serves a deeply nested transaction once the cluster version shows that all members can decode it.
+/// Serves a deeply nested transaction once the cluster version shows that all members can decode
+/// it.
 #[cold]
 fn serve_deep_txn<N: ApiNode>(node: &Rc<N>, message: bytes::Bytes, reply: Box<dyn Reply>) {
     node.spawn_with(|node| async move {
@@ -185,15 +181,17 @@ fn serve_deep_txn<N: ApiNode>(node: &Rc<N>, message: bytes::Bytes, reply: Box<dy
     });
 }
 
-/// Whether this member's role lets it serve a call. A learner without `--learner-serves-clients` refuses most calls. An arbiter
-/// serves all, because clients that discover endpoints cannot tell it from other voters.
+/// Whether this member's role lets it serve a call. A learner without `--learner-serves-clients`
+/// refuses most calls. An arbiter serves all, because clients that discover endpoints cannot tell
+/// it from other voters.
 fn is_allowed_in_role(node: &impl ApiNode, call: &Call) -> bool {
     node.state().limits.roles.learner_serves_clients
         || !node.is_learner()
         || is_allowed_on_learner(call.method, &call.message)
 }
 
-/// Whether a learner serves a call: as in etcd, only its status, snapshots and serializable reads; and Urd's service `Repair`.
+/// Whether a learner serves a call: as in etcd, only its status, snapshots and serializable reads;
+/// and Urd's service `Repair`.
 fn is_allowed_on_learner(method: Method, message: &bytes::Bytes) -> bool {
     match method {
         Method::Status | Method::Snapshot | Method::Scrub | Method::RepairHashKv => true,
@@ -202,7 +200,8 @@ fn is_allowed_on_learner(method: Method, message: &bytes::Bytes) -> bool {
     }
 }
 
-/// Serves a linearizable read once its read index is applied, or fails it with the error in `outcome`.
+/// Serves a linearizable read once its read index is applied, or fails it with the error in
+/// `outcome`.
 pub fn resume_read<N: MaintenanceAccess>(
     node: &Rc<N>,
     read: WaitingRead,
@@ -210,7 +209,7 @@ pub fn resume_read<N: MaintenanceAccess>(
 ) {
     match (read, outcome) {
         (WaitingRead::Wake(sender), outcome) => {
-            // A send error is ignored: it means that the task that waited for the read has ended.
+            // The waiting task may have ended.
             sender.send(outcome).ok();
         }
         (WaitingRead::Range(request, reply), Ok(())) => kv::answer_range(node, request, reply),

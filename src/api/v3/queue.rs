@@ -1,10 +1,12 @@
-//! Queues of keys, in which clients wait for locks and elections, as with etcd's `concurrency` package.
+//! Queues of keys, in which clients wait for locks and elections, as with etcd's `concurrency`
+//! package.
 //!
-//! Each client has one key below the queue's name, with its lease as the last part. The client whose key was created
-//! first has the lock, or is elected. The others wait until the key before theirs is deleted.
+//! Each client has one key below the queue's name, with its lease as the last part. The client
+//! whose key was created first has the lock, or is elected. The others wait until the key before
+//! theirs is deleted.
 //!
-//! A call that fails or is cancelled removes its key, and its lease if that was granted for the call. etcd does not
-//! remove that lease, and while authentication is enabled not even the key.
+//! A call that fails or is cancelled removes its key, and its lease if that was granted for the
+//! call. etcd does not remove that lease, and while authentication is enabled not even the key.
 
 use bytes::Bytes;
 use urd_base::ids::{LeaseId, Revision};
@@ -27,18 +29,19 @@ use urd_rpc::status::{CANCELLED, Status};
 use super::agent::QueueAgent;
 use crate::node::ApiNode;
 
-/// TTL in seconds of the lease that is granted for a lock or election request without one. That lease is not renewed.
+/// TTL in seconds of the lease that is granted for a lock or election request without one. That
+/// lease is not renewed.
 const LEASE_TTL: i64 = 60;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct QueueLease {
     pub(super) id: LeaseId,
-    /// The server has granted the lease, because the lock or election request named none.
+    /// Granted by the server, because the request named no lease.
     is_new: bool,
 }
 
 impl QueueLease {
-    /// The lease for a lock or election request: the one with `id`, or a newly granted one if `id` is 0.
+    /// Grants a new lease if `id` is 0.
     pub(super) async fn use_or_grant<N: ApiNode>(
         agent: &QueueAgent<N>,
         id: LeaseId,
@@ -51,7 +54,7 @@ impl QueueLease {
         Ok(Self { id: LeaseId(granted.id), is_new: true })
     }
 
-    /// Revokes the lease if the server has granted it for this lock or election call. That also removes its keys.
+    /// Revoking the lease also removes its keys.
     pub(super) async fn revoke_if_new<N: ApiNode>(self, agent: &QueueAgent<N>) {
         if self.is_new {
             agent.remove_leftover(Method::LeaseRevoke, &LeaseRevokeRequest { id: self.id.0 }).await;
@@ -65,20 +68,20 @@ pub(super) struct QueueKey {
     prefix: Bytes,
     pub(super) key: Bytes,
     pub(super) lease: QueueLease,
-    /// The `create_revision` of the caller's key, which is its position in the lock's or election's queue.
+    /// The position in the queue.
     pub(super) create_revision: Revision,
-    /// Response header of the transaction that created the caller's key for the lock or election, or found that it exists.
+    /// The header of the transaction that created or found the key. `Campaign` responds with it.
     pub(super) entry_header: Option<ResponseHeader>,
-    /// The header of the last response that showed the caller's lock or election key to exist.
+    /// The header of the last response that showed the key to exist. `Lock` responds with it.
     pub(super) latest_header: Option<ResponseHeader>,
-    /// The value of the caller's key before this lock or election call. `None` if the call has created the key.
+    /// `None` if this call has created the key.
     pub(super) previous_value: Option<Bytes>,
-    /// Whether the caller's key was already the oldest of the lock's or election's queue when this call entered it.
     was_first_on_joining: bool,
 }
 
 impl QueueKey {
-    /// Queues the caller for the lock or election `name`. All calls with the same lease share one key.
+    /// Queues the caller for the lock or election `name`. All calls with the same lease share one
+    /// key.
     pub(super) async fn create<N: ApiNode>(
         agent: &QueueAgent<N>,
         name: &[u8],
@@ -93,7 +96,7 @@ impl QueueKey {
         queue_key
     }
 
-    /// Waits until the caller's key is the oldest in the lock's or election's queue. `None` if the key was deleted meanwhile.
+    /// Returns `None` if the key was deleted during the wait.
     pub(super) async fn wait_until_first<N: ApiNode>(
         mut self,
         agent: &QueueAgent<N>,
@@ -112,14 +115,15 @@ impl QueueKey {
         if !reply.cancelled() {
             return Ok(Some(self));
         }
-        // The call was cancelled: remove its key, unless that existed before the call (`previous_value`) and was first already.
+        // The call was cancelled: remove its key, unless that existed before the call
+        // (`previous_value`) and was first already.
         if !self.was_first_on_joining || self.previous_value.is_none() {
             self.leave(agent).await;
         }
         Err(CANCELLED)
     }
 
-    /// Creates the caller's key in the queue of the lock or election `name`, or finds the key that `lease` already has there.
+    /// Creates the caller's key, or finds the key that `lease` already has in the queue.
     async fn enter<N: ApiNode>(
         agent: &QueueAgent<N>,
         name: &[u8],
@@ -143,7 +147,8 @@ impl QueueKey {
                 Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
                 _ => None,
             });
-        // Both branches have two operations: the put or the read of the caller's key, then the read of the oldest key.
+        // Both branches have two operations: the put or the read of the caller's key, then the read
+        // of the oldest key.
         let existing_key: Option<KeyValue> = range_results.next().flatten();
         let oldest_key = range_results.next().flatten();
         let new_revision = txn_response.header.as_ref().map_or(0, |header| header.revision);
@@ -155,7 +160,6 @@ impl QueueKey {
             key,
             lease,
             create_revision,
-            // `Campaign` responds with the first header, and `Lock` with the latest, which a wait in the queue replaces.
             entry_header: txn_response.header,
             latest_header: txn_response.header,
             previous_value: existing_key.map(|existing_key| existing_key.value),
@@ -164,8 +168,8 @@ impl QueueKey {
         })
     }
 
-    /// Waits until the lock or election has no key older than the caller's, by watching the next older key. Returns the header of
-    /// a read that has found the caller's key afterwards, or `None` if that key was deleted meanwhile.
+    /// Waits until no older key is left, by watching the next older one. Returns the header of a
+    /// later read that found our key, or `None` if it was deleted.
     async fn wait_for_predecessors<N: ApiNode>(
         &self,
         agent: &QueueAgent<N>,
@@ -189,8 +193,6 @@ impl QueueKey {
         if still_exists { Ok(response.header) } else { Ok(None) }
     }
 
-    /// Removes the caller's key from the queue of the lock or election. If the lease was granted only for this call (`is_new`),
-    /// revokes it, which deletes the key, too.
     pub(super) async fn leave<N: ApiNode>(&self, agent: &QueueAgent<N>) {
         if self.lease.is_new {
             self.lease.revoke_if_new(agent).await;
@@ -205,7 +207,8 @@ impl QueueKey {
     }
 }
 
-/// Watches `key` until it is deleted at revision `from` or later, or until a compaction ends the watch.
+/// Watches `key` until it is deleted at revision `from` or later, or until a compaction ends the
+/// watch.
 async fn wait_for_deletion<N: ApiNode>(
     agent: &QueueAgent<N>,
     key: Bytes,
@@ -222,16 +225,17 @@ async fn wait_for_deletion<N: ApiNode>(
             break;
         }
     }
-    // A watch that a compaction has ended is no error: the caller then checks again whether the watched key still exists.
+    // A watch that a compaction has ended is no error: the caller then checks again whether the
+    // watched key still exists.
     Ok(())
 }
 
-/// The prefix of the keys with which clients queue for the lock or election `name`.
 pub(super) fn prefix_of(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
-/// A request for the oldest key under `prefix`, which belongs to the lock's holder or the election's leader.
+/// A request for the oldest key under `prefix`, which belongs to the lock's holder or the
+/// election's leader.
 pub(super) fn oldest_key_request(prefix: &Bytes) -> RangeRequest {
     RangeRequest {
         key: prefix.clone(),
@@ -243,7 +247,6 @@ pub(super) fn oldest_key_request(prefix: &Bytes) -> RangeRequest {
     }
 }
 
-/// A transaction that deletes a key if it was created at `revision`.
 pub(super) fn delete_if_created_at(key: &Bytes, revision: Revision) -> TxnRequest {
     let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
     TxnRequest {
@@ -253,7 +256,8 @@ pub(super) fn delete_if_created_at(key: &Bytes, revision: Revision) -> TxnReques
     }
 }
 
-/// A compare that holds if a key was created at `revision`, or with revision 0 if the key does not exist.
+/// A compare that holds if a key was created at `revision`, or with revision 0 if the key does not
+/// exist.
 pub(super) fn is_created_at(key: &Bytes, revision: Revision) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),

@@ -1,6 +1,7 @@
 //! gRPC's reflection: the services and their messages, for tools such as `grpcurl`.
 //!
-//! The responses are the same for every member, proxy and user, and reveal nothing about a cluster. So they need no login.
+//! The responses are the same for every member, proxy and user, and reveal nothing about a cluster.
+//! So they need no login.
 
 use std::future::poll_fn;
 use std::iter::once;
@@ -22,10 +23,11 @@ use urd_rpc::status::{Code, Status};
 use super::requests::decode;
 use crate::node::until_stopped;
 
-/// Largest reflection request, which has only a name or two. The response repeats the request, so this also bounds the response.
+/// Largest reflection request, which has only a name or two. The response repeats the request, so
+/// this also bounds the response.
 const REQUEST_BYTES_MAX: usize = 4096;
 
-/// Answers a gRPC reflection request. The API's types have no protobuf extensions. The error says what was not found.
+/// The API's types have no protobuf extensions. The error says what was not found.
 fn find(request: &MessageRequest) -> Result<MessageResponse, String> {
     match request {
         MessageRequest::ListServices(_) => {
@@ -72,7 +74,8 @@ fn describe_with_imports(file: &ProtoFile) -> MessageResponse {
     MessageResponse::FileDescriptorResponse(response)
 }
 
-/// Answers gRPC reflection requests until the client ends the stream, or until `drained` signals that the server is stopping.
+/// Answers gRPC reflection requests until the client ends the stream, or until `drained` signals
+/// that the server is stopping.
 pub async fn serve(mut stream: Box<dyn ReplyStream>, drained: impl Future<Output = ()>) {
     let end = until_stopped(drained, answer_requests(&mut *stream)).await;
     if let Some(status) = end {
@@ -80,7 +83,8 @@ pub async fn serve(mut stream: Box<dyn ReplyStream>, drained: impl Future<Output
     }
 }
 
-/// Answers reflection requests. Returns the status that ends the stream, or `None` if the client has gone.
+/// Answers reflection requests. Returns the status that ends the stream, or `None` if the client
+/// has gone.
 async fn answer_requests(stream: &mut dyn ReplyStream) -> Option<Status> {
     loop {
         let request = poll_fn(|context| match stream.poll_cancelled(context) {
@@ -98,7 +102,8 @@ async fn answer_requests(stream: &mut dyn ReplyStream) -> Option<Status> {
     }
 }
 
-/// Answers one reflection request. An unknown name is reported inside the response, while an error ends the stream.
+/// Answers one reflection request. An unknown name is reported inside the response, while an error
+/// ends the stream.
 fn respond(message: &Bytes) -> Result<ServerReflectionResponse, Status> {
     if message.len() > REQUEST_BYTES_MAX {
         let text = format!("a reflection request may have at most {REQUEST_BYTES_MAX} bytes");

@@ -11,7 +11,6 @@ pub fn decode<M: prost::Message + Default>(message: &bytes::Bytes) -> Result<M, 
     M::decode(message.clone()).map_err(malformed)
 }
 
-/// Decodes a request, and checks it with a function of the store's `validate`.
 #[inline]
 pub(super) fn decode_valid<M: prost::Message + Default>(
     message: &bytes::Bytes,
@@ -31,13 +30,16 @@ pub(crate) fn malformed(why: impl std::fmt::Display) -> Status {
     Status::new(Code::Internal, format!("grpc: error unmarshalling request: {why}"))
 }
 
-/// A request with more operations, compares or URLs than this is *heavy*: decoded, it takes many times its encoded size.
+/// A request with more operations, compares or URLs than this is *heavy*: decoded, it takes many
+/// times its encoded size.
 pub(super) const LIGHT_REQUEST_ITEMS_MAX: usize = 512;
 
-/// A request up to this size has at most `LIGHT_REQUEST_ITEMS_MAX` operations, compares or URLs: each takes two bytes or more.
+/// A request up to this size has at most `LIGHT_REQUEST_ITEMS_MAX` operations, compares or URLs:
+/// each takes two bytes or more.
 pub(super) const LIGHT_BYTES_MAX: usize = 2 * LIGHT_REQUEST_ITEMS_MAX;
 
-/// Whether a request has more than [`LIGHT_REQUEST_ITEMS_MAX`] operations, compares or URLs, or is too malformed to count them.
+/// Whether a request has more than [`LIGHT_REQUEST_ITEMS_MAX`] operations, compares or URLs, or is
+/// too malformed to count them.
 pub fn is_heavy(method: Method, message: &[u8]) -> bool {
     match method {
         _ if message.len() <= LIGHT_BYTES_MAX => false,

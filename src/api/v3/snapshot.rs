@@ -1,8 +1,8 @@
 //! `Maintenance.Snapshot`: sends this member's data as a database file of etcd.
 //!
-//! Another thread encodes the snapshot from one view. It is at most two pieces ahead of the one that the client reads, so a
-//! slow client costs the memory of three pieces and of the view's old data. The call ends if a client reads nothing for
-//! [`SNAPSHOT_STALL_MAX`].
+//! Another thread encodes the snapshot from one view. It is at most two pieces ahead of the one
+//! that the client reads, so a slow client costs the memory of three pieces and of the view's old
+//! data. The call ends if a client reads nothing for [`SNAPSHOT_STALL_MAX`].
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -26,21 +26,23 @@ use super::requests::decode;
 use super::waits::unless_stalled;
 use crate::node::{MaintenanceAccess, Tasks, fail_if_damaged, with_owned_state};
 
-/// Number of records that the export for `Maintenance.Snapshot` reads in one step. Its thread does other work between steps.
+/// Number of records that the export for `Maintenance.Snapshot` reads in one step. Its thread does
+/// other work between steps.
 const SNAPSHOT_STEP_RECORDS: usize = 20_000;
 /// Protobuf's field number of `SnapshotResponse.blob`.
 const BLOB_FIELD: u32 = 3;
 /// Bytes reserved for the fields of a `SnapshotResponse` besides `blob`.
 const HEAD_BYTES: usize = 64;
 
-/// `Snapshot`: streams this member's data as a database file of etcd. It measures the file first, since each response says how
-/// many bytes remain.
+/// `Snapshot`: streams this member's data as a database file of etcd. It measures the file first,
+/// since each response says how many bytes remain.
 pub(super) fn snapshot<N: MaintenanceAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     if let Err(status) = decode::<SnapshotRequest>(message) {
         return reply.fail(status);
     }
     let view = node.published().view.clone();
-    // Refuse a snapshot while a migration copies etcd's data. The copy may have restarted since this call was admitted.
+    // Refuse a snapshot while a migration copies etcd's data. The copy may have restarted since
+    // this call was admitted.
     if view
         .migration_record()
         .is_some_and(|migration_record| migration_record.phase() == Phase::Copying)
@@ -49,7 +51,6 @@ pub(super) fn snapshot<N: MaintenanceAccess>(node: &Rc<N>, message: &Bytes, repl
         return reply.fail(Status::new(Code::Unavailable, text));
     }
     let plan = ExportPlan::new(view);
-    // The metrics count the snapshot as under way until the task drops this guard.
     let metrics_guard =
         SnapshotInProgress { node: Rc::clone(node), snapshot_id: node.upkeep().snapshot_begun() };
     node.spawn(async move {
@@ -63,7 +64,6 @@ pub(super) fn snapshot<N: MaintenanceAccess>(node: &Rc<N>, message: &Bytes, repl
         match send(node, export, &mut *stream, &share).await {
             Ok(()) => stream.finish(Status::OK),
             Err(Some(status)) => stream.finish(status),
-            // The client has gone.
             Err(None) => {}
         }
     });
@@ -104,8 +104,7 @@ async fn measure<N: Tasks>(
     }
 }
 
-/// Streams the snapshot to the client. The error is the call's final status, or `None` if the client has gone. `share` is the
-/// call's user and connection, among which the shard divides its time for large reads.
+/// The error is the call's final status, or `None` if the client has gone.
 async fn send<N: Tasks>(
     node: &N,
     export: EtcdExport,
@@ -117,7 +116,8 @@ async fn send<N: Tasks>(
     loop {
         let (export, message) = next_encoding.await;
         let Some(message) = fail_if_damaged(node, message)? else { return Ok(()) };
-        // Another thread encodes the next message while this one waits for the client, and for its turn among the large reads.
+        // Another thread encodes the next message while this one waits for the client, and for its
+        // turn among the large reads.
         next_encoding = Box::pin(encode_next(export));
         wait_for_capacity(node, stream).await?;
         node.state().turns.wait_for_turn(share).await;
@@ -125,8 +125,6 @@ async fn send<N: Tasks>(
     }
 }
 
-/// Waits until the client can take more of the snapshot. The error is `None` if the client has gone, and the call's final status
-/// if the client stalls or the server stops.
 async fn wait_for_capacity<N: Tasks>(
     node: &N,
     stream: &mut dyn ReplyStream,
@@ -142,7 +140,8 @@ async fn wait_for_capacity<N: Tasks>(
     })
 }
 
-/// Encodes the snapshot's next chunk as a `SnapshotResponse`, without copying its `blob`. `None` after the last chunk.
+/// Encodes the snapshot's next chunk as a `SnapshotResponse`, without copying its `blob`. `None`
+/// after the last chunk.
 fn next_message(export: &mut EtcdExport) -> Checked<Option<Encoded>> {
     let Some(blob_bytes) = export.next_bytes() else { return Ok(None) };
     let mut message = Encoded::with_capacity(HEAD_BYTES + blob_bytes);

@@ -1,7 +1,8 @@
 //! Reads the key-values of responses to transactions, puts and deletions.
 //!
-//! The store has done the compares and writes, and left a [`ResponseDraft`]. A transaction without writes makes its draft here.
-//! Few key-values are read at once. More are sent like [`large`] ranges, with their turns and their budget of memory.
+//! The store has done the compares and writes, and left a [`ResponseDraft`]. A transaction without
+//! writes makes its draft here. Few key-values are read at once. More are sent like [`large`]
+//! ranges, with their turns and their budget of memory.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -25,8 +26,8 @@ use crate::node::{
 };
 use crate::operations::Operations;
 
-/// Sends the outcome of a put, a deletion or a transaction. `view` is the first state that includes the write. `published` is the
-/// member's newest state, which gives the header its raft term.
+/// Sends the outcome of a put, a deletion or a transaction. `view` is the first state that includes
+/// the write. `published` is the member's newest state, which gives the header its raft term.
 pub fn answer_write<N: Tasks>(
     node: &Rc<N>,
     published: &Published,
@@ -35,10 +36,8 @@ pub fn answer_write<N: Tasks>(
     outcome: CommandOutcome,
 ) {
     match outcome {
-        // A draft is a response that still lacks its key-values. This shard reads them from `view`.
         Ok(CommandResponse::Draft(draft)) => {
-            // With `Write`, the response is not refused for a full queue of reads, since the write is applied. The details for
-            // the log of slow calls are empty: the shard logs slow writes itself.
+            // No details are needed, because the shard logs slow writes itself.
             answer_draft(
                 node,
                 view.clone(),
@@ -48,7 +47,6 @@ pub fn answer_write<N: Tasks>(
                 SlowCallDetails::default,
             );
         }
-        // Any other outcome is complete, and needs no read of the store.
         outcome => answers::answer(&**node, published, reply, outcome),
     }
 }
@@ -68,14 +66,11 @@ pub fn answer_read<N: MaintenanceAccess>(node: &Rc<N>, request: TxnRequest, repl
         }
     }
     let read = TxnRead::new(view, request);
-    // The first step runs on another thread if it may wait for the disk, so it owns `read`. The last closure gets `read` back on
-    // this thread, with the step's result.
     read_then(
         node,
         with_owned_state(read, |read| read.step(RANGE_SLICE_BYTES)),
         |node, (read, draft)| {
             let Ok(draft) = fail_if_damaged(&**node, draft) else { return reply.fail(DAMAGED) };
-            // The draft is the response without its key-values. If one step was not enough to make it, a task does the rest.
             if let Poll::Ready(draft) = draft {
                 return count_ranges_and_answer(node, read, draft, reply);
             }
@@ -89,15 +84,13 @@ pub fn answer_read<N: MaintenanceAccess>(node: &Rc<N>, request: TxnRequest, repl
     );
 }
 
-/// Continues a read-only transaction with long compares or many operations in slices, between which the shard does other work.
-/// Returns its draft: the response without its key-values.
+/// Continues a read-only transaction with long compares or many operations, one slice per turn.
 async fn draft_in_turns<N: Tasks>(
     node: &N,
     mut read: TxnRead,
     reply: &dyn Reply,
 ) -> Result<(TxnRead, Result<ResponseDraft, Rejected>), Status> {
     let turns = &node.state().turns;
-    // The call's user and connection. Each may have only a limited number of large reads waiting.
     let share = reply.scheduler_share();
     let mut held_memory = HeldMemory::until_call_end(Arc::clone(turns.memory()));
     if turns.refuse_if_queue_full(&share) || !held_memory.try_set(read.held_bytes()) {
@@ -114,7 +107,6 @@ async fn draft_in_turns<N: Tasks>(
     Err(CANCELLED)
 }
 
-/// Counts the ranges of a read-only transaction in the metrics, and responds. `draft` is the response without its key-values.
 fn count_ranges_and_answer<N: MaintenanceAccess>(
     node: &Rc<N>,
     read: TxnRead,
@@ -137,7 +129,7 @@ fn count_ranges_and_answer<N: MaintenanceAccess>(
     });
 }
 
-/// Completes a response with the key-values from `view` that it still lacks, and sends it. `details` are for the slow call log.
+/// Completes a draft with the key-values from `view`, and sends it.
 fn answer_draft<N: Tasks>(
     node: &Rc<N>,
     view: View,
@@ -146,10 +138,10 @@ fn answer_draft<N: Tasks>(
     mut reply: Box<dyn Reply>,
     details: impl Fn() -> SlowCallDetails + 'static,
 ) {
-    // If the client lags in reading responses, fetch no key-values from the store yet, so that they do not wait in memory.
+    // If the client lags in reading responses, fetch no key-values from the store yet, so that they
+    // do not wait in memory.
     let budget_bytes = if reply.congested() { 0 } else { RANGE_SLICE_BYTES };
     let complete = move || (draft.complete(&view, budget_bytes), view);
-    // `complete` runs on another thread if it may wait for the disk. The closure then gets its result on this one.
     read_then(node, complete, move |node, (response, view)| {
         let Ok(response) = fail_if_damaged(&**node, response) else { return reply.fail(DAMAGED) };
         let published = node.published();
@@ -162,8 +154,8 @@ fn answer_draft<N: Tasks>(
                     ResponseOrigin::Write => answer(),
                 }
             }
-            // The key-values are too many to be read at once, so the response becomes a large read. Only a read may be refused
-            // for overload: a write is applied already.
+            // The key-values are too many to be read at once, so the response becomes a large read.
+            // Only a read may be refused for overload: a write is applied already.
             Err(_)
                 if origin == ResponseOrigin::Read
                     && node.state().turns.refuse_if_queue_full(&reply.scheduler_share()) =>
@@ -172,8 +164,8 @@ fn answer_draft<N: Tasks>(
             }
             Err(draft) => {
                 if origin == ResponseOrigin::Write {
-                    // Report to the call's observers, such as the audit log, that the write was applied: its response may still
-                    // fail.
+                    // Report to the call's observers, such as the audit log, that the write was
+                    // applied: its response may still fail.
                     reply.record(CallEvent::Applied(&draft.head()));
                 }
                 let header = node.header_at(&published, draft.revision());

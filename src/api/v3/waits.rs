@@ -1,4 +1,5 @@
-//! Waits that several services share: for the loss of the leader, for a slow client, and for the cluster version.
+//! Waits that several services share: for the loss of the leader, for a slow client, and for the
+//! cluster version.
 
 use std::future::pending;
 use std::rc::Rc;
@@ -11,13 +12,12 @@ use urd_rpc::status::{Code, Status};
 
 use crate::node::{LeaderAccess, Tasks, with_timeout};
 
-/// Interval at which a request that needs a newer cluster version checks whether the version was raised.
 const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Number of times that a request that needs a newer cluster version checks for it before failing.
 const VERSION_CHECKS: u32 = 100;
 
-/// Waits for a reason to end a stream: a lost leader if `needs_leader`, or an aborted migration. Always yields `Some` status.
+/// Waits for a reason to end a stream: a lost leader if `needs_leader`, or an aborted migration.
+/// Always yields `Some` status.
 pub(super) async fn until_leaderless_or_migration_aborted<N: LeaderAccess>(
     node: &N,
     needs_leader: bool,
@@ -42,8 +42,8 @@ pub(super) async fn until_leaderless_or_migration_aborted<N: LeaderAccess>(
     Some(or(leaderless, aborted).await.into())
 }
 
-/// Waits until a client can take more data (`ready`). After `timeout`, logs that the stream of this `stream_kind` ends, and
-/// returns `None`.
+/// Waits until a client can take more data (`ready`). After `timeout`, logs that the stream of this
+/// `stream_kind` ends, and returns `None`.
 pub(super) async fn unless_stalled<N: Tasks, T>(
     node: &N,
     stream_kind: &str,
@@ -58,8 +58,9 @@ pub(super) async fn unless_stalled<N: Tasks, T>(
     with_timeout(node, timeout, async { Some(ready.await) }, on_timeout).await
 }
 
-/// Waits briefly until the cluster version allows `feature`: a new cluster raises its version only after its first election.
-/// `what` is the feature's name, in the plural, for the error after a timeout.
+/// Waits briefly until the cluster version allows `feature`: a new cluster raises its version only
+/// after its first election. `what` is the feature's name, in the plural, for the error after a
+/// timeout.
 pub(super) async fn await_feature<N: Tasks>(
     node: &Rc<N>,
     feature: Feature,

@@ -1,7 +1,8 @@
 //! A cache for responses to serializable reads.
 //!
-//! A serializable read may return old data. The cache adds at most [`AGE_MAX`] to its age. Writes through this proxy remove the
-//! responses that they change, so that a client reads its own writes. Clients share responses only if they have the same token.
+//! A serializable read may return old data. The cache adds at most [`AGE_MAX`] to its age. Writes
+//! through this proxy remove the responses that they change, so that a client reads its own writes.
+//! Clients share responses only if they have the same token.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -18,13 +19,13 @@ const RESPONSES_MAX: usize = 2048;
 /// Most bytes of the cached responses, together with the requests and tokens that are their keys.
 const BYTES_MAX: usize = 64 << 20;
 const AGE_MAX: Duration = Duration::from_secs(1);
-/// Number of recent writes that are remembered, so that a read which overlapped one of them is not cached.
 const WRITES_MAX: usize = 256;
 
 /// The key of a cached response: the client's token and the encoded request.
 type CacheKey = (Option<Bytes>, Bytes);
 
-/// The key `begin` if `end` is empty, else the keys in `begin..end`. An `end` of one zero byte means no upper bound.
+/// The key `begin` if `end` is empty, else the keys in `begin..end`. An `end` of one zero byte
+/// means no upper bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct KeyRange {
     begin: Bytes,
@@ -34,7 +35,6 @@ struct KeyRange {
 const ALL_KEYS: KeyRange = KeyRange { begin: Bytes::new(), end: Bytes::from_static(&[0]) };
 
 impl KeyRange {
-    /// Whether `key` is in this range. As in etcd, an empty end means only the key `begin`, and `\0` means no upper bound.
     fn contains(&self, key: &[u8]) -> bool {
         match &self.end[..] {
             [] => self.begin == key,
@@ -43,7 +43,8 @@ impl KeyRange {
         }
     }
 
-    /// Copies the keys. Decoded keys are slices of their request, and would keep all of it in memory.
+    /// Copies the keys. Decoded keys are slices of their request, and would keep all of it in
+    /// memory.
     fn deep_copy(&self) -> KeyRange {
         KeyRange {
             begin: Bytes::copy_from_slice(&self.begin),
@@ -68,7 +69,8 @@ pub(super) struct Cache {
     /// The keys of `responses`, oldest first.
     keys_by_age: VecDeque<CacheKey>,
     cached_bytes: usize,
-    /// The key ranges of the newest writes through the proxy, oldest first. A concurrent read of these keys is not cached.
+    /// The key ranges of the newest writes through the proxy, oldest first. A concurrent read of
+    /// these keys is not cached.
     recent_writes: VecDeque<KeyRange>,
     write_count: u64,
     pub(super) hits: u64,
@@ -79,12 +81,12 @@ pub(super) struct Cache {
 pub(super) struct MissedRead {
     key: CacheKey,
     key_range: KeyRange,
-    /// The count of key ranges written through the proxy when the read began. Later writes may make its response stale.
+    /// The count of key ranges written through the proxy when the read began. Later writes may make
+    /// its response stale.
     write_count_at_miss: u64,
 }
 
 pub(super) enum CacheLookup {
-    /// The cached response.
     Hit(Bytes),
     /// Pass this to [`Cache::insert_unless_stale`] with the cluster's response.
     Miss(MissedRead),
@@ -111,7 +113,8 @@ impl Cache {
         CacheLookup::Miss(MissedRead { key, key_range, write_count_at_miss: self.write_count })
     }
 
-    /// Whether a write through the proxy may have changed the keys of `read` since it has missed the cache.
+    /// Whether a write through the proxy may have changed the keys of `read` since it has missed
+    /// the cache.
     fn may_be_stale(&self, read: &MissedRead) -> bool {
         let writes_since_miss =
             usize::try_from(self.write_count - read.write_count_at_miss).unwrap_or(usize::MAX);
@@ -124,7 +127,6 @@ impl Cache {
         }
     }
 
-    /// Caches `message`, the response to `read`, unless a concurrent write through the proxy may have changed the keys read.
     pub(super) fn insert_unless_stale(&mut self, read: MissedRead, message: &Bytes) {
         if self.may_be_stale(&read) {
             return;
@@ -136,7 +138,6 @@ impl Cache {
             CachedResponse { key_range, cached_at: Instant::now(), message: message.clone() };
         self.responses.insert(key.clone(), cached);
         self.keys_by_age.push_back(key);
-        // Evict the oldest responses while they have expired or the cache is too large.
         while let Some(oldest) = self.keys_by_age.front() {
             let is_full = self.keys_by_age.len() > RESPONSES_MAX || self.cached_bytes > BYTES_MAX;
             let cached = self.responses.get(oldest);
@@ -155,7 +156,8 @@ impl Cache {
         }
     }
 
-    /// Removes the responses that a write may have changed. Must be called at the end of every write, even if it failed.
+    /// Removes the responses that a write may have changed. Must be called at the end of every
+    /// write, even if it failed.
     pub(super) fn invalidate(&mut self, method: Method, message: &Bytes) {
         if self.misses == 0 {
             // No serializable read has been made yet, so the cache is empty.
@@ -166,7 +168,6 @@ impl Cache {
                 self.responses.iter().filter(|(_, cached)| cached.key_range.overlaps(&key_range));
             let changed: Vec<CacheKey> = changed.map(|(key, _)| key.clone()).collect();
             changed.iter().for_each(|key| self.remove(key));
-            // Remember the write, so that a read which is under way does not cache stale data.
             self.write_count += 1;
             self.recent_writes.push_back(key_range.deep_copy());
             if self.recent_writes.len() > WRITES_MAX {
@@ -180,7 +181,6 @@ impl Cache {
     }
 }
 
-/// The bytes that a cached response and its key count towards [`BYTES_MAX`].
 fn entry_bytes((token, request): &CacheKey, response: &Bytes) -> usize {
     token.as_ref().map_or(0, Bytes::len) + request.len() + response.len()
 }
@@ -195,7 +195,8 @@ fn written_ranges(method: Method, message: &Bytes) -> Vec<KeyRange> {
         Method::Txn if !is_heavy(method, message) => {
             urd_proto::txn::decode(message).map(Request::RequestTxn)
         }
-        // Treat all keys as written: these requests do not name the keys that they write, or cost too much to decode.
+        // Treat all keys as written: these requests do not name the keys that they write, or cost
+        // too much to decode.
         Method::Txn
         | Method::LeaseRevoke
         | Method::Lock
@@ -203,7 +204,8 @@ fn written_ranges(method: Method, message: &Bytes) -> Vec<KeyRange> {
         | Method::Campaign
         | Method::Proclaim
         | Method::Resign => return vec![ALL_KEYS],
-        // A compaction changes no value. Reads of compacted revisions stay cached for at most `AGE_MAX`.
+        // A compaction changes no value. Reads of compacted revisions stay cached for at most
+        // `AGE_MAX`.
         _ => return Vec::new(),
     };
     let mut key_ranges = Vec::new();
@@ -213,7 +215,7 @@ fn written_ranges(method: Method, message: &Bytes) -> Vec<KeyRange> {
     key_ranges
 }
 
-/// Adds the key ranges that `request` may write to `key_ranges`. Both branches of a transaction count.
+/// Both branches of a transaction count.
 fn add_written_ranges(request: Request, key_ranges: &mut Vec<KeyRange>) {
     match request {
         Request::RequestPut(put) => key_ranges.push(KeyRange { begin: put.key, end: Bytes::new() }),

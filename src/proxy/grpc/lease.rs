@@ -1,5 +1,6 @@
-//! `Lease/LeaseKeepAlive`: all clients with the same token share one stream to the cluster. Concurrent requests for the same
-//! lease share one renewal. The proxy renews leases only at the request of clients.
+//! `Lease/LeaseKeepAlive`: all clients with the same token share one stream to the cluster.
+//! Concurrent requests for the same lease share one renewal. The proxy renews leases only at the
+//! request of clients.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::{Future, poll_fn};
@@ -32,8 +33,6 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 const OUTAGE_MAX: Duration = Duration::from_secs(5);
 const STREAM_ENDED: Status = fixed(Code::Unavailable, "the cluster has ended the stream");
 
-/// Serves a client's `LeaseKeepAlive` stream until it ends or the proxy shuts down. All clients with the same auth token
-/// share one stream to the cluster.
 pub(super) async fn keep_alive(
     proxy: Rc<Proxy>,
     metadata: Metadata,
@@ -50,8 +49,8 @@ pub(super) async fn keep_alive(
     stream.finish(status);
 }
 
-/// The channel to the task that has the stream to the cluster for all clients with `token`. Starts the task if there is none.
-/// The task ends when the last client drops its sender.
+/// The channel to the task that has the stream to the cluster for all clients with `token`. Starts
+/// the task if there is none. The task ends when the last client drops its sender.
 fn renewal_sender(proxy: &Rc<Proxy>, token: Option<Bytes>) -> mpsc::UnboundedSender<Renewal> {
     let mut senders = proxy.renewal_senders.borrow_mut();
     if let Some(sender) = senders.get(&token).and_then(mpsc::WeakUnboundedSender::upgrade) {
@@ -66,13 +65,11 @@ fn renewal_sender(proxy: &Rc<Proxy>, token: Option<Bytes>) -> mpsc::UnboundedSen
 struct KeepAliveClient {
     renewals: mpsc::UnboundedSender<Renewal>,
     pending_renewals: VecDeque<oneshot::Receiver<RenewalResult>>,
-    /// Whether the client has closed its sending side of the keep-alive stream.
     has_sent_last_request: bool,
 }
 
 impl KeepAliveClient {
-    /// Serves a client's keep-alive stream until it ends: passes its requests to the task that renews leases at the cluster, and
-    /// sends the responses in the order of the requests. Fails with `CANCELLED` if the client has cancelled.
+    /// Sends the responses in the order of the requests.
     fn poll(
         &mut self,
         stream: &mut dyn ReplyStream,
@@ -105,7 +102,6 @@ impl KeepAliveClient {
         }
     }
 
-    /// Passes a request to the task that renews leases at the cluster, and queues the channel of its response.
     fn request_renewal(&mut self, request: LeaseKeepAliveRequest) {
         let (reply, pending) = oneshot::channel();
         // A failed send drops `reply`. `poll` then ends the client's stream.
@@ -114,8 +110,8 @@ impl KeepAliveClient {
     }
 }
 
-/// Forwards the lease renewals of all clients with `token` to the cluster on one keep-alive stream, until no client needs it.
-/// Opens the stream again if it breaks.
+/// Forwards the lease renewals of all clients with `token` to the cluster on one keep-alive stream,
+/// until no client needs it. Opens the stream again if it breaks.
 async fn forward_renewals(
     proxy: Rc<Proxy>,
     token: Option<Bytes>,
@@ -143,7 +139,8 @@ struct SharedRenewals {
 }
 
 impl SharedRenewals {
-    /// Renews leases over one new stream to the cluster, until the last client has gone. Fails when the stream breaks.
+    /// Renews leases over one new stream to the cluster, until the last client has gone. Fails when
+    /// the stream breaks.
     async fn run_stream(&mut self, proxy: &Proxy, token: Option<Bytes>) -> Result<(), Status> {
         let metadata = Metadata { token, needs_leader: false };
         let (requests, mut responses) =
@@ -151,7 +148,8 @@ impl SharedRenewals {
         let renew = |lease: &LeaseId| {
             requests.send(Raw(LeaseKeepAliveRequest { id: lease.0 }.encode_to_vec().into()));
         };
-        // Resend the keep-alives that a broken stream has left unanswered. To renew a lease twice does no harm.
+        // Resend the keep-alives that a broken stream has left unanswered. To renew a lease twice
+        // does no harm.
         self.waiters_by_lease.keys().for_each(renew);
         loop {
             let renewal = tokio::select! {
@@ -170,8 +168,7 @@ impl SharedRenewals {
         }
     }
 
-    /// Passes a keep-alive response of the cluster to the clients that wait for its lease. Any response ends an outage of the
-    /// cluster. Fails if the response is malformed.
+    /// Passes a response to the clients that wait for its lease.
     fn deliver(&mut self, Raw(response): Raw) -> Result<(), Status> {
         let LeaseKeepAliveResponse { id, .. } = decode_response(response.clone())?;
         self.outage_since = None;
@@ -179,7 +176,8 @@ impl SharedRenewals {
         Ok(())
     }
 
-    /// Fails the waiting renewals if the stream has ended with a permanent error, or after an outage of `OUTAGE_MAX`.
+    /// Fails the waiting renewals if the stream has ended with a permanent error, or after an
+    /// outage of `OUTAGE_MAX`.
     fn handle_broken_stream(&mut self, status: Status) {
         let since = *self.outage_since.get_or_insert_with(Instant::now);
         if !is_transient(&status) || since.elapsed() > OUTAGE_MAX {
@@ -195,13 +193,12 @@ impl SharedRenewals {
     }
 }
 
-/// Passes the result of one renewal to all clients that wait for it.
 fn reply_to_all(
     replies: impl IntoIterator<Item = oneshot::Sender<RenewalResult>>,
     result: &RenewalResult,
 ) {
     for reply in replies {
-        // Ignore a failed send: the client that waited for this keep-alive response has disconnected.
+        // The client may have disconnected.
         reply.send(result.clone()).ok();
     }
 }

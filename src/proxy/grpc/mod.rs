@@ -1,11 +1,13 @@
 //! `grpc-proxy start`: serves etcd's v3 API, and forwards requests to a cluster.
 //!
 //! ```text
-//! clients ── net ──> Proxy (a Service) ── client ──> one connection to a member, and the next one if that breaks
+//! clients ── net ──> Proxy (a Service) ── client ──> member
 //! ```
 //!
-//! Listeners, TLS, HTTP/2 and gRPC are the same as in a member (`net`). Requests and responses are forwarded as bytes, with the
-//! caller's token. There are two threads: one serves the proxy's clients, the other talks to the cluster.
+//! The proxy has one connection to a member, and moves to the next member if it breaks. Listeners,
+//! TLS, HTTP/2 and gRPC are the same as in a member (`net`). Requests and responses are forwarded
+//! as bytes, with the caller's token. There are two threads: one serves the proxy's clients, the
+//! other talks to the cluster.
 
 mod cache;
 mod lease;
@@ -39,13 +41,13 @@ pub struct GrpcProxy {
     pub self_signed: Option<SelfSignedCertificate>,
     /// The cluster that requests are forwarded to.
     pub cluster: SourceCluster,
-    /// `--endpoints-auto-sync-interval`: how often the proxy fetches the members' client URLs. Zero means never.
+    /// `--endpoints-auto-sync-interval`: how often the proxy fetches the members' client URLs. Zero
+    /// means never.
     pub sync_interval: Duration,
     pub connections: net::Options,
     pub settings: ProxySettings,
 }
 
-/// An address on which the proxy listens.
 pub struct ProxyListener {
     pub scope: Scope,
     pub address: SocketAddr,
@@ -56,14 +58,12 @@ pub struct ProxyListener {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SelfSignedCertificate {
     pub directory: PathBuf,
-    /// Validity of the proxy's self-signed certificate in years.
     pub validity_years: u32,
 }
 
 impl GrpcProxy {
-    /// Runs the gRPC proxy until SIGTERM or SIGINT: loads its certificate, binds its addresses, and serves its clients.
+    /// Runs the proxy until SIGTERM or SIGINT.
     pub fn run(self) -> Result<(), Box<dyn std::error::Error>> {
-        // The self-signed certificate of `--auto-tls` is made for the listeners' IP addresses.
         let identity = match &self.self_signed {
             Some(SelfSignedCertificate { directory, validity_years }) => {
                 let hosts: Vec<String> =
@@ -86,7 +86,6 @@ impl GrpcProxy {
             listeners
                 .push((bound, net::ListenerOptions { scope, identity, is_tls_optional: false }));
         }
-        // This client passes the calls of the proxy's clients on to the cluster, all over one connection.
         let client = Client::start_passing(&self.cluster)?;
         if !self.sync_interval.is_zero() {
             client.sync_endpoints(self.sync_interval);

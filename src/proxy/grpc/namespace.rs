@@ -1,4 +1,5 @@
-//! `--namespace`: a prefix that the proxy adds to all keys in requests, and removes from keys in responses.
+//! `--namespace`: a prefix that the proxy adds to all keys in requests, and removes from keys in
+//! responses.
 //!
 //! As in etcd's proxy, this does not apply to `Lock` and `Election`.
 
@@ -17,7 +18,7 @@ use urd_proto::mvccpb::KeyValue;
 use urd_proto::txn;
 use urd_rpc::{Code, Method, Status};
 
-/// The prefix that the proxy adds to all keys of clients (`--namespace`). If it is empty, messages are not changed.
+/// With an empty prefix, messages are not changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Namespace {
     prefix: Bytes,
@@ -38,7 +39,6 @@ impl Namespace {
         if self.is_empty() { key.clone() } else { [&self.prefix[..], key].concat().into() }
     }
 
-    /// Adds the namespace's prefix to both ends of a key range.
     pub fn prefix_range(&self, key: &Bytes, range_end: &Bytes) -> (Bytes, Bytes) {
         let range_end = match &range_end[..] {
             _ if self.is_empty() => range_end.clone(),
@@ -50,10 +50,7 @@ impl Namespace {
         (self.prefix_key(key), range_end)
     }
 
-    /// Adds the `--namespace` prefix to the keys of an encoded request.
-    ///
-    /// # Errors
-    /// The message is malformed, or has an empty key.
+    /// Fails if the request is malformed or has an empty key.
     pub fn prefix_request(&self, method: Method, message: Bytes) -> Result<Bytes, Status> {
         if self.is_empty() {
             return Ok(message);
@@ -81,7 +78,7 @@ impl Namespace {
         }
     }
 
-    /// Adds the namespace's prefix to a key range. Refuses an empty key here: with the prefix, the cluster would accept it.
+    /// An empty key must be refused here, because the cluster would accept it with the prefix.
     fn prefix_in_place(&self, key: &mut Bytes, range_end: &mut Bytes) -> Result<(), Status> {
         if key.is_empty() {
             return Err(Rejected::EmptyKey.into());
@@ -90,7 +87,6 @@ impl Namespace {
         Ok(())
     }
 
-    /// Adds the namespace's prefix to all keys of a transaction: in its comparisons, both branches, and nested transactions.
     fn prefix_txn(&self, request: &mut TxnRequest) -> Result<(), Status> {
         for compare in &mut request.compare {
             (compare.key, compare.range_end) = self.prefix_range(&compare.key, &compare.range_end);
@@ -113,7 +109,6 @@ impl Namespace {
         Ok(())
     }
 
-    /// Removes the `--namespace` prefix from the keys in a response of the cluster.
     pub fn strip_response(&self, method: Method, message: Bytes) -> Result<Bytes, Status> {
         if self.is_empty() {
             return Ok(message);
@@ -140,7 +135,8 @@ impl Namespace {
             }
             Method::LeaseTimeToLive => {
                 edit_response(message, |response: &mut LeaseTimeToLiveResponse| {
-                    // A lease may also have keys outside the namespace, which the client must not see.
+                    // A lease may also have keys outside the namespace, which the client must not
+                    // see.
                     response.keys.retain(|key| key.starts_with(&self.prefix));
                     response.keys.iter_mut().for_each(|key| *key = key.slice(self.prefix.len()..));
                 })
@@ -149,14 +145,13 @@ impl Namespace {
         }
     }
 
-    /// Removes the namespace's prefix from the key of each pair. It cuts by length: the keys are those of a prefixed request.
+    /// Cuts by length, because the keys are the result of a prefixed request.
     pub fn strip_keys<'a>(&self, pairs: impl IntoIterator<Item = &'a mut KeyValue>) {
         for pair in pairs {
             pair.key = pair.key.slice(self.prefix.len().min(pair.key.len())..);
         }
     }
 
-    /// Removes the namespace's prefix from the keys in all responses of a transaction, nested ones included.
     fn strip_txn(&self, response: &mut TxnResponse) {
         for response in
             response.responses.iter_mut().filter_map(|response| response.response.as_mut())
@@ -171,7 +166,6 @@ impl Namespace {
     }
 }
 
-/// Decodes a message, applies `change`, and encodes it again.
 fn edit_message<M: Message + Default>(
     message: Bytes,
     change: impl FnOnce(&mut M) -> Result<(), Status>,
@@ -181,7 +175,6 @@ fn edit_message<M: Message + Default>(
     Ok(message.encode_to_vec().into())
 }
 
-/// Decodes a response, applies `change`, which cannot fail, and encodes it again.
 fn edit_response<M: Message + Default>(
     message: Bytes,
     change: impl FnOnce(&mut M),

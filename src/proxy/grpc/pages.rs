@@ -28,8 +28,6 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The key that health checks read and watch. It need not exist.
 const HEALTH_CHECK_KEY: &str = "a";
 
-/// Serves the proxy's HTTP pages. `/metrics` and `/health` are about the cluster. `/proxy/metrics` has the proxy's own metrics,
-/// and `/proxy/health` also tests a watch.
 pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<Bytes> {
     match request.uri().path() {
         "/metrics" => match proxy.client.get("/metrics").await {
@@ -56,7 +54,8 @@ pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<B
     }
 }
 
-/// The response to a health check, in etcd's form. The error of `checked` is the reason why the check has failed.
+/// The response to a health check, in etcd's form. The error of `checked` is the reason why the
+/// check has failed.
 fn health_response(checked: Result<(), String>) -> Response<Bytes> {
     // The JSON is formatted by hand, so that its fields have the same order as in etcd.
     let body = |health, reason: &str| {
@@ -81,7 +80,6 @@ fn cache_and_watch_savings(proxy: &Proxy) -> Saved {
     }
 }
 
-/// The health check of a linearizable read at the cluster. The error is the `reason` in the health response.
 async fn check_read(proxy: &Proxy) -> Result<(), String> {
     let request =
         RangeRequest { key: HEALTH_CHECK_KEY.into(), ..RangeRequest::default() }.encode_to_vec();
@@ -100,7 +98,6 @@ fn is_auth_error(status: &tonic::Status) -> bool {
     ["etcdserver: permission denied", "etcdserver: user name is empty"].contains(&status.message())
 }
 
-/// The health check of a watch: the cluster must respond to its creation in time. The error is the `reason` in the response.
 async fn check_watch(proxy: &Proxy) -> Result<(), String> {
     let create =
         WatchCreateRequest { key: HEALTH_CHECK_KEY.into(), ..WatchCreateRequest::default() };

@@ -1,4 +1,5 @@
-//! Forwards calls with one request and a stream of responses. Each gets its own stream to the cluster.
+//! Forwards calls with one request and a stream of responses. Each gets its own stream to the
+//! cluster.
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -11,8 +12,6 @@ use urd_rpc::{Cancelled, Method, ReplyStream, Status};
 
 use super::proxy::{Proxy, encode_for_client};
 
-/// Forwards the request `message` to the cluster, and the responses to the client, until either ends the call or the proxy
-/// shuts down.
 pub(super) async fn forward_stream(
     proxy: Rc<Proxy>,
     method: Method,
@@ -26,7 +25,7 @@ pub(super) async fn forward_stream(
     stream.finish(status);
 }
 
-/// Sends a request to the cluster, and all its responses to `stream`. Fails with `CANCELLED` if the client has gone.
+/// Fails with `CANCELLED` if the client has gone.
 async fn forward(
     proxy: &Proxy,
     method: Method,

@@ -38,13 +38,13 @@ pub struct Proxy {
     pub(super) client: Client,
     pub(super) settings: ProxySettings,
     pub(super) hub: RefCell<ProxyWatchHub>,
-    /// The tasks that forward lease keep-alives, by auth token. The key `None` is for clients without a token.
+    /// The tasks that forward lease keep-alives, by auth token. The key `None` is for clients
+    /// without a token.
     pub(super) renewal_senders: RefCell<HashMap<Option<Bytes>, mpsc::WeakUnboundedSender<Renewal>>>,
     pub(super) cache: RefCell<Cache>,
     pub(super) users: RefCell<TokenUsers>,
     /// True once the proxy is shutting down, and must end its gRPC streams.
     is_draining: watch::Receiver<bool>,
-    /// Counters of the gRPC calls that the proxy serves.
     pub(super) calls: Arc<CallCounters>,
     /// The CORS origins. The proxy allows all, as a member does by default.
     pub(super) origins: Origins,
@@ -74,16 +74,17 @@ impl Proxy {
         }
     }
 
-    /// Waits until the proxy shuts down, and all streams must end.
     pub(super) fn wait_for_shutdown(&self) -> impl Future<Output = ()> + 'static {
         let mut is_draining = self.is_draining.clone();
         async move {
-            // An error counts as a shutdown too: the sender of `is_draining` is dropped when the executor ends.
+            // An error counts as a shutdown too: the sender of `is_draining` is dropped when the
+            // executor ends.
             is_draining.wait_for(|is_draining| *is_draining).await.ok();
         }
     }
 
-    /// Runs `serving`, which serves a client's stream, until it ends or the proxy shuts down. Returns the stream's final status.
+    /// Runs `serving`, which serves a client's stream, until it ends or the proxy shuts down.
+    /// Returns the stream's final status.
     pub(super) async fn until_shutdown(
         &self,
         serving: impl Future<Output = Result<(), Status>>,
@@ -92,7 +93,8 @@ impl Proxy {
         or(stopped, serving).await.err().unwrap_or(Status::OK)
     }
 
-    /// Handles a unary call, and returns its response: from the cache, or by a request to the cluster.
+    /// Handles a unary call, and returns its response: from the cache, or by a request to the
+    /// cluster.
     pub(super) async fn respond(
         &self,
         method: Method,
@@ -106,12 +108,14 @@ impl Proxy {
             Method::Range => self.read_through_cache(metadata, message).await,
             Method::Authenticate => {
                 let response = self.forward(method, metadata, message.clone()).await?;
-                // Remember the new token's user, so that all clients of this user can share watches.
+                // Remember the new token's user, so that all clients of this user can share
+                // watches.
                 self.users.borrow_mut().record_login(&message, &response);
                 Ok(response)
             }
             _ => {
-                // A drop guard invalidates the cache, because a write may take effect even if the caller cancels it.
+                // A drop guard invalidates the cache, because a write may take effect even if the
+                // caller cancels it.
                 let _invalidate_on_drop =
                     InvalidateOnDrop { cache: &self.cache, method, message: message.clone() };
                 self.forward(method, metadata, message).await
@@ -119,7 +123,6 @@ impl Proxy {
         }
     }
 
-    /// Serves a `Range` from the cache, or else from the cluster. Only serializable reads are cached.
     async fn read_through_cache(
         &self,
         metadata: Metadata,
@@ -137,8 +140,9 @@ impl Proxy {
         }
     }
 
-    /// Serves a `Range` with `--experimental-serializable-ordering`, without the cache. If a lagging member returns an older
-    /// revision than the proxy has seen, the read is repeated as a linearizable one.
+    /// Serves a `Range` with `--experimental-serializable-ordering`, without the cache. If a
+    /// lagging member returns an older revision than the proxy has seen, the read is repeated as a
+    /// linearizable one.
     async fn read_in_order(&self, metadata: Metadata, message: Bytes) -> Result<Bytes, Status> {
         let newest_seen = self.hub.borrow().revision();
         let response = self.forward(Method::Range, metadata.clone(), message.clone()).await?;
@@ -148,8 +152,8 @@ impl Proxy {
         Ok(response)
     }
 
-    /// Forwards a unary request to the cluster, within `--namespace` and the size limits. Records the response's revision, so
-    /// that a later watcher without a start revision begins after it.
+    /// Forwards a unary request to the cluster, within `--namespace` and the size limits. Records
+    /// the response's revision, so that a later watcher without a start revision begins after it.
     pub(super) async fn forward(
         &self,
         method: Method,
@@ -165,7 +169,8 @@ impl Proxy {
         self.settings.namespace.strip_response(method, response)
     }
 
-    /// Adds the namespace to a request. Refuses one that is larger than `--max-send-bytes`, with the error text of etcd's client.
+    /// Adds the namespace to a request. Refuses one that is larger than `--max-send-bytes`, with
+    /// the error text of etcd's client.
     pub(super) fn prepare_request(&self, method: Method, message: Bytes) -> Result<Bytes, Status> {
         let bytes = message.len();
         let bytes_max = self.settings.sent_bytes_max;
@@ -184,7 +189,8 @@ impl Proxy {
     }
 }
 
-/// A guard held during a request. When dropped, it evicts the cached responses that the request may have made stale.
+/// A guard held during a request. When dropped, it evicts the cached responses that the request may
+/// have made stale.
 struct InvalidateOnDrop<'a> {
     cache: &'a RefCell<Cache>,
     method: Method,
@@ -197,7 +203,6 @@ impl Drop for InvalidateOnDrop<'_> {
     }
 }
 
-/// The revision in the header of an encoded response. `None` if the response is malformed, or has no header.
 fn header_revision(response: &Bytes) -> Option<Revision> {
     let header = ResponseWithHeader::decode(&response[..]).ok()?.header?;
     Some(Revision(header.revision))
@@ -209,7 +214,6 @@ fn linearizable(message: &Bytes) -> Bytes {
     RangeRequest { serializable: false, ..request }.encode_to_vec().into()
 }
 
-/// Decodes a response of the cluster.
 pub(super) fn decode_response<R: Message + Default>(message: Bytes) -> Result<R, Status> {
     R::decode(message).map_err(|error| Status::new(Code::Internal, error.to_string()))
 }
@@ -219,7 +223,8 @@ pub(super) fn encode_for_client(message: &Bytes) -> Encoded {
     Encoded::new(&Raw(message.clone()))
 }
 
-/// Whether it makes sense to open a stream to the cluster again after it has ended with this status.
+/// Whether it makes sense to open a stream to the cluster again after it has ended with this
+/// status.
 pub(super) fn is_transient(status: &Status) -> bool {
     let codes = [Code::Ok, Code::Unavailable, Code::Unknown, Code::Internal, Code::Cancelled];
     codes.contains(&status.code)

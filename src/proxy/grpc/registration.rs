@@ -1,7 +1,9 @@
-//! `--resolver-prefix`: proxies with the same prefix register, and return all registered proxies as the list of members.
+//! `--resolver-prefix`: proxies with the same prefix register, and return all registered proxies as
+//! the list of members.
 //!
-//! Each proxy has a key under the prefix, with a lease that it renews. Keys (`PREFIX/ADDRESS`) and values (JSON with the address)
-//! are those of etcd's endpoint manager, which its Go client reads, too.
+//! Each proxy has a key under the prefix, with a lease that it renews. Keys (`PREFIX/ADDRESS`) and
+//! values (JSON with the address) are those of etcd's endpoint manager, which its Go client reads,
+//! too.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,10 +22,10 @@ use urd_runtime as runtime;
 use super::proxy::{Proxy, decode_response};
 use super::settings::RegistrationSettings;
 
-/// Pause before the proxy tries again to register its address under `--resolver-prefix`.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Keeps this proxy registered under `--resolver-prefix`: writes its key again after an error or an expired lease.
+/// Keeps this proxy registered under `--resolver-prefix`: writes its key again after an error or an
+/// expired lease.
 pub(super) async fn stay_registered(proxy: Rc<Proxy>, resolver: RegistrationSettings) {
     loop {
         match register_until_expiry(&proxy, &resolver).await {
@@ -36,7 +38,8 @@ pub(super) async fn stay_registered(proxy: Rc<Proxy>, resolver: RegistrationSett
     }
 }
 
-/// Registers this proxy under a lease, and keeps the lease alive. Returns `Ok` when the lease has expired.
+/// Registers this proxy under a lease, and keeps the lease alive. Returns `Ok` when the lease has
+/// expired.
 async fn register_until_expiry(
     proxy: &Proxy,
     resolver: &RegistrationSettings,
@@ -46,7 +49,6 @@ async fn register_until_expiry(
     let lease: LeaseGrantResponse = call_cluster(proxy, Method::LeaseGrant, &grant).await?;
     let address = &proxy.settings.advertised_address;
     let metadata = json!({ "name": proxy.host_name }).to_string();
-    // The value has the form of etcd's endpoint manager, which etcd's Go client reads, too.
     let value = json!({ "Op": 0, "Addr": address, "Metadata": metadata });
     let put = PutRequest {
         key: format!("{prefix}/{address}").into(),
@@ -68,7 +70,6 @@ async fn register_until_expiry(
     }
 }
 
-/// The proxies that are registered under `--resolver-prefix`, as the members of a `MemberList` response.
 pub(super) async fn registered_proxies(
     proxy: &Proxy,
     resolver: &RegistrationSettings,
@@ -80,7 +81,6 @@ pub(super) async fn registered_proxies(
     Ok(found.kvs.iter().filter_map(|pair| parse_registration(&pair.value)).collect())
 }
 
-/// Parses the value of a proxy's key under `--resolver-prefix` for `MemberList`. `None` unless it is JSON with a string `Addr`.
 fn parse_registration(value: &[u8]) -> Option<Member> {
     let value: Value = serde_json::from_slice(value).ok()?;
     let address = value.get("Addr")?.as_str()?.to_owned();

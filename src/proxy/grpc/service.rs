@@ -16,13 +16,13 @@ use super::proxy::{Proxy, encode_for_client};
 use super::{pages, passing, registration, watch as watching};
 
 impl Proxy {
-    /// Answers `MemberList`. As in etcd's proxy, it lists proxies instead of members, so that clients stay connected to proxies.
+    /// Answers `MemberList`. As in etcd's proxy, it lists proxies instead of members, so that
+    /// clients stay connected to proxies.
     async fn member_list(&self) -> Result<Encoded, Status> {
         let mut members = match &self.settings.resolver {
             Some(resolver) => registration::registered_proxies(self, resolver).await?,
             None => Vec::new(),
         };
-        // Without registered proxies, this proxy lists only itself.
         if members.is_empty() {
             members.push(Member {
                 name: self.host_name.clone(),
@@ -33,7 +33,6 @@ impl Proxy {
         Ok(Encoded::new(&MemberListResponse { members, ..MemberListResponse::default() }))
     }
 
-    /// Responds to a unary call. With `--advertise-client-url`, the proxy answers `MemberList` itself, and lists proxies.
     async fn serve_unary(
         self: Rc<Self>,
         method: Method,
@@ -56,8 +55,8 @@ impl Proxy {
 }
 
 impl Service for Proxy {
-    /// Serves a client's gRPC call in a new task. Watches and lease keep-alives share streams to the cluster. Other streaming
-    /// calls are forwarded one to one.
+    /// Serves a client's gRPC call in a new task. Watches and lease keep-alives share streams to
+    /// the cluster. Other streaming calls are forwarded one to one.
     fn call(self: &Rc<Self>, call: Call) {
         let Call { method, needs_leader, credentials, message, reply, .. } = call;
         let token = credentials.token.map(|token| token.0);
@@ -73,7 +72,8 @@ impl Service for Proxy {
             Streaming::Both if method == Method::LeaseKeepAlive => {
                 runtime::spawn_local(keep_alive(proxy, metadata, reply.stream()))
             }
-            // The proxy serves gRPC reflection itself, because the members may be etcd, which has none.
+            // The proxy serves gRPC reflection itself, because the members may be etcd, which has
+            // none.
             Streaming::Both if method.is_reflection() => {
                 runtime::spawn_local(reflection::serve(reply.stream(), proxy.wait_for_shutdown()))
             }
@@ -88,14 +88,12 @@ impl Service for Proxy {
         .detach();
     }
 
-    /// The settings with which the proxy serves etcd's JSON gateway: the v3 API as JSON over HTTP.
     fn gateway(&self) -> Option<gateway::GatewaySettings<'_>> {
-        // `is_auth_enabled` would make the JSON gateway reject client certificates with a common name. That is needless here: the
-        // proxy never authenticates users by certificate.
+        // `is_auth_enabled` would make the JSON gateway reject client certificates with a common
+        // name. That is needless here: the proxy never authenticates users by certificate.
         Some(gateway::GatewaySettings { origins: &self.origins, is_auth_enabled: false })
     }
 
-    /// Serves the proxy's HTTP pages for health and metrics, on any of its listeners.
     async fn http(
         self: &Rc<Self>,
         _: Scope,

@@ -2,12 +2,14 @@
 
 use super::namespace::Namespace;
 
-/// How proxies register in the cluster's keys to appear in `MemberList`: `--resolver-prefix` and `--resolver-ttl`.
+/// How proxies register in the cluster's keys to appear in `MemberList`: `--resolver-prefix` and
+/// `--resolver-ttl`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegistrationSettings {
     /// Prefix of the keys with which proxies register. Not empty.
     pub prefix: String,
-    /// TTL of a proxy's registration in seconds, after which a stopped proxy leaves the list of members.
+    /// TTL of a proxy's registration in seconds, after which a stopped proxy leaves the list of
+    /// members.
     pub ttl: u32,
 }
 
@@ -17,11 +19,13 @@ pub struct ProxySettings {
     pub sent_bytes_max: usize,
     /// `--max-recv-bytes`: size of the largest response that is passed on.
     pub received_bytes_max: usize,
-    /// `--advertise-client-url`: this proxy's address in its `MemberList` responses. If empty, they list the cluster's members.
+    /// `--advertise-client-url`: this proxy's address in its `MemberList` responses. If empty, they
+    /// list the cluster's members.
     pub advertised_address: String,
     pub namespace: Namespace,
-    /// The key prefix and TTL with which proxies register to appear in `MemberList`. `None`: no other proxies are listed.
+    /// `None` if no other proxies are listed.
     pub resolver: Option<RegistrationSettings>,
-    /// `--experimental-serializable-ordering`: a serializable read never returns an older revision than earlier responses.
+    /// `--experimental-serializable-ordering`: a serializable read never returns an older revision
+    /// than earlier responses.
     pub is_read_order_enforced: bool,
 }

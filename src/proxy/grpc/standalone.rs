@@ -31,7 +31,8 @@ pub fn serve(
     resources::check(1)?;
     // No kind of I/O is demanded (`None`): use io_uring if possible, else epoll.
     runtime::choose(None, 1)?;
-    // Choose the CPU by a hash of the addresses, so that several proxies on a host tend to get different ones.
+    // Choose the CPU by a hash of the addresses, so that several proxies on a host tend to get
+    // different ones.
     let addresses: Vec<_> = listeners.iter().map(|(bound, _)| bound.local_address()).collect();
     let cpu = cpus::one(&addresses)?;
     let stop_in_thread = stop.clone();

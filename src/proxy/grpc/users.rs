@@ -1,7 +1,8 @@
 //! The users of known tokens, so that clients of one user can share a watch.
 //!
-//! The proxy knows a token's user if the user has requested the token through this proxy. Only the cluster knows whether the
-//! token is still valid and what the user may read, so the cluster checks each client that joins a watch.
+//! The proxy knows a token's user if the user has requested the token through this proxy. Only the
+//! cluster knows whether the token is still valid and what the user may read, so the cluster checks
+//! each client that joins a watch.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -12,7 +13,8 @@ use urd_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 /// Most auth tokens whose user the proxy remembers. The oldest is forgotten first.
 const TOKENS_MAX: usize = 100_000;
 
-/// The user on whose behalf the proxy watches. Only clients with the same identity share a watch at the cluster.
+/// The user on whose behalf the proxy watches. Only clients with the same identity share a watch at
+/// the cluster.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub enum WatchIdentity {
     /// A client without a token.
@@ -29,7 +31,8 @@ pub(super) struct TokenUsers {
     user_by_token: HashMap<Bytes, String>,
     /// The tokens in `user_by_token`, oldest first.
     tokens_by_age: VecDeque<Bytes>,
-    /// For each user name, the auth token that most recently passed a permission check at the cluster.
+    /// For each user name, the auth token that most recently passed a permission check at the
+    /// cluster.
     accepted_token_by_user: HashMap<String, Bytes>,
 }
 
@@ -50,7 +53,6 @@ impl TokenUsers {
         }
     }
 
-    /// The identity under which a client shares watches: its user, or else its token if the proxy does not know the user.
     pub(super) fn identity(&self, token: &Option<Bytes>) -> WatchIdentity {
         let Some(token) = token else { return WatchIdentity::Guest };
         match self.user_by_token.get(token) {
@@ -59,8 +61,8 @@ impl TokenUsers {
         }
     }
 
-    /// The auth token with which the proxy watches for `identity`. `None` for clients without a token, and until the cluster has
-    /// accepted a token of the user.
+    /// The auth token with which the proxy watches for `identity`. `None` for clients without a
+    /// token, and until the cluster has accepted a token of the user.
     pub(super) fn token(&self, identity: &WatchIdentity) -> Option<Bytes> {
         match identity {
             WatchIdentity::Guest => None,
@@ -69,7 +71,8 @@ impl TokenUsers {
         }
     }
 
-    /// Remembers an auth token that the cluster has accepted, so that the proxy can use it on behalf of the same user.
+    /// Remembers an auth token that the cluster has accepted, so that the proxy can use it on
+    /// behalf of the same user.
     pub(super) fn record_accepted_token(
         &mut self,
         identity: &WatchIdentity,

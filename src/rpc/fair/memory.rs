@@ -1,38 +1,40 @@
 //! The budget of memory for the requests and responses of all connections.
 //!
-//! Connections count what they hold. If they hold too much together, each may hold less from then on ([`MemoryPressure`]), large
-//! reads wait, and large requests are refused. Small requests are always accepted.
+//! Connections count what they hold. If they hold too much together, each may hold less from then
+//! on ([`MemoryPressure`]), large reads wait, and large requests are refused. Small requests are
+//! always accepted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 
-/// A connection updates the shared memory budget only when its usage has changed by this much, so small requests cost nothing.
+/// A connection updates the shared memory budget only when its usage has changed by this much, so
+/// small requests cost nothing.
 const CHANGE_BYTES_MIN: usize = 8 * 1024;
 
 /// The memory budget for requests and responses. All shards share it.
 #[derive(Debug)]
 pub struct MemoryBudget {
-    /// The memory limit of the whole process, in bytes.
     process_limit_bytes: AtomicU64,
     used_bytes: AtomicUsize,
     /// Bytes reserved for the decoded form of requests: the sum of all [`Decoded`] reservations.
     decoded_bytes: AtomicUsize,
-    /// The bytes in `used_bytes` that gRPC calls hold until they end, such as the keys of a sorted range.
+    /// The bytes in `used_bytes` that gRPC calls hold until they end, such as the keys of a sorted
+    /// range.
     until_call_end_bytes: AtomicUsize,
-    /// Number of large reads that are queued for CPU time, or for memory.
     waiting_reads: AtomicUsize,
     refused_requests: AtomicU64,
 }
 
-/// Memory pressure: how much of the memory budget for requests and responses is used.
+/// How much of the budget is used. Connections lower their limits as it rises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MemoryPressure {
     Low,
-    /// At least half of the memory budget for requests and responses is used.
+    /// At least half is used.
     High,
-    /// Three quarters of the memory budget are used. The last quarter is kept for large reads of clients that keep reading.
+    /// Three quarters are used. The last quarter is kept for large reads of clients that keep
+    /// reading.
     Severe,
 }
 
@@ -44,11 +46,11 @@ impl Default for MemoryBudget {
 }
 
 impl MemoryBudget {
-    /// Requests and responses may use `1 / LIMIT_DIVISOR` of the process's memory. The data need the rest.
+    /// Requests and responses may use `1 / LIMIT_DIVISOR` of the process's memory. The data need
+    /// the rest.
     const LIMIT_DIVISOR: u64 = 4;
 
-    /// The unused budget of a process that may use `limit` bytes in all. `until_call_end_bytes` is the part of `used_bytes` that
-    /// only the end of a call frees. `decoded_bytes`, the memory of decoded requests, is counted apart from `used_bytes`.
+    /// `limit` is the memory limit of the whole process, in bytes.
     pub fn new(limit: u64) -> Self {
         Self {
             process_limit_bytes: AtomicU64::new(limit),
@@ -65,13 +67,15 @@ impl MemoryBudget {
         self.process_limit_bytes.store(limit, Relaxed);
     }
 
-    /// The memory limit of the whole process, in bytes. Requests and responses get only [`MemoryBudget::budget`] of it.
+    /// The memory limit of the whole process, in bytes. Requests and responses get only
+    /// [`MemoryBudget::budget`] of it.
     #[inline]
     pub fn limit(&self) -> u64 {
         self.process_limit_bytes.load(Relaxed)
     }
 
-    /// Bytes that all requests and responses may use together: a fixed fraction of the process's memory limit.
+    /// Bytes that all requests and responses may use together: a fixed fraction of the process's
+    /// memory limit.
     #[inline]
     pub fn budget(&self) -> usize {
         usize::try_from(self.limit() / Self::LIMIT_DIVISOR).unwrap_or(usize::MAX)
@@ -81,8 +85,6 @@ impl MemoryBudget {
         self.used_bytes.load(Relaxed)
     }
 
-    /// The memory pressure: `High` from half of the budget on, `Severe` from three quarters on. Connections then lower their
-    /// limits.
     #[inline]
     pub fn pressure(&self) -> MemoryPressure {
         let budget = self.budget();
@@ -93,8 +95,9 @@ impl MemoryBudget {
         }
     }
 
-    /// Whether large reads must pause: the budget is used up, and at least a quarter of it can be freed before any call ends.
-    /// Without the second condition, reads could wait forever for memory that they hold themselves.
+    /// Whether large reads must pause: the budget is used up, and at least a quarter of it can be
+    /// freed before any call ends. Without the second condition, reads could wait forever for
+    /// memory that they hold themselves.
     pub fn is_exhausted(&self) -> bool {
         let used = self.used();
         let budget = self.budget();
@@ -114,7 +117,8 @@ impl MemoryBudget {
         self.waiting_reads.fetch_sub(1, Relaxed);
     }
 
-    /// Requests that were refused because of this budget, or because their client has too many large reads.
+    /// Requests that were refused because of this budget, or because their client has too many
+    /// large reads.
     pub fn refused(&self) -> u64 {
         self.refused_requests.load(Relaxed)
     }
@@ -145,26 +149,25 @@ pub struct HeldMemory {
 }
 
 impl HeldMemory {
-    /// Tracks bytes that count against the `memory` budget, none so far. They can be freed while their call goes on, for example
-    /// by sending a response. For other bytes, use [`HeldMemory::until_call_end`].
+    /// For bytes that can be freed while their call goes on, for example by sending a response.
+    /// Otherwise use [`HeldMemory::until_call_end`].
     pub fn new(memory: Arc<MemoryBudget>) -> Self {
         Self { memory, charged_bytes: 0, lasts_until_call_end: false }
     }
 
-    /// Tracks memory that a call frees only when it ends, such as the keys of a sorted range. Sending responses frees none of it.
+    /// Tracks memory that a call frees only when it ends, such as the keys of a sorted range.
+    /// Sending responses frees none of it.
     pub fn until_call_end(memory: Arc<MemoryBudget>) -> Self {
         Self { memory, charged_bytes: 0, lasts_until_call_end: true }
     }
 
-    /// Sets the total that this connection or read charges to the memory budget. Small differences are ignored, so that small
-    /// requests do not update the counters that all shards share.
+    /// Sets the total that this holder charges. Differences below `CHANGE_BYTES_MIN` are ignored.
     pub fn set(&mut self, bytes: usize) {
         if bytes.abs_diff(self.charged_bytes) >= CHANGE_BYTES_MIN {
             self.set_exactly(bytes);
         }
     }
 
-    /// Sets this holder's charge to the budget to exactly `bytes`.
     fn set_exactly(&mut self, bytes: usize) {
         // A decrease wraps around, so that adding `change` to the counters subtracts from them.
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.charged_bytes, bytes));
@@ -174,8 +177,8 @@ impl HeldMemory {
         }
     }
 
-    /// Sets the memory that this connection or read holds to `bytes`. Returns false, and counts a refused request, if that is an
-    /// increase and three quarters of the memory budget are used.
+    /// Like `set`, but returns false, and counts a refusal, for an increase under severe pressure.
+    /// The bytes are charged in either case.
     #[must_use]
     pub fn try_set(&mut self, bytes: usize) -> bool {
         let charged_before = self.charged_bytes;
@@ -195,8 +198,9 @@ impl Drop for HeldMemory {
     }
 }
 
-/// A reservation of memory for a decoded request, released on drop. It does not count in [`MemoryBudget::used`]: large reads
-/// pause while that is too high, so a read could wait forever for the memory that its request holds.
+/// A reservation of memory for a decoded request, released on drop. It does not count in
+/// [`MemoryBudget::used`]: large reads pause while that is too high, so a read could wait forever
+/// for the memory that its request holds.
 #[derive(Debug)]
 pub struct Decoded {
     memory: Arc<MemoryBudget>,
@@ -204,8 +208,8 @@ pub struct Decoded {
 }
 
 impl Decoded {
-    /// Reserves `bytes` for the decoded form of a request. Returns `None`, and counts a refusal, if all decoded requests would
-    /// then exceed `reserved_bytes_max`.
+    /// Reserves `bytes` for the decoded form of a request. Returns `None`, and counts a refusal, if
+    /// all decoded requests would then exceed `reserved_bytes_max`.
     pub fn reserve(
         memory: &Arc<MemoryBudget>,
         bytes: usize,
@@ -228,10 +232,10 @@ impl Drop for Decoded {
     }
 }
 
-/// Smallest response that `charge_until_dropped` charges to the memory budget.
 const CHARGED_BYTES_MIN: usize = 64 * 1024;
 
-/// Charges the bytes of a large response to the memory budget, until the returned `Bytes` and its clones are dropped.
+/// Charges the bytes of a large response to the memory budget, until the returned `Bytes` and its
+/// clones are dropped.
 pub fn charge_until_dropped(memory: &Arc<MemoryBudget>, bytes: Bytes) -> Bytes {
     if bytes.len() < CHARGED_BYTES_MIN {
         return bytes;
@@ -305,7 +309,8 @@ mod tests {
         assert_eq!((memory.used(), &small[..]), (0, &b"small"[..]));
     }
 
-    /// The sum is wrong by less than one small change for each connection, and right again at the end.
+    /// The sum is wrong by less than one small change for each connection, and right again at the
+    /// end.
     #[test]
     fn the_sum_follows_any_changes() {
         let memory = Arc::new(MemoryBudget::new(1 << 40));

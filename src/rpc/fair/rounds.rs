@@ -7,13 +7,16 @@ use std::sync::Arc;
 /// The user and the connection to which the fair scheduler charges a large read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Share {
-    /// The name of the v3 user who sent the request. `None` without an authenticated user, for v2 reads, and for internal work.
+    /// The name of the v3 user who sent the request. `None` without an authenticated user, for v2
+    /// reads, and for internal work.
     pub user: Option<Arc<str>>,
-    /// The id of the client's connection, unique within its shard. 0 for work that has no connection.
+    /// The id of the client's connection, unique within its shard. 0 for work that has no
+    /// connection.
     pub connection: u64,
 }
 
-/// A queue in which users take turns, then the connections of each user. Items of one connection stay in their order.
+/// A queue in which users take turns, then the connections of each user. Items of one connection
+/// stay in their order.
 #[derive(Debug)]
 pub struct Rounds<T> {
     users: Ring<Option<Arc<str>>, Ring<u64, VecDeque<T>>>,
@@ -26,7 +29,8 @@ pub struct QueuedCounts {
     pub connection: usize,
 }
 
-/// Queues that are served round-robin. An empty queue is removed, and rejoins at the end with its next item.
+/// Queues that are served round-robin. An empty queue is removed, and rejoins at the end with its
+/// next item.
 #[derive(Debug)]
 struct Ring<K, Q> {
     /// Each queue, with the number of its items.
@@ -45,12 +49,12 @@ impl<T> Rounds<T> {
         self.users.queue_for_push(&share.user).queue_for_push(&share.connection).push_back(item);
     }
 
-    /// Dequeues the next item in round-robin order: the oldest item of the next user's next connection.
+    /// Dequeues the next item in round-robin order: the oldest item of the next user's next
+    /// connection.
     pub fn pop(&mut self) -> Option<T> {
         self.users.pop(|connections| connections.pop(VecDeque::pop_front))
     }
 
-    /// Number of queued items, of all users.
     pub fn len(&self) -> usize {
         self.users.queues.values().map(|(_queue, item_count)| item_count).sum()
     }
@@ -59,7 +63,6 @@ impl<T> Rounds<T> {
         self.users.turn_order.is_empty()
     }
 
-    /// Counts the queued items of the user and of the connection that `share` names.
     pub fn count_queued(&self, share: &Share) -> QueuedCounts {
         let Some((connections, user_items)) = self.users.queues.get(&share.user) else {
             return QueuedCounts::default();
@@ -76,7 +79,8 @@ impl<K, Q> Default for Ring<K, Q> {
 }
 
 impl<K: Clone + Eq + Hash, Q: Default> Ring<K, Q> {
-    /// The queue of the user or connection `key`, created if missing. Counts an item, so the caller must push exactly one.
+    /// The queue of the user or connection `key`, created if missing. Counts an item, so the caller
+    /// must push exactly one.
     fn queue_for_push(&mut self, key: &K) -> &mut Q {
         let (queue, len) = self.queues.entry(key.clone()).or_default();
         if *len == 0 {
@@ -86,8 +90,8 @@ impl<K: Clone + Eq + Hash, Q: Default> Ring<K, Q> {
         queue
     }
 
-    /// Takes an item with `pop_item` from the queue whose turn it is. That queue moves to the end of the order, or is removed if
-    /// it is now empty.
+    /// Takes an item with `pop_item` from the queue whose turn it is. That queue moves to the end
+    /// of the order, or is removed if it is now empty.
     fn pop<T>(&mut self, pop_item: impl FnOnce(&mut Q) -> Option<T>) -> Option<T> {
         let key = self.turn_order.pop_front()?;
         let (queue, len) = self.queues.get_mut(&key)?;
@@ -144,8 +148,8 @@ mod tests {
         assert_eq!(drained(&mut rounds), ["many", "one", "many", "one", "many"]);
     }
 
-    /// Whatever the order of events: items of a connection stay in order, and between two turns of a connection that
-    /// always waits, each other connection of its user has one turn at most.
+    /// Whatever the order of events: items of a connection stay in order, and between two turns of
+    /// a connection that always waits, each other connection of its user has one turn at most.
     #[test]
     fn no_connection_overtakes_another_twice() {
         for seed in 0..200 {

@@ -9,7 +9,8 @@ use urd_base::signal::Signal;
 use super::memory::MemoryBudget;
 use super::rounds::{Rounds, Share};
 
-/// Most large reads that one connection may have queued. etcd refuses requests if 5,000 wait in the whole member.
+/// Most large reads that one connection may have queued. etcd refuses requests if 5,000 wait in the
+/// whole member.
 const WAITING_PER_CONNECTION_MAX: usize = 5_000;
 /// Most large reads that one user may have queued on a shard, summed over the user's connections.
 const WAITING_PER_USER_MAX: usize = 50_000;
@@ -25,7 +26,8 @@ pub struct Credit {
     bytes_left: usize,
 }
 
-/// A shard's fair scheduler for large reads: each waits for a turn, in which it does one bounded step of its work.
+/// A shard's fair scheduler for large reads: each waits for a turn, in which it does one bounded
+/// step of its work.
 #[derive(Default)]
 pub struct Turns {
     memory: Arc<MemoryBudget>,
@@ -36,8 +38,6 @@ pub struct Turns {
 }
 
 impl Turns {
-    /// Creates a shard's scheduler of large reads. They wait in it for turns on the CPU, and get none while `memory` is
-    /// exhausted.
     pub fn new(memory: Arc<MemoryBudget>) -> Self {
         Self { memory, waiting_reads: RefCell::default(), read_queued: Signal::default() }
     }
@@ -47,7 +47,8 @@ impl Turns {
         &self.memory
     }
 
-    /// Whether the connection or the user that `share` names has too many large reads queued for another. Counts the refusal.
+    /// Whether the connection or the user that `share` names has too many large reads queued for
+    /// another. Counts the refusal.
     pub fn refuse_if_queue_full(&self, share: &Share) -> bool {
         let queued_reads = self.waiting_reads.borrow().count_queued(share);
         let refuses = queued_reads.user >= WAITING_PER_USER_MAX
@@ -58,22 +59,20 @@ impl Turns {
         refuses
     }
 
-    /// Waits until the scheduler lets this task do the next step of its large read. `share` names the read's user and connection:
-    /// users take turns, and so do the connections of each user.
+    /// Waits until this task may do the next step of its large read.
     pub async fn wait_for_turn(&self, share: &Share) {
         let (grant, granted) = oneshot::channel();
         // The memory budget keeps the count of waiting reads for all shards.
         self.memory.add_waiting_read();
         self.waiting_reads.borrow_mut().push(share, grant);
-        // Wake the task that grants the turns.
         self.read_queued.set();
-        // Waiting for a turn fails only when the shard ends, so the error is ignored.
+        // This fails only when the shard ends.
         granted.await.ok();
     }
 
-    /// Waits until the task may encode the next part of a response. Returns the part's size: `bytes`, or less if other tasks
-    /// wait. If none waits, one turn covers several parts, since queuing for a turn costs as much as encoding 100 KB. `credit`
-    /// has the bytes that are left of the task's turn.
+    /// Waits until the task may encode the next part of a response, and returns the part's size:
+    /// `bytes`, or less if other tasks wait. If none waits, one turn covers several parts, because
+    /// queuing for a turn costs as much as encoding 100 KB.
     pub async fn next_part(&self, share: &Share, credit: &mut Credit, bytes: usize) -> usize {
         let is_contended = || !self.waiting_reads.borrow().is_empty() || self.memory.is_exhausted();
         if credit.bytes_left < bytes || is_contended() {
@@ -88,7 +87,8 @@ impl Turns {
         bytes
     }
 
-    /// Gives a turn to the next waiting large read. False if none waits, or if the memory budget is exhausted.
+    /// Gives a turn to the next waiting large read. False if none waits, or if the memory budget is
+    /// exhausted.
     pub fn grant(&self) -> bool {
         while !self.memory.is_exhausted() {
             let next = self.waiting_reads.borrow_mut().pop();
@@ -102,7 +102,8 @@ impl Turns {
         false
     }
 
-    /// Waits until a large read is queued for a turn. Only one task may call this, since only one waker is stored.
+    /// Waits until a large read is queued for a turn. Only one task may call this, since only one
+    /// waker is stored.
     pub async fn wanted(&self) {
         while self.waiting_reads.borrow().is_empty() {
             self.read_queued.wait().await;

@@ -9,12 +9,12 @@ use crate::fair::MemoryBudget;
 /// Space for names, numbers and braces in a JSON request, beyond the size of its message.
 const JSON_OVERHEAD_BYTES: usize = 64 * 1024;
 
-/// The connection on which a request has arrived.
 pub struct GatewayConnection {
     pub client: Rc<ClientInfo>,
     /// The size limit of a request message, after its conversion from JSON to protobuf.
     pub message_bytes_max: usize,
-    /// The memory budget to which responses are charged until the client's connection has taken them.
+    /// The memory budget to which responses are charged until the client's connection has taken
+    /// them.
     pub memory: Arc<MemoryBudget>,
     pub backlog: Rc<dyn ConnectionBacklog>,
 }
@@ -32,7 +32,8 @@ impl GatewayConnection {
     }
 }
 
-/// The size limit of a JSON body for a protobuf limit of `message_bytes`. Base64 encodes three bytes as four.
+/// The size limit of a JSON body for a protobuf limit of `message_bytes`. Base64 encodes three
+/// bytes as four.
 #[must_use]
 pub fn body_bytes_max(message_bytes: usize) -> usize {
     message_bytes / 3 * 4 + JSON_OVERHEAD_BYTES
@@ -42,20 +43,20 @@ pub fn body_bytes_max(message_bytes: usize) -> usize {
 pub trait ConnectionBacklog {
     /// Number of requests of the client's connection that have no response yet.
     fn unanswered_on_connection(&self) -> usize;
-    /// Whether so many bytes are queued for the client's connection that a large response has to wait.
+    /// Whether so many bytes are queued for the client's connection that a large response has to
+    /// wait.
     fn congested(&self) -> bool;
 }
 
-/// The `ConnectionBacklog` of an HTTP/1.1 connection, which serves one request at a time and so is never congested.
+/// The `ConnectionBacklog` of an HTTP/1.1 connection, which serves one request at a time and so is
+/// never congested.
 pub struct SingleRequestBacklog;
 
 impl ConnectionBacklog for SingleRequestBacklog {
-    /// Only the request that is being served: the connection has one at a time.
     fn unanswered_on_connection(&self) -> usize {
         1
     }
 
-    /// Always false: the connection serves one request at a time, so no other call's responses are queued on it.
     fn congested(&self) -> bool {
         false
     }

@@ -1,8 +1,8 @@
 //! gRPC statuses as HTTP responses.
 //!
-//! The HTTP status is as in etcd 3.7. The body has the fields of all versions, so that clients of any version find
-//! theirs: etcd 3.6 and later write `code` and `message`. Older versions repeat the message as `error`, and in a stream
-//! they write `grpc_code`, `http_code` and `http_status`.
+//! The HTTP status is as in etcd 3.7. The body has the fields of all versions, so that clients of
+//! any version find theirs: etcd 3.6 and later write `code` and `message`. Older versions repeat
+//! the message as `error`, and in a stream they write `grpc_code`, `http_code` and `http_status`.
 
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
@@ -44,7 +44,6 @@ pub fn refuse(status: &Status) -> Response<Body> {
 /// The HTTP response for a failed unary gRPC call, with `status` as its JSON body.
 #[must_use]
 pub fn refusal(status: &Status) -> Response<Bytes> {
-    // Versions of etcd before 3.6 repeat the message as `error`. The body has both, for clients of any version.
     let error =
         Refusal { error: &status.message, message: &status.message, code: status.code as u32 };
     error_response(status, to_json(&error))
@@ -59,7 +58,6 @@ pub(super) fn refuse_stream(status: &Status) -> Response<Body> {
 #[must_use]
 pub fn error_line(status: &Status) -> Bytes {
     let http = http_status(status.code);
-    // The line has the fields of all versions of etcd: `code` from 3.6 on, and `grpc_code` and the HTTP status before.
     let error = StreamError {
         grpc_code: status.code as u32,
         http_code: http.as_u16(),
@@ -76,7 +74,8 @@ fn to_json(error: &impl Serialize) -> Bytes {
     serde_json::to_vec(error).expect("invariant: numbers and texts can be written").into()
 }
 
-/// The HTTP response for an error `status`. A 401 has the error's text in `WWW-Authenticate`, a header that HTTP requires.
+/// The HTTP response for an error `status`. A 401 has the error's text in `WWW-Authenticate`, a
+/// header that HTTP requires.
 fn error_response(status: &Status, body: Bytes) -> Response<Bytes> {
     let mut response = with_type(http_status(status.code), JSON, body);
     if status.code == Code::Unauthenticated
@@ -87,7 +86,6 @@ fn error_response(status: &Status, body: Bytes) -> Response<Bytes> {
     response
 }
 
-/// The HTTP status with which the JSON gateway reports a gRPC code, as in etcd 3.7.
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,

@@ -1,10 +1,13 @@
-//! One call of the gateway: the service writes its response at one end, and the HTTP response is read from the other.
+//! One call of the gateway: the service writes its response at one end, and the HTTP response is
+//! read from the other.
 //!
-//! A service waits for a slow client: [`ReplyStream::poll_ready`] is not ready while [`QUEUED_BYTES_MAX`] bytes are
-//! queued. When the client goes, [`ClientEnd`] is dropped, which cancels the call.
+//! A service waits for a slow client: [`ReplyStream::poll_ready`] is not ready while
+//! [`QUEUED_BYTES_MAX`] bytes are queued. When the client goes, [`ClientEnd`] is dropped, which
+//! cancels the call.
 //!
-//! A small message is converted at once, and is one piece of the response. A large one stays protobuf in the queue, and is
-//! converted as the client reads. So it is never in memory as JSON, and the calls that share its bytes keep sharing them.
+//! A small message is converted at once, and is one piece of the response. A large one stays
+//! protobuf in the queue, and is converted as the client reads. So it is never in memory as JSON,
+//! and the calls that share its bytes keep sharing them.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -31,14 +34,17 @@ use crate::reply::{CallEvent, Cancelled, Proven, Reply, ReplyStream, Respond};
 use crate::responses::{JSON, with_type};
 use crate::status::{Code, DROPPED, Status};
 
-/// Bytes that may be queued for a client before the service has to wait. Also the most protobuf bytes in one converted part.
+/// Bytes that may be queued for a client before the service has to wait. Also the most protobuf
+/// bytes in one converted part.
 const QUEUED_BYTES_MAX: usize = 64 * 1024;
-/// The largest unary response that is converted to JSON in one step; less under memory pressure. Larger ones are converted in
-/// parts, and their fields may then be in another order than etcd's.
+/// The largest unary response that is converted to JSON in one step; less under memory pressure.
+/// Larger ones are converted in parts, and their fields may then be in another order than etcd's.
 const WHOLE_BYTES_MAX: usize = 1 << 20;
-/// The largest stream message that is sent as one HTTP chunk. The limit is high: some clients need whole JSON in each chunk.
+/// The largest stream message that is sent as one HTTP chunk. The limit is high: some clients need
+/// whole JSON in each chunk.
 const WHOLE_STREAM_MESSAGE_BYTES_MAX: usize = 16 << 20;
-/// A large response is converted to JSON in parts, not in one step, if it exceeds the memory budget divided by this number.
+/// A large response is converted to JSON in parts, not in one step, if it exceeds the memory budget
+/// divided by this number.
 const WHOLE_BUDGET_DIVISOR: usize = 32;
 
 /// The state of one call of the gateway, shared by the service's reply and the HTTP response.
@@ -52,9 +58,11 @@ pub(super) struct Exchange {
 enum QueuedItem {
     /// A whole message, already converted to JSON.
     Json(Bytes),
-    /// Marks the start of a large response message with this many protobuf bytes, which follow in parts.
+    /// Marks the start of a large response message with this many protobuf bytes, which follow in
+    /// parts.
     BeginLargeMessage(usize),
-    /// The next protobuf bytes of a large response message. They are converted to JSON when the client reads them.
+    /// The next protobuf bytes of a large response message. They are converted to JSON when the
+    /// client reads them.
     Part(Bytes),
 }
 
@@ -73,7 +81,8 @@ struct State {
 }
 
 impl Exchange {
-    /// Creates the service's end and the HTTP client's end of a call. `requests` is set if the method streams its requests.
+    /// Creates the service's end and the HTTP client's end of a call. `requests` is set if the
+    /// method streams its requests.
     pub(super) fn begin(
         route: &'static GatewayRoute,
         requests: Option<JsonRequests>,
@@ -85,17 +94,16 @@ impl Exchange {
             exchange: Rc::clone(&exchange),
             requests,
             connection: connection.client.connection,
-            // From this the service learns how much other work waits on the connection.
             backlog: Rc::clone(&connection.backlog),
             collected_response: None,
         };
         (reply, ClientEnd { exchange })
     }
 
-    /// Whether a response message of this size is converted to JSON at once, and not part by part. Always so if it fits the
-    /// call's queue of unsent responses. A larger one must take a small share of the memory budget, without memory pressure.
+    /// Whether a response message of this size is converted to JSON at once, and not part by part.
+    /// Always so if it fits the call's queue of unsent responses. A larger one must take a small
+    /// share of the memory budget, without memory pressure.
     fn is_small(&self, bytes: usize) -> bool {
-        // Streams have a higher limit: some clients need each message in one HTTP chunk.
         let bytes_max =
             if self.is_stream() { WHOLE_STREAM_MESSAGE_BYTES_MAX } else { WHOLE_BYTES_MAX };
         let bytes_max = bytes_max.min(self.memory.budget() / WHOLE_BUDGET_DIVISOR);
@@ -103,18 +111,20 @@ impl Exchange {
             || (bytes <= bytes_max && self.memory.pressure() == MemoryPressure::Low)
     }
 
-    /// The JSON text before and after each message: a stream wraps its messages in `{"result":...}` lines.
+    /// The JSON text before and after each message: a stream wraps its messages in `{"result":...}`
+    /// lines.
     fn envelope(&self) -> (&'static [u8], &'static [u8]) {
         if self.is_stream() { (b"{\"result\":", b"}\n") } else { (b"", b"") }
     }
 
-    /// Converts a whole response message from protobuf to JSON. The result is charged to the memory budget if it is large.
+    /// Converts a whole message to JSON.
     fn convert(&self, message: Bytes) -> Result<Bytes, Status> {
         let (json_prefix, json_suffix) = self.envelope();
         let mut json = json_buffer(message.len());
         json.extend_from_slice(json_prefix);
         if (self.route.write_response)(message.clone(), &mut json).is_err() {
-            // Start over with the incremental converter: prost cannot decode the response to a deeply nested transaction.
+            // Start over with the incremental converter: prost cannot decode the response to a
+            // deeply nested transaction.
             json.truncate(json_prefix.len());
             self.new_json_writer(message.len()).write(&message, &mut json)?;
         }
@@ -122,13 +132,11 @@ impl Exchange {
         Ok(charge_until_dropped(&self.memory, json.into()))
     }
 
-    /// A converter to JSON for a response whose protobuf encoding has exactly `message_bytes` bytes.
     fn new_json_writer(&self, message_bytes: usize) -> JsonWriter {
         JsonWriter::new(method_type(self.route.method).response, message_bytes)
     }
 
-    /// Converts the next part of a large response message from protobuf to JSON. The result is charged to the memory budget if it
-    /// is large.
+    /// Converts the next part of a large message to JSON.
     fn convert_part(&self, state: &mut State, part: &[u8]) -> Result<Bytes, Status> {
         let Some(writer) = &mut state.large_message_writer else { return Ok(Bytes::new()) };
         let (json_prefix, json_suffix) = self.envelope();
@@ -149,13 +157,15 @@ impl Exchange {
     }
 }
 
-/// An empty buffer for the JSON of `protobuf_bytes` bytes. Its capacity is an estimate: base64 encodes three bytes as four.
+/// An empty buffer for the JSON of `protobuf_bytes` bytes. Its capacity is an estimate: base64
+/// encodes three bytes as four.
 fn json_buffer(protobuf_bytes: usize) -> Vec<u8> {
     const NAMES_AND_NUMBERS_BYTES: usize = 256;
     Vec::with_capacity(NAMES_AND_NUMBERS_BYTES + protobuf_bytes / 3 * 4)
 }
 
-/// Queues a service's response for the gateway's HTTP client. Dropping it ends an unfinished call with an internal error.
+/// Queues a service's response for the gateway's HTTP client. Dropping it ends an unfinished call
+/// with an internal error.
 pub(super) struct GatewayReply {
     exchange: Rc<Exchange>,
     requests: Option<JsonRequests>,
@@ -167,13 +177,11 @@ pub(super) struct GatewayReply {
 
 struct SmallMessage {
     bytes: BytesMut,
-    /// Size of the whole message.
     message_bytes: usize,
     _memory_charge: HeldMemory,
 }
 
 impl GatewayReply {
-    /// Queues a response message: a small one as JSON, a large one as protobuf, which is converted as the client reads.
     fn send_message(&self, message: Bytes) {
         if self.exchange.is_small(message.len()) {
             return self.send_as_json(message);
@@ -182,7 +190,7 @@ impl GatewayReply {
         self.queue(QueuedItem::Part(charge_until_dropped(&self.exchange.memory, message)));
     }
 
-    /// Converts a whole response message to JSON, and queues it for the HTTP client. A failed conversion ends the call.
+    /// A failed conversion ends the call.
     fn send_as_json(&self, message: Bytes) {
         match self.exchange.convert(message) {
             Ok(json) => self.queue(QueuedItem::Json(json)),
@@ -190,7 +198,7 @@ impl GatewayReply {
         }
     }
 
-    /// Queues a part of the response for the HTTP client. Drops it if the response has ended, or the client has gone.
+    /// Drops the item if the response has ended or the client has gone.
     fn queue(&self, item: QueuedItem) {
         let mut state = self.exchange.state.borrow_mut();
         if state.end_status.is_none() && !state.has_client_left {
@@ -268,8 +276,8 @@ impl Reply for GatewayReply {
 }
 
 impl ReplyStream for GatewayReply {
-    /// Ready while the HTTP client's queue has space for another message. `Cancelled` if the client has gone or the call has
-    /// ended.
+    /// Ready while the HTTP client's queue has space for another message. `Cancelled` if the client
+    /// has gone or the call has ended.
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cancelled>> {
         let mut state = self.exchange.state.borrow_mut();
         if state.has_client_left || state.end_status.is_some() {
@@ -287,7 +295,8 @@ impl ReplyStream for GatewayReply {
     }
 
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
-        // End the request stream if the HTTP client has gone. Otherwise this poll makes a later disconnect wake the service.
+        // End the request stream if the HTTP client has gone. Otherwise this poll makes a later
+        // disconnect wake the service.
         if Reply::poll_cancelled(self, context).is_ready() {
             return Poll::Ready(None);
         }
@@ -306,7 +315,8 @@ impl ReplyStream for GatewayReply {
         if !self.exchange.is_small(message_bytes) {
             return self.queue(QueuedItem::BeginLargeMessage(message_bytes));
         }
-        // Collect the parts of a small message, to convert it to JSON at once. A large one is converted part by part.
+        // Collect the parts of a small message, to convert it to JSON at once. A large one is
+        // converted part by part.
         let mut memory_charge = HeldMemory::until_call_end(Arc::clone(&self.exchange.memory));
         memory_charge.set(message_bytes);
         self.collected_response = Some(SmallMessage {
@@ -320,9 +330,7 @@ impl ReplyStream for GatewayReply {
         self.poll_ready(context).map_ok(|()| QUEUED_BYTES_MAX)
     }
 
-    /// Takes the next bytes of a protobuf response, whose length (`message_bytes`) the service has announced before.
     fn send_part(&mut self, part: Bytes) {
-        // Only the parts of a small message are collected. Those of a large one are converted to JSON as the client reads.
         let Some(collected_response) = &mut self.collected_response else {
             return self.queue(QueuedItem::Part(part));
         };
@@ -345,7 +353,8 @@ pub(super) struct ClientEnd {
 }
 
 impl ClientEnd {
-    /// The next piece of the response's JSON. `Err` has the gRPC status with which the response ends.
+    /// The next piece of the response's JSON. `Err` has the gRPC status with which the response
+    /// ends.
     fn poll_next(&self, context: &Context<'_>) -> Poll<Result<Bytes, Status>> {
         let mut state = self.exchange.state.borrow_mut();
         while let Some(item) = state.queue.pop_front() {
@@ -356,7 +365,8 @@ impl ClientEnd {
                     continue;
                 }
                 QueuedItem::Part(mut rest) => {
-                    // Convert only a bounded part at a time, so that a large message is never in memory as JSON.
+                    // Convert only a bounded part at a time, so that a large message is never in
+                    // memory as JSON.
                     let part = rest.split_to(rest.len().min(QUEUED_BYTES_MAX));
                     if !rest.is_empty() {
                         state.queue.push_front(QueuedItem::Part(rest));
@@ -389,8 +399,8 @@ impl ClientEnd {
             .is_some_and(JsonWriter::has_begun)
     }
 
-    /// Waits for the first message or the call's end, which decides the HTTP status. The body of a stream, or of a large message,
-    /// follows in pieces.
+    /// Waits for the first message or the call's end, which decides the HTTP status. The body of a
+    /// stream, or of a large message, follows in pieces.
     pub(super) async fn into_response(self) -> Response<Body> {
         let first_piece = poll_fn(|context| self.poll_next(context)).await;
         let is_stream = self.exchange.is_stream();
@@ -414,7 +424,6 @@ impl ClientEnd {
 }
 
 impl Drop for ClientEnd {
-    /// Cancels the call, because the HTTP client has gone or has the whole response.
     fn drop(&mut self) {
         let mut state = self.exchange.state.borrow_mut();
         state.has_client_left = true;
@@ -431,9 +440,9 @@ struct ResponsePieces {
 }
 
 impl BodyPieces for ResponsePieces {
-    /// The next chunk of the HTTP body. `client_end` is the end of the call at which the service's response arrives.
-    /// A stream that fails ends with a line of JSON that has the error. A unary call has pieces only for one large message: an
-    /// error before that message was sent as the HTTP status, and one within it aborts the response.
+    /// A stream that fails ends with a line of JSON that has the error. A unary call has pieces
+    /// only for one large message: an error before that message was sent as the HTTP status, and
+    /// one within it aborts the response.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         // The first piece was read earlier, to choose the HTTP status.
         if let Some(first_piece) = self.first_piece.take() {
@@ -444,8 +453,8 @@ impl BodyPieces for ResponsePieces {
             Ok(piece) => Poll::Ready(Some(piece)),
             // The call has ended, with `Code::Ok` if it has succeeded.
             Err(status) => {
-                // An error cannot be sent inside a JSON text. So the connection, which reads this flag at the body's end, aborts
-                // a response that ends within a message.
+                // An error cannot be sent inside a JSON text. So the connection, which reads this
+                // flag at the body's end, aborts a response that ends within a message.
                 self.is_cut_off = client_end.is_in_message();
                 let ends_with_error =
                     status.code != Code::Ok && client_end.exchange.is_stream() && !self.is_cut_off;
@@ -458,7 +467,6 @@ impl BodyPieces for ResponsePieces {
         }
     }
 
-    /// Whether the call has ended in the middle of a JSON message. The connection then aborts the response.
     fn is_cut_off(&self) -> bool {
         self.is_cut_off
     }

@@ -19,8 +19,8 @@ pub(super) fn method_type(method: Method) -> &'static MethodType {
     described.expect("invariant: the methods of all routes are described")
 }
 
-/// Converts a request from JSON to protobuf. As in etcd, an empty body is an empty message, and the text after the first value
-/// is ignored.
+/// Converts a request from JSON to protobuf. As in etcd, an empty body is an empty message, and the
+/// text after the first value is ignored.
 pub(super) fn read_request(
     method: Method,
     json: &[u8],
@@ -29,7 +29,8 @@ pub(super) fn read_request(
     if json.iter().all(u8::is_ascii_whitespace) {
         return Ok(Bytes::new());
     }
-    // Bound the memory of the decoded lists. The service counts the operations of a transaction itself.
+    // Bound the memory of the decoded lists. The service counts the operations of a transaction
+    // itself.
     if matches!(method, Method::Watch | Method::MemberAdd | Method::MemberUpdate) {
         check_json_value_count(json).map_err(|text| Status::new(Code::InvalidArgument, text))?;
     }
@@ -44,8 +45,8 @@ pub(super) fn read_request(
     Ok(message.into())
 }
 
-/// Converts a response of type `M` from protobuf to JSON, and appends it to `json`. Decoding merges its parts, and puts its
-/// fields in etcd's order.
+/// Converts a response of type `M` from protobuf to JSON, and appends it to `json`. Decoding merges
+/// its parts, and puts its fields in etcd's order.
 pub(super) fn write_response<M: Message + Default + Serialize + Any>(
     message: Bytes,
     json: &mut Vec<u8>,
@@ -53,7 +54,8 @@ pub(super) fn write_response<M: Message + Default + Serialize + Any>(
     let mut message = M::decode(message).map_err(|error| {
         Status::new(Code::Internal, format!("grpc: error unmarshalling response: {error}"))
     })?;
-    // Leave out the fields that etcd lacks: gRPC clients ignore them, but JSON clients would see them.
+    // Leave out the fields that etcd lacks: gRPC clients ignore them, but JSON clients would see
+    // them.
     if let Some(status) = (&mut message as &mut dyn Any).downcast_mut::<StatusResponse>() {
         status.urd_cluster_version = 0;
         status.urd_history.clear();

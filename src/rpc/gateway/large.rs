@@ -1,8 +1,9 @@
 //! Converts a response to JSON while it is sent.
 //!
-//! The message comes in parts that may end anywhere, and only a few bytes are kept between two parts: even a long value is
-//! converted as it arrives. The fields keep the order of the message, in which the items of a list must be neighbours.
-//! Responses have no maps, no packed lists and no floating-point numbers.
+//! The message comes in parts that may end anywhere, and only a few bytes are kept between two
+//! parts: even a long value is converted as it arrives. The fields keep the order of the message,
+//! in which the items of a list must be neighbours. Responses have no maps, no packed lists and no
+//! floating-point numbers.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -16,11 +17,12 @@ const FIELD_HEAD_BYTES_MAX: usize = 20;
 
 /// Converts one encoded response to JSON, part by part.
 pub(super) struct JsonWriter {
-    /// The stack of nested protobuf messages whose JSON objects are still open, the outermost first.
+    /// The stack of nested protobuf messages whose JSON objects are still open, the outermost
+    /// first.
     open_objects: Vec<Object>,
-    /// Bytes of the protobuf message that have been converted to JSON so far.
     converted_bytes: usize,
-    /// Received bytes that are not converted yet: an incomplete field, or fewer than base64 encodes at once.
+    /// Received bytes that are not converted yet: an incomplete field, or fewer than base64 encodes
+    /// at once.
     unconverted: Vec<u8>,
     /// While a `bytes` field is being converted: the offset of its end in the protobuf message.
     bytes_field_end: Option<usize>,
@@ -31,14 +33,13 @@ struct Object {
     message: &'static MessageType,
     /// The offset in the encoded response at which the protobuf message of this JSON object ends.
     end: usize,
-    /// The field that was last written to this JSON object.
     last_field: Option<&'static Field>,
 }
 
 struct Malformed;
 
 impl JsonWriter {
-    /// Creates a converter to JSON for a protobuf message of type `message` that is `bytes` bytes long.
+    /// `bytes` is the length of the whole protobuf message.
     pub(super) fn new(message: &'static MessageType, bytes: usize) -> Self {
         let open_objects = vec![Object { message, end: bytes, last_field: None }];
         Self {
@@ -50,7 +51,6 @@ impl JsonWriter {
         }
     }
 
-    /// Whether [`JsonWriter::write`] has produced the first byte of the JSON.
     pub(super) fn has_begun(&self) -> bool {
         self.has_begun
     }
@@ -75,8 +75,8 @@ impl JsonWriter {
         Ok(())
     }
 
-    /// Converts the next protobuf field, or a part of it, to JSON, or closes an object. Returns the bytes used of `input`; `None`
-    /// if more input is needed or the response has ended.
+    /// Converts the next protobuf field, or a part of it, to JSON, or closes an object. Returns the
+    /// bytes used of `input`; `None` if more input is needed or the response has ended.
     fn convert_next(
         &mut self,
         input: &[u8],
@@ -93,7 +93,8 @@ impl JsonWriter {
             return Ok(Some(0));
         }
         let mut content = input;
-        // A field begins with its key and a varint: the value of a number, or else the length of the content.
+        // A field begins with its key and a varint: the value of a number, or else the length of
+        // the content.
         let head = decode_key(&mut content).and_then(|key| Ok((key, decode_varint(&mut content)?)));
         let Ok(((field_number, wire_type), varint)) = head else {
             // Short input may only be incomplete.
@@ -144,7 +145,8 @@ impl JsonWriter {
         Ok(Some(head_bytes))
     }
 
-    /// Writes base64 for a `bytes` field with `missing_bytes` left. Returns the bytes used of `input`; `None` if it needs more.
+    /// Writes base64 for a `bytes` field with `missing_bytes` left. Returns the bytes used of
+    /// `input`; `None` if it needs more.
     fn write_base64(
         &mut self,
         input: &[u8],
@@ -152,7 +154,8 @@ impl JsonWriter {
         json: &mut Vec<u8>,
     ) -> Option<usize> {
         let ends_field = input.len() >= missing_bytes;
-        // Before the field's end, encode only whole groups of three bytes: base64 would pad the rest.
+        // Before the field's end, encode only whole groups of three bytes: base64 would pad the
+        // rest.
         let used_bytes = if ends_field { missing_bytes } else { input.len() / 3 * 3 };
         json.extend_from_slice(STANDARD.encode(&input[..used_bytes]).as_bytes());
         if ends_field {
@@ -164,7 +167,8 @@ impl JsonWriter {
 }
 
 impl Object {
-    /// Writes the JSON before a value: a comma, and the field's name unless the value continues a list.
+    /// Writes the JSON before a value: a comma, and the field's name unless the value continues a
+    /// list.
     fn begin_value(&mut self, field: &'static Field, json: &mut Vec<u8>) {
         if field.is_list && self.last_field.is_some_and(|last| last.number == field.number) {
             return json.push(b',');
@@ -178,7 +182,6 @@ impl Object {
         json.extend_from_slice(if field.is_list { b"\":[" } else { b"\":" });
     }
 
-    /// Closes the JSON array of the object's last field, if that is a repeated field.
     fn end_list(&self, json: &mut Vec<u8>) {
         if self.last_field.is_some_and(|last| last.is_list) {
             json.push(b']');
@@ -186,7 +189,8 @@ impl Object {
     }
 }
 
-/// Writes the value of a protobuf varint field as JSON: a boolean, an enum name or a number. 64-bit numbers are quoted.
+/// Writes the value of a protobuf varint field as JSON: a boolean, an enum name or a number. 64-bit
+/// numbers are quoted.
 fn write_number(kind: FieldKind, value: u64, json: &mut Vec<u8>) -> std::io::Result<()> {
     use std::io::Write;
     match kind {

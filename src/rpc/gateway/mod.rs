@@ -1,17 +1,18 @@
 //! etcd's JSON gateway: the v3 API for clients that speak HTTP and JSON.
 //!
-//! Like gRPC over HTTP/2, it is a codec: it turns an HTTP request into a [`Call`], and the response into JSON.
+//! Like gRPC over HTTP/2, it is a codec: it turns an HTTP request into a [`Call`], and the response
+//! into JSON.
 //!
 //! - `routes` has the path, the method and the response of each route.
 //! - `json` converts whole messages. `reader` and `scalars` read the JSON of requests.
 //! - `requests` cuts the body of a stream's request into its messages.
-//! - `exchange` is between a service, which writes the response, and the HTTP response. `large` converts large
-//!   responses while they are sent.
+//! - `exchange` is between a service, which writes the response, and the HTTP response. `large`
+//!   converts large responses while they are sent.
 //! - `errors` has the HTTP status and the body for each gRPC status.
 //!
-//! Paths, forms and headers are those of etcd 3.7.1. `/v3beta/` and `/v3alpha/`, which etcd's older versions serve,
-//! mean `/v3/`. If a message of a stream is invalid, etcd ends the stream silently. This gateway sends the
-//! error.
+//! Paths, forms and headers are those of etcd 3.7.1. `/v3beta/` and `/v3alpha/`, which etcd's older
+//! versions serve, mean `/v3/`. If a message of a stream is invalid, etcd ends the stream silently.
+//! This gateway sends the error.
 
 mod connection;
 mod errors;
@@ -47,13 +48,13 @@ const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 
 /// The settings of the JSON gateway, which the service provides.
 pub struct GatewaySettings<'a> {
-    /// Origins that browsers may use the gateway from.
     pub origins: &'a Origins,
     /// Whether authentication is enabled for the v3 API.
     pub is_auth_enabled: bool,
 }
 
-/// Whether a request is for the JSON gateway. `OPTIONS` requests are not: the handler of plain HTTP answers them.
+/// Whether a request is for the JSON gateway. `OPTIONS` requests are not: the handler of plain HTTP
+/// answers them.
 #[must_use]
 pub fn is_gateway_request(method: &HttpMethod, path: &str) -> bool {
     strip_version_prefix(path).is_some() && method != HttpMethod::OPTIONS
@@ -65,7 +66,8 @@ pub fn streams_requests(path: &str) -> bool {
     find_route(path).is_some_and(|route| route.method.streams_requests())
 }
 
-/// The path after `/v3/` or an older prefix. `None` without one, or if `path` has `//` or `/.`: unclean paths are redirected.
+/// The path after `/v3/` or an older prefix. `None` without one, or if `path` has `//` or `/.`:
+/// unclean paths are redirected.
 fn strip_version_prefix(path: &str) -> Option<&str> {
     let relative = PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))?;
     let is_clean = !path.contains("//") && !path.contains("/.");
@@ -76,8 +78,9 @@ fn find_route(path: &str) -> Option<&'static GatewayRoute> {
     routes::find(strip_version_prefix(path)?)
 }
 
-/// Answers a request to the JSON gateway. `start_call` passes the resulting gRPC call to the service. The caller adds the CORS
-/// headers. Dropping the future, or the body that it returns, cancels the call.
+/// Answers a request to the JSON gateway. `start_call` passes the resulting gRPC call to the
+/// service. The caller adds the CORS headers. Dropping the future, or the body that it returns,
+/// cancels the call.
 pub async fn serve(
     settings: &GatewaySettings<'_>,
     connection: &GatewayConnection,
@@ -85,7 +88,8 @@ pub async fn serve(
     start_call: impl FnOnce(Call),
 ) -> Response<Body> {
     let (parts, body) = request.into_parts();
-    // The gateway authenticates no user by certificate, so it refuses a client whose certificate names one.
+    // The gateway authenticates no user by certificate, so it refuses a client whose certificate
+    // names one.
     if settings.is_auth_enabled && connection.client.common_name.is_some() {
         return refuse_common_name();
     }
@@ -133,15 +137,17 @@ fn begin_call(
     Ok((call, client_end))
 }
 
-/// The value of the gRPC metadata `name`, which HTTP clients send as the header `grpc-metadata-NAME`.
+/// The value of the gRPC metadata `name`, which HTTP clients send as the header
+/// `grpc-metadata-NAME`.
 fn grpc_metadata<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue> {
     let has_name = |field: &str| field.strip_prefix("grpc-metadata-") == Some(name);
     let (_, value) = headers.iter().find(|(field, _)| has_name(field.as_str()))?;
     Some(value)
 }
 
-/// The credentials of a gateway request: only the auth token in its headers. The client's certificate authenticates no user, as
-/// in etcd, whose gateway forwards requests over a separate gRPC connection.
+/// The credentials of a gateway request: only the auth token in its headers. The client's
+/// certificate authenticates no user, as in etcd, whose gateway forwards requests over a separate
+/// gRPC connection.
 fn credentials(headers: &HeaderMap, client: &Rc<ClientInfo>) -> Credentials {
     let token = grpc_metadata(headers, "token")
         .or_else(|| headers.get(header::AUTHORIZATION))
@@ -150,7 +156,6 @@ fn credentials(headers: &HeaderMap, client: &Rc<ClientInfo>) -> Credentials {
     Credentials { token, client: client.without_common_name() }
 }
 
-/// The response 400 for a client whose certificate has a common name: the gateway would not authenticate it as that user.
 fn refuse_common_name() -> Response<Body> {
     let text = "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
     plain(StatusCode::BAD_REQUEST, text).map(Body::Whole)

@@ -1,8 +1,8 @@
 //! Converts the JSON of a request to protobuf, one value at a time.
 //!
-//! The decoded request is never in memory: a transaction may have a million operations, which the service counts before it
-//! decodes them. `serde_json` reads only the values that are not messages or lists, since it stops at 128 levels of JSON, and
-//! each level of transactions takes three.
+//! The decoded request is never in memory: a transaction may have a million operations, which the
+//! service counts before it decodes them. `serde_json` reads only the values that are not messages
+//! or lists, since it stops at 128 levels of JSON, and each level of transactions takes three.
 
 use std::borrow::Cow;
 
@@ -14,11 +14,12 @@ use urd_proto::txn::DEPTH_MAX;
 
 use super::scalars::{self, JsonValue};
 
-/// Messages within more than this many others are skipped. Each level of transactions takes two, so the service still sees one
-/// level too many, and refuses the request.
+/// Messages within more than this many others are skipped. Each level of transactions takes two, so
+/// the service still sees one level too many, and refuses the request.
 const MESSAGE_DEPTH_MAX: usize = 2 * (DEPTH_MAX + 1);
 
-/// Converts a message from JSON to protobuf, and ignores the text after it. An error has its cause and position.
+/// Converts a message from JSON to protobuf, and ignores the text after it. An error has its cause
+/// and position.
 pub(super) fn read(message: &MessageType, json: &[u8]) -> Result<Vec<u8>, String> {
     let mut reader = Reader { json, position: 0, protobuf: Output::default() };
     reader.convert_message(message, 0)?;
@@ -36,10 +37,10 @@ struct Reader<'a> {
 struct JsonString<'a>(#[serde(borrow)] Cow<'a, str>);
 
 impl<'a> Reader<'a> {
-    /// Converts a JSON object to the fields of `message`, and appends them to `self.protobuf`. The message lies within `depth`
-    /// others. As in etcd, `null` means that a field is not set, and unknown fields are ignored.
+    /// Converts a JSON object to the fields of `message`, and appends them to `self.protobuf`. The
+    /// message lies within `depth` others. As in etcd, `null` means that a field is not set, and
+    /// unknown fields are ignored.
     fn convert_message(&mut self, message: &MessageType, depth: usize) -> Result<(), String> {
-        // Bound the recursion. The levels converted so far are already too many, so the service refuses the request.
         if depth > MESSAGE_DEPTH_MAX {
             return self.skip_value();
         }
@@ -77,7 +78,8 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Converts the next JSON value to `field`, or to one of its items. The field's message lies within `depth` others.
+    /// Converts the next JSON value to `field`, or to one of its items. The field's message lies
+    /// within `depth` others.
     fn convert_value(&mut self, field: &Field, depth: usize) -> Result<(), String> {
         match (field.kind, self.peek()) {
             (FieldKind::Message(message), Some(b'{')) => {
@@ -90,7 +92,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Converts the next JSON value to `field`. Fails if the field is a message, or the value has another type.
+    /// Converts the next JSON value to `field`. Fails if the field is a message, or the value has
+    /// another type.
     // Inlined, its locals would take stack at each level of nesting.
     #[inline(never)]
     fn convert_scalar(&mut self, field: &Field) -> Result<(), String> {
@@ -143,14 +146,14 @@ impl<'a> Reader<'a> {
         self.peek() == Some(b'n')
     }
 
-    /// Skips white space, and returns the next byte without consuming it. `None` at the end of the JSON.
+    /// Skips white space, and returns the next byte without consuming it. `None` at the end of the
+    /// JSON.
     fn peek(&mut self) -> Option<u8> {
         let is_space = |byte: &&u8| matches!(byte, b' ' | b'\t' | b'\n' | b'\r');
         self.position += self.json[self.position..].iter().take_while(is_space).count();
         self.json.get(self.position).copied()
     }
 
-    /// Consumes the next byte of the JSON after any white space. Fails unless it is `byte`.
     fn expect(&mut self, byte: u8) -> Result<(), String> {
         if self.peek() != Some(byte) {
             return Err(self.error(&format!("expected `{}`", char::from(byte))));
@@ -163,7 +166,8 @@ impl<'a> Reader<'a> {
         format!("{what} at byte {}", self.position)
     }
 
-    /// The text for an `error` in the next JSON value, without the line and the column, which count from that value.
+    /// The text for an `error` in the next JSON value, without the line and the column, which count
+    /// from that value.
     fn syntax_error(&self, error: &serde_json::Error) -> String {
         let text = error.to_string();
         let cause = text.split(" at line ").next().unwrap_or_default();
@@ -175,39 +179,36 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// A protobuf message under construction, in which a field's length is written after its content. One byte is reserved for each
-/// length. Longer lengths are inserted in a final pass, so that content is not moved once for each level of nesting.
+/// A protobuf message under construction, in which a field's length is written after its content.
+/// One byte is reserved for each length. Longer lengths are inserted in a final pass, so that
+/// content is not moved once for each level of nesting.
 #[derive(Default)]
 struct Output {
     bytes: Vec<u8>,
-    /// `(offset, length)` of each protobuf length prefix that exceeds its one reserved byte. A final pass inserts them.
+    /// `(offset, length)` of each length that does not fit its reserved byte.
     long_lengths: Vec<(usize, usize)>,
-    /// Bytes by which the protobuf output will grow when one-byte placeholders are replaced by longer length prefixes.
+    /// By how much the output will grow when `long_lengths` are inserted.
     extra_bytes: usize,
 }
 
 /// A length-delimited protobuf field whose length prefix is not written yet.
 #[derive(Clone, Copy)]
 struct OpenField {
-    /// Offset in the output of the byte that is reserved for this protobuf field's length.
     length_offset: usize,
-    /// [`Output::extra_bytes`] when this protobuf field began. Its increase since then is the bytes that the length prefixes of
-    /// nested fields will add to this field.
+    /// [`Output::extra_bytes`] when the field began. Any increase since then belongs to this
+    /// field's length.
     extra_bytes: usize,
 }
 
 impl Output {
-    /// Begins a length-delimited protobuf field: writes its key, and reserves one byte for the length, which `end_field` sets.
-    /// `extra_bytes` sums the bytes that longer lengths will add later. `end_field` adds its growth since now to this field's
-    /// length.
+    /// Writes the key of a length-delimited field, and reserves one byte for its length.
     fn begin_field(&mut self, field: u32) -> OpenField {
         encode_key(field, WireType::LengthDelimited, &mut self.bytes);
         self.bytes.push(0);
         OpenField { length_offset: self.bytes.len() - 1, extra_bytes: self.extra_bytes }
     }
 
-    /// Ends a protobuf field, and writes its length into the byte reserved at `length_offset`. A length of several bytes is left
-    /// to `finish`. `extra_bytes` counts the bytes that such lengths will add, which the enclosing fields' lengths must include.
+    /// Writes the field's length, or leaves it to `finish` if it takes several bytes.
     fn end_field(
         &mut self,
         OpenField { length_offset, extra_bytes: extra_bytes_before }: OpenField,
@@ -222,7 +223,6 @@ impl Output {
         }
     }
 
-    /// Returns the protobuf message, after inserting the field lengths that did not fit into their one reserved byte.
     fn finish(mut self) -> Vec<u8> {
         self.long_lengths.sort_unstable();
         let mut message = Vec::with_capacity(self.bytes.len() + self.extra_bytes);

@@ -1,4 +1,5 @@
-//! The requests of a stream: JSON objects in an HTTP body, one after another, with or without space between them.
+//! The requests of a stream: JSON objects in an HTTP body, one after another, with or without space
+//! between them.
 //!
 //! Each object is read as soon as it is complete, while the rest of the body is still arriving.
 
@@ -15,7 +16,7 @@ use crate::body::{Body, BodyPieces};
 use crate::fair::{HeldMemory, MemoryBudget, MemoryPressure};
 use crate::status::{Status, too_large};
 
-/// Most bytes of an incomplete JSON request that a stream may buffer under severe memory pressure (`MemoryPressure::Severe`).
+/// Limits the buffered bytes of an incomplete request under severe memory pressure.
 const UNREAD_BYTES_MAX_UNDER_PRESSURE: usize = 256 * 1024;
 
 /// Splits an HTTP body into the JSON objects of a request stream.
@@ -44,7 +45,8 @@ impl JsonRequests {
         }
     }
 
-    /// The stream's next request, converted to protobuf. `None` after the last one, and after an error.
+    /// The stream's next request, converted to protobuf. `None` after the last one, and after an
+    /// error.
     pub(super) fn poll_next(
         &mut self,
         context: &mut Context<'_>,
@@ -61,13 +63,14 @@ impl JsonRequests {
         Poll::Ready(Some(message))
     }
 
-    /// The next JSON object of the request body. `None` at the body's end. An error if an incomplete object exceeds the size
-    /// limit, which is lower under severe memory pressure.
+    /// The next JSON object of the request body. `None` at the body's end. An error if an
+    /// incomplete object exceeds the size limit, which is lower under severe memory pressure.
     fn poll_object(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<BytesMut, Status>>> {
         loop {
             if let Some(object) = self.scanner.next(&mut self.unread) {
                 if object.len() > self.unread.len() {
-                    // Move the unread bytes to a new buffer to free the large one: streams are long-lived, and mostly idle.
+                    // Move the unread bytes to a new buffer to free the large one: streams are
+                    // long-lived, and mostly idle.
                     self.unread = self.unread[..].into();
                 }
                 self.memory_charge.set(self.unread.len());
@@ -90,7 +93,8 @@ impl JsonRequests {
                 None => {
                     self.body = None;
                     if !self.unread.is_empty() {
-                        // The body ends within a JSON object. Parse the fragment to get an error with a position.
+                        // The body ends within a JSON object. Parse the fragment to get an error
+                        // with a position.
                         return Poll::Ready(Some(Ok(self.unread.split())));
                     }
                 }
@@ -111,7 +115,8 @@ struct Scanner {
 }
 
 impl Scanner {
-    /// Takes the next JSON object if it is complete. Bytes that begin no object are all taken, so that the parser rejects them.
+    /// Takes the next JSON object if it is complete. Bytes that begin no object are all taken, so
+    /// that the parser rejects them.
     fn next(&mut self, bytes: &mut BytesMut) -> Option<BytesMut> {
         if self.scanned_bytes == 0 {
             bytes.advance(bytes.iter().take_while(|byte| byte.is_ascii_whitespace()).count());

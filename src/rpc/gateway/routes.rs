@@ -15,7 +15,7 @@ pub(super) struct GatewayRoute {
 
 macro_rules! routes {
     ($($path:literal $(| $alias:literal)? $method:ident $response:ty)+) => {
-        /// The gRPC method and the conversion of its responses for a gateway path without its prefix `/v3/`, such as `kv/put`.
+        /// `path` is, for example, `kv/put`.
         pub(super) fn find(path: &str) -> Option<&'static GatewayRoute> {
             Some(match path {
                 $($path $(| $alias)? => const {

@@ -19,7 +19,6 @@ const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
 const STANDARD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, LENIENT);
 const URL_SAFE: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT);
 
-/// One value in a request's JSON.
 pub(super) enum JsonValue<'a> {
     /// The content of a string.
     Quoted(Cow<'a, str>),
@@ -27,8 +26,9 @@ pub(super) enum JsonValue<'a> {
     Bare(Cow<'a, str>),
 }
 
-/// Appends `value` to `protobuf` as `field`. `None` if it is not a value of the field's type. As in etcd, an unknown name of an
-/// enumeration is no error: it appends nothing, so the field keeps its default.
+/// Appends `value` to `protobuf` as `field`. `None` if it is not a value of the field's type. As in
+/// etcd, an unknown name of an enumeration is no error: it appends nothing, so the field keeps its
+/// default.
 pub(super) fn encode(field: &Field, value: JsonValue<'_>, protobuf: &mut Vec<u8>) -> Option<()> {
     use JsonValue::{Bare, Quoted};
     match (field.kind, value) {
@@ -81,7 +81,8 @@ fn decode_base64(text: &str) -> Option<Vec<u8>> {
     decode(&STANDARD, &text).or_else(|| decode(&URL_SAFE, &text))
 }
 
-/// The exact value of a decimal number such as `-7`, `5.0` or `1.5e3`. `None` unless it is an integer.
+/// The exact value of a decimal number such as `-7`, `5.0` or `1.5e3`. `None` unless it is an
+/// integer.
 fn parse_integer(text: &str) -> Option<i128> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
@@ -103,7 +104,6 @@ fn parse_integer(text: &str) -> Option<i128> {
     }
 }
 
-/// Whether a field of type `kind` can hold `number`.
 fn is_in_range(number: i128, kind: FieldKind) -> bool {
     match kind {
         FieldKind::Int64 => i64::try_from(number).is_ok(),
@@ -130,7 +130,8 @@ fn append_bytes(field: &Field, bytes: &[u8], protobuf: &mut Vec<u8>) {
     }
 }
 
-/// Whether protobuf encodes a zero or empty value of `field`. It omits that unless its presence has a meaning.
+/// Whether protobuf encodes a zero or empty value of `field`. It omits that unless its presence has
+/// a meaning.
 fn encodes_default(field: &Field) -> bool {
     field.is_list || field.is_in_oneof
 }

@@ -1,5 +1,5 @@
-//! Requests as text, in the form of etcd's log: with keys, and with sizes instead of values. Only requests about keys
-//! have a text, since others may have passwords.
+//! Requests as text, in the form of etcd's log: with keys, and with sizes instead of values. Only
+//! requests about keys have a text, since others may have passwords.
 
 use std::fmt::{Display, Write};
 
@@ -12,10 +12,8 @@ use urd_proto::etcdserverpb::{
 };
 use urd_store::command::Command;
 
-/// The text of a request in a slow-request warning is truncated to this many bytes.
 const TEXT_BYTES_MAX: usize = 2048;
 
-/// A write as text for the log of slow requests. Empty unless it is about keys, since other requests may have passwords.
 pub(super) fn of_command(command: &Command) -> String {
     truncate_for_log(match command {
         Command::Put(request) => put(request),
@@ -50,14 +48,12 @@ struct Fields {
 }
 
 impl Fields {
-    /// Appends `name:value` to the text.
     fn add(mut self, name: &str, value: impl Display) -> Self {
         let space = if self.text.is_empty() { "" } else { " " };
         write!(self.text, "{space}{name}:{value}").expect("invariant: a String takes any text");
         self
     }
 
-    /// Appends `name:value` to the text, unless the field has its default value.
     fn add_unless(self, is_default: bool, name: &str, value: impl Display) -> Self {
         if is_default { self } else { self.add(name, value) }
     }
@@ -68,18 +64,15 @@ impl Fields {
         self.add_unless(value.is_empty(), name, format_args!("\"{}\"", begin.escape_ascii()))
     }
 
-    /// Appends a numeric field, unless it is 0.
     fn number(self, name: &str, value: i64) -> Self {
         self.add_unless(value == 0, name, value)
     }
 
-    /// Appends a boolean field, unless it is false.
     fn flag(self, name: &str, value: bool) -> Self {
         self.add_unless(!value, name, value)
     }
 }
 
-/// A put as text for the log of slow requests, with the size of its value instead of the value.
 fn put(request: &PutRequest) -> String {
     let fields = Fields::default()
         .bytes("key", &request.key)
@@ -92,7 +85,6 @@ fn put(request: &PutRequest) -> String {
     fields.text + " "
 }
 
-/// A range request as text for the log of slow requests, without the fields that have their default value.
 fn range(request: &RangeRequest) -> String {
     let order = request.sort_order();
     let target = request.sort_target();
@@ -113,7 +105,6 @@ fn range(request: &RangeRequest) -> String {
         .text
 }
 
-/// A deletion as text for the log of slow requests, without the fields that have their default value.
 fn delete_range(request: &DeleteRangeRequest) -> String {
     Fields::default()
         .bytes("key", &request.key)
@@ -122,7 +113,7 @@ fn delete_range(request: &DeleteRangeRequest) -> String {
         .text
 }
 
-/// A transaction as text for the log of slow requests. The mix of `<>` and `{}` is that of etcd's log.
+/// The mix of `<>` and `{}` is that of etcd's log.
 fn txn(request: &TxnRequest) -> String {
     let operations = |operations: &[RequestOp]| {
         let texts = operations.iter().map(|operation| match &operation.request {
@@ -145,7 +136,6 @@ fn txn(request: &TxnRequest) -> String {
     )
 }
 
-/// A transaction's compare as text in the form of etcd's log, with the size of a value instead of the value.
 fn compare(compare: &Compare) -> String {
     let result = compare.result();
     let target = compare.target();

@@ -1,4 +1,5 @@
-//! The member's archive for point-in-time restores: opened at the start, fed by the log shard, ended last.
+//! The member's archive for point-in-time restores. It is opened at startup, fed by the log shard,
+//! and closed last.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,10 +26,12 @@ use urd_system::stop::Stop;
 /// The file that records up to which entry this member's log is in the archive.
 const UPLOADED_FILE: &str = "uploaded";
 
-/// Starts the archiver, and returns it with its queue of applied entries. `None` if no archive is configured.
+/// Starts the archiver, and returns it with its queue of applied entries. `None` if no archive is
+/// configured.
 ///
 /// # Errors
-/// Another process uses the archive's directory. After other errors of the directory, the archiver retries.
+/// Another process uses the archive's directory. After other errors of the directory, the archiver
+/// retries.
 pub fn start(
     config: &Config,
     shared: &MemberShared,
@@ -64,7 +67,6 @@ pub fn start(
         progress: config.state_dir().join(UPLOADED_FILE),
     };
     let publication = Arc::clone(&shared.publication);
-    // The closure gives the archiver's thread the newest view of the store, and this member's role.
     let started = Archiver::start(destination, options, status, lower_thread_priority, move || {
         let published = publication.load();
         (published.view.clone(), uploader_role(&published, member))
@@ -73,7 +75,8 @@ pub fn start(
     Ok(Some(started.map_err(failed)?))
 }
 
-/// The role of the member `own_id`. It is unsettled until that member knows a leader, and has applied an entry of its term.
+/// The role of the member `own_id`. It is unsettled until that member knows a leader, and has
+/// applied an entry of its term.
 fn uploader_role(published: &Published, own_id: MemberId) -> UploaderRole {
     match published.leader {
         _ if published.view.term() != published.term => UploaderRole::Unsettled,
@@ -83,7 +86,8 @@ fn uploader_role(published: &Published, own_id: MemberId) -> UploaderRole {
     }
 }
 
-/// Opens the archive's directory. The outer error aborts the member's startup. The inner one may be temporary, and is retried.
+/// Opens the archive's directory. The outer error aborts the member's startup. The inner one may be
+/// temporary, and is retried.
 fn open(
     directory: &Path,
     owner: ArchiveOwner,
@@ -103,8 +107,6 @@ fn open(
 pub struct ArchiveFeed(pub ArchiveQueue);
 
 impl ApplyObserver for ArchiveFeed {
-    /// Queues an applied raft entry for the archiver's thread. `revision` is the store's after it, if known. `proposal` is the
-    /// encoded id of its proposal, or empty.
     fn applied(
         &mut self,
         index: Index,
@@ -116,7 +118,8 @@ impl ApplyObserver for ArchiveFeed {
         self.0.push(index, term, revision, proposal, batch);
     }
 
-    /// The first entry that the raft log must keep, so that a crash leaves no gap in the archive. `None` if it need keep none.
+    /// The first entry that the raft log must keep, so that a crash leaves no gap in the archive.
+    /// `None` if it need keep none.
     fn needed(&self) -> Option<Index> {
         self.0.needed()
     }

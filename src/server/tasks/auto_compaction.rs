@@ -1,8 +1,9 @@
-//! Automatic compaction (`--auto-compaction-mode`, `--auto-compaction-retention`). Only the leader proposes it.
+//! Automatic compaction (`--auto-compaction-mode`, `--auto-compaction-retention`). Only the leader
+//! proposes it.
 //!
-//! As in etcd, *periodic* keeps the revisions of the last period: it samples the newest revision ten times in each period, or in
-//! each hour if that is shorter, and compacts after every tenth sample. *Revision* keeps a number of revisions,
-//! and compacts every five minutes.
+//! As in etcd, *periodic* keeps the revisions of the last period: it samples the newest revision
+//! ten times in each period, or in each hour if that is shorter, and compacts after every tenth
+//! sample. *Revision* keeps a number of revisions, and compacts every five minutes.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -19,14 +20,12 @@ use urd_store::command::CommandKind;
 
 use crate::tasks::response_log::log_response;
 
-/// Periodic compaction samples the store's revision this many times per retention period, or per hour if the period is longer.
 const SAMPLES_PER_COMPACTION: u32 = 10;
 const COMPACTION_PERIOD_MAX: Duration = Duration::from_secs(3600);
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// Interval between compactions with `--auto-compaction-mode=revision`.
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Proposes the compactions of `--auto-compaction-mode` while this member leads, for as long as the executor runs.
 pub async fn run(shard: Rc<ServerShard>, mode: AutoCompaction) {
     let Some(mut schedule) = CompactionSchedule::new(mode) else { return };
     loop {
@@ -37,7 +36,6 @@ pub async fn run(shard: Rc<ServerShard>, mode: AutoCompaction) {
         if let Some(revision) = due_revision
             && revision > published.view.compacted()
             && leads
-            // Not during a migration from etcd.
             && published.view.migration_record().is_none()
         {
             tracing::info!(revision = revision.0, "automatic compaction");
@@ -51,7 +49,8 @@ pub async fn run(shard: Rc<ServerShard>, mode: AutoCompaction) {
 #[derive(Debug, Default)]
 struct CompactionSchedule {
     interval: Duration,
-    /// Samples of the store's revision over the last retention period, oldest first. Periodic compaction compacts to the oldest.
+    /// Samples of the store's revision over the last retention period, oldest first. Periodic
+    /// compaction compacts to the oldest.
     sampled_revisions: VecDeque<Revision>,
     samples_max: usize,
     samples_since_compaction: u32,
@@ -60,8 +59,7 @@ struct CompactionSchedule {
 }
 
 impl CompactionSchedule {
-    /// The schedule of automatic compactions, or `None` if they are off. As in etcd, the periodic mode samples the store's
-    /// revision `SAMPLES_PER_COMPACTION` times in each period or hour, whichever is shorter, and keeps the samples of one period.
+    /// `None` if automatic compaction is off.
     fn new(mode: AutoCompaction) -> Option<Self> {
         match mode {
             AutoCompaction::Off => None,
@@ -80,12 +78,14 @@ impl CompactionSchedule {
         }
     }
 
-    /// The revision to compact to, if a compaction is due. Call it once per `self.interval` with the store's current revision.
+    /// The revision to compact to, if a compaction is due. Call it once per `self.interval` with
+    /// the store's current revision.
     fn sample(&mut self, newest: Revision) -> Option<Revision> {
         if let Some(retained_revisions) = self.retained_revisions {
             return Some(Revision(newest.0 - retained_revisions)).filter(|revision| revision.0 > 0);
         }
-        // Periodic mode: once the samples span the retention period, the oldest is the revision of one period ago.
+        // Periodic mode: once the samples span the retention period, the oldest is the revision of
+        // one period ago.
         self.sampled_revisions.push_back(newest);
         self.samples_since_compaction += 1;
         if self.sampled_revisions.len() <= self.samples_max {

@@ -1,5 +1,5 @@
-//! Connects [`migration::follow`](urd_api::migration::follow) with this member: the thread that copies from etcd reads the published
-//! view, and proposes through the shard on the log shard's executor.
+//! Runs the migration's [`replicator`] on its own thread. It reads the published view, and proposes
+//! through the shard on the log shard's executor.
 
 use std::path::PathBuf;
 use std::pin::pin;
@@ -26,13 +26,11 @@ use urd_system::clock::unix_seconds;
 
 type Outcome = Result<(), String>;
 
-/// An encoded step of the migration from etcd to propose, and the channel for its outcome.
 struct Proposal {
     message: Bytes,
     outcome: oneshot::Sender<Outcome>,
 }
 
-/// Gives the thread that copies from etcd access to this member: its store, its metrics, and proposals.
 struct MemberAccess {
     shared: Arc<MemberShared>,
     proposals: mpsc::UnboundedSender<Proposal>,
@@ -47,7 +45,7 @@ impl MigratingMember for MemberAccess {
         self.shared.restarter.restart_after_failed_read(damage);
     }
 
-    /// Whether this member is the leader, and has applied an entry of its term, and so all entries of earlier leaders.
+    /// Having applied an entry of its own term, a leader has applied all those of earlier leaders.
     fn leads(&self) -> bool {
         let published = self.shared.publication.load();
         published.leader == Some(self.shared.identity.member)
@@ -58,7 +56,6 @@ impl MigratingMember for MemberAccess {
         self.proposals.is_closed()
     }
 
-    /// Queues a step of the migration from etcd for the log shard to propose. The returned channel gets its outcome.
     fn propose(&self, step: Step) -> oneshot::Receiver<Outcome> {
         let (sender, receiver) = oneshot::channel();
         let message = Bytes::from(MigrationRequest { step: Some(step) }.encode_to_vec());
@@ -68,7 +65,8 @@ impl MigratingMember for MemberAccess {
             sender.send(Err(text)).ok();
             return receiver;
         }
-        // A failed send drops the proposal's outcome channel, which shows the caller that the member is stopping.
+        // A failed send drops the proposal's outcome channel, which shows the caller that the
+        // member is stopping.
         self.proposals.send(Proposal { message, outcome: sender }).ok();
         receiver
     }
@@ -82,25 +80,24 @@ impl MigratingMember for MemberAccess {
         self.shared.metrics.migration.caught_up.store(unix_seconds(time), Relaxed);
     }
 
-    /// Sets the gauge of the migrated leases that must not expire here yet, since clients can still renew them at etcd.
     fn record_held(&self, leases: usize) {
         self.shared.metrics.migration.held_leases.store(leases as u64, Relaxed);
     }
 
-    /// Sets the metric of the watchers that etcd still has after the migration. The count is signed only because protobuf's is.
+    /// The count is signed only because protobuf's is.
     fn record_watchers(&self, watchers: i64) {
         self.shared.metrics.migration.watchers.store(watchers.unsigned_abs(), Relaxed);
     }
 }
 
-/// Starts the thread that copies from etcd, and proposes the copied changes to raft until the member stops. Snapshots downloaded
-/// from etcd are stored in `snapshot_dir`.
+/// Starts the replicator's thread, and proposes its steps until the member stops.
 pub async fn run(shard: Rc<ServerShard>, client: Client, snapshot_dir: PathBuf) {
     let (proposals, mut proposal_receiver) = mpsc::unbounded_channel();
     let member_access = MemberAccess { shared: Arc::clone(&shard.host().shared), proposals };
     let cpus = shard.host().shared.shards.cpus.clone();
     let thread = urd_base::thread::spawn("urd-follow", move || {
-        // Ignore a failure to set the CPU affinity: the thread then shares the CPU of the executor that started it.
+        // Ignore a failure to set the CPU affinity: the thread then shares the CPU of the executor
+        // that started it.
         urd_runtime::set_affinity(&cpus).ok();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         match runtime {
@@ -112,12 +109,13 @@ pub async fn run(shard: Rc<ServerShard>, client: Client, snapshot_dir: PathBuf) 
         tracing::error!(%error, "cannot follow etcd: start a thread");
     }
     let mut stopping = pin!(shard.until_draining());
-    // Propose until the member stops. Queued changes are dropped at the stop: the next leader reads them from etcd again.
+    // Propose until the member stops. Queued changes are dropped at the stop: the next leader reads
+    // them from etcd again.
     while let Some(Proposal { message, outcome }) =
         or(proposal_receiver.recv(), after(stopping.as_mut(), None)).await
     {
         let reply = callback(|response| {
-            // The outcome is dropped if the thread that copies from etcd no longer waits for it.
+            // The replicator may no longer be waiting.
             outcome.send(response.map(drop).map_err(|status| status.message.into_owned())).ok();
         });
         shard.propose(CommandKind::Migration, &message, reply);

@@ -1,4 +1,5 @@
-//! Asks the other members for [reports](MemberReport) while somebody looks at the console, and for each sample of the load.
+//! Asks the other members for [reports](MemberReport) while somebody looks at the console, and for
+//! each sample of the load.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,11 +17,11 @@ use urd_runtime as runtime;
 use urd_shard::MemberShared;
 use urd_system::clock::unix_nanoseconds;
 
-/// Interval at which the log shard checks whether the web console has asked for the members' status reports.
+/// Interval at which the log shard checks whether the web console has asked for the members' status
+/// reports.
 const INTERVAL: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A task that requests the members' status reports while the web console is open.
 pub async fn run(shared: Arc<MemberShared>, transport: Rc<PeerTransport>) {
     loop {
         runtime::tick(INTERVAL).await;
@@ -45,7 +46,8 @@ pub async fn refresh(shared: &MemberShared, transport: &PeerTransport) -> Arc<Ve
     reports
 }
 
-/// Requests the report of `member`. Earlier releases do not know this request, and respond with an error.
+/// Requests the report of `member`. Earlier releases do not know this request, and respond with an
+/// error.
 pub async fn request(transport: &PeerTransport, member: MemberId) -> Result<MemberReport, String> {
     let response =
         transport.request(member, PeerRequestKind::Report as u8, Bytes::new(), TIMEOUT).await;
@@ -53,7 +55,6 @@ pub async fn request(transport: &PeerTransport, member: MemberId) -> Result<Memb
     MemberReport::decode(body).map_err(|error| error.to_string())
 }
 
-/// This member's status report: its raft position, sizes, counters and health.
 pub fn own_report(shared: &MemberShared) -> MemberReport {
     let published = shared.publication.load();
     MemberReport {
@@ -76,8 +77,6 @@ pub fn own_report(shared: &MemberShared) -> MemberReport {
     }
 }
 
-/// The part of a status report about background work: scrubs, repairs, the archive and a migration. `scrubbed`, `repaired` and
-/// `caught_up` are the Unix times, in seconds, at which that last happened, or 0.
 fn upkeep_report(shared: &MemberShared) -> UpkeepReport {
     let scrubs = shared.metrics.scrubs.get();
     let archive = &shared.metrics.archive;

@@ -1,8 +1,9 @@
 //! Takes part in the migration of `--migrate-from`.
 //!
-//! A migration begins in an empty cluster, and its progress is in the store until it is finished. When it begins, each member
-//! creates the file `migrated`, which lets the member start with the flag afterwards. Data without this file are not from a
-//! migration, and a start with the flag is refused.
+//! A migration begins in an empty cluster, and its progress is in the store until it is finished.
+//! When it begins, each member creates the file `migrated`, which lets the member start with the
+//! flag afterwards. Data without this file are not from a migration, and a start with the flag is
+//! refused.
 
 use std::fs;
 use std::path::Path;
@@ -27,20 +28,19 @@ use crate::tasks::follower;
 pub fn begin(shard: &Rc<ServerShard>, view: &View, state_dir: &Path) -> Result<(), RunError> {
     let migration = &shard.host().shared.migration;
     check_and_mark(migration, view, state_dir)?;
-    // The hold on etcd's leases outlasts the migration: the copied leases must not expire here while etcd may still renew them.
+    // The hold on etcd's leases outlasts the migration.
     if let Some(client) = migration.client()
         && (migration.is_on() || view.lease_hold().is_some())
     {
         let following = follower::run(Rc::clone(shard), client.clone(), state_dir.to_owned());
         runtime::spawn_local(following).detach();
-        // This task undoes an abandoned switch from etcd, and keeps etcd read-only after a finished one.
         runtime::spawn_local(v3::migration::guard(Rc::clone(shard))).detach();
     }
     Ok(())
 }
 
-/// Refuses `--migrate-from` on data that are not from a migration, and marks an empty member as the target of one. Warns if the
-/// flag is missing during a migration, or is left after it.
+/// Refuses `--migrate-from` on data that are not from a migration, and marks an empty member as the
+/// target of one. Warns if the flag is missing during a migration, or is left after it.
 fn check_and_mark(migration: &Migration, view: &View, state_dir: &Path) -> Result<(), RunError> {
     migration.update_progress(view);
     if let Some(migration_record) = view.migration_record() {
@@ -62,7 +62,7 @@ fn check_and_mark(migration: &Migration, view: &View, state_dir: &Path) -> Resul
             }
         }
     } else if view.lease_hold().is_some() {
-        // The migration is finished, so it needs no marker. Its leases are kept alive while clients may renew them at etcd.
+        // The migration is finished, so it needs no marker.
         warn_of_held_leases(migration, view)?;
     } else if migration.client().is_some() {
         check_or_create_marker(view, state_dir)?;
@@ -70,11 +70,11 @@ fn check_and_mark(migration: &Migration, view: &View, state_dir: &Path) -> Resul
     Ok(())
 }
 
-/// For `--migrate-from` without a migration in progress: an empty member gets the marker file, and one with data must have it.
+/// For `--migrate-from` without a migration in progress: an empty member gets the marker file, and
+/// one with data must have it.
 fn check_or_create_marker(view: &View, state_dir: &Path) -> Result<(), RunError> {
     let marker_file = state_dir.join(MIGRATED);
     if is_empty(view) {
-        // A migration begins: create the marker file `migrated`. Without it, later starts refuse `--migrate-from`.
         let synced = fs::File::create(&marker_file)
             .and_then(|file| file.sync_all())
             .and_then(|()| sync_path(state_dir));
@@ -89,7 +89,6 @@ fn check_or_create_marker(view: &View, state_dir: &Path) -> Result<(), RunError>
     Ok(())
 }
 
-/// Warns that a finished migration still holds etcd's leases: they do not expire here while etcd may still renew them.
 fn warn_of_held_leases(migration: &Migration, view: &View) -> Checked<()> {
     let leases = view.held_leases()?.len();
     if migration.client().is_some() {

@@ -1,6 +1,8 @@
-//! Publishes a member's name and client URLs through the log, at each start at which they have changed.
+//! Publishes a member's name and client URLs through the log, at each start at which they have
+//! changed.
 //!
-//! The member accepts clients only after that, so that its first client finds it complete in the list of members.
+//! The member accepts clients only after that, so that its first client finds it complete in the
+//! list of members.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,23 +17,23 @@ use urd_shard::ServerShard;
 use urd_store::View;
 use urd_store::command::CommandKind;
 
-/// Pause between attempts to publish this member's name and client URLs.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// Whether the list of members has the name and the client URLs of `own_member`.
 pub fn lists_name_and_client_urls(view: &View, own_member: &Member) -> bool {
     view.members().get(MemberId(own_member.id)).is_some_and(|member| {
         member.name == own_member.name && member.client_urls == own_member.client_urls
     })
 }
 
-/// While this member starts, proposes its name and client URLs whenever its record in the member list differs. One
-/// check is not enough: entries that it applies while it catches up may set the name of an earlier start.
+/// While this member starts, proposes its name and client URLs whenever its record in the member
+/// list differs. One check is not enough: entries that it applies while it catches up may set the
+/// name of an earlier start.
 pub async fn run(shard: Rc<ServerShard>) {
     let own_member = &shard.host().shared.startup.advertised;
     while shard.is_starting() {
         let published = shard.published();
-        // A joining member must wait until it is in its own list of members before it publishes its name and URLs.
+        // A joining member must wait until it is in its own list of members before it publishes its
+        // name and URLs.
         let is_member = published.view.members().get(MemberId(own_member.id)).is_some();
         if is_member
             && published.leader.is_some()

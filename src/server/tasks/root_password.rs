@@ -1,12 +1,16 @@
-//! `--initial-root-password-file`: creates the user `root` and enables authentication, whenever it is disabled.
+//! `--initial-root-password-file`: creates the user `root` and enables authentication, whenever it
+//! is disabled.
 //!
-//! The member proposes etcd's usual requests in one batch, so members of earlier releases can apply them. They have no caller,
-//! and the store rejects such requests once authentication is enabled. So only the first of several members has an effect, and a
-//! member that lags cannot reset a password.
+//! The member proposes etcd's usual requests in one batch, so members of earlier releases can apply
+//! them. They have no caller, and the store rejects such requests once authentication is enabled.
+//! So only the first of several members has an effect, and a member that lags cannot reset a
+//! password.
 //!
-//! An existing `root` is replaced: while authentication was disabled, any client could set its password.
+//! An existing `root` is replaced: while authentication was disabled, any client could set its
+//! password.
 //!
-//! During a migration the source decides about users. The member proposes nothing, and `api::required_auth` keeps it closed.
+//! During a migration the source decides about users. The member proposes nothing, and
+//! `api::required_auth` keeps it closed.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -31,7 +35,8 @@ const START_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval of that check after the start, and the pause after a failure.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reads the password, and starts the task that enables authentication. `view` has the data that the start has found.
+/// Reads the password, and starts the task that enables authentication. `view` has the data that
+/// the start has found.
 ///
 /// # Errors
 /// The file has no usable password. This is only a warning if `view` has authentication enabled.
@@ -47,13 +52,11 @@ pub fn begin(shard: &Rc<ServerShard>, view: &View, config: &Config) -> Result<()
     Ok(())
 }
 
-/// Whether the member has to enable authentication for `--initial-root-password-file`. It accepts no clients before that. During
-/// a migration from etcd, the source decides about users instead.
+/// The member accepts no clients while this holds.
 pub fn must_enable_auth(shared: &MemberShared, view: &View) -> bool {
     shared.limits.requires_auth && !view.auth().is_enabled() && !shared.migration.is_on()
 }
 
-/// Enables authentication with `password` for `root` whenever it is disabled, for as long as the member runs.
 async fn run(shard: Rc<ServerShard>, password: Redacted<String>) {
     loop {
         // A failure does not count if another member has enabled authentication meanwhile.
@@ -80,8 +83,9 @@ async fn enable_auth(
         root_user_messages.push(encode(shard, &request).await?);
     }
     let enable_message = encode(shard, &AuthRequest::Enable(pb::AuthEnableRequest {})).await?;
-    // Nothing is awaited between these proposals, so they are in one entry. Only the outcome of `Enable` counts: the first
-    // request deletes any former `root`, and `Enable` fails unless the others have created the new one with its role.
+    // Nothing is awaited between these proposals, so they are in one entry. Only the outcome of
+    // `Enable` counts: the first request deletes any former `root`, and `Enable` fails unless the
+    // others have created the new one with its role.
     for message in &root_user_messages {
         shard.propose(CommandKind::Auth, message, callback(drop));
     }
@@ -90,7 +94,6 @@ async fn enable_auth(
     Ok(())
 }
 
-/// The requests that create or replace the user `root`, and give it the role `root`.
 fn root_user_requests(hashed_password: String) -> [AuthRequest; 4] {
     let root = || ROOT.to_owned();
     [

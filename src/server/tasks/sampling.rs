@@ -15,7 +15,6 @@ use urd_system::clock::unix_nanoseconds;
 
 use crate::tasks::member_reports;
 
-/// A task that samples request rates and write latencies for the web console.
 pub async fn run(shared: Arc<MemberShared>, transport: Rc<PeerTransport>) {
     let own_id = shared.identity.member;
     let mut previous_reports = Arc::new(vec![Reported {
@@ -47,8 +46,8 @@ pub async fn run(shared: Arc<MemberShared>, transport: Rc<PeerTransport>) {
     }
 }
 
-/// The increase per second of `counter` between `member`'s reports in `before` and `after`, by that member's clock. `None` if a
-/// report is missing, or if the member restarted between them.
+/// The increase per second of `counter` between `member`'s reports in `before` and `after`, by that
+/// member's clock. `None` if a report is missing, or if the member restarted between them.
 fn rate(
     member: MemberId,
     before: &[Reported],

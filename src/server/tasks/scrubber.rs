@@ -1,8 +1,11 @@
-//! Reads all files at a low pace, compares the data with those of the other members, and decides when to stop for a repair.
+//! Reads all files at a low pace, compares the data with those of the other members, and decides
+//! when to stop for a repair.
 //!
-//! Merges and checkpoints delete files meanwhile. So a file counts as damaged only if the member still uses it afterwards.
+//! Merges and checkpoints delete files meanwhile. So a file counts as damaged only if the member
+//! still uses it afterwards.
 //!
-//! A member with damage that no read has met can go on. It stays, and is not healthy, while the cluster needs it for a majority.
+//! A member with damage that no read has met can go on. It stays, and is not healthy, while the
+//! cluster needs it for a majority.
 
 use std::fs;
 use std::io;
@@ -31,12 +34,12 @@ use crate::tasks::hashes::comparer::Comparer;
 use crate::tasks::member_reports;
 use crate::tasks::slow_reader::SlowReader;
 
-/// The file whose modification time records the last scrub. If it is not empty, no scrub has run yet, and the time is that of the
-/// member's first start.
+/// The file whose modification time records the last scrub. If it is not empty, no scrub has run
+/// yet, and the time is that of the member's first start.
 const SCRUBBED_FILE: &str = "scrubbed";
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A page's checksum is verified at its first read. Doing so at every read is too slow, so only this many repeated reads per
-/// `CHECK_INTERVAL`, of all pages together, verify a checksum again.
+/// A page's checksum is verified at its first read. Doing so at every read is too slow, so only
+/// this many repeated reads per `CHECK_INTERVAL`, of all pages together, verify a checksum again.
 const PAGE_RECHECKS_MAX: u32 = 512;
 /// Interval at which a damaged member checks whether it can stop for a repair.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -52,23 +55,21 @@ pub struct Scrubber {
 }
 
 impl Scrubber {
-    /// For as long as the member runs, scrubs (reads all files to find damage) when that is due, and stops a damaged member for
-    /// its repair.
     pub async fn run(self) {
         let last_scrub = self.load_status().await;
         join3(self.scrub_when_due(last_scrub), self.do_periodic_upkeep(), self.stop_when_damaged())
             .await;
     }
 
-    /// Publishes the times of the last scrub and the last repair, from their files. Returns the time from which the scrub
-    /// interval counts.
+    /// Publishes the times of the last scrub and the last repair, from their files. Returns the
+    /// time from which the scrub interval counts.
     async fn load_status(&self) -> SystemTime {
         let state_dir = self.config.state_dir();
         let scrubs = &self.shard.state().scrubs;
         let modified_at =
             |name| fs::metadata(state_dir.join(name)).and_then(|it| it.modified()).ok();
-        // The scrub interval counts from this file's modification time, so create it at the first start. It gets contents, since
-        // an empty file means that a scrub has run.
+        // The scrub interval counts from this file's modification time, so create it at the first
+        // start. It gets contents, since an empty file means that a scrub has run.
         if modified_at(SCRUBBED_FILE).is_none() {
             let path = state_dir.join(SCRUBBED_FILE);
             self.pool.run(move || fs::write(path, "not yet\n").ok()).await;
@@ -85,8 +86,8 @@ impl Scrubber {
         modified_at(SCRUBBED_FILE).unwrap_or_else(SystemTime::now)
     }
 
-    /// Periodically saves a changed member list for use in repairs, reports known damage to health probes, and refills the
-    /// engine's budget for verifying page checksums on repeated reads.
+    /// Periodically saves a changed member list for use in repairs, reports known damage to health
+    /// probes, and refills the engine's budget for verifying page checksums on repeated reads.
     async fn do_periodic_upkeep(&self) {
         let mut last_saved = None;
         loop {
@@ -106,7 +107,8 @@ impl Scrubber {
                 self.restarter().set_has_peers(known.members().len() > 1);
                 let to_save = known.clone();
                 let state_dir = self.config.state_dir();
-                // Only warn if the member list for repairs cannot be saved, as on a full disk: the next scrub saves it.
+                // Only warn if the member list for repairs cannot be saved, as on a full disk: the
+                // next scrub saves it.
                 if let Err(error) = runtime::spawn_blocking(move || to_save.write(&state_dir)).await
                 {
                     tracing::warn!("{error}");
@@ -121,7 +123,8 @@ impl Scrubber {
         &self.shard.host().shared.restarter
     }
 
-    /// The members and this member's identity, to be saved for a repair. `None` while a joining member has no list yet.
+    /// The members and this member's identity, to be saved for a repair. `None` while a joining
+    /// member has no list yet.
     fn known_members(&self) -> Option<KnownMembers> {
         let published = self.shard.published();
         let members = published.view.members();
@@ -131,7 +134,6 @@ impl Scrubber {
         Some(KnownMembers::new(&self.identity, members.iter()))
     }
 
-    /// Reads all files to find damage, in each scrub interval after `last_scrub` and on request.
     async fn scrub_when_due(&self, mut last_scrub: SystemTime) {
         let scrubs = &self.shard.state().scrubs;
         let interval = self.config.scrub_interval;
@@ -146,8 +148,8 @@ impl Scrubber {
         }
     }
 
-    /// Reads all files to find damage. If they are intact, also compares the data with those of the other members. Publishes the
-    /// result under `scrub_number`, and returns the time of the end.
+    /// If the files are intact, also compares the data with the other members'. Publishes the
+    /// result under `scrub_number`, and returns the time at which it ended.
     async fn scrub(&self, scrub_number: u64) -> SystemTime {
         tracing::info!("scrubbing the files");
         let mut read_bytes = 0;
@@ -178,11 +180,12 @@ impl Scrubber {
         ended_at
     }
 
-    /// Verifies each file of the store, and adds the bytes read to `read_bytes`. The error describes the first damage.
+    /// Verifies each file of the store, and adds the bytes read to `read_bytes`. The error
+    /// describes the first damage.
     async fn scrub_store(&self, read_bytes: &mut u64) -> Result<(), String> {
         let listed_files = || self.shard.published().view.snapshot().files();
         let mut files_to_verify = Vec::new();
-        // The manifest, which lists the files of a checkpoint, exists only after the first checkpoint.
+        // The manifest exists only after the first checkpoint.
         if self.shard.published().sizes.checkpoint > 0 {
             files_to_verify.push(StoredFile::manifest());
         }
@@ -193,7 +196,8 @@ impl Scrubber {
             let file_to_verify = file.clone();
             let verified = self.pool.run(move || {
                 verify_file(&path, |name, reader| {
-                    // The trailer at the end of the file has the length of its data, which the verification needs first.
+                    // The trailer at the end of the file has the length of its data, which the
+                    // verification needs first.
                     let last_chunk =
                         reader.read_last_chunk().map_err(|error| format!("{name}: {error}"))?;
                     file_to_verify.verify(name, &last_chunk, |out| reader.read(out))
@@ -202,8 +206,8 @@ impl Scrubber {
             match verified.await {
                 Ok(file_bytes) => *read_bytes += file_bytes,
                 Err(damage) => {
-                    // Damage counts only if the store still lists the file. Wait before checking: installing a snapshot
-                    // deletes the old files before it updates that list.
+                    // Damage counts only if the store still lists the file. Wait before checking:
+                    // installing a snapshot deletes the old files before it updates that list.
                     runtime::sleep(STOP_CHECK_INTERVAL).await;
                     if is_manifest || listed_files().contains(&file) {
                         self.shard
@@ -218,8 +222,8 @@ impl Scrubber {
         Ok(())
     }
 
-    /// Verifies the durable part of each log segment, and adds the bytes read to `read_bytes`. The error describes the first
-    /// damage.
+    /// Verifies the durable part of each log segment, and adds the bytes read to `read_bytes`. The
+    /// error describes the first damage.
     async fn scrub_log(&self, read_bytes: &mut u64) -> Result<(), String> {
         let segment_ends = || self.inbox.durable_segment_ends.borrow().clone();
         for end in segment_ends() {
@@ -232,8 +236,8 @@ impl Scrubber {
             match verified.await {
                 Ok(file_bytes) => *read_bytes += file_bytes,
                 Err(damage) => {
-                    // Damage counts only if the log still uses the segment. Wait for the list of used segments, which is
-                    // refreshed only once per heartbeat interval.
+                    // Damage counts only if the log still uses the segment. Wait for the list of
+                    // used segments, which is refreshed only once per heartbeat interval.
                     runtime::sleep(STOP_CHECK_INTERVAL + 2 * self.config.heartbeat_interval).await;
                     if segment_ends().iter().any(|used| used.segment == end.segment) {
                         return Err(damage);
@@ -244,7 +248,8 @@ impl Scrubber {
         Ok(())
     }
 
-    /// Compares the hash of the newest revision with the other members', and stops for a repair if a majority differs.
+    /// Compares the hash of the newest revision with the other members', and stops for a repair if
+    /// a majority differs.
     async fn compare_data(&self) {
         let view = self.shard.published().view.clone();
         // With fewer than three members, the others cannot be a majority.
@@ -253,12 +258,12 @@ impl Scrubber {
         }
     }
 
-    /// After a scrub without damage, records its time, and rewrites the files `members` and `identity.json` if they are wrong.
+    /// After a scrub without damage, records its time, and rewrites the files `members` and
+    /// `identity.json` if they are wrong.
     async fn record_clean_scrub(&self) {
         let known = self.known_members();
         let state_dir = self.config.state_dir();
         let write = move || {
-            // An empty file means that a scrub has run, at its modification time.
             fs::write(state_dir.join(SCRUBBED_FILE), "").ok();
             known.map(|it| it.write(&state_dir).and_then(|()| it.restore_identity(&state_dir)))
         };
@@ -267,8 +272,8 @@ impl Scrubber {
         }
     }
 
-    /// Stops a member with known damage for its repair, as soon as the cluster can do without it. A member without peers stops
-    /// only for a damaged index, which it can rebuild.
+    /// Stops a member with known damage for its repair, as soon as the cluster can do without it. A
+    /// member without peers stops only for a damaged index, which it can rebuild.
     async fn stop_when_damaged(&self) {
         let mut has_warned = false;
         loop {
@@ -286,7 +291,8 @@ impl Scrubber {
                 is_index_damaged: scrub_status.is_index_damaged,
             };
             if member.may_stop(async |voter| self.is_peer_damaged(voter).await).await {
-                // After the stop, the recorded damage makes the process restart and repair its files.
+                // After the stop, the recorded damage makes the process restart and repair its
+                // files.
                 return self.stop.request();
             }
             if !has_warned {
@@ -312,7 +318,8 @@ impl Scrubber {
     }
 }
 
-/// Verifies a file, reading it at a throttled rate. Returns the number of bytes read, or a description of the damage.
+/// Verifies a file, reading it at a throttled rate. Returns the number of bytes read, or a
+/// description of the damage.
 fn verify_file(
     path: &Path,
     verify: impl FnOnce(&str, &mut SlowReader) -> Result<(), String>,
@@ -322,7 +329,8 @@ fn verify_file(
         Ok(mut reader) => verify(&name, &mut reader).map(|()| reader.offset),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Err(format!("{name} is missing")),
         Err(error) if error.raw_os_error() == Some(libc::EIO) => Err(format!("{name}: {error}")),
-        // Only `ENOENT` and `EIO` show damage. Skip a file that fails to open for another reason, such as a lack of descriptors.
+        // Only `ENOENT` and `EIO` show damage. Skip a file that fails to open for another reason,
+        // such as a lack of descriptors.
         Err(error) => {
             tracing::warn!(%error, "the scrub skips {name}");
             Ok(0)

@@ -9,12 +9,14 @@ use std::time::{Duration, Instant};
 
 use memmap2::MmapMut;
 
-/// Size of one read of a scrub. It is small, because a write to the log may have to wait for one read.
+/// Size of one read of a scrub. It is small, because a write to the log may have to wait for one
+/// read.
 const READ_BYTES: usize = 128 << 10;
-/// The shortest pause after a read. It limits the rate to 32 MB a second.
+/// The shortest pause after a read. It limits the rate to 32 MB per second.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// The pause after a read, as a multiple of the read's duration. So a slow or busy disk gets fewer reads.
+/// The pause after a read, as a multiple of the read's duration. So a slow or busy disk gets fewer
+/// reads.
 const PAUSE_FACTOR: u32 = 9;
 const PAGE_BYTES: u64 = 4096;
 
@@ -26,17 +28,19 @@ pub(crate) struct SlowReader {
 }
 
 impl SlowReader {
-    /// Opens a file to read it from the disk, bypassing the page cache where the file system allows that.
+    /// Opens a file to read it from the disk, bypassing the page cache where the file system allows
+    /// that.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
-        // A mapping is aligned, as `O_DIRECT` requires.
         let mut buffer = MmapMut::map_anon(READ_BYTES)?;
         let direct = File::options().read(true).custom_flags(libc::O_DIRECT).open(path);
-        // Try one read: some file systems accept `O_DIRECT` when opening, and refuse it only when reading.
+        // Try one read: some file systems accept `O_DIRECT` when opening, and refuse it only when
+        // reading.
         let direct = direct.and_then(|file| file.read_at(&mut buffer, 0).map(|_| file));
         Ok(Self { file: direct.or_else(|_| File::open(path))?, buffer, offset: 0 })
     }
 
-    /// Reads the chunk that contains the file's last page. The chunk begins at an aligned offset, as `O_DIRECT` requires.
+    /// Reads the chunk that contains the file's last page. The chunk begins at an aligned offset,
+    /// as `O_DIRECT` requires.
     pub(crate) fn read_last_chunk(&mut self) -> io::Result<Vec<u8>> {
         let last_page_offset = self.file.metadata()?.len().saturating_sub(PAGE_BYTES);
         let chunk_offset = last_page_offset - last_page_offset % READ_BYTES as u64;
@@ -44,9 +48,11 @@ impl SlowReader {
         Ok(self.buffer[..bytes].to_vec())
     }
 
-    /// Appends the file's next chunk to `out`, and sleeps to limit the read rate. Returns the chunk's length; 0 at the end.
+    /// Appends the file's next chunk to `out`, and sleeps to limit the read rate. Returns the
+    /// chunk's length; 0 at the end.
     pub(crate) fn read(&mut self, out: &mut Vec<u8>) -> io::Result<usize> {
-        // After a short read the file has ended. Do not read again: `O_DIRECT` fails at an unaligned offset.
+        // After a short read the file has ended. Do not read again: `O_DIRECT` fails at an
+        // unaligned offset.
         if !self.offset.is_multiple_of(READ_BYTES as u64) {
             return Ok(0);
         }
@@ -54,7 +60,6 @@ impl SlowReader {
         let bytes = self.file.read_at(&mut self.buffer, self.offset)?;
         out.extend_from_slice(&self.buffer[..bytes]);
         self.offset += bytes as u64;
-        // The pause grows with the read's duration, so a slow or busy disk gets fewer reads.
         thread::sleep((started_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX));
         Ok(bytes)
     }

@@ -42,7 +42,8 @@ pub fn periodic_corruption_checks(
     runtime::spawn_local(scrubber.run()).detach();
 }
 
-/// Starts the tasks of the web console: one samples the metrics for its graphs, and one collects the status of all members.
+/// Starts the tasks of the web console: one samples the metrics for its graphs, and one collects
+/// the status of all members.
 pub fn console_tasks(shared: &Arc<MemberShared>, transport: &Rc<PeerTransport>) {
     runtime::spawn_local(sampling::run(Arc::clone(shared), Rc::clone(transport))).detach();
     runtime::spawn_local(member_reports::run(Arc::clone(shared), Rc::clone(transport))).detach();

@@ -1,6 +1,8 @@
-//! Copies a snapshot of etcd. Its database lists all changes in the order of revisions, as the store needs them.
+//! Copies a snapshot of etcd. Its database lists all changes in the order of revisions, as the
+//! store needs them.
 //!
-//! The copy continues after the last copied revision. If etcd has compacted later changes, the store is cleared first.
+//! The copy continues after the last copied revision. If etcd has compacted later changes, the
+//! store is cleared first.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -37,7 +39,7 @@ struct Temporary(PathBuf);
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        // An error is ignored: the next start removes a leftover download of etcd's snapshot.
+        // If this fails, the next startup removes the file.
         std::fs::remove_file(&self.0).ok();
     }
 }
@@ -48,7 +50,7 @@ impl<M: MigratingMember> Follower<M> {
         drop(Temporary(self.directory.join(DOWNLOAD_FILE)));
     }
 
-    /// Downloads and checks a snapshot of etcd: for a copy of all data, or for changed passwords while a watch copies the keys.
+    /// Downloads and verifies a snapshot, either for a full copy or to get changed passwords.
     pub(super) async fn download_snapshot(&self) -> Result<Download, Interruption> {
         let path = self.directory.join(DOWNLOAD_FILE);
         let file_error = |error| Interruption::File { path: path.clone(), error };
@@ -64,9 +66,9 @@ impl<M: MigratingMember> Follower<M> {
             }
         }
         drop(file);
-        // The source may have been restored or replaced meanwhile. Fail if it has lost changes that were copied earlier.
+        // The source may have been restored or replaced in the meantime.
         self.check_and_record_source_history().await?;
-        // Hash the snapshot on another thread, so that such a watch is not delayed.
+        // Hash on another thread, so that the watch that copies the keys is not delayed.
         let verification = tokio::task::spawn_blocking(move || {
             let database = Database::open(&path)?;
             snapshot::verify(&database).map(|()| database)
@@ -76,13 +78,12 @@ impl<M: MigratingMember> Follower<M> {
         Ok(Download { database, _file: removed_on_drop })
     }
 
-    /// Copies the users, leases and keys of a downloaded etcd snapshot into this cluster, by proposing them to raft.
     pub(super) async fn copy_snapshot(&self, download: &Download) -> Result<(), Interruption> {
         let begun = Instant::now();
         let database = &download.database;
         let position = restore::position(database)?;
-        // Use the compacted revision that etcd has recorded (-1: none). The snapshot's oldest change does not show it, since
-        // changes from before a compaction may remain.
+        // Use the compacted revision that etcd has recorded (-1: none). The snapshot's oldest
+        // change does not show it, since changes from before a compaction may remain.
         let compacted = position.compacted.map_or(-1, |revision| revision.0);
         let snapshot = SourceSnapshot { revision: position.revision.0, compacted };
         tracing::info!(
@@ -99,12 +100,12 @@ impl<M: MigratingMember> Follower<M> {
         }
         let copied_revision = self.migration_record()?.revision;
         let mut proposals = Proposals::new(&self.member);
-        // `Snapshot` and `Copied` mark the beginning and the end of the copy. Changes up to `copied_revision` are here already.
+        // `Snapshot` and `Copied` mark the beginning and the end of the copy. Changes up to
+        // `copied_revision` are here already.
         proposals.add(Step::Snapshot(snapshot)).await?;
         proposals.add_all(lease_steps(&read_leases(database)?, /* removed_ids */ &[])).await?;
         if let Some(changes) = database.bucket(buckets::KEY.as_bytes())? {
             let mut entries = ChangeEntries::new(Revision(copied_revision));
-            // Each raft entry also carries etcd's newest known revision, which shows how far the copy lags.
             entries.raise_source_revision(position.revision);
             let mut first_key = Vec::new();
             ChangeKey { main: Revision(copied_revision + 1), sub: 0, is_deletion: false }
@@ -133,26 +134,26 @@ impl<M: MigratingMember> Follower<M> {
             revision: revision.max(1),
             users: restore::messages(database, buckets::AUTH_USERS)?,
             roles: restore::messages(database, buckets::AUTH_ROLES)?,
-            // `is_marked` sets the flag "etcd's users are copied" in the migration's record. Only releases with `MigrationHold`
-            // know that flag.
+            // Earlier releases do not know this flag in the migration record.
             is_marked: self.member.view().members().version().has(Feature::MigrationHold),
         };
         self.propose_all([Step::Users(users)]).await
     }
 
-    /// The replicated progress of the migration. Fails if there is no migration.
     pub(super) fn migration_record(&self) -> Result<MigrationRecord, Interruption> {
         self.member.view().migration_record().copied().ok_or(Interruption::PhaseChanged)
     }
 
-    /// Removes the data that this cluster has copied from etcd, by a series of raft entries. This release removes all keys at the
-    /// first entry. The series is for members of earlier releases, which remove the revisions up to each entry's `up_to`.
+    /// Removes the data that this cluster has copied from etcd, by a series of raft entries. This
+    /// release removes all keys at the first entry. The series is for members of earlier releases,
+    /// which remove the revisions up to each entry's `up_to`.
     pub(super) async fn clear_copied_data(&self) -> Result<(), Interruption> {
         let view = self.member.view();
         let mut proposals = Proposals::new(&self.member);
         let mut next_revision = Revision(1);
         while next_revision <= view.revision() {
-            // Skip about `CLEARED_PER_ENTRY` changes. Each costs `CHANGE_COST_BYTES`, and the visitor adds 0 bytes to that.
+            // Skip about `CLEARED_PER_ENTRY` changes. Each costs `CHANGE_COST_BYTES`, and the
+            // visitor adds 0 bytes to that.
             let budget_bytes = CLEARED_PER_ENTRY * CHANGE_COST_BYTES;
             next_revision = self.fail_if_damaged(for_each_change(
                 &view,
@@ -169,7 +170,8 @@ impl<M: MigratingMember> Follower<M> {
     }
 }
 
-/// Decodes a record of etcd's bucket `key` as a put or a deletion. `None` if the record has no user key.
+/// Decodes a record of etcd's bucket `key` as a put or a deletion. `None` if the record has no user
+/// key.
 fn decode_change(key: &[u8], value: &[u8]) -> Result<Option<Change>, EtcdFileError> {
     let Some(change) = restore::change(key, value)? else { return Ok(None) };
     let Revision(revision) = change.revision;
@@ -185,7 +187,8 @@ fn decode_change(key: &[u8], value: &[u8]) -> Result<Option<Change>, EtcdFileErr
     }))
 }
 
-/// The leases in a snapshot of etcd, each with its whole TTL left (`remaining` is 0). The store rejects a TTL below 1.
+/// The leases in a snapshot of etcd, each with its whole TTL left (`remaining` is 0). The store
+/// rejects a TTL below 1.
 fn read_leases(database: &Database) -> Result<Vec<MigratedLease>, EtcdFileError> {
     let leases = restore::messages::<buckets::EtcdLease>(database, buckets::LEASE)?;
     let to_copied_lease = |lease: buckets::EtcdLease| MigratedLease {

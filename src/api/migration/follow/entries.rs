@@ -1,5 +1,6 @@
-//! Groups changes and leases into entries of bounded size. All changes of a revision are in one entry, unless they are too large
-//! for it. A change that does not fit into any entry is cut into [pieces](Changes::piece).
+//! Groups changes and leases into entries of bounded size. All changes of a revision are in one
+//! entry, unless they are too large for it. A change that does not fit into any entry is cut into
+//! [pieces](Changes::piece).
 
 use std::collections::VecDeque;
 
@@ -11,21 +12,20 @@ use urd_store::migration::{Change, Changes, Leases, MigratedLease, Step};
 
 /// Most bytes of copied changes in one raft entry, unless a single revision is larger.
 const ENTRY_BYTES: usize = 1 << 20;
-/// Approximate size of each raft entry when the copied changes of one etcd revision are split over several.
+/// Approximate size of each entry of a split revision.
 const SPLIT_ENTRY_BYTES: usize = 8 << 20;
 /// Largest encoded size of a change, without key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 48;
-/// A copied key change above this size is split over raft entries. 256 bytes are left for the other fields of [`Changes`].
+/// A larger change is cut into pieces. 256 bytes are left for the other fields of [`Changes`].
 const CHANGE_BYTES_MAX: usize = REQUEST_BYTES_MAX - 256;
 const LEASES_PER_ENTRY: usize = 10_000;
 
 #[derive(Debug, Default)]
 pub struct ChangeEntries {
-    /// The last revision that the finished entries have completely.
+    /// The last revision that the finished entries contain in full. Each entry carries it, so that
+    /// the store can detect a gap.
     last_finished_revision: Revision,
-    /// etcd's revision of the newest key change that was added for copying.
     last_added_revision: Revision,
-    /// The newest revision that etcd has reported.
     newest_etcd_revision: Revision,
     changes: Vec<Change>,
     buffered_bytes: usize,
@@ -35,8 +35,6 @@ pub struct ChangeEntries {
 }
 
 impl ChangeEntries {
-    /// Creates an empty buffer that groups etcd's key changes after revision `after` into raft entries. So far, `after` is the
-    /// last revision in finished entries, the last one added, and the newest that the source etcd has reported.
     pub fn new(after: Revision) -> Self {
         Self {
             last_finished_revision: after,
@@ -46,14 +44,11 @@ impl ChangeEntries {
         }
     }
 
-    /// Records `revision` as etcd's newest, unless a later one is known.
     pub fn raise_source_revision(&mut self, revision: Revision) {
         self.newest_etcd_revision = self.newest_etcd_revision.max(revision);
     }
 
-    /// Buffers a key change copied from etcd, and finishes raft entries as they fill up. Changes must come in revision order. An
-    /// entry has whole revisions up to `ENTRY_BYTES`. A larger revision is alone in its entry, and is split into parts of
-    /// `SPLIT_ENTRY_BYTES`. A single change above `CHANGE_BYTES_MAX` fits no entry, so its bytes are cut into pieces.
+    /// Buffers a change, and finishes entries as they fill up. Changes must come in revision order.
     pub fn add(&mut self, change: Change) {
         let change_bytes = encoded_bytes_max(&change);
         let revision = Revision(change.revision);
@@ -63,7 +58,8 @@ impl ChangeEntries {
         {
             self.flush();
         }
-        // If the entry is full, end it after its last whole revision. The changes of the newest revision begin the next one.
+        // If the entry is full, end it after its last whole revision. The changes of the newest
+        // revision begin the next one.
         let whole_count =
             self.changes.partition_point(|earlier| earlier.revision < change.revision);
         if self.buffered_bytes + change_bytes > ENTRY_BYTES && whole_count > 0 {
@@ -74,7 +70,6 @@ impl ChangeEntries {
         }
         // A revision that is too large by itself continues in another entry.
         if self.buffered_bytes + change_bytes > SPLIT_ENTRY_BYTES && !self.changes.is_empty() {
-            // This part has whole changes, and no piece of one.
             self.finish_continued_entry(/* piece */ Bytes::new());
         }
         self.last_added_revision = revision;
@@ -85,7 +80,8 @@ impl ChangeEntries {
         self.changes.push(change);
     }
 
-    /// Encodes a change that is too large for one raft entry, and spreads the bytes over several. The store joins them again.
+    /// Encodes a change that is too large for one raft entry, and spreads the bytes over several.
+    /// The store joins them again.
     fn add_pieces(&mut self, change: Change) {
         let message = Changes { changes: vec![change], ..Changes::default() };
         let mut rest = Bytes::from(message.encode_to_vec());
@@ -95,18 +91,18 @@ impl ChangeEntries {
         }
     }
 
-    /// Turns the buffered changes into a raft entry. Call it only after a revision's last change. A revision that is too large
-    /// for one entry is split into parts, and needs a closing entry even if no change is left for it.
+    /// Finishes the current entry. Call it only after a revision's last change. A split revision
+    /// needs a closing entry even if no change is left for it.
     pub fn flush(&mut self) {
         if !self.changes.is_empty() || self.parts_of_split_revision > 0 {
             self.finish_whole_entry();
         }
     }
 
-    /// Queues the buffered changes as a raft entry which tells the store that its last revision is complete.
+    /// Finishes an entry whose last revision is complete.
     fn finish_whole_entry(&mut self) {
         let entry = self.take_entry();
-        // A large revision is split over several entries. If the earlier ones had all its changes, this one has none.
+        // The closing entry of a split revision may be empty.
         self.last_finished_revision = entry
             .changes
             .last()
@@ -115,16 +111,13 @@ impl ChangeEntries {
         self.finished_entries.push_back(entry);
     }
 
-    /// Moves the buffered changes into a finished raft entry whose revision continues in the next one. `piece` is empty, or a
-    /// part of a change that is too large for one entry.
+    /// Finishes an entry whose revision continues in the next one. `piece` may be empty.
     fn finish_continued_entry(&mut self, piece: Bytes) {
         let entry = Changes { has_more: true, piece, ..self.take_entry() };
         self.parts_of_split_revision += 1;
         self.finished_entries.push_back(entry);
     }
 
-    /// Takes the buffered changes as the next raft entry. `after` is the last revision that earlier entries complete, so that the
-    /// store can detect a gap. `source_revision` shows the copy's lag. `part` numbers the entries of a large revision from 0.
     fn take_entry(&mut self) -> Changes {
         self.buffered_bytes = 0;
         Changes {
@@ -137,12 +130,12 @@ impl ChangeEntries {
     }
 }
 
-/// An upper bound of a change's size in a raft entry.
 fn encoded_bytes_max(change: &Change) -> usize {
     change.key.len() + change.value.len() + CHANGE_OVERHEAD_BYTES
 }
 
-/// Takes the finished entries, the oldest first. More may follow after [`ChangeEntries::add`] or [`ChangeEntries::flush`].
+/// Takes the finished entries, the oldest first. More may follow after [`ChangeEntries::add`] or
+/// [`ChangeEntries::flush`].
 impl Iterator for ChangeEntries {
     type Item = Changes;
 
@@ -151,7 +144,6 @@ impl Iterator for ChangeEntries {
     }
 }
 
-/// The steps that create or update the leases `updated`, and remove those with the ids `removed_ids`.
 pub(super) fn lease_steps(
     updated: &[MigratedLease],
     removed_ids: &[i64],

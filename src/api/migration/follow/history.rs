@@ -1,7 +1,9 @@
-//! Records the history of a source that is Urd, and checks that its data continue those that were copied.
+//! Records the history of a source that is Urd, and checks that its data continue those that were
+//! copied.
 //!
-//! A source that was restored can have the same cluster id, and reach the copied revision again with other changes. The copy is
-//! then the only one of the changes after the backup, so it is neither continued nor replaced.
+//! A source that was restored can have the same cluster id, and reach the copied revision again
+//! with other changes. The copy is then the only one of the changes after the backup, so it is
+//! neither continued nor replaced.
 
 use urd_base::history::ClusterHistory;
 use urd_base::ids::{Index, Revision};
@@ -11,16 +13,15 @@ use urd_store::migration::{Source, Step};
 use super::{Follower, Interruption, MigratingMember, Position};
 
 impl<M: MigratingMember> Follower<M> {
-    /// If the source is Urd, records in the log its history (the random ids that tell its data from those of a restored or
-    /// replaced cluster), and the index of its log up to which all changes are copied. Fails if the source lacks changes that
-    /// were copied.
+    /// Also records the index in the source's log up to which all changes are copied. Fails if the
+    /// source lacks changes that were already copied.
     pub(super) async fn check_and_record_source_history(&self) -> Result<(), Interruption> {
         if !self.member.view().members().version().has(Feature::Histories) {
             return Ok(());
         }
         let status = self.source_status().await?;
-        // Skip a source that itself still follows another cluster: it gets a new history when it stops following, although it
-        // keeps its data.
+        // Skip a source that itself still follows another cluster: it gets a new history when it
+        // stops following, although it keeps its data.
         if status.urd_is_standby {
             return Ok(());
         }
@@ -60,11 +61,12 @@ impl<M: MigratingMember> Follower<M> {
         self.propose_all([Step::Source(Source::new(&source_history, copied_index))]).await
     }
 
-    /// An index in the source's log up to which all changes are copied, or 0 if this call finds none. `source_position` is where
-    /// the source is now. The copy of a busy source always lags that, so an earlier position is kept in `uncopied_position` until
-    /// `copied_revision` reaches it.
+    /// An index in the source's log up to which all changes are copied, or 0 if this call finds
+    /// none. `source_position` is where the source is now. The copy of a busy source always lags
+    /// that, so an earlier position is kept in `uncopied_position` until `copied_revision` reaches
+    /// it.
     fn copied_index(&self, source_position: Position, copied_revision: Revision) -> Index {
-        // A restore gives the source a new timeline id. Indexes from before it belong to another log.
+        // Indexes from before a restore belong to another log.
         let earlier = self
             .uncopied_position
             .take()
@@ -82,8 +84,9 @@ impl<M: MigratingMember> Follower<M> {
     }
 }
 
-/// Whether data with the history `found` have all changes of `recorded` up to `revision`. A restore branches off to a new
-/// timeline, so they do if they are on the same timeline, or if no branch since then begins before `revision`.
+/// Whether data with the history `found` have all changes of `recorded` up to `revision`. A restore
+/// branches off to a new timeline, so they do if they are on the same timeline, or if no branch
+/// since then begins before `revision`.
 fn continues(found: &ClusterHistory, recorded: &ClusterHistory, revision: Revision) -> bool {
     if found.origin != recorded.origin {
         return false;

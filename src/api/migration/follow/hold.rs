@@ -1,8 +1,8 @@
-//! After the switch, releases the [held](urd_store::migration::Hold) leases that have expired at etcd, and reports the clients
-//! that are still connected to etcd.
+//! After the switch, releases the [held](urd_store::migration::Hold) leases that have expired at
+//! etcd, and reports the clients that are still connected to etcd.
 //!
-//! etcd cannot revoke an expired lease while its writes are stopped, but it does not renew it either. While etcd does not
-//! respond, no lease is released: its holder may still reach etcd.
+//! etcd cannot revoke an expired lease while its writes are stopped, but it does not renew it
+//! either. While etcd does not respond, no lease is released: its holder may still reach etcd.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -16,21 +16,18 @@ use urd_store::migration::{Release, Step};
 use super::{Follower, Interruption, LEADER_CHECK_INTERVAL, MigratingMember, NEWEST};
 use crate::migration::watchers;
 
-/// Shortest pause between two checks whether the leases copied from etcd have expired there.
 const EXPIRY_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The pause between two checks for leases that have expired at etcd grows by one second for this many leases still to check.
+/// The poll interval grows by one second for this many held leases.
 const LEASES_PER_EXTRA_SECOND: u32 = 10_000;
-/// Remaining TTLs from etcd are capped at this time: a member of etcd that has just lost leadership reports centuries.
+/// Remaining TTLs from etcd are capped at this time: a member of etcd that has just lost leadership
+/// reports centuries.
 const REMAINING_MAX: Duration = Duration::from_secs(60);
 const LEASES_PER_ENTRY: usize = 1024;
-/// Interval at which the leader counts the watchers that are still connected to etcd after a migration, to warn of them.
 const WATCHER_COUNT_INTERVAL: Duration = Duration::from_secs(5);
-/// Shortest time between two equal warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl<M: MigratingMember> Follower<M> {
-    /// Lets each lease that was copied from etcd expire in this cluster once it has expired at etcd. Only the leader acts.
-    /// Returns when the lease expiry of this cluster no longer depends on etcd, or when the member stops.
+    /// Runs until the hold ends or the member stops. Only the leader acts.
     pub(super) async fn release_leases(&self) {
         let is_holding = || self.member.view().lease_hold().is_some() && !self.member.is_stopping();
         while is_holding() {
@@ -45,7 +42,7 @@ impl<M: MigratingMember> Follower<M> {
                     or(self.release_held_leases(), self.report_watchers()),
                 )
                 .await;
-                // Only the leader reports the numbers of held leases and of etcd's watchers, so reset them.
+                // Only the leader reports these numbers.
                 self.member.record_held(0);
                 self.member.record_watchers(0);
             }
@@ -53,10 +50,8 @@ impl<M: MigratingMember> Follower<M> {
         }
     }
 
-    /// Polls etcd for the held leases, and lets those expire here that have expired there. A lease is held if it was copied from
-    /// etcd, where its client may still renew it. Never returns.
+    /// Polls etcd for the held leases. Never returns.
     async fn release_held_leases(&self) {
-        // For each lease, the earliest time at which it can have expired at etcd.
         let mut earliest_expiries = HashMap::new();
         let mut warning_throttle = Throttle::new(WARNING_INTERVAL);
         loop {
@@ -68,7 +63,7 @@ impl<M: MigratingMember> Follower<M> {
             let now = Instant::now();
             self.member.record_held(held_count);
             if held_count == 0 {
-                // No lease waits for its expiry at etcd any more, and none will again. Idle until the caller drops this future.
+                // No lease will be held again, so idle until the caller drops this future.
                 return std::future::pending().await;
             }
             due_leases.retain(|id| earliest_expiries.get(id).is_none_or(|expiry| *expiry <= now));
@@ -87,13 +82,13 @@ impl<M: MigratingMember> Follower<M> {
                 }
                 break;
             }
-            // Poll less often if there are many leases.
             let extra_pause = Duration::from_secs(held_count as u64) / LEASES_PER_EXTRA_SECOND;
             sleep(EXPIRY_POLL_INTERVAL + extra_pause).await;
         }
     }
 
-    /// Lets the leases in `ids` expire in this cluster if they have expired at etcd. Records the others' earliest expiry.
+    /// Releases the leases in `ids` that have expired at etcd, and records the others' earliest
+    /// expiry.
     async fn release_expired(
         &self,
         ids: &[LeaseId],
@@ -104,7 +99,8 @@ impl<M: MigratingMember> Follower<M> {
         let now = Instant::now();
         let mut expired_ids = Vec::new();
         for (&id, times) in ids.iter().zip(lease_times) {
-            // Only a negative TTL means that the lease has expired: etcd rounds towards zero, so a live lease may report 0.
+            // Only a negative TTL means that the lease has expired: etcd rounds towards zero, so a
+            // live lease may report 0.
             match u64::try_from(times.ttl) {
                 Ok(seconds) => {
                     earliest_expiries
@@ -113,11 +109,11 @@ impl<M: MigratingMember> Follower<M> {
                 Err(_) => expired_ids.push(id.0),
             }
         }
-        // Let no lease expire if etcd's term has changed: the TTLs may come from a former leader that has missed renewals.
+        // Let no lease expire if etcd's term has changed: the TTLs may come from a former leader
+        // that has missed renewals.
         if expired_ids.is_empty() || self.term_of_etcd().await? != term {
             return Ok(());
         }
-        // Release only these leases. `ends_hold` would let all leases that came from etcd expire.
         self.propose_all([Step::Release(Release { leases: expired_ids, ends_hold: false })]).await
     }
 
@@ -126,7 +122,7 @@ impl<M: MigratingMember> Follower<M> {
         Ok(self.probe_read(NEWEST).await?.header.map_or(0, |header| header.raft_term))
     }
 
-    /// After the switch to this cluster, regularly counts and warns of the watchers that are still at etcd. Never returns.
+    /// Periodically warns about watchers that are still connected to etcd. Never returns.
     async fn report_watchers(&self) {
         let mut warning_throttle = Throttle::new(WARNING_INTERVAL);
         loop {

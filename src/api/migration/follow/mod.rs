@@ -1,21 +1,22 @@
-//! Follows a running etcd: the leader copies its data, and then every later change, to the raft log.
+//! Replicates a running etcd: the leader copies its data, and then every later change, to the raft
+//! log.
 //!
 //! ```text
-//! etcd ── Snapshot ──> temporary file ──> `copy`  ──┐
-//! etcd ── Watch ────────────────────────> `watch` ──┼─> `entries` ──> raft log ──> `store::migration`
-//! etcd ── leases, users, compactions ───> `rest`  ──┘
+//! etcd ── Snapshot ──> temporary file ──> `copy`    ──┐
+//! etcd ── Watch ────────────────────────> `watch`   ──┼─> `entries` ──> raft log
+//! etcd ── leases, users, compactions ───> `compare` ──┘
 //! ```
 //!
-//! [`run`] has a thread on each member, and works only on the leader. The progress is replicated
-//! ([`MigrationRecord`](urd_store::migration::MigrationRecord)), so that a new leader continues where the log ends. After an error the copying
-//! continues from the newest view.
+//! Every member has a thread for [`run`], but only the leader's does any work. The progress is
+//! replicated ([`MigrationRecord`](urd_store::migration::MigrationRecord)), so a new leader
+//! continues where the log ends. After an error, copying resumes from the newest view.
 //!
-//! The copy starts again only if etcd has compacted revisions that are not copied yet. The store applies all changes of a
-//! revision together: they are in one entry, or in several that the store keeps until the last one arrives.
+//! The copy starts over only if etcd has compacted revisions that are not copied yet.
+//! `store::migration` applies all changes of a revision together: they are in one entry, or in
+//! several that it buffers until the last one arrives.
 //!
-//! If the source is Urd, `history` records its history, and stops the copying if the source has other data than were copied.
-//!
-//! After the switch, `hold` releases the leases that have expired at etcd.
+//! If the source is Urd, `history` stops the copying when the source's data no longer continue what
+//! was copied. After the switch, `hold` releases the leases that have expired at etcd.
 
 mod copy;
 mod entries;
@@ -46,20 +47,19 @@ use super::is_empty;
 
 /// In a request to etcd: its newest revision.
 const NEWEST: Revision = Revision(0);
-/// Most raft proposals of a migration that may wait for their outcome at once.
 const PENDING_STEPS_MAX: usize = 4;
-/// How often the task that copies from etcd checks whether this member is the leader.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A migration that waits for a higher cluster version logs a warning after this many polls (30 s in all).
+/// Amounts to 30 s of waiting for a higher cluster version.
 const VERSION_POLLS_UNTIL_WARNING: u32 = 300;
-/// The pause before a migration retries after an error: its first length, and the limit up to which it doubles.
+/// Bounds of the exponential backoff after an error.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 pub trait MigratingMember: Send + Sync + 'static {
     fn view(&self) -> View;
 
-    /// Reports that a read of the store has met damage. The member restarts for a repair, but this call returns.
+    /// Reports that a read of the store has met damage. The member restarts for a repair, but this
+    /// call returns.
     fn report_damage(&self, damage: &Damage);
 
     /// Whether this member is the leader and has applied all entries of earlier leaders.
@@ -67,7 +67,8 @@ pub trait MigratingMember: Send + Sync + 'static {
 
     fn is_stopping(&self) -> bool;
 
-    /// Proposes a step of the migration to raft. The receiver gets `Ok` once readers see the step, or an error text to log.
+    /// Proposes a step of the migration to raft. The receiver gets `Ok` once readers see the step,
+    /// or an error text to log.
     fn propose(&self, step: Step) -> oneshot::Receiver<Result<(), String>>;
 
     /// Counts an error of etcd or of a proposal, and keeps its text for `urdctl migrate status`.
@@ -76,25 +77,22 @@ pub trait MigratingMember: Send + Sync + 'static {
     /// Reports that this cluster has all changes that etcd had at `time`.
     fn record_caught_up(&self, time: SystemTime);
 
-    /// Reports how many migrated leases may not expire yet, since clients can renew them at etcd. 0 when leadership is lost.
+    /// Reports the number of held leases, or 0 after losing leadership.
     fn record_held(&self, leases: usize);
 
-    /// Reports how many watchers etcd still has after the migration switched to this cluster. 0 when this member stops leading.
+    /// Reports the number of watchers still at etcd after the switch, or 0 after losing leadership.
     fn record_watchers(&self, watchers: i64);
 }
 
 /// Why copying from etcd is interrupted.
 #[derive(Debug, thiserror::Error)]
 enum Interruption {
-    /// This member is not the leader, and only the leader copies from etcd.
     #[error("this member is not the leader")]
     NotLeading,
-    /// An operator has aborted the migration.
     #[error("the migration has ended")]
     MigrationAborted,
     #[error("the migration has entered another phase")]
     PhaseChanged,
-    /// A compaction at etcd has removed changes that were not copied yet, so the migration restarts from a new snapshot.
     #[error("etcd has compacted revisions that are not copied yet")]
     Compacted,
     #[error("etcd: {}", .0.message())]
@@ -126,22 +124,19 @@ enum Interruption {
     File { path: PathBuf, error: std::io::Error },
 }
 
-/// Copies from etcd until the migration has ended, then lets each migrated lease expire once it has expired at etcd. Returns
-/// early if the member stops. etcd's snapshot is downloaded to a temporary file in `directory`.
+/// Copies from etcd until the migration has ended, then lets each migrated lease expire once it has
+/// expired at etcd. Returns early if the member stops. etcd's snapshot is downloaded to a temporary
+/// file in `directory`.
 pub async fn run(member: impl MigratingMember, client: Client, directory: PathBuf) {
     let follower = Follower {
         member,
         client,
         directory,
-        // Counts the checks that find this cluster's version too low to begin.
         version_polls: Cell::new(0),
-        // Whether the next watch asks etcd to split large responses.
         wants_fragments: Cell::new(false),
         next_lease_to_check: Cell::new(LeaseId(i64::MIN)),
-        // If the source is Urd: a position in its log that it has reported, and that the copy has yet to reach.
         uncopied_position: Cell::new(None),
     };
-    // A killed process may have left a downloaded snapshot.
     follower.remove_leftover();
     let mut pause = PAUSE_MIN;
     let mut failures = 0_u32;
@@ -159,7 +154,8 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
             Ok(()) | Err(Interruption::NotLeading | Interruption::PhaseChanged) => {}
             Err(Interruption::MigrationAborted) => return,
             Err(interruption) => {
-                // After a long attempt the error counts as a new one: it gets a warning and the shortest pause.
+                // After a long attempt the error counts as a new one: it gets a warning and the
+                // shortest pause.
                 if begun.elapsed() > 2 * PAUSE_MAX {
                     pause = PAUSE_MIN;
                     failures = 0;
@@ -177,9 +173,9 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
     }
 }
 
-/// Whether the migration has succeeded: this cluster has etcd's data, and accepts writes. The migration's record is written
-/// before any data, and only a finish removes it, not an abort. So without the record, an empty store means that the migration
-/// has not begun.
+/// Whether the migration has succeeded. Its record is written before any data, and only a finish
+/// removes it, not an abort. So without a record, an empty store means that the migration has not
+/// begun.
 fn is_finished(view: &View) -> bool {
     view.migration_record().is_none() && !is_empty(view)
 }
@@ -190,8 +186,9 @@ struct Follower<M> {
     directory: PathBuf,
     /// Number of checks that have found the cluster version too low to begin the migration.
     version_polls: Cell<u32>,
-    /// Whether the next watch asks etcd to split large responses. It is toggled when a watch stays silent: etcd needs minutes to
-    /// split a revision with 200,000 deletions, but cannot send more than 2 GiB unsplit.
+    /// Whether the next watch asks etcd to split large responses. It is toggled when a watch stays
+    /// silent: etcd needs minutes to split a revision with 200,000 deletions, but cannot send more
+    /// than 2 GiB unsplit.
     wants_fragments: Cell<bool>,
     /// The lease id at which the next comparison of TTLs with etcd's continues.
     next_lease_to_check: Cell<LeaseId>,
@@ -207,24 +204,22 @@ struct Position {
     revision: Revision,
 }
 
-/// Return type of the migration's loops, which never succeed: they run until an `Interruption`.
 type UntilInterrupted = Result<std::convert::Infallible, Interruption>;
 
 impl<M: MigratingMember> Follower<M> {
-    /// Reports the damage that `read` has met, if any.
     fn fail_if_damaged<T>(&self, read: Checked<T>) -> Result<T, Interruption> {
         read.inspect_err(|damage| self.member.report_damage(damage)).map_err(Interruption::Damaged)
     }
 
-    /// Depending on the migration's phase, begins the migration, copies etcd's snapshot, or follows etcd's changes.
-    /// After `Ok`, the caller calls again for the next phase.
+    /// After `Ok`, call again for the next phase.
     async fn run_phase(&self) -> Result<(), Interruption> {
         let view = self.member.view();
         let Some(phase) = view.migration_record().map(|migration_record| migration_record.phase())
         else {
             return if is_finished(&view) { Ok(()) } else { self.begin_migration(&view).await };
         };
-        // A view pins memory and files, and this cluster may follow its source for an unlimited time.
+        // A view pins memory and files, and this cluster may follow its source for an unlimited
+        // time.
         drop(view);
         match phase {
             Phase::Copying => self.copy_snapshot(&self.download_snapshot().await?).await,
@@ -233,8 +228,8 @@ impl<M: MigratingMember> Follower<M> {
         }
     }
 
-    /// Keeps copying etcd's changes until an interruption. If etcd has compacted changes that are not copied yet, replaces the
-    /// copy by a new snapshot, and returns `Ok`.
+    /// Keeps copying etcd's changes until an interruption. If etcd has compacted changes that are
+    /// not copied yet, replaces the copy by a new snapshot, and returns `Ok`.
     async fn follow(&self) -> Result<(), Interruption> {
         let Err(interruption) =
             or(self.copy_changes(), self.copy_compactions_leases_and_users()).await;
@@ -242,17 +237,18 @@ impl<M: MigratingMember> Follower<M> {
             return Err(interruption);
         }
         tracing::warn!(%interruption, "copying etcd's data again from the start");
-        // Download etcd's new snapshot before clearing this cluster's data, which are the only copy if etcd fails.
+        // Download before clearing, because our data are the only copy if etcd fails.
         let download = self.download_snapshot().await?;
         self.clear_copied_data().await?;
         self.copy_snapshot(&download).await
     }
 
-    /// Proposes the migration's first entry, which names etcd's cluster. While the cluster version is too low for that, it only
-    /// pauses, and the caller tries again.
+    /// Proposes the migration's first entry, which names etcd's cluster. While the cluster version
+    /// is too low for that, it only pauses, and the caller tries again.
     async fn begin_migration(&self, view: &View) -> Result<(), Interruption> {
         if !view.members().version().has(Feature::Migration) {
-            // Wait for the cluster version to rise, which happens some seconds after all members have started.
+            // Wait for the cluster version to rise, which happens some seconds after all members
+            // have started.
             tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
             self.version_polls.update(|polls| polls + 1);
             if self.version_polls.get() == VERSION_POLLS_UNTIL_WARNING {
@@ -273,7 +269,6 @@ impl<M: MigratingMember> Follower<M> {
         self.propose_all([Step::Begin(Begin { cluster_id })]).await
     }
 
-    /// The `Status` response of the source etcd.
     async fn source_status(&self) -> Result<pb::StatusResponse, Status> {
         self.client.unary(Method::Status.path(), pb::StatusRequest {}).await
     }
@@ -301,13 +296,14 @@ impl<'a, M: MigratingMember> Proposals<'a, M> {
         self.pending.is_empty()
     }
 
-    /// Proposes a step of the migration to raft. First waits until fewer than [`PENDING_STEPS_MAX`] steps are pending.
+    /// Proposes a step, once fewer than [`PENDING_STEPS_MAX`] are pending.
     async fn add(&mut self, mut step: Step) -> Result<(), Interruption> {
         if !self.member.leads() {
             return Err(Interruption::NotLeading);
         }
-        // Propose `Copied`, the end of the snapshot, only after all earlier steps have succeeded. The store would accept it after
-        // a refused or lost step, too, and take the missing revisions for compacted.
+        // Propose `Copied`, the end of the snapshot, only after all earlier steps have succeeded.
+        // The store would accept it after a refused or lost step, too, and take the missing
+        // revisions for compacted.
         if matches!(step, Step::Copied(_)) {
             self.wait_for_all().await?;
         }
@@ -316,7 +312,6 @@ impl<'a, M: MigratingMember> Proposals<'a, M> {
         }
         if let Step::Changes(request) = &mut step {
             let version = self.member.view().members().version();
-            // A piece is a part of a change that is too large for one entry. Older releases cannot apply it.
             if !request.piece.is_empty() && !version.has(Feature::MigrationHold) {
                 return Err(Interruption::TooLarge { after: Revision(request.after) });
             }
@@ -328,7 +323,7 @@ impl<'a, M: MigratingMember> Proposals<'a, M> {
         Ok(())
     }
 
-    /// Proposes the steps to raft in order. Does not wait for the outcomes of the last ones.
+    /// Does not wait for the outcomes of the last steps.
     async fn add_all(&mut self, steps: impl IntoIterator<Item = Step>) -> Result<(), Interruption> {
         for step in steps {
             self.add(step).await?;
@@ -336,7 +331,7 @@ impl<'a, M: MigratingMember> Proposals<'a, M> {
         Ok(())
     }
 
-    /// Waits until the migration's oldest pending proposal is applied or refused. Dropping the future does not lose the outcome.
+    /// Cancel-safe: dropping the future does not lose the outcome.
     async fn wait_for_oldest(&mut self) -> Result<(), Interruption> {
         let Some(oldest) = self.pending.front_mut() else { return Ok(()) };
         let outcome = oldest.await;
@@ -347,7 +342,7 @@ impl<'a, M: MigratingMember> Proposals<'a, M> {
         }
     }
 
-    /// Waits until all pending proposals are applied. Fails at the first one that is refused.
+    /// Fails at the first refused proposal.
     async fn wait_for_all(&mut self) -> Result<(), Interruption> {
         while !self.is_empty() {
             self.wait_for_oldest().await?;
@@ -356,12 +351,10 @@ impl<'a, M: MigratingMember> Proposals<'a, M> {
     }
 }
 
-/// Whether etcd refuses to read a revision because it was compacted.
 fn is_compacted(status: &Status) -> bool {
     status.code() == Code::OutOfRange && status.message().contains("has been compacted")
 }
 
-/// Whether etcd refuses to read a revision because it does not exist yet.
 fn is_future(status: &Status) -> bool {
     status.code() == Code::OutOfRange && status.message().contains("future revision")
 }

@@ -1,13 +1,15 @@
-//! Copies what a watch does not report: compactions, leases and users. The leader compares them with etcd's regularly, and a
-//! last time after etcd's writes are stopped.
+//! Copies what a watch does not report: compactions, leases and users. The leader compares them
+//! with etcd's regularly, and a last time after etcd's writes are stopped.
 //!
-//! - **Compactions.** etcd does not report the compacted revision, but refuses to read revisions before it. A binary search finds
-//!   it.
-//! - **Leases.** A key's lease is created with the key, but without a TTL. The leader fetches the TTL, and the leases without
-//!   keys. A lease may end and be granted again with the same id and another TTL, so each comparison also checks some known
-//!   TTLs, in turn. When this cluster begins to accept writes, each lease gets its full TTL again, as after a change of leaders.
-//! - **Users.** Only a snapshot has the hashes of passwords. The leader takes one when the auth revision has changed. etcd 3.4
-//!   does not report this revision. There the leader compares names, roles and permissions, and passwords only at the end.
+//! - **Compactions.** etcd does not report the compacted revision, but refuses to read revisions
+//!   before it. A binary search finds it.
+//! - **Leases.** A key's lease is created with the key, but without a TTL. The leader fetches the
+//!   TTL, and the leases without keys. A lease may end and be granted again with the same id and
+//!   another TTL, so each comparison also checks some known TTLs, in turn. When this cluster begins
+//!   to accept writes, each lease gets its full TTL again, as after a change of leaders.
+//! - **Users.** Only a snapshot has the hashes of passwords. The leader takes one when the auth
+//!   revision has changed. etcd 3.4 does not report this revision. There the leader compares names,
+//!   roles and permissions, and passwords only at the end.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::time::{Duration, SystemTime};
@@ -25,31 +27,34 @@ use urd_store::{Checked, View};
 use super::entries::lease_steps;
 use super::{Follower, Interruption, MigratingMember, UntilInterrupted};
 
-/// Shortest interval at which a migration polls the source etcd for changed compactions, leases and users.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the leader checks, between two comparisons, whether a switch waits for the last one.
 const SWITCH_POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// The interval between comparisons with etcd grows by a second per this many leases, since listing them loads etcd.
+/// The interval between comparisons with etcd grows by a second per this many leases, since listing
+/// them loads etcd.
 const LEASES_PER_EXTRA_SECOND: usize = 10_000;
-/// The watch that copies etcd's changes counts as broken if it delivers nothing for this long while etcd has newer revisions.
+/// The watch counts as broken if it delivers nothing for this long while etcd has newer revisions.
 const WATCH_SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Size limit for downloading a second snapshot of etcd 3.4 at the end of a migration, while etcd's writes are stopped. It is the
-/// only way to find changed passwords in that version. With a larger database, passwords are not compared.
+/// Size limit for downloading a second snapshot of etcd 3.4 at the end of a migration, while etcd's
+/// writes are stopped. It is the only way to find changed passwords in that version. With a larger
+/// database, passwords are not compared.
 const PASSWORDS_DB_BYTES_MAX: i64 = 64 << 20;
-/// How many copied leases have their TTL checked against etcd's in each periodic poll.
+/// How many known TTLs each comparison checks.
 const TTLS_COMPARED: usize = 64;
-/// How many copied leases have their TTL checked against etcd's in the migration's final poll.
+/// The last comparison checks more, because no later one can correct a TTL.
 const TTLS_COMPARED_LAST: usize = 512;
 
 impl<M: MigratingMember> Follower<M> {
-    /// Copies what a watch does not report: regularly compares compactions, leases and users with etcd's. The last comparison is
-    /// made after etcd's writes are stopped, and proposes `Settled`, for which the switch to this cluster waits.
+    /// The last comparison runs after etcd's writes are stopped. It proposes `Settled`, for which
+    /// the switch waits.
     pub(super) async fn copy_compactions_leases_and_users(&self) -> UntilInterrupted {
         let mut next_comparison = Instant::now();
-        // The last copied revision, and the time of the last progress, to detect a watch that has gone silent.
+        // The last copied revision, and the time of the last progress, to detect a watch that has
+        // gone silent.
         let mut progress_revision = Revision(0);
         let mut progress_time = Instant::now();
-        // Samples of (etcd's newest revision, time). Once a sample's revision is copied, report "caught up as of" its time.
+        // Samples of (etcd's newest revision, time). Once a sample's revision is copied, report
+        // "caught up as of" its time.
         let mut uncopied_samples: VecDeque<(Revision, SystemTime)> = VecDeque::new();
         loop {
             let migration_record = self.progress_while_following()?;
@@ -58,8 +63,8 @@ impl<M: MigratingMember> Follower<M> {
             {
                 self.member.record_caught_up(time);
             }
-            // Clients' writes wait for the last comparison, so it repeats without a pause until it succeeds. It also checks more
-            // TTLs, and the passwords of etcd 3.4.
+            // Clients' writes wait for the last comparison, so it repeats without a pause until it
+            // succeeds.
             let is_last_comparison =
                 migration_record.phase() == Phase::Switching && !migration_record.is_settled;
             if Instant::now() < next_comparison && !is_last_comparison {
@@ -67,10 +72,10 @@ impl<M: MigratingMember> Follower<M> {
                 continue;
             }
             let comparison_time = SystemTime::now();
-            // Begin with a linearizable read, so that the responding member of etcd has all leases that were granted before.
+            // Begin with a linearizable read, so that the responding member of etcd has all leases
+            // that were granted before.
             let etcd_revision = self.source_revision().await?;
             let copied_revision = Revision(self.progress_while_following()?.revision);
-            // If the source is Urd, fail if it has lost changes that are copied already, as after a restore.
             self.check_and_record_source_history().await?;
             self.copy_compactions(copied_revision).await?;
             let are_leases_equal = self.update_leases(is_last_comparison).await?;
@@ -80,16 +85,14 @@ impl<M: MigratingMember> Follower<M> {
                 progress_revision = copied_revision;
                 progress_time = Instant::now();
             } else if progress_time.elapsed() > WATCH_SILENCE_MAX {
-                // Try the other setting of `fragment`: etcd is slow to split a huge revision, and sends at most 2 GiB unsplit.
                 self.wants_fragments.set(!self.wants_fragments.get());
                 return Err(Interruption::Silent);
             }
-            // Compare less often if there are many leases, since listing them loads etcd.
             let lease_count = self.fail_if_damaged(granted_ttls(&self.member.view()))?.len();
             let extra_seconds = (lease_count / LEASES_PER_EXTRA_SECOND) as u64;
             next_comparison =
                 Instant::now() + COMPARISON_INTERVAL + Duration::from_secs(extra_seconds);
-            // The whole comparison must lie within one attempt to switch to this cluster. `switches` numbers the attempts.
+            // The whole comparison must lie within one switch attempt.
             let is_same_attempt =
                 is_last_comparison && self.unsettled_switch() == Some(migration_record.switches);
             if is_same_attempt && are_leases_equal && copied_revision >= etcd_revision {
@@ -98,7 +101,7 @@ impl<M: MigratingMember> Follower<M> {
         }
     }
 
-    /// Sequence number of the latest attempt to switch from etcd to this cluster. `None` once the copy is confirmed complete.
+    /// The number of the latest switch attempt. `None` once it has settled.
     fn unsettled_switch(&self) -> Option<u32> {
         let view = self.member.view();
         view.migration_record()
@@ -106,18 +109,19 @@ impl<M: MigratingMember> Follower<M> {
             .map(|migration_record| migration_record.switches)
     }
 
-    /// Compacts this cluster at etcd's compacted revision, unless that is after `copied_revision`. etcd does not
-    /// report the revision, but refuses to read those before it.
+    /// Compacts this cluster at etcd's compacted revision, unless that is after `copied_revision`.
     async fn copy_compactions(&self, copied_revision: Revision) -> Result<(), Interruption> {
         let compacted_here = self.member.view().compacted();
-        // Binary search for etcd's compacted revision: `unreadable` is compacted, `readable` and all later revisions are not.
+        // Binary search for etcd's compacted revision: `unreadable` is compacted, `readable` and
+        // all later revisions are not.
         let mut unreadable = compacted_here.max(Revision(1));
         let mut readable = copied_revision;
         if unreadable >= readable || self.is_readable(unreadable).await? {
             return Ok(());
         }
         if !self.is_readable(readable).await? {
-            // etcd has compacted past the last copied revision. The task that watches etcd catches up or restarts the copy.
+            // etcd has compacted past the last copied revision. The task that watches etcd catches
+            // up or restarts the copy.
             return Ok(());
         }
         while unreadable.next() < readable {
@@ -130,9 +134,8 @@ impl<M: MigratingMember> Follower<M> {
         self.propose_all([Step::Compaction(MigratedCompaction { revision: readable.0 })]).await
     }
 
-    /// Compares this cluster's leases with etcd's, and copies the differences. The last comparison before this cluster takes over
-    /// the writes checks more TTLs. False if a lease that etcd lacks is still here, since the store keeps a lease while it has
-    /// keys.
+    /// Copies the differences between etcd's leases and ours. Returns false if a lease that etcd
+    /// lacks is still here, because the store keeps a lease while it has keys.
     async fn update_leases(&self, is_last_comparison: bool) -> Result<bool, Interruption> {
         let local_ttls = self.fail_if_damaged(granted_ttls(&self.member.view()))?;
         let etcd_leases: pb::LeaseLeasesResponse =
@@ -144,7 +147,8 @@ impl<M: MigratingMember> Follower<M> {
         let mut updated = Vec::new();
         let mut removed_ids = Vec::new();
         for (id, times) in ids_to_check.into_iter().zip(lease_times) {
-            // A lease exists at etcd if it has a granted TTL, even with no time left: with writes stopped, etcd cannot revoke it.
+            // A lease exists at etcd if it has a granted TTL, even with no time left: with writes
+            // stopped, etcd cannot revoke it.
             let ttl = times.granted_ttl;
             if ttl > 0 && local_ttls.get(&id) != Some(&ttl) {
                 // `remaining: 0` gives the lease its whole TTL.
@@ -158,35 +162,35 @@ impl<M: MigratingMember> Follower<M> {
         Ok(removed_ids.iter().all(|&id| !leases_after.contains_key(&LeaseId(id))))
     }
 
-    /// The sorted ids of the leases whose TTLs this comparison requests from etcd: those that may differ, and some others in
-    /// turn. `local_ttls` has this cluster's leases, and `etcd_leases` those that etcd lists.
+    /// The sorted ids of the leases whose TTLs to fetch: those that may differ, and some others in
+    /// turn.
     fn next_leases_to_check(
         &self,
         local_ttls: &BTreeMap<LeaseId, i64>,
         etcd_leases: &HashSet<LeaseId>,
         is_last_comparison: bool,
     ) -> Vec<LeaseId> {
-        // A lease that a copied key has created has the placeholder `LEASE_TTL_MAX` until its TTL is fetched.
+        // A lease that a copied key has created has the placeholder `LEASE_TTL_MAX` until its TTL
+        // is fetched.
         let has_real_ttl =
             |id: &&LeaseId| local_ttls.get(id).is_some_and(|&ttl| ttl != LEASE_TTL_MAX);
         let without_ttl = etcd_leases.iter().filter(|id| !has_real_ttl(id));
-        // Ask etcd again about the leases that its list lacks: the list comes from one member, which may lag.
+        // Ask etcd again about the leases that its list lacks: the list comes from one member,
+        // which may lag.
         let unlisted = local_ttls.keys().filter(|id| !etcd_leases.contains(id));
         let mut ids_to_check: Vec<LeaseId> = without_ttl.chain(unlisted).copied().collect();
-        // Also check some known leases: one may have been granted again with the same id and another TTL.
+        // Also check some known leases: one may have been granted again with the same id and
+        // another TTL.
         let mut round_robin = local_ttls.range(self.next_lease_to_check.get()..).map(|(&id, _)| id);
-        // The last comparison, just before this cluster takes over etcd's writes, checks more: no later one corrects a TTL.
         let recheck_count = if is_last_comparison { TTLS_COMPARED_LAST } else { TTLS_COMPARED };
         ids_to_check.extend(round_robin.by_ref().take(recheck_count));
         ids_to_check.sort_unstable();
         ids_to_check.dedup();
-        // Remember the lease id at which the next poll of etcd continues to check TTLs. After the highest id, wrap around.
         self.next_lease_to_check.set(round_robin.next().unwrap_or(LeaseId(i64::MIN)));
         ids_to_check
     }
 
-    /// Copies etcd's users and roles if they have changed. That takes a snapshot, since only it has the hashes of passwords.
-    /// `is_last_comparison`: etcd's writes are stopped for the switch to this cluster.
+    /// Copies etcd's users and roles if they have changed.
     async fn update_users(&self, is_last_comparison: bool) -> Result<(), Interruption> {
         let view = self.member.view();
         let request = pb::AuthStatusRequest {};
@@ -197,8 +201,8 @@ impl<M: MigratingMember> Follower<M> {
                 status.enabled == view.auth().is_enabled()
                     && status.auth_revision == view.auth().revision()
             }
-            // etcd 3.4 has no `AuthStatus`, so a changed password does not show. The last comparison takes a snapshot in any
-            // case, if the database is small.
+            // etcd 3.4 has no `AuthStatus`, so a changed password does not show. The last
+            // comparison takes a snapshot in any case, if the database is small.
             Err(status) if status.code() == Code::Unimplemented => {
                 !(is_last_comparison && self.can_compare_passwords(&view).await?)
                     && self.etcd_has_same_users(&view).await?
@@ -213,7 +217,7 @@ impl<M: MigratingMember> Follower<M> {
         self.copy_users(&snapshot.database).await
     }
 
-    /// Whether to download etcd's snapshot to compare password hashes: only if there are users and etcd's database is small.
+    /// Whether it is worth downloading a snapshot to compare password hashes.
     async fn can_compare_passwords(&self, view: &View) -> Result<bool, Interruption> {
         if view.auth().users().next().is_none() {
             return Ok(false);
@@ -246,7 +250,8 @@ impl<M: MigratingMember> Follower<M> {
             let request = pb::AuthRoleGetRequest { role: role.clone() };
             let etcd_role: pb::AuthRoleGetResponse =
                 self.client.unary(Method::AuthRoleGet.path(), request).await?;
-            // Do not compare the permissions of the role root: it has all, and etcd 3.4 lists none for it.
+            // Do not compare the permissions of the role root: it has all, and etcd 3.4 lists none
+            // for it.
             let is_root = role == ROOT;
             if auth
                 .role(&role)
@@ -259,7 +264,6 @@ impl<M: MigratingMember> Follower<M> {
     }
 }
 
-/// The granted TTL of each lease in `view`, in seconds.
 fn granted_ttls(view: &View) -> Checked<BTreeMap<LeaseId, i64>> {
     let mut ttls = BTreeMap::new();
     view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {

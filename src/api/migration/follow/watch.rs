@@ -1,10 +1,11 @@
 //! Copies every change as it happens: a watch of all keys from the next revision on.
 //!
-//! A watch reports the changes of a revision in the order of their sub-revisions, so counting gives those. Every revision
-//! has a change. So a revision that the watch skips was compacted.
+//! A watch reports the changes of a revision in the order of their sub-revisions, so counting gives
+//! those. Every revision has a change. So a revision that the watch skips was compacted.
 //!
-//! A watch that lags reads changes from etcd's database, where a compaction may have removed a part of a revision. So after such
-//! a read the leader checks that etcd can still read the revision before it. Then no later revision was compacted.
+//! A watch that lags reads changes from etcd's database, where a compaction may have removed a part
+//! of a revision. So after such a read the leader checks that etcd can still read the revision
+//! before it. Then no later revision was compacted.
 
 use futures_lite::future::poll_once;
 use tokio::time::{interval, sleep};
@@ -26,15 +27,16 @@ use super::{
 
 /// The key `\0`. As both the key and the range end of a request, it selects all keys.
 const ALL_KEYS: &[u8] = &[0];
-/// Once the changes received from etcd reach this size, no further watch responses are batched with them.
+/// Once the changes received from etcd reach this size, no further watch responses are batched with
+/// them.
 const COLLECTED_BYTES_MAX: usize = 1 << 20;
 
 impl<M: MigratingMember> Follower<M> {
-    /// Watches all keys at etcd from the last copied revision on, and proposes their changes to this cluster.
     pub(super) async fn copy_changes(&self) -> UntilInterrupted {
         let copied_revision = Revision(self.progress_while_following()?.revision);
         self.check_and_record_source_history().await?;
-        // Check that etcd still has the last copied revision: it may have been restored from an old backup.
+        // Check that etcd still has the last copied revision: it may have been restored from an old
+        // backup.
         self.check_readable(copied_revision).await?;
         let create = WatchCreateRequest {
             key: ALL_KEYS.into(),
@@ -58,7 +60,7 @@ impl<M: MigratingMember> Follower<M> {
                     continue;
                 }
                 response = responses.next() => Some(response.ok_or(Interruption::Closed)?),
-                // End an idle watch, too, if this member has lost leadership or the cluster no longer follows etcd.
+                // An idle watch must also notice a lost leadership or a new phase.
                 _ = leader_check.tick() => {
                     self.progress_while_following()?;
                     continue;
@@ -74,27 +76,25 @@ impl<M: MigratingMember> Follower<M> {
             if !collector.has_whole_revisions() {
                 continue;
             }
-            // etcd serves a lagging watch from its database, where a compaction may have removed a part of a revision.
             if collector.may_lack_changes {
                 self.check_readable(collector.proposed_revision).await?;
             }
-            // If etcd has just enabled authentication, its users must be copied first: anybody could read these changes here.
             self.wait_for_users().await?;
             proposals.add_all(collector.take_entries().map(Step::Changes)).await?;
         }
     }
 
-    /// Waits while authentication is enabled at etcd but not yet in this cluster, where anybody could read the copied changes.
+    /// Waits while authentication is enabled at etcd but not yet in this cluster, where anybody
+    /// could read the copied changes.
     async fn wait_for_users(&self) -> Result<(), Interruption> {
         while !self.member.view().auth().is_enabled() && self.client.is_auth_enabled().await? {
-            // Stop waiting if this member has lost leadership, or the migration has stopped following etcd.
             self.progress_while_following()?;
             sleep(LEADER_CHECK_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// The replicated progress of the migration. Fails unless this member leads, and is following etcd or switching.
+    /// Fails unless this member leads, and the phase is following or switching.
     pub(super) fn progress_while_following(&self) -> Result<MigrationRecord, Interruption> {
         if !self.member.leads() {
             return Err(Interruption::NotLeading);
@@ -120,7 +120,6 @@ impl<M: MigratingMember> Follower<M> {
         }
     }
 
-    /// Whether etcd can still read `revision`. False if etcd has compacted it.
     pub(super) async fn is_readable(&self, revision: Revision) -> Result<bool, tonic::Status> {
         match self.probe_read(revision).await {
             Ok(_) => Ok(true),
@@ -135,7 +134,8 @@ impl<M: MigratingMember> Follower<M> {
         Ok(Revision(response.header.map_or(0, |header| header.revision)))
     }
 
-    /// A cheap linearizable read of the key `\0` at etcd, at `revision` or [`NEWEST`]. Callers use only the header or error.
+    /// A cheap linearizable read of the key `\0` at etcd, at `revision` or [`NEWEST`]. Callers use
+    /// only the header or error.
     pub(super) async fn probe_read(
         &self,
         revision: Revision,
@@ -154,26 +154,24 @@ impl<M: MigratingMember> Follower<M> {
 struct ChangeCollector {
     /// The last revision whose changes were taken to be proposed.
     proposed_revision: Revision,
-    /// The revision of the last change.
     last_received_revision: Revision,
-    /// The sub-revision of the last change.
     last_sub: u32,
-    /// Whether etcd's last watch response was a fragment, so that the next one may continue its revision.
+    /// Whether etcd's last watch response was a fragment, so that the next one may continue its
+    /// revision.
     awaits_fragment: bool,
     /// etcd's newest revision, according to its last watch response.
     source_revision: Revision,
     /// Number of revisions in the last watch response, counted over all of its fragments.
     revisions_in_response: usize,
-    /// Whether the watch may have lagged, as a response with several revisions shows. etcd serves a lagging watch from its
-    /// database, where a compaction may have removed changes.
+    /// Whether the watch may have lagged, as a response with several revisions shows. A compaction
+    /// can then remove part of a revision without ending the watch, so the caller must check for
+    /// one.
     may_lack_changes: bool,
     collected_bytes: usize,
     entries: ChangeEntries,
 }
 
 impl ChangeCollector {
-    /// Begins to collect the changes of a watch on etcd that starts after `copied_revision`. Until the first response, that is
-    /// the last revision proposed to raft, the last one received, and the newest that etcd is known to have.
     fn new(copied_revision: Revision) -> Self {
         Self {
             proposed_revision: copied_revision,
@@ -181,16 +179,15 @@ impl ChangeCollector {
             last_sub: 0,
             awaits_fragment: false,
             source_revision: copied_revision,
-            // Several revisions in one response will show that the watch lags.
             revisions_in_response: 0,
-            // A new watch may lag, and a compaction at etcd may remove changes before it reads them.
+            // A new watch may lag.
             may_lack_changes: true,
             collected_bytes: 0,
             entries: ChangeEntries::new(copied_revision),
         }
     }
 
-    /// Collects the changes in one of etcd's watch responses. Fails if etcd has ended the watch, or has compacted its events.
+    /// Fails if etcd has ended the watch or compacted its events.
     fn add_response(&mut self, response: WatchResponse) -> Result<(), Interruption> {
         let source_revision = Revision(response.header.map_or(0, |header| header.revision));
         if response.compact_revision != 0 {
@@ -207,17 +204,12 @@ impl ChangeCollector {
         for event in response.events {
             self.add_event(event)?;
         }
-        // Several revisions in one response show a lagging watch, which etcd serves from its database. A compaction may have
-        // removed a part of a revision there without ending the watch, so the caller must check for one.
         self.may_lack_changes |= self.revisions_in_response > 1;
-        // The raft entries tell all members the highest revision that etcd has reported.
         self.entries.raise_source_revision(source_revision);
-        // `take_entries` sees from the last response's revision whether the watch still lags.
         self.source_revision = source_revision;
         Ok(())
     }
 
-    /// Collects an event as a change. Events have no sub-revision, but come in that order, so counting gives it.
     fn add_event(&mut self, event: Event) -> Result<(), Interruption> {
         let event_type = event.r#type();
         let Some(kv) = event.kv else { return Ok(()) };
@@ -252,17 +244,17 @@ impl ChangeCollector {
         Ok(())
     }
 
-    /// Whether changes from etcd wait to be proposed, and no fragment of their last revision is still to arrive.
+    /// Whether changes from etcd wait to be proposed, and no fragment of their last revision is
+    /// still to arrive.
     fn has_whole_revisions(&self) -> bool {
         self.last_received_revision > self.proposed_revision && !self.awaits_fragment
     }
 
-    /// Takes the changes that were received from etcd, divided into raft entries to propose.
     fn take_entries(&mut self) -> impl Iterator<Item = Changes> {
         self.entries.flush();
         self.proposed_revision = self.last_received_revision;
         self.collected_bytes = 0;
-        // If etcd has newer revisions than the watch has delivered, a compaction there may remove changes before they are sent.
+        // The watch still lags if etcd has newer revisions than it has delivered.
         self.may_lack_changes = self.source_revision > self.last_received_revision;
         &mut self.entries
     }

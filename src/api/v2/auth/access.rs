@@ -14,7 +14,7 @@ use crate::node::{Tasks, fail_if_damaged};
 use crate::password_check::verify_password;
 use crate::v2::refusal::V2Refusal;
 
-/// Hashes a v2 user's password with bcrypt, on another thread. Fails if too many passwords already wait for that thread.
+/// Hashes a password on another thread. Fails if the bcrypt queue is full.
 pub(super) async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, V2Refusal> {
     let _permit =
         node.state().v2_logins.passwords.try_bcrypt_permit().ok_or_else(V2Refusal::internal)?;
@@ -26,7 +26,6 @@ pub(super) async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<Str
     })
 }
 
-/// Whether `password` matches a v2 user's bcrypt hash. Compares on another thread, unless the shard has verified it lately.
 async fn password_matches<N: Tasks>(node: &Rc<N>, user: &V2User, password: Vec<u8>) -> bool {
     let cache = &node.state().v2_logins.passwords;
     let hash = user.password.clone().into();
@@ -43,7 +42,8 @@ enum Caller {
     Unknown,
 }
 
-/// The user and password that the `Authorization` header claims, not verified yet. A request without it is a guest's.
+/// The user and password that the `Authorization` header claims, not verified yet. A request
+/// without it is a guest's.
 fn claimed_caller(headers: &HeaderMap) -> Caller {
     let value = headers.get(header::AUTHORIZATION).map_or(&b""[..], |value| value.as_bytes());
     if value.is_empty() {
@@ -57,14 +57,14 @@ fn claimed_caller(headers: &HeaderMap) -> Caller {
 #[derive(Clone, Debug, Default)]
 pub struct ProvenUser(pub Arc<OnceLock<Arc<str>>>);
 
-/// Stores the user's name for the audit log, if the request has a [`ProvenUser`] extension to hold it.
 pub(in crate::v2) fn report_user(request: &Request<Bytes>, name: &str) {
     if let Some(ProvenUser(user)) = request.extensions().get() {
         user.get_or_init(|| name.into());
     }
 }
 
-/// Looks up a v2 user, and verifies its password. `None` if the user is unknown or the password is wrong.
+/// Looks up a v2 user, and verifies its password. `None` if the user is unknown or the password is
+/// wrong.
 async fn authenticate<N: Tasks>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -77,7 +77,6 @@ async fn authenticate<N: Tasks>(
     if !password_matches(node, &user, password).await {
         return Ok(None);
     }
-    // The audit log records the user.
     report_user(request, &user.name);
     Ok(Some(user))
 }
@@ -98,7 +97,6 @@ pub(crate) async fn is_root<N: Tasks>(
     })
 }
 
-/// Refuses the request unless [`is_root`] holds.
 pub(in crate::v2) async fn require_root<N: Tasks>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -110,8 +108,8 @@ pub(in crate::v2) async fn require_root<N: Tasks>(
     }
 }
 
-/// Whether v2's roles let a request read or write a key, and with `recursive` all below it. A request without credentials has the
-/// role `guest`, for which `recursive` is ignored, as in etcd.
+/// Whether v2's roles let a request read or write a key, and with `recursive` all below it. A
+/// request without credentials has the role `guest`, for which `recursive` is ignored, as in etcd.
 pub(in crate::v2) async fn is_permitted<N: Tasks>(
     node: &Rc<N>,
     request: &Request<Bytes>,

@@ -1,6 +1,7 @@
 //! `/v2/auth`: users and roles, and whether authentication is enabled.
 //!
-//! `model` has users and roles with their permissions, `records` their storage, and [`access`] the checks of requests.
+//! `model` has users and roles with their permissions, `records` their storage, and [`access`] the
+//! checks of requests.
 
 pub(super) mod access;
 mod model;
@@ -20,7 +21,8 @@ use super::{guard, json};
 use crate::http::paths::below;
 use crate::node::{LogAccess, fail_if_damaged, linearizable};
 
-/// Most attempts to update a user or a role. An attempt fails if another request has changed the same one meanwhile.
+/// Most attempts to update a user or a role. An attempt fails if another request has changed the
+/// same one meanwhile.
 const UPDATE_ATTEMPTS_MAX: usize = 16;
 
 /// The directory below `/v2/auth` that a request is for.
@@ -83,23 +85,19 @@ pub(super) async fn serve<N: LogAccess>(
     into_cluster_response(node.state().identity.cluster, outcome)
 }
 
-/// An empty response with status 200.
 fn ok_empty() -> V2Result {
     Ok(responses::json(StatusCode::OK, String::new()))
 }
 
-/// A response with status 200 and the JSON `text`.
 fn ok_json(text: String) -> V2Result {
     Ok(responses::json(StatusCode::OK, text + "\n"))
 }
 
-/// Makes a linearizable read, and returns the resulting view of the store.
 async fn linearizable_view<N: LogAccess>(node: &Rc<N>) -> Result<View, V2Refusal> {
     linearizable(node).await.map_err(|_| V2Refusal::internal())?;
     Ok(node.published().view.clone())
 }
 
-/// Runs `work` on the store after a linearizable read: on another thread, if it may wait for the disk.
 async fn read_linearizably<N: LogAccess, T: Send + 'static>(
     node: &Rc<N>,
     work: impl FnOnce(&View) -> Checked<T> + Send + 'static,
@@ -109,8 +107,7 @@ async fn read_linearizably<N: LogAccess, T: Send + 'static>(
         .map_err(|_| V2Refusal::internal())
 }
 
-/// Answers `/v2/auth/enable`: GET reports whether v2's authentication is enabled, PUT enables it, and DELETE disables it.
-/// Enabling needs the user `root`, and creates the role `guest`, which applies to requests without credentials.
+/// Enabling requires the user `root`, and creates the role `guest`.
 async fn serve_enable<N: LogAccess>(node: &Rc<N>, method: &Method) -> V2Result {
     let view = linearizable_view(node).await?;
     let is_enabled = view.v2_auth_enabled();
@@ -123,8 +120,9 @@ async fn serve_enable<N: LogAccess>(node: &Rc<N>, method: &Method) -> V2Result {
                 return Err(conflict("No root user available, please create one"));
             }
             if find(node, records::role, GUEST).await?.is_none() {
-                // If the v2 API has so far required a v3 user with the role `root`, create v2's guest role without permissions.
-                // etcd's default guest role would open all v2 keys to unauthenticated clients.
+                // If the v2 API has so far required a v3 user with the role `root`, create v2's
+                // guest role without permissions. etcd's default guest role would open all v2 keys
+                // to unauthenticated clients.
                 let guest = match guard::requires_v3_root(&node.state().limits, &view) {
                     true => V2Role::guest_without_permissions(),
                     false => V2Role::guest(),
@@ -141,7 +139,8 @@ async fn serve_enable<N: LogAccess>(node: &Rc<N>, method: &Method) -> V2Result {
     ok_empty()
 }
 
-/// Looks up the user or role `name` after a linearizable read. `read` is [`records::user`] or [`records::role`].
+/// Looks up the user or role `name` after a linearizable read. `read` is [`records::user`] or
+/// [`records::role`].
 async fn find<N: LogAccess, T: Send + 'static>(
     node: &Rc<N>,
     read: fn(&View, &str) -> Checked<T>,
@@ -164,7 +163,6 @@ fn name_mismatch_error(kind: &str) -> V2Refusal {
     refusal(StatusCode::BAD_REQUEST, text)
 }
 
-/// Answers `GET /v2/auth/users`: all users, each with its roles and their permissions.
 async fn list_users<N: LogAccess>(node: &Rc<N>) -> V2Result {
     let list = |view: &View| {
         let mut users = Vec::new();
@@ -183,7 +181,7 @@ async fn list_users<N: LogAccess>(node: &Rc<N>) -> V2Result {
     })
 }
 
-/// Answers `GET /v2/auth/users/NAME`. The status is 404 if the user or one of its roles does not exist.
+/// Responds with 404 if the user or one of its roles does not exist.
 async fn get_user<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
     let user_name = name.to_owned();
     let reading = read_linearizably(node, move |view| {
@@ -198,7 +196,8 @@ async fn get_user<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
     }
 }
 
-/// The JSON of a user with its existing roles, and the name of its first role that does not exist, if there is one.
+/// The JSON of a user with its existing roles, and the name of its first role that does not exist,
+/// if there is one.
 fn user_json_with_roles(view: &View, user: &V2User) -> Checked<(String, Option<String>)> {
     let mut roles = Vec::new();
     let mut missing_role = None;
@@ -216,7 +215,7 @@ fn user_json_with_roles(view: &View, user: &V2User) -> Checked<(String, Option<S
     Ok((text, missing_role))
 }
 
-/// Answers `GET /v2/auth/roles`: all roles with their permissions, including `root`, which has no stored record.
+/// Includes `root`, which has no stored record.
 async fn list_roles<N: LogAccess>(node: &Rc<N>) -> V2Result {
     let list = |view: &View| {
         let mut names = records::names(view, records::ROLES)?;
@@ -232,15 +231,15 @@ async fn list_roles<N: LogAccess>(node: &Rc<N>) -> V2Result {
     ok_json(format!("{{\"roles\":[{}]}}", roles.join(",")))
 }
 
-/// Answers `GET /v2/auth/roles/NAME`.
 async fn get_role<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
     let (role, _) =
         find(node, records::role, name).await?.ok_or_else(|| not_found_error("Role", name))?;
     ok_json(role.to_json())
 }
 
-/// Answers `PUT /v2/auth/users/NAME`. A body with `grant` or `revoke` updates the user, and one with `roles` creates it. A body
-/// with neither changes the password, or creates the user if it does not exist.
+/// Answers `PUT /v2/auth/users/NAME`. A body with `grant` or `revoke` updates the user, and one
+/// with `roles` creates it. A body with neither changes the password, or creates the user if it
+/// does not exist.
 async fn put_user<N: LogAccess>(node: &Rc<N>, name: &str, body: &[u8]) -> V2Result {
     let request = V2User::parse(body).map_err(malformed)?;
     if request.name != name {
@@ -263,7 +262,6 @@ async fn put_user<N: LogAccess>(node: &Rc<N>, name: &str, body: &[u8]) -> V2Resu
     }
 }
 
-/// Stores a new v2 user with its password hashed, and responds with `status`. The user `root` always gets the role `root`.
 async fn create_user<N: LogAccess>(node: &Rc<N>, user: V2User, status: StatusCode) -> V2Result {
     if user.password.is_empty() {
         let text = format!("auth: Cannot create user {} with an empty password", user.name);
@@ -277,8 +275,8 @@ async fn create_user<N: LogAccess>(node: &Rc<N>, user: V2User, status: StatusCod
     Ok(responses::json(status, user.to_json() + "\n"))
 }
 
-/// Applies the grants, revocations and new password of `request` to a stored user. Starts over if another request
-/// changes that user between the read and the write. The password is hashed only once, since bcrypt is slow.
+/// Retries if another request changes the user between the read and the write. The password is
+/// hashed only once, because bcrypt is slow.
 async fn update_user<N: LogAccess>(node: &Rc<N>, request: V2User) -> V2Result {
     let mut password_hash = None;
     for _ in 0..UPDATE_ATTEMPTS_MAX {
@@ -311,7 +309,6 @@ async fn update_user<N: LogAccess>(node: &Rc<N>, request: V2User) -> V2Result {
     Err(V2Refusal::internal())
 }
 
-/// Answers `DELETE /v2/auth/users/NAME`. The user `root` cannot be deleted while v2's authentication is enabled.
 async fn delete_user<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
     if name == ROOT && linearizable_view(node).await?.v2_auth_enabled() {
         let text = "auth: Cannot delete root user while auth is enabled.";
@@ -324,7 +321,6 @@ async fn delete_user<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
     ok_empty()
 }
 
-/// Fails with 403 if `name` is the role `root`, which cannot be changed or deleted.
 fn check_not_root(name: &str) -> Result<(), V2Refusal> {
     if name == ROOT {
         let text = format!("auth: Cannot modify role {name}: is root role.");
@@ -333,7 +329,8 @@ fn check_not_root(name: &str) -> Result<(), V2Refusal> {
     Ok(())
 }
 
-/// Answers `PUT /v2/auth/roles/NAME`. A body with `grant` or `revoke` updates the role, and any other body creates it.
+/// Answers `PUT /v2/auth/roles/NAME`. A body with `grant` or `revoke` updates the role, and any
+/// other body creates it.
 async fn put_role<N: LogAccess>(node: &Rc<N>, name: &str, body: &[u8]) -> V2Result {
     let request = V2Role::parse(body).map_err(malformed)?;
     if request.name != name {
@@ -353,8 +350,7 @@ async fn put_role<N: LogAccess>(node: &Rc<N>, name: &str, body: &[u8]) -> V2Resu
     Ok(responses::json(StatusCode::CREATED, request.to_json() + "\n"))
 }
 
-/// Applies the grants and revocations of `request` to a stored role. Starts over if another request changes that role
-/// between the read and the write.
+/// Retries if another request changes the role between the read and the write.
 async fn update_role<N: LogAccess>(node: &Rc<N>, request: V2Role) -> V2Result {
     for _ in 0..UPDATE_ATTEMPTS_MAX {
         let stored = find(node, records::role, &request.name).await?;
@@ -374,7 +370,6 @@ async fn update_role<N: LogAccess>(node: &Rc<N>, request: V2Role) -> V2Result {
     Err(V2Refusal::internal())
 }
 
-/// Answers `DELETE /v2/auth/roles/NAME`. The role `root` cannot be deleted.
 async fn delete_role<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
     check_not_root(name)?;
     if !records::remove(node, records::ROLES, name).await? {

@@ -8,14 +8,16 @@ use serde_json::Value;
 use crate::v2::json;
 use crate::v2::refusal::{V2Refusal, refusal};
 
-/// The name of the root user, and of the role with all permissions. The role has no record and cannot be changed.
+/// The name of the root user, and of the role with all permissions. The role has no record and
+/// cannot be changed.
 pub(super) const ROOT: &str = "root";
 /// The role of requests without credentials.
 pub(super) const GUEST: &str = "guest";
 
 type Names = Option<Vec<String>>;
 
-/// A v2 user, or a request to change one, in which `grant` and `revoke` list the roles to add and to remove.
+/// A v2 user, or a request to change one, in which `grant` and `revoke` list the roles to add and
+/// to remove.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct V2User {
     pub name: String,
@@ -34,7 +36,8 @@ pub(super) struct KeyPatterns {
     pub write: Names,
 }
 
-/// A v2 role, or a request to change one, in which `grant` and `revoke` list the permissions to add and to remove.
+/// A v2 role, or a request to change one, in which `grant` and `revoke` list the permissions to add
+/// and to remove.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct V2Role {
     pub name: String,
@@ -48,7 +51,8 @@ pub(super) struct V2Role {
 pub(super) struct MalformedAuthJson;
 
 impl V2User {
-    /// Parses the JSON of a v2 user: a stored record, or the body of a request. Missing fields are empty.
+    /// Parses the JSON of a v2 user: a stored record, or the body of a request. Missing fields are
+    /// empty.
     pub(super) fn parse(body: &[u8]) -> Result<Self, MalformedAuthJson> {
         let object = first_value(body)?;
         Ok(Self {
@@ -87,7 +91,8 @@ impl V2User {
         self.roles.iter().flatten().any(|name| name == role)
     }
 
-    /// A copy of this user with the roles granted and revoked that `request` lists. The password stays the same.
+    /// A copy of this user with the roles granted and revoked that `request` lists. The password
+    /// stays the same.
     pub(super) fn with_changes(&self, request: &Self) -> Result<Self, V2Refusal> {
         let name = &self.name;
         let mut roles = name_set(&self.roles);
@@ -110,7 +115,6 @@ impl V2Role {
         Self { name: ROOT.to_owned(), permissions: KeyPatterns::everything(), ..Self::default() }
     }
 
-    /// The default role of requests without credentials, which may read and write all keys.
     pub(super) fn guest() -> Self {
         Self { name: GUEST.to_owned(), permissions: KeyPatterns::everything(), ..Self::default() }
     }
@@ -120,7 +124,8 @@ impl V2Role {
         Self { permissions: access, ..Self::guest() }
     }
 
-    /// Parses the JSON of a v2 role: a stored record, or the body of a request. Missing fields are empty.
+    /// Parses the JSON of a v2 role: a stored record, or the body of a request. Missing fields are
+    /// empty.
     pub(super) fn parse(body: &[u8]) -> Result<Self, MalformedAuthJson> {
         let object = first_value(body)?;
         Ok(Self {
@@ -139,12 +144,12 @@ impl V2Role {
         format!(r#"{{"role":{name},"permissions":{{"kv":{{"read":{read},"write":{write}}}}}}}"#)
     }
 
-    /// Whether this role, as the body of a request, grants or revokes anything.
     pub(super) fn grants_or_revokes(&self) -> bool {
         [&self.grant, &self.revoke].into_iter().flatten().any(|access| !access.is_empty())
     }
 
-    /// The role after the grants and revocations of `request`. As in etcd, revoking a permission that the role lacks is no error.
+    /// The role after the grants and revocations of `request`. As in etcd, revoking a permission
+    /// that the role lacks is no error.
     pub(super) fn with_changes(&self, request: &Self) -> Result<Self, V2Refusal> {
         let mut access = self.permissions.clone();
         if let Some(grant) = &request.grant {
@@ -166,7 +171,8 @@ impl V2Role {
     }
 }
 
-/// Whether a permission's pattern covers `key`. A final `*` matches any rest, and only such a pattern allows `recursive`.
+/// Whether a permission's pattern covers `key`. A final `*` matches any rest, and only such a
+/// pattern allows `recursive`.
 fn pattern_covers(pattern: &str, key: &str, recursive: bool) -> bool {
     match pattern.strip_suffix('*') {
         Some(beginning) => key.starts_with(beginning),
@@ -185,16 +191,13 @@ impl KeyPatterns {
     }
 }
 
-/// The names as a set. An absent list (`None`) gives an empty one.
 fn name_set(names: &Names) -> BTreeSet<String> {
-    // `collect` would add the code of a stable sort to the binary.
     let mut set = BTreeSet::new();
     set.extend(names.iter().flatten().cloned());
     set
 }
 
-/// The key patterns of `current` and `grant`, sorted. Granting a pattern twice is a conflict; `access_kind` ("read" or "write")
-/// is for its text.
+/// Granting a pattern twice is a conflict. `access_kind` is for the error message.
 fn with_granted(
     current: &Names,
     grant: &Names,
@@ -217,7 +220,6 @@ pub(super) fn conflict(text: impl std::fmt::Display) -> V2Refusal {
     refusal(StatusCode::CONFLICT, format!("auth: {text}"))
 }
 
-/// Names as a JSON list, or `null`.
 fn names_json(names: &Names) -> String {
     names.as_deref().map_or_else(|| "null".to_owned(), json::strings)
 }
@@ -229,7 +231,8 @@ fn first_value(body: &[u8]) -> Result<Value, MalformedAuthJson> {
     values.next().and_then(Result::ok).ok_or(MalformedAuthJson)
 }
 
-/// The field `name` of `object`, or `null` if it is missing. As in Go, case is ignored, and a `null` object counts as `{}`.
+/// The field `name` of `object`, or `null` if it is missing. As in Go, case is ignored, and a
+/// `null` object counts as `{}`.
 fn field<'a>(object: &'a Value, name: &str) -> Result<&'a Value, MalformedAuthJson> {
     let found = match object {
         Value::Object(fields) => fields.iter().rfind(|(field, _)| field.eq_ignore_ascii_case(name)),
@@ -239,7 +242,6 @@ fn field<'a>(object: &'a Value, name: &str) -> Result<&'a Value, MalformedAuthJs
     Ok(found.map_or(&Value::Null, |(_, value)| value))
 }
 
-/// Parses a JSON string. `null` counts as the empty string.
 fn parse_string(value: &Value) -> Result<String, MalformedAuthJson> {
     match value {
         Value::Null => Ok(String::new()),
@@ -248,7 +250,6 @@ fn parse_string(value: &Value) -> Result<String, MalformedAuthJson> {
     }
 }
 
-/// Parses the field `name` as a list of strings. `None` if it is missing or `null`.
 fn parse_names(object: &Value, name: &str) -> Result<Names, MalformedAuthJson> {
     match field(object, name)? {
         Value::Null => Ok(None),
@@ -257,7 +258,8 @@ fn parse_names(object: &Value, name: &str) -> Result<Names, MalformedAuthJson> {
     }
 }
 
-/// Parses a role's field `name`, which has the form `{"kv":{"read":[...],"write":[...]}}`. `None` if it is missing or `null`.
+/// Parses a role's field `name`, which has the form `{"kv":{"read":[...],"write":[...]}}`. `None`
+/// if it is missing or `null`.
 fn parse_permissions(object: &Value, name: &str) -> Result<Option<KeyPatterns>, MalformedAuthJson> {
     let kv = match field(object, name)? {
         Value::Null => return Ok(None),

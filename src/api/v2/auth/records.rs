@@ -1,7 +1,7 @@
 //! The records of users and roles: nodes of v2's tree that clients' paths do not reach.
 //!
-//! A record is replaced only if it still has the index that was read, so concurrent changes do not overwrite each
-//! other.
+//! A record is replaced only if it still has the index that was read, so concurrent changes do not
+//! overwrite each other.
 
 use std::rc::Rc;
 
@@ -24,7 +24,8 @@ fn record_path(directory: &str, name: &str) -> Option<String> {
     if is_name { Some(format!("{directory}/{name}")) } else { None }
 }
 
-/// The node at `path` in the tree of users and roles, with a directory's direct children. `None` if it does not exist.
+/// The node at `path` in the tree of users and roles, with a directory's direct children. `None` if
+/// it does not exist.
 fn read_node(view: &View, path: &str) -> Checked<Option<v2::EventNode>> {
     // The time matters only for TTLs, which these nodes do not have.
     let found = view.v2_get(&V2Path::auth(path), /* recursive */ false, /* now */ 0)?;
@@ -37,7 +38,8 @@ fn find_record(view: &View, directory: &str, name: &str) -> Checked<Option<(byte
     Ok(read_node(view, &path)?.and_then(|node| Some((node.value?, node.modified_index))))
 }
 
-/// Reads a stored user, with the modified index of its v2 node. `None` if the record is missing or malformed.
+/// Reads a stored user, with the modified index of its v2 node. `None` if the record is missing or
+/// malformed.
 pub(super) fn user(view: &View, name: &str) -> Checked<Option<(V2User, u64)>> {
     let found = find_record(view, USERS, name)?;
     Ok(found.and_then(|(json, modified_index)| {
@@ -45,7 +47,8 @@ pub(super) fn user(view: &View, name: &str) -> Checked<Option<(V2User, u64)>> {
     }))
 }
 
-/// Reads a stored role, with the modified index of its v2 node (0 for `root`). `None` if the record is missing or malformed.
+/// Reads a stored role, with the modified index of its v2 node (0 for `root`). `None` if the record
+/// is missing or malformed.
 pub(super) fn role(view: &View, name: &str) -> Checked<Option<(V2Role, u64)>> {
     if name == ROOT {
         return Ok(Some((V2Role::root(), 0)));
@@ -94,8 +97,9 @@ pub(super) async fn remove<N: LogAccess>(
     propose_write(node, WriteAction::Delete, &path, "", ANY_INDEX).await
 }
 
-/// Proposes a write of a record: a user, a role, or whether authentication is enabled. `prev_index` is the modified index that
-/// `CompareAndSwap` requires. False if the action's condition fails: the record exists, is missing, or has another index.
+/// Proposes a write of a record: a user, a role, or whether authentication is enabled. `prev_index`
+/// is the modified index that `CompareAndSwap` requires. False if the action's condition fails: the
+/// record exists, is missing, or has another index.
 pub(super) async fn propose_write<N: LogAccess>(
     node: &Rc<N>,
     action: WriteAction,
@@ -112,7 +116,6 @@ pub(super) async fn propose_write<N: LogAccess>(
         value: value.to_owned().into(),
         prev_index,
         now: node.unix_nanoseconds(),
-        // `path` is in the namespace of users and roles, not among clients' keys.
         auth: true,
         ..v2::V2Request::default()
     };

@@ -1,7 +1,9 @@
-//! Admits calls while a migration has not copied etcd's users yet, and so does not know whether authentication is enabled.
+//! Admits calls while a migration has not copied etcd's users yet, and so does not know whether
+//! authentication is enabled.
 //!
-//! The cluster is *closed* then. It serves only health checks, logins and administrative calls. Logins go to etcd. For an
-//! administrative call, etcd must confirm that the caller has the role `root`, or have authentication disabled.
+//! The cluster is *closed* then. It serves only health checks, logins and administrative calls.
+//! Logins go to etcd. For an administrative call, etcd must confirm that the caller has the role
+//! `root`, or have authentication disabled.
 
 use std::rc::Rc;
 
@@ -21,15 +23,14 @@ use super::common::{ASK_TIMEOUT, NO_CLIENT, within_ask_timeout};
 use super::status;
 use crate::node::{ApiNode, Serve, StateAccess, Tasks};
 
-/// Whether callers may need credentials although authentication is disabled here: a migration has not copied etcd's users yet.
+/// Whether callers may need credentials although authentication is disabled here: a migration has
+/// not copied etcd's users yet.
 #[inline]
 pub(crate) fn awaits_etcd_users<N: StateAccess>(node: &N) -> bool {
     let migration = &node.state().migration;
     migration.is_incomplete() && !migration.has_users() && !node.is_auth_enabled()
 }
 
-/// Handles a call while a migration has not copied etcd's users yet. Serves health checks, forwards logins to etcd, serves
-/// administrative calls if etcd authorizes the caller, and refuses all others.
 pub(in crate::v3) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     match call.method {
         Method::HealthCheck | Method::HealthList | Method::HealthWatch => return serve(node, call),
@@ -60,7 +61,8 @@ pub(in crate::v3) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Ser
         match check_root(&*node, call.credentials.token.clone()).await {
             Ok(Ok(())) => serve(&node, call),
             Ok(Err(refusal)) => call.reply.fail(refusal),
-            // If etcd is unreachable, anybody gets the migration's status, which explains why other calls are refused.
+            // If etcd is unreachable, anybody gets the migration's status, which explains why other
+            // calls are refused.
             Err(problem) if call.method == Method::MigrationStatus => {
                 call.reply.unary(Encoded::new(&StatusResponse {
                     problem,
@@ -72,20 +74,21 @@ pub(in crate::v3) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Ser
     });
 }
 
-/// The outcome of a request to etcd. The inner error is etcd's refusal, and the outer one says why etcd did not respond.
+/// The outcome of a request to etcd. The inner error is etcd's refusal, and the outer one says why
+/// etcd did not respond.
 type Verdict<T> = Result<Result<T, Status>, String>;
 
-/// Asks etcd whether the caller is root, while this cluster has no copy of the users. Without a token, the caller passes only if
-/// etcd has authentication disabled. The inner error is a refusal, and the outer one says why etcd did not respond.
+/// Asks etcd whether the caller is root. Without a token, the caller passes only if etcd has
+/// authentication disabled.
 async fn check_root<N: Tasks>(node: &N, token: Option<Redacted<Bytes>>) -> Verdict<()> {
-    // Forward the caller's token only if it is a valid, non-blank header value. Otherwise etcd would see no token, and take the
-    // user from this member's client certificate.
+    // Forward the caller's token only if it is a valid, non-blank header value. Otherwise etcd
+    // would see no token, and take the user from this member's client certificate.
     let is_sendable = |token: &Bytes| {
         token.iter().any(u8::is_ascii_graphic)
             && token.iter().all(|byte| (b' '..=b'~').contains(byte))
     };
     if let Some(token) = token.map(|Redacted(token)| token).filter(is_sendable) {
-        // Check that the caller is root by sending `UserList` to etcd with the caller's token: only root may list users.
+        // Only root may list users.
         return Ok(ask_etcd_as_caller(node, Method::AuthUserList, Some(token), Bytes::new())
             .await?
             .map(drop));
@@ -98,8 +101,7 @@ async fn check_root<N: Tasks>(node: &N, token: Option<Redacted<Bytes>>) -> Verdi
     Ok(if is_auth_disabled { Ok(()) } else { Err(Rejected::UserNameEmpty.into()) })
 }
 
-/// Sends a request to etcd with `token`, instead of the token of `--migrate-from-user`. The inner error is etcd's refusal, and
-/// the outer one says why etcd did not respond.
+/// Sends a request to etcd with `token` instead of the token of `--migrate-from-user`.
 async fn ask_etcd_as_caller<N: Tasks>(
     node: &N,
     method: Method,

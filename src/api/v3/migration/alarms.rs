@@ -1,12 +1,16 @@
 //! The alarms that stop writes at etcd during the switch to this cluster (`urdctl migrate finish`).
 //!
-//! `CORRUPT` makes etcd reject all writes. Reads, watches, renewals of leases, `HashKV` and snapshots continue there.
+//! `CORRUPT` makes etcd reject all writes. Reads, watches, lease renewals, `HashKV` and snapshots
+//! continue there.
 //!
-//! etcd 3.4 and 3.5 obey only the last change of the alarms: when the first `NOSPACE` is raised or the last one is disarmed, they
-//! forget `CORRUPT`. So a switch raises `NOSPACE` first. Then no other `NOSPACE` is the first or the last one.
+//! etcd 3.4 and 3.5 obey only the last change of the alarms: when the first `NOSPACE` is raised or
+//! the last one is disarmed, they forget `CORRUPT`. So a switch raises `NOSPACE` first. Then no
+//! other `NOSPACE` is the first or the last one.
 //!
-//! Each attempt has separate alarms, so that undoing an attempt does not affect a later one. Their member id has
-//! [`URD_ID_PREFIX`] in its upper half and the time in its lower half.
+//! Each attempt raises its alarms under its own made-up member id, so that undoing one attempt does
+//! not affect a later one. The upper half of the id is [`URD_ID_PREFIX`], which tells them from
+//! etcd's own alarms. The lower half is a timestamp, from which any leader can tell that they are
+//! overdue.
 
 use std::time::Duration;
 
@@ -22,43 +26,35 @@ use urd_rpc::status::Status;
 use super::common::ASK_TIMEOUT;
 use crate::node::Tasks;
 
-/// Marks the alarms that Urd raises at etcd to stop its writes: their made-up member ids begin with "urd" and a zero byte.
+/// "urd" and a zero byte.
 const URD_ID_PREFIX: u64 = 0x7572_6400_0000_0000;
 const UPPER_HALF_MASK: u64 = 0xffff_ffff_0000_0000;
 
-/// A made-up member id for the alarms with which one run of `urdctl migrate finish` stops etcd's writes. The fixed upper half
-/// tells them from etcd's own alarms, and the time in the lower half from those of other runs.
 pub(super) fn new_member_id<N: Tasks>(node: &N) -> u64 {
     URD_ID_PREFIX | u64::from(timestamp_ms(node))
 }
 
-/// The age of the alarms that Urd raised at etcd under the made-up `member_id`, whose lower half is a timestamp.
 pub(super) fn age<N: Tasks>(node: &N, member_id: u64) -> Duration {
     let age_ms = timestamp_ms(node).wrapping_sub(member_id as u32).cast_signed();
     // A negative age counts as 0: the member that raised the alarm may have a clock that is ahead.
     Duration::from_millis(u64::try_from(age_ms).unwrap_or(0))
 }
 
-/// The lower 32 bits of the Unix time in milliseconds. A migration stops etcd's writes with alarms, and stores this time in their
-/// member id, so that any leader can tell when they are overdue and disarm them.
+/// The lower 32 bits of the Unix time in milliseconds.
 fn timestamp_ms<N: Tasks>(node: &N) -> u32 {
     (node.unix_nanoseconds() / 1_000_000) as u32
 }
 
-/// All alarms of etcd.
 pub(super) async fn all(client: &Client) -> Result<Vec<AlarmMember>, Status> {
     Ok(send_alarm_request(client, ASK_TIMEOUT, AlarmRequest::default()).await?.alarms)
 }
 
-/// The alarms that `urdctl migrate finish` has raised at etcd to stop its writes. They are recognized by their made-up member
-/// ids, whose upper half is `URD_ID_PREFIX`.
 pub(super) async fn raised_by_switch(client: &Client) -> Result<Vec<AlarmMember>, Status> {
     let mut alarms = all(client).await?;
     alarms.retain(|alarm| alarm.member_id & UPPER_HALF_MASK == URD_ID_PREFIX);
     Ok(alarms)
 }
 
-/// The distinct member ids of the alarms that `urdctl migrate finish` has raised at etcd.
 pub(super) async fn switch_member_ids(client: &Client) -> Result<Vec<u64>, Status> {
     let raised = raised_by_switch(client).await?;
     let mut member_ids: Vec<u64> = raised.iter().map(|alarm| alarm.member_id).collect();
@@ -67,9 +63,8 @@ pub(super) async fn switch_member_ids(client: &Client) -> Result<Vec<u64>, Statu
     Ok(member_ids)
 }
 
-/// Stops writes at etcd by raising its `CORRUPT` alarm. `member_id` is made up, and identifies this attempt. etcd 3.4 and 3.5
-/// forget `CORRUPT` when their first `NOSPACE` is raised later, so `with_nospace` raises one before. Set it only if this cluster
-/// has `Feature::MigrationHold`: older releases of Urd would not disarm `NOSPACE`.
+/// Stops etcd's writes. Set `with_nospace` only if the cluster has `Feature::MigrationHold`,
+/// because older releases would not disarm `NOSPACE`.
 pub(super) async fn raise(
     client: &Client,
     member_id: u64,
@@ -81,15 +76,15 @@ pub(super) async fn raise(
     change_alarm(client, AlarmAction::Activate, AlarmType::Corrupt, member_id).await
 }
 
-/// Stops etcd's writes again after one of the migration's alarms was disarmed: raises `NOSPACE`, then `CORRUPT` anew. `CORRUPT`
-/// is disarmed in between and raised last, because etcd 3.4 and 3.5 obey only the last change of the alarms.
+/// Stops etcd's writes again after one alarm was disarmed. `CORRUPT` is disarmed and raised anew,
+/// so that it is the last change.
 pub(super) async fn raise_again(client: &Client, member_id: u64) -> Result<(), Status> {
     change_alarm(client, AlarmAction::Activate, AlarmType::Nospace, member_id).await?;
     change_alarm(client, AlarmAction::Deactivate, AlarmType::Corrupt, member_id).await?;
     change_alarm(client, AlarmAction::Activate, AlarmType::Corrupt, member_id).await
 }
 
-/// Disarms etcd's `NOSPACE` and `CORRUPT` alarms of `member_ids`. An alarm that is not raised causes no error.
+/// Disarming an alarm that is not raised is no error.
 pub(super) async fn disarm(client: &Client, member_ids: &[u64]) -> Result<(), Status> {
     for member_id in member_ids {
         change_alarm(client, AlarmAction::Deactivate, AlarmType::Nospace, *member_id).await?;
@@ -98,8 +93,8 @@ pub(super) async fn disarm(client: &Client, member_ids: &[u64]) -> Result<(), St
     Ok(())
 }
 
-/// Whether etcd accepts any writes, that is, does not obey a `CORRUPT` alarm, with which a migration stops them. Under `NOSPACE`
-/// it still accepts deletions. The test changes nothing: it revokes lease 0, which never exists.
+/// Whether etcd accepts any writes; under `NOSPACE` alone it still accepts deletions. The probe
+/// changes nothing, because it revokes lease 0, which never exists.
 pub(super) async fn takes_writes(client: &Client) -> Result<bool, Status> {
     let path = Method::LeaseRevoke.path();
     let request = LeaseRevokeRequest { id: 0 };
@@ -111,7 +106,6 @@ pub(super) async fn takes_writes(client: &Client) -> Result<bool, Status> {
     }
 }
 
-/// Raises or disarms one alarm at etcd, under the member id `member_id`.
 async fn change_alarm(
     client: &Client,
     action: AlarmAction,
@@ -122,7 +116,6 @@ async fn change_alarm(
     send_alarm_request(client, CALL_TIMEOUT, request).await.map(drop)
 }
 
-/// Sends an `Alarm` request to etcd.
 async fn send_alarm_request(
     client: &Client,
     timeout: Duration,

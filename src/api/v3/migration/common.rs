@@ -8,14 +8,17 @@ use urd_store::migration::Phase;
 
 use crate::node::{StateAccess, Tasks, with_timeout};
 
-/// Timeout of the requests that a member sends to the source etcd for `urdctl migrate`: long enough to skip one unresponsive
-/// endpoint. urdctl's own timeout allows for this time, and for the member's check whether etcd has authentication enabled.
+/// Timeout of the requests that a member sends to the source etcd for `urdctl migrate`: long enough
+/// to skip one unresponsive endpoint. urdctl's own timeout allows for this time, and for the
+/// member's check whether etcd has authentication enabled.
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Extra time after [`ASK_TIMEOUT`], so that the etcd client can still report why each endpoint has failed.
+/// Extra time after [`ASK_TIMEOUT`], so that the etcd client can still report why each endpoint has
+/// failed.
 const ERROR_GRACE: Duration = Duration::from_millis(500);
 
-/// The error text for reads while a migration's copy of etcd is incomplete or aborted. `None` in any other state.
+/// The error text for reads while a migration's copy of etcd is incomplete or aborted. `None` in
+/// any other state.
 pub(crate) fn why_incomplete<N: StateAccess>(node: &N) -> Option<&'static str> {
     match node.state().migration.progress().phase? {
         Phase::Copying => Some("the copy of etcd is not complete yet: see `urdctl migrate status`"),
@@ -26,8 +29,6 @@ pub(crate) fn why_incomplete<N: StateAccess>(node: &N) -> Option<&'static str> {
     }
 }
 
-/// Awaits `requests` to the migration's source etcd, or fails with `Unavailable`. It waits `ERROR_GRACE` longer than
-/// [`ASK_TIMEOUT`], so that a request with that timeout can return its more detailed error first.
 pub(super) async fn within_ask_timeout<N: Tasks, T>(
     node: &N,
     requests: impl Future<Output = Result<T, Status>>,
@@ -39,11 +40,9 @@ pub(super) async fn within_ask_timeout<N: Tasks, T>(
     with_timeout(node, ASK_TIMEOUT + ERROR_GRACE, requests, on_timeout).await
 }
 
-/// The error of a member without `--migrate-from`.
 pub(super) const NO_CLIENT: &str =
     "this member was started without --migrate-from, so it has no connection to etcd";
 
-/// Runs `work`, but fails with `TimedOut` after the timeout of a client's request.
 pub(super) fn within_request_timeout<N: Tasks, T, E: From<Unavailable>>(
     node: &N,
     work: impl Future<Output = Result<T, E>>,

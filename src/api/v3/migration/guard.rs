@@ -1,4 +1,5 @@
-//! Undoes a switch from etcd if the member that ran it has stopped, and keeps etcd read-only after a finished switch.
+//! Undoes a switch from etcd if the member that ran it has stopped, and keeps etcd read-only after
+//! a finished switch.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,31 +12,28 @@ use super::alarms;
 use super::switch::{SWITCH_TIMEOUT, undo_switch};
 use crate::node::LogAccess;
 
-/// Interval at which the leader checks the alarms with which a migration stops the writes of the source etcd.
 const ALARM_CHECK_INTERVAL: Duration = Duration::from_secs(3);
-/// Time after which the leader undoes an unfinished switch from etcd. The member that runs the switch times out earlier.
+/// Time after which the leader undoes an unfinished switch from etcd. The member that runs the
+/// switch times out earlier.
 const ABANDONED_AFTER: Duration = SWITCH_TIMEOUT.saturating_add(Duration::from_secs(3));
 
-/// Supervises the switch (`urdctl migrate finish`), which stops etcd's writes with alarms and then lets this cluster take them.
-/// Undoes a switch that is not finished in time, and keeps etcd read-only after a finished one. Runs on each member until the
-/// migration has ended and etcd's leases are released. Only the leader acts.
+/// Runs on every member until the migration and the hold on etcd's leases have ended. Only the
+/// leader acts.
 pub async fn guard<N: LogAccess>(node: Rc<N>) {
     let Some(client) = node.state().migration.client().cloned() else { return };
     let mut has_warned = false;
     while !node.is_draining() {
         node.sleep(ALARM_CHECK_INTERVAL).await;
         let phase = node.state().migration.progress().phase;
-        // `phase` is `None` once the migration has ended. The hold keeps etcd's leases from expiring until they are released.
         if phase.is_none() && node.published().view.lease_hold().is_none() {
             return;
         }
         if node.published().leader != Some(node.state().identity.member) {
             continue;
         }
-        // Failed calls to etcd are ignored here: `migration::follow` already reports an unreachable etcd.
+        // Failed calls are ignored, because the replicator already reports an unreachable etcd.
         match phase {
             None => {
-                // `Ok(false)`: all alarms are disarmed, which is how an operator goes back to etcd. That is only logged.
                 let is_disarmed = keep_etcd_read_only(&client).await == Ok(false);
                 if is_disarmed && !std::mem::replace(&mut has_warned, true) {
                     tracing::error!(
@@ -44,8 +42,8 @@ pub async fn guard<N: LogAccess>(node: Rc<N>) {
                 }
             }
             Some(Phase::Copying) => {}
-            // Stop checking etcd once the aborted migration has no write-blocking alarms left there. Later ones would come from
-            // another cluster's migration, and must stay.
+            // Stop checking etcd once the aborted migration has no write-blocking alarms left
+            // there. Later ones would come from another cluster's migration, and must stay.
             Some(Phase::Aborted)
                 if alarms::raised_by_switch(&client)
                     .await
@@ -58,31 +56,29 @@ pub async fn guard<N: LogAccess>(node: Rc<N>) {
     }
 }
 
-/// Undoes a switch from etcd whose member has not finished it in time, so that etcd takes writes again. If etcd does not respond,
-/// the next call tries again.
+/// If etcd does not respond, the next check tries again.
 async fn undo_abandoned<N: LogAccess>(node: &Rc<N>, client: &Client, phase: Phase) {
-    // Each attempt to switch raises its alarms at etcd under one made-up member id, which contains the time.
     let Ok(mut overdue_ids) = alarms::switch_member_ids(client).await else { return };
     let attempt_count = overdue_ids.len();
     overdue_ids.retain(|id| alarms::age(&**node, *id) > ABANDONED_AFTER);
-    // A switch is abandoned if no attempt is recent. That includes having no alarms: they are raised before the phase is set, so
-    // they were disarmed, and the switch cannot succeed.
+    // A switch is abandoned if no attempt is recent. That includes having no alarms: they are
+    // raised before the phase is set, so they were disarmed, and the switch cannot succeed.
     let is_abandoned = phase == Phase::Switching && overdue_ids.len() == attempt_count;
     // Also disarm the overdue alarms that an earlier attempt has left at etcd.
     if is_abandoned || !overdue_ids.is_empty() {
         tracing::warn!("undoing a switch that was not finished");
-        // If undoing the switch from etcd fails, the leader tries again after `ALARM_CHECK_INTERVAL`.
         undo_switch(node, client, &overdue_ids).await.ok();
     }
 }
 
-/// Keeps etcd read-only after a migration: raises its alarms `NOSPACE` and `CORRUPT` again if one was disarmed and it accepts
-/// writes. Returns false if both were disarmed, which is how an operator goes back to etcd.
+/// Raises the alarms again if one was disarmed and etcd accepts writes. Returns false if both were
+/// disarmed, which is how an operator rolls back to etcd.
 async fn keep_etcd_read_only(client: &Client) -> Result<bool, Status> {
     let raised = alarms::raised_by_switch(client).await?;
     if let [alarm] = &raised[..]
         && alarms::takes_writes(client).await?
-        // Read etcd's alarms again: an operator may be running `etcdctl alarm disarm`, which disarms them one by one.
+        // Read etcd's alarms again: an operator may be running `etcdctl alarm disarm`, which
+        // disarms them one by one.
         && alarms::raised_by_switch(client).await? == raised
     {
         tracing::error!(

@@ -1,8 +1,10 @@
-//! Calls of guests (clients without credentials) while this cluster follows an etcd without authentication.
+//! Calls of guests (clients without credentials) while this cluster follows an etcd without
+//! authentication.
 //!
-//! An operator may enable authentication at etcd at any time, and the users take seconds to arrive. Meanwhile etcd would accept a
-//! guest's write with the rights of `--migrate-from-user`. So the member asks etcd before it serves a guest. Calls that a lagging
-//! etcd member would serve skip this: the migration copies no later change before it has copied the users.
+//! An operator may enable authentication at etcd at any time, and the users take seconds to arrive.
+//! Meanwhile etcd would accept a guest's write with the rights of `--migrate-from-user`. So the
+//! member asks etcd before it serves a guest. Calls that a lagging etcd member would serve skip
+//! this: the migration copies no later change before it has copied the users.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -21,13 +23,14 @@ use super::passing::is_for_etcd;
 use crate::node::{ApiNode, Serve, with_timeout};
 use crate::v3::requests::decode;
 
-/// How long a call that is not forwarded to etcd waits to learn whether etcd has authentication enabled.
+/// How long a call that is not forwarded to etcd waits to learn whether etcd has authentication
+/// enabled.
 const AUTH_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time between two checks whether etcd's users have been copied to this cluster.
 const USERS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Serves a call while this cluster has authentication disabled. If the migration's source etcd has enabled it, the call waits
-/// until etcd's users are copied, and is then authenticated. Calls that may see stale data do not wait.
+/// Serves a call while this cluster has authentication disabled. If the migration's source etcd has
+/// enabled it, the call waits until etcd's users are copied, and is then authenticated. Calls that
+/// may see stale data do not wait.
 pub(in crate::v3) fn admit_anonymous<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     let migration = &node.state().migration;
     let is_followed = migration.progress().phase != Some(Phase::Aborted);
@@ -36,12 +39,12 @@ pub(in crate::v3) fn admit_anonymous<N: ApiNode>(node: &Rc<N>, call: Call, serve
         _ => return serve(node, call),
     };
     node.spawn_with(|node| async move {
-        // The call keeps its message in memory while etcd is asked, so it counts against the same limit as forwarded calls.
+        // The call keeps its message in memory while etcd is asked, so it counts against the same
+        // limit as forwarded calls.
         let Some(reservation) = node.state().migration.reserve_forwarding(call.message.len())
         else {
             return call.reply.fail(Unavailable::TooManyRequests.into());
         };
-        // If etcd is unreachable, the wait fails only a call that would be forwarded to it.
         let is_forwarded = is_for_etcd(call.method, &call.message);
         let outcome =
             within_request_timeout(&*node, wait_for_users(&*node, &client, is_forwarded)).await;
@@ -54,8 +57,7 @@ pub(in crate::v3) fn admit_anonymous<N: ApiNode>(node: &Rc<N>, call: Call, serve
     });
 }
 
-/// Whether a call may see stale data, like a serializable read. Such a call skips the check whether the source etcd has just
-/// enabled authentication, since a lagging etcd member would also serve it.
+/// Whether a lagging etcd member would also serve this call.
 fn may_see_stale_data(call: &Call) -> bool {
     match call.method {
         Method::Range => decode::<RangeRequest>(&call.message).is_ok_and(|it| it.serializable),
@@ -71,8 +73,9 @@ fn may_see_stale_data(call: &Call) -> bool {
     }
 }
 
-/// Waits while authentication is enabled at the source etcd but not yet in this cluster. An unreachable etcd is an error only for
-/// calls that are forwarded to it (`is_forwarded`), so that operators can still manage this cluster.
+/// Waits while authentication is enabled at the source etcd but not yet in this cluster. An
+/// unreachable etcd is an error only for calls that are forwarded to it (`is_forwarded`), so that
+/// operators can still manage this cluster.
 async fn wait_for_users<N: ApiNode>(
     node: &N,
     client: &Client,
@@ -91,7 +94,8 @@ async fn wait_for_users<N: ApiNode>(
             Ok(true) => is_enabled_at_etcd = true,
             Ok(false) => break,
             Err(status) if is_forwarded => return Err(status),
-            // Without a response, go on waiting only if etcd has reported before that authentication is enabled.
+            // Without a response, go on waiting only if etcd has reported before that
+            // authentication is enabled.
             Err(_) if !is_enabled_at_etcd => break,
             Err(_) => {}
         }

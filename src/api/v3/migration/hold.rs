@@ -1,7 +1,8 @@
-//! Requests about the leases that are [held](urd_store::migration::Hold) after the switch, and `urdctl migrate release`.
+//! Requests about the leases that are [held](urd_store::migration::Hold) after the switch, and
+//! `urdctl migrate release`.
 //!
-//! At the switch each lease gets its whole TTL here. So a lease that has more time left at etcd than here was last renewed at
-//! etcd: its holder has not moved.
+//! At the switch each lease gets its whole TTL here. So a lease that has more time left at etcd
+//! than here was last renewed at etcd: its holder has not moved.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -28,7 +29,8 @@ const ETCD_TTL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Leases whose TTLs are requested from etcd and from this cluster in one batch.
 const LEASES_AT_ONCE: usize = 256;
 
-/// Revokes a migrated lease, unless its holder may still renew it at etcd: that holder would never learn of the revocation.
+/// Revokes a migrated lease, unless its holder may still renew it at etcd: that holder would never
+/// learn of the revocation.
 pub(in crate::v3) fn revoke<N: LeaderAccess>(
     node: &Rc<N>,
     id: LeaseId,
@@ -37,9 +39,7 @@ pub(in crate::v3) fn revoke<N: LeaderAccess>(
 ) {
     plan_in_task(node, reply, async move |node, _| {
         let local_ttl = ask_leader(&**node, LeaseRequest::Remaining(id)).await?;
-        // `remaining_ttl` is the longer of the times left here and at etcd. Each lease got its whole TTL here when the migration
-        // ended, so more time at etcd shows a later renewal there. If etcd does not respond, its time counts as one second, which
-        // protects only a lease that has run out here.
+        // If etcd does not respond, this protects only a lease that has run out here.
         if remaining_ttl(&**node, id, local_ttl).await? > local_ttl {
             return Err(precondition_error(&format!(
                 "lease {:016x} may be in use at etcd, whose clients would not learn that it was revoked: renew it in this \
@@ -51,9 +51,9 @@ pub(in crate::v3) fn revoke<N: LeaderAccess>(
     });
 }
 
-/// The seconds that a lease has left, given those in this cluster (`local_ttl`). `None` if it does not exist here. For a migrated
-/// lease that clients may still renew at etcd (`is_held`), it is the longer of the times here and there. If etcd does not
-/// respond, its time counts as one second, since the lease has not expired.
+/// The seconds that a lease has left, or `None` if it does not exist here. For a held lease, that
+/// is the longer of the times here and at etcd. If etcd does not respond, its time counts as one
+/// second, because the lease has not expired.
 pub(in crate::v3) async fn remaining_ttl<N: Tasks>(
     node: &N,
     id: LeaseId,
@@ -72,14 +72,13 @@ pub(in crate::v3) async fn remaining_ttl<N: Tasks>(
     Ok(Some(local_ttl.max(etcd_ttl.unwrap_or(1))))
 }
 
-/// The number of held leases: those that this cluster does not expire after a migration, since clients may renew them at etcd.
 pub(super) async fn count_held_leases<N: Tasks>(node: &N) -> Result<i64, Status> {
     let view = node.published().view.clone();
     Ok(fail_if_damaged(node, node.compute(move || view.held_leases()).await)?.len() as i64)
 }
 
-/// Adds to `remains` the leases that clients still renew at etcd, and those that live at etcd but not in this cluster. If the
-/// future is dropped, `remains` has those found so far.
+/// Adds to `remains` the leases that clients still renew at etcd, and those that live at etcd but
+/// not in this cluster. If the future is dropped, `remains` has those found so far.
 pub(super) async fn find_leases_alive_at_etcd<N: LeaderAccess>(
     node: &N,
     client: &Client,
@@ -90,8 +89,8 @@ pub(super) async fn find_leases_alive_at_etcd<N: LeaderAccess>(
     remains.unexamined_leases = leases.len() as i64;
     for leases in leases.chunks(LEASES_AT_ONCE) {
         let ids: Vec<LeaseId> = leases.iter().map(|lease| LeaseId(lease.id)).collect();
-        // A lease with more time left at etcd than here counts as renewed at etcd. Read this cluster's TTLs first, so that the
-        // time between the two reads cannot cause such a difference.
+        // Read our TTLs first, so that the time between the two reads cannot make a lease look
+        // renewed at etcd.
         let local_requests: Vec<_> =
             ids.iter().map(|&id| ask_leader(node, LeaseRequest::Remaining(id))).collect();
         let mut local_ttls = Vec::new();
@@ -113,8 +112,8 @@ pub(super) async fn find_leases_alive_at_etcd<N: LeaderAccess>(
     Ok(())
 }
 
-/// Ends the hold that keeps leases from etcd from expiring in this cluster, and returns their number. Fails if etcd still
-/// responds and could renew them.
+/// Ends the hold, and returns the number of released leases. Fails if etcd still responds and could
+/// renew them.
 pub(super) async fn release<N: LogAccess>(node: &Rc<N>) -> Result<i64, Status> {
     if node.published().view.lease_hold().is_none() {
         return Err(precondition_error(match node.state().migration.is_on() {
@@ -131,7 +130,6 @@ pub(super) async fn release<N: LogAccess>(node: &Rc<N>) -> Result<i64, Status> {
             "etcd still responds, and can renew {held_count} of its leases: stop all its members first"
         )));
     }
-    // `ends_hold` releases all held leases, so none needs to be listed.
     propose_step(node, Step::Release(Release { leases: Vec::new(), ends_hold: true })).await?;
     tracing::info!(leases = held_count, "the hold on etcd's leases has ended");
     Ok(held_count)

@@ -1,7 +1,9 @@
-//! `urdctl migrate finish --source-lost`: lets this cluster take writes although the cluster that it follows is unreachable.
+//! `urdctl migrate finish --source-lost`: lets this cluster take writes although the cluster that
+//! it follows is unreachable.
 //!
-//! Clients may have seen revisions of the source that were not copied. One entry ends the migration, raises the revision beyond
-//! them, and compacts. So each watch and each read at a former revision fails, and its client reads the keys again.
+//! Clients may have seen revisions of the source that were not copied. One entry ends the
+//! migration, raises the revision beyond them, and compacts. So each watch and each read at a
+//! former revision fails, and its client reads the keys again.
 
 use std::rc::Rc;
 
@@ -18,8 +20,6 @@ use crate::node::{LogAccess, fail_if_damaged, linearizable};
 
 const INVALID_BUMP: Status = fixed(Code::InvalidArgument, "urd: --bump-revision is out of range");
 
-/// Ends the migration although its source is unreachable, so that this cluster takes writes. Clients may have seen revisions that
-/// were not copied, so the revision is raised by `bump_revision` and compacted: they then read their keys again.
 pub(super) async fn finish<N: LogAccess>(
     node: &Rc<N>,
     request: FinishRequest,
@@ -27,7 +27,8 @@ pub(super) async fn finish<N: LogAccess>(
     if request.bump_revision <= 0 {
         return Err(INVALID_BUMP);
     }
-    // Fail early, before the wait for the source. The copy may advance meanwhile, so the revision is read again after it.
+    // Fail early, before the wait for the source. The copy may advance meanwhile, so the revision
+    // is read again after it.
     copied_revision(node).await?;
     let unreachable_reason = confirm_source_unreachable(node).await?;
     let checks = vec![named_check("the source does not respond", Ok(unreachable_reason))];
@@ -47,7 +48,8 @@ pub(super) async fn finish<N: LogAccess>(
             "the source is declared lost: this cluster takes writes"
         );
     }
-    // Find the leases that still have the placeholder `LEASE_TTL_MAX`: a TTL is copied up to a second after its first key.
+    // Find the leases that still have the placeholder `LEASE_TTL_MAX`: a TTL is copied up to a
+    // second after its first key.
     let mut endless_leases = Vec::new();
     let listing =
         node.published().view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
@@ -65,7 +67,8 @@ pub(super) async fn finish<N: LogAccess>(
     })
 }
 
-/// The last revision copied from etcd. Fails without a migration, with an incomplete copy, or with too old a cluster version.
+/// The last revision copied from etcd. Fails without a migration, with an incomplete copy, or with
+/// too old a cluster version.
 async fn copied_revision<N: LogAccess>(node: &Rc<N>) -> Result<Revision, Status> {
     linearizable(node).await?;
     if let Some(reason) = why_incomplete(&**node) {
@@ -84,7 +87,8 @@ async fn copied_revision<N: LogAccess>(node: &Rc<N>) -> Result<Revision, Status>
     Ok(revision)
 }
 
-/// Verifies that the migration's source is unreachable, and returns the reason. Fails if the source serves or refuses a read.
+/// Verifies that the migration's source is unreachable, and returns the reason. Fails if the source
+/// serves or refuses a read.
 async fn confirm_source_unreachable<N: LogAccess>(node: &Rc<N>) -> Result<String, Status> {
     let Some(client) = node.state().migration.client() else { return Ok(NO_CLIENT.to_owned()) };
     match within_ask_timeout(&**node, newest_etcd_revision(client, ASK_TIMEOUT)).await {

@@ -1,17 +1,18 @@
 //! Calls during a migration from etcd, and the service that ends it.
 //!
-//! | request | while following | during the switch |
-//! |---|---|---|
-//! | write, lease, alarm, change of users | goes to etcd; the response waits for its revision here | waits, then goes to this cluster |
-//! | linearizable read | waits for etcd's newest revision | the same |
-//! | serializable read, watch | reads this member's state | the same |
+//! - Writes, lease requests, alarms and changes to users go to etcd, and the response waits until
+//!   its revision has arrived here. During the switch they wait, and then go to this cluster.
+//! - Linearizable reads wait for etcd's newest revision.
+//! - Serializable reads and watches use this member's state.
 //!
-//! During a copy and after an abort, all calls that read data fail, since the data are incomplete. Until etcd's users are copied,
-//! [`admission`] decides about all calls. Later, [`guests`] notices that etcd has enabled authentication.
+//! During a copy and after an abort, all calls that read data fail, because the data are
+//! incomplete. Until etcd's users are copied, [`admission`] decides about all calls. Later,
+//! [`guests`] notices when etcd enables authentication.
 //!
-//! [`passing`] forwards calls to etcd, and [`renewal`] renews leases. [`switch`] is `urdctl migrate finish`, which stops etcd's
-//! writes by [`alarms`]. [`mod@guard`] undoes a switch if its member has stopped. [`hold`] is for etcd's leases after the switch.
-//! [`lost`] ends the migration without etcd.
+//! [`forwarding`] sends calls to etcd, and [`renewal`] renews leases. [`switch`] is
+//! `urdctl migrate finish`, which stops etcd's writes with [`alarms`]. [`mod@guard`] undoes a
+//! switch whose member has stopped. [`hold`] handles etcd's leases after the switch, and
+//! [`source_lost`] ends the migration without etcd.
 
 mod admission;
 mod alarms;
@@ -52,7 +53,8 @@ use crate::node::{ApiNode, LeaderAccess, LogAccess, MaintenanceAccess, StateAcce
 pub(super) fn lacks_data<N: StateAccess>(node: &N, method: Method) -> bool {
     let migration = &node.state().migration;
     match method {
-        // Reads fail during each copy of etcd's snapshot, including a repeated one, and after an abort.
+        // Reads fail during each copy of etcd's snapshot, including a repeated one, and after an
+        // abort.
         Method::Range
         | Method::RangeStream
         | Method::Txn
@@ -61,18 +63,17 @@ pub(super) fn lacks_data<N: StateAccess>(node: &N, method: Method) -> bool {
         | Method::Hash
         | Method::HashKv
         | Method::RepairHashKv => migration.is_incomplete(),
-        // Keep-alives go to etcd, so they fail only until the first copy is complete: their permission check needs the lease's
-        // keys.
+        // Keep-alives go to etcd, so they fail only until the first copy is complete: their
+        // permission check needs the lease's keys.
         Method::LeaseKeepAlive => !migration.has_copied_data(),
         _ => false,
     }
 }
 
-/// For health checks: why a migration blocks linearizable reads on this member, if it does. Never reveals etcd's address.
+/// For health checks: why a migration blocks linearizable reads on this member, if it does. Never
+/// reveals etcd's address.
 pub(crate) async fn why_reads_blocked<N: LogAccess>(node: &Rc<N>) -> Option<&'static str> {
     let migration = &node.state().migration;
-    // There is no need to ask etcd if no migration runs (the result is `None`), or if the copy of its data is unfinished or
-    // aborted (the result says which).
     if !migration.is_on() || migration.is_incomplete() {
         return why_incomplete(&**node);
     }
@@ -85,14 +86,13 @@ pub(crate) async fn why_reads_blocked<N: LogAccess>(node: &Rc<N>) -> Option<&'st
     })
 }
 
-/// Serves all methods of the Migration service.
 pub(super) fn call<N: ApiNode>(
     node: &Rc<N>,
     method: Method,
     message: Bytes,
     reply: Box<dyn Reply>,
 ) {
-    // Use a task that outlives a cancelled call, so that the switch from etcd to this cluster is never left half done.
+    // The task outlives a cancelled call, so a switch is never left half done.
     respond_in_task(node, reply, async move |node, _| match method {
         Method::MigrationStatus => status(&**node, decode(&message)?).await,
         Method::MigrationFinish => finish(node, decode(&message)?).await,
@@ -105,7 +105,6 @@ async fn status<N: LeaderAccess>(node: &N, _: urdpb::StatusRequest) -> Result<En
     Ok(Encoded::new(&status::status(node).await?))
 }
 
-/// `urdctl migrate finish`. The response also counts the held leases: those that do not expire here while etcd may renew them.
 async fn finish<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     request: urdpb::FinishRequest,
@@ -119,7 +118,6 @@ async fn finish<N: LogAccess + MaintenanceAccess>(
     Ok(Encoded::new(&urdpb::FinishResponse { header, held_leases, ..response }))
 }
 
-/// `urdctl migrate release`: lets the leases that were copied from etcd expire in this cluster, and responds with their number.
 async fn release<N: LogAccess>(node: &Rc<N>, _: urdpb::ReleaseRequest) -> Result<Encoded, Status> {
     let released_leases = hold::release(node).await?;
     Ok(Encoded::new(&urdpb::ReleaseResponse {
@@ -128,10 +126,10 @@ async fn release<N: LogAccess>(node: &Rc<N>, _: urdpb::ReleaseRequest) -> Result
     }))
 }
 
-/// `urdctl migrate abort`: aborts the migration, and disarms the alarms with which a switch may have stopped etcd's writes. If
-/// that fails, `problem` in the response says why.
+/// Also disarms the alarms that a switch may have left at etcd. If that fails, `problem` says why.
 async fn abort<N: LogAccess>(node: &Rc<N>, _: urdpb::AbortRequest) -> Result<Encoded, Status> {
-    // Propose no abort without a migration: the cluster may have members that are too old to apply its entry.
+    // Propose no abort without a migration: the cluster may have members that are too old to apply
+    // its entry.
     if node.published().view.migration_record().is_none() {
         return Err(Rejected::NotMigrating.into());
     }

@@ -1,11 +1,11 @@
 //! Forwards calls to etcd.
 //!
-//! This cluster has etcd's users and roles, so it checks the caller's permissions itself. etcd sees the user that
-//! `--migrate-from-user` names.
+//! This cluster has etcd's users and roles, so it checks the caller's permissions itself. etcd sees
+//! the user that `--migrate-from-user` names.
 //!
-//! The response to a write waits until its revision is here, so that the client can read the write here. From the
-//! beginning of the switch, etcd rejects writes without applying them. They wait, and go to this cluster after the
-//! switch.
+//! The response to a write waits until its revision is here, so that the client can read the write
+//! here. From the beginning of the switch, etcd rejects writes without applying them. They wait,
+//! and go to this cluster after the switch.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -34,7 +34,7 @@ use crate::node::{
 };
 use crate::v3::requests::{decode, decode_txn};
 
-/// Pause before a forwarded write is retried, if etcd has rejected it because `urdctl migrate finish` has stopped etcd's writes.
+/// Pause before retrying a write that etcd has rejected because of a switch.
 const BLOCKED_RETRY_PAUSE: Duration = Duration::from_millis(20);
 const BLOCKED_RETRIES_MAX: u32 = 100;
 /// Bytes reserved for an encoded `ResponseHeader`.
@@ -67,10 +67,10 @@ pub(in crate::v3) fn is_for_etcd(method: Method, message: &Bytes) -> bool {
     }
 }
 
-/// Forwards a call to etcd, and sends etcd's response. If the migration ends meanwhile, the call goes to `serve`.
+/// Forwards a call to etcd, and sends etcd's response. If the migration ends meanwhile, the call
+/// goes to `serve`.
 pub(in crate::v3) fn forward_call<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
-    // Forward nothing until etcd's data, with its users, are copied. This member must check the caller's permissions itself,
-    // because etcd sees only the user of `--migrate-from-user`.
+    // The permission check needs etcd's data and users.
     if !node.state().migration.has_copied_data() {
         return call.reply.fail(Unavailable::Incomplete.into());
     }
@@ -97,15 +97,16 @@ pub(in crate::v3) fn forward_call<N: ApiNode>(node: &Rc<N>, call: Call, serve: i
     });
 }
 
-/// Checks the caller's key permissions before a call is forwarded to etcd. The right to call the method was checked earlier.
+/// Checks the caller's key permissions before a call is forwarded to etcd. The right to call the
+/// method was checked earlier.
 fn check_key_permissions<N: StateAccess>(node: &N, view: &View, call: &Call) -> Result<(), Status> {
     let auth = view.auth();
     let message = &call.message;
     if !auth.is_enabled() {
         return Ok(());
     }
-    // A forwarded write is checked like a read, since it does not go through this cluster's log. The caller gets the current auth
-    // revision, unless its JWT names one.
+    // A forwarded write is checked like a read, since it does not go through this cluster's log.
+    // The caller gets the current auth revision, unless its JWT names one.
     let caller = call.reply.caller_for_read(auth.revision());
     let caller = caller.as_ref();
     let command = match call.method {
@@ -121,15 +122,16 @@ fn check_key_permissions<N: StateAccess>(node: &N, view: &View, call: &Call) -> 
             }
             return Ok(());
         }
-        // These methods name no keys to check. For `LeaseLeases`, `forward_call` checks the keys of all leases.
+        // These methods name no keys to check. For `LeaseLeases`, `forward_call` checks the keys of
+        // all leases.
         Method::LeaseLeases | Method::Alarm | Method::Compact | Method::LeaseGrant => return Ok(()),
         _ => return Ok(auth.check_root(caller)?),
     };
     fail_if_damaged_or_rejected(node, view.permit(caller, &command))
 }
 
-/// Forwards a request to etcd, and returns the response once this member has copied its revision, so that the client can read its
-/// write here. `None` if the migration has ended before etcd applied the request: this cluster must serve it.
+/// Returns `None` if the migration ended before etcd applied the request, so this cluster must
+/// serve it.
 async fn forward_to_etcd<N: Tasks>(
     node: &N,
     path: &'static str,
@@ -152,7 +154,8 @@ async fn forward_to_etcd<N: Tasks>(
             Ok(Raw(response)) => return await_copy_of_response(node, response).await.map(Some),
             Err(status) => Status::from(status),
         };
-        // A switch to this cluster stops etcd's writes before this member sees the new phase. So retry such a write for a while.
+        // A switch to this cluster stops etcd's writes before this member sees the new phase. So
+        // retry such a write for a while.
         if retries == BLOCKED_RETRIES_MAX || !is_blocked_by_switch(client, &status).await {
             return Err(status);
         }
@@ -161,16 +164,15 @@ async fn forward_to_etcd<N: Tasks>(
     }
 }
 
-/// Whether `status`, etcd's error for a write, may come from the [`alarms`] with which `urdctl migrate finish` stops its writes.
-/// `CORRUPT` always counts, and `NOSPACE` only while etcd has an alarm of a switch.
+/// Whether etcd's error may come from the [`alarms`] of a switch.
 async fn is_blocked_by_switch(client: &Client, status: &Status) -> bool {
     *status == Rejected::Corrupt.into()
         || *status == Rejected::NoSpace.into()
             && alarms::raised_by_switch(client).await.is_ok_and(|raised| !raised.is_empty())
 }
 
-/// Waits until this member has copied etcd's changes up to the revision in `response`. Returns `response` with this member's
-/// header.
+/// Waits until this member has copied etcd's changes up to the revision in `response`. Returns
+/// `response` with this member's header.
 async fn await_copy_of_response<N: StateAccess>(
     node: &N,
     response: Bytes,
@@ -179,8 +181,8 @@ async fn await_copy_of_response<N: StateAccess>(
         ResponseWithHeader::decode(response.clone()).ok().and_then(|decoded| decoded.header);
     let revision = Revision(etcd_header.map_or(0, |header| header.revision));
     let progress = node.state().migration.wait_for_copy(revision).await;
-    // A failover may have ended the migration meanwhile, which compacts past the last copied revision. The forwarded write may
-    // not have been copied from etcd then: report a timeout.
+    // A failover may have ended the migration meanwhile, which compacts past the last copied
+    // revision. The forwarded write may not have been copied from etcd then: report a timeout.
     let has_ended = progress.phase.is_none();
     if has_ended && revision > Revision(0) && node.published().view.compacted() > revision {
         return Err(Unavailable::TimedOut.into());
@@ -188,12 +190,14 @@ async fn await_copy_of_response<N: StateAccess>(
     let header = node.header_at(&node.published(), revision);
     let mut encoded = Encoded::with_capacity(response.len() + HEADER_BYTES);
     encoded.buffer().extend_from_slice(&response);
-    // Append this member's header to etcd's response: protobuf decoders merge both headers, and use the later values.
+    // Append this member's header to etcd's response: protobuf decoders merge both headers, and use
+    // the later values.
     encoded.append(&ResponseWithHeader { header: Some(header) });
     Ok(encoded)
 }
 
-/// Waits until this member has applied everything that etcd or this cluster acknowledged before the call.
+/// Waits until this member has applied everything that etcd or this cluster acknowledged before the
+/// call.
 pub async fn catch_up<N: LogAccess>(node: &Rc<N>) -> Result<(), Unavailable> {
     let work = async {
         let (local_read, etcd_revision) =
@@ -212,7 +216,6 @@ pub async fn catch_up<N: LogAccess>(node: &Rc<N>) -> Result<(), Unavailable> {
     within_request_timeout(&**node, work).await
 }
 
-/// Asks the etcd that this cluster follows for its newest revision.
 async fn etcd_newest_revision<N: StateAccess>(node: &N) -> Result<Revision, Unavailable> {
     let client = node.state().migration.client().ok_or(Unavailable::Incomplete)?;
     switch::newest_etcd_revision(client, CALL_TIMEOUT).await.map_err(|status| {

@@ -10,7 +10,6 @@ use urd_store::migration::Phase;
 
 use crate::node::{LeaderAccess, ask_leader, with_timeout};
 
-/// Renews a lease: at etcd while this cluster follows it, otherwise at this cluster's leader.
 pub fn renew<N: LeaderAccess>(node: &Rc<N>, id: LeaseId) -> oneshot::Receiver<LeaseResponse> {
     if !node.state().migration.is_on() {
         return node.request_lease(LeaseRequest::Renew(id));
@@ -18,15 +17,13 @@ pub fn renew<N: LeaderAccess>(node: &Rc<N>, id: LeaseId) -> oneshot::Receiver<Le
     let (sender, receiver) = oneshot::channel();
     node.spawn_with(|node| async move {
         let response = renew_during_migration(&*node, id).await;
-        // A send error is ignored: it means that the keep-alive stream has ended.
+        // The keep-alive stream may have ended.
         sender.send(response).ok();
     });
     receiver
 }
 
-/// Renews a lease at etcd. While `urdctl migrate finish` moves the writes to this cluster (`Switching`), it waits, and renews at
-/// this cluster's leader if the migration is over then. Fails with `Incomplete`, the error for data that this cluster cannot
-/// serve, if the migration was aborted or this member has no client for etcd.
+/// During a switch this waits, and renews at our own leader if the migration is over by then.
 async fn renew_during_migration<N: LeaderAccess>(node: &N, id: LeaseId) -> LeaseResponse {
     let migration = &node.state().migration;
     let switch_over = migration.wait_for(|progress| progress.phase != Some(Phase::Switching));

@@ -15,8 +15,8 @@ use super::{alarms, hold};
 use crate::migration::watchers;
 use crate::node::{LeaderAccess, StateAccess};
 
-/// The progress of the migration, compared with etcd's newest revision. After the switch, while etcd's leases are held (kept from
-/// expiring here), it reports the clients that remain at etcd. An unreachable etcd is reported in `problem`.
+/// While leases are held after the switch, this also reports the clients that remain at etcd. An
+/// unreachable etcd is reported in `problem`.
 pub(super) async fn status<N: LeaderAccess>(node: &N) -> Result<StatusResponse, Status> {
     let migration = &node.state().migration;
     let holds_leases = node.published().view.lease_hold().is_some();
@@ -55,7 +55,8 @@ pub(super) fn local_status<N: StateAccess>(node: &N) -> StatusResponse {
         Some(Phase::Aborted) => urdpb::Phase::Aborted,
     };
     let view = &node.published().view;
-    // During a migration, report the last copied revision. Unlike the store's revision, it goes back if the copy starts over.
+    // During a migration, report the last copied revision. Unlike the store's revision, it goes
+    // back if the copy starts over.
     let revision = view
         .migration_record()
         .map_or(view.revision().0, |migration_record| migration_record.revision);
@@ -67,7 +68,6 @@ pub(super) fn local_status<N: StateAccess>(node: &N) -> StatusResponse {
     }
 }
 
-/// etcd's newest revision and its version.
 async fn etcd_revision_and_version(client: &Client) -> Result<(Revision, String), Status> {
     let revision = newest_etcd_revision(client, ASK_TIMEOUT).await?;
     let pb::StatusResponse { version, .. } =
@@ -75,15 +75,14 @@ async fn etcd_revision_and_version(client: &Client) -> Result<(Revision, String)
     Ok((revision, version))
 }
 
-/// Finds the clients that remain at etcd after a migration, and whether etcd takes writes again. The result has etcd's watchers,
-/// the leases that are still renewed or only exist there, and the number of held leases: those that this cluster does not expire
-/// while etcd may renew them.
+/// Finds the watchers and lease holders that remain at etcd, and whether etcd accepts writes again.
 async fn find_remaining_clients<N: LeaderAccess>(
     node: &N,
     client: &Client,
 ) -> Result<Remains, Status> {
     let mut remains = Remains::default();
-    // Ignore errors from etcd here: the status response reports an unreachable etcd, and unchecked leases, in other fields.
+    // Ignore errors from etcd here: the status response reports an unreachable etcd, and unchecked
+    // leases, in other fields.
     let leases = zip(
         hold::count_held_leases(node),
         within_ask_timeout(node, hold::find_leases_alive_at_etcd(node, client, &mut remains)),

@@ -3,14 +3,17 @@
 //! 1. Run the checks of `--dry-run`. If one fails, nothing changes.
 //! 2. Raise [`alarms`] at etcd, which rejects all writes from then on.
 //! 3. Set the phase [`Phase::Switching`]: members do not forward writes any more.
-//! 4. Wait until this cluster has copied the last revision, and leases, users and compactions once more
-//!    ([`MigrationProgress::is_settled`](crate::migration::MigrationProgress::is_settled)).
-//! 5. Compare `HashKV` at the last revision on both sides. If that takes longer than [`HASH_PAUSE_MAX`], it is done
-//!    after step 6: the checks have found the data equal, and both sides keep that revision.
-//! 6. An entry ends the migration, and all members accept writes. It begins the [`hold`](super::hold) on etcd's leases.
+//! 4. Wait until this cluster has copied the last revision, and leases, users and compactions once
+//!    more ([`MigrationProgress::is_settled`](crate::migration::MigrationProgress::is_settled)).
+//! 5. Compare `HashKV` at the last revision on both sides. If that takes longer than
+//!    [`HASH_PAUSE_MAX`], it is done after step 6: the checks have found the data equal, and both
+//!    sides keep that revision.
+//! 6. An entry ends the migration, and all members accept writes. It begins the
+//!    [`hold`](super::hold) on etcd's leases.
 //!
-//! After an error, an entry sets the phase back, and then the alarms are disarmed. If that entry comes after the one that
-//! ends the migration, it is rejected and the alarms stay. So the two clusters never accept writes at the same time.
+//! After an error, an entry sets the phase back, and then the alarms are disarmed. If that entry
+//! comes after the one that ends the migration, it is rejected and the alarms stay. So the two
+//! clusters never accept writes at the same time.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -43,22 +46,19 @@ use crate::node::{
 };
 use crate::quota;
 
-/// Timeout of switching writes from etcd to this cluster. If the switching member stops midway, the leader undoes the switch.
 pub(super) const SWITCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of the check that this cluster has etcd's newest revision.
 const LAG_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a comparison of `HashKV` with etcd is retried while the two clusters have different compacted revisions.
+/// How long a comparison of `HashKV` with etcd is retried while the two clusters have different
+/// compacted revisions.
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of `HashKV` at etcd.
 const HASH_TIMEOUT: Duration = Duration::from_secs(60);
-/// If `HashKV` takes longer than this in the checks before a switch from etcd, the final comparison of both clusters' hashes runs
-/// after the switch, so that clients' writes are not blocked for it.
+/// If `HashKV` takes longer than this during the checks, the final comparison runs after the
+/// switch, so that it does not block clients' writes.
 const HASH_PAUSE_MAX: Duration = Duration::from_millis(300);
-/// Pause before another attempt to undo a failed switch from etcd to this cluster, or to compare their `HashKV`.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// `urdctl migrate finish`: runs the checks, and then switches the writes from etcd to this cluster. A switch that fails is
-/// undone, so that etcd takes writes again.
 pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     is_dry_run: bool,
@@ -82,12 +82,10 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
     if let Some(Check { name, text, .. }) = checks.iter().find(|check| !check.passed) {
         return Err(precondition_error(&format!("{name}: {text}; etcd was not stopped")));
     }
-    // The alarms that stop etcd's writes carry this made-up member id, so that only this attempt's are disarmed on failure.
     let attempt_id = alarms::new_member_id(&**node);
     let on_timeout =
         || Err(precondition_error(&format!("it was not over within {SWITCH_TIMEOUT:?}")));
     let begun = Instant::now();
-    // Writes are blocked during the switch, so a slow comparison of the hashes is left until after it.
     let compares_in_switch = hash_time <= HASH_PAUSE_MAX;
     let switching = switch(node, &client, attempt_id, compares_in_switch);
     let switched = with_timeout(&**node, SWITCH_TIMEOUT, switching, on_timeout).await;
@@ -104,8 +102,8 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
             Ok(FinishResponse { checks, ..response })
         }
         Err(status) => {
-            // `give_up` returns `Ok` only if the migration has ended after all, as when its last entry was applied after a
-            // timeout.
+            // `give_up` returns `Ok` only if the migration has ended after all, as when its last
+            // entry was applied after a timeout.
             let Revision(revision) = give_up(node, &client, attempt_id, &status.message).await?;
             Ok(FinishResponse {
                 checks,
@@ -117,9 +115,8 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
     }
 }
 
-/// Undoes a switch from etcd that has failed for `reason`: disarms the alarms of `attempt_id`, which stop etcd's writes, and
-/// returns the error for the operator. If the migration has ended in spite of the failure, returns the last copied revision
-/// instead, or 0 if that is unknown.
+/// Undoes a failed switch, and returns the error for the operator. If the migration has ended
+/// despite the failure, returns the last copied revision instead, or 0 if that is unknown.
 async fn give_up<N: LogAccess>(
     node: &Rc<N>,
     client: &Client,
@@ -129,8 +126,8 @@ async fn give_up<N: LogAccess>(
     tracing::warn!(%reason, "giving the switch up");
     let reason = reason.trim_start_matches("urd: ");
     match undo_switch(node, client, &[attempt_id]).await {
-        // etcd stays read-only, so its newest revision is the last copied one. It is only displayed, so an unreachable etcd must
-        // not make the finished migration look failed.
+        // etcd stays read-only, so its newest revision is the last copied one. It is only
+        // displayed, so an unreachable etcd must not make the finished migration look failed.
         Ok(UndoOutcome::MigrationEnded) => {
             Ok(newest_etcd_revision(client, CALL_TIMEOUT).await.unwrap_or_default())
         }
@@ -146,7 +143,8 @@ async fn give_up<N: LogAccess>(
     }
 }
 
-/// Compares `HashKV` here and at etcd, at the last copied `revision`. Returns the hash (0 on failure), and the verdict.
+/// Compares `HashKV` here and at etcd, at the last copied `revision`. Returns the hash (0 on
+/// failure), and the verdict.
 async fn compare_hashes_after_switch<N: MaintenanceAccess>(
     node: &Rc<N>,
     client: &Client,
@@ -162,9 +160,8 @@ async fn compare_hashes_after_switch<N: MaintenanceAccess>(
     }
 }
 
-/// Stops etcd's writes, waits until the copy is complete, and ends the migration. `attempt_id` is the made-up member id of
-/// the alarms that stop etcd. With `compares_hashes`, `HashKV` must agree first. After an error the caller has to undo the
-/// switch.
+/// Steps 2 to 6. `attempt_id` is the member id of the alarms. After an error, the caller must undo
+/// the switch.
 async fn switch<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     client: &Client,
@@ -172,8 +169,8 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
     compares_hashes: bool,
 ) -> Result<FinishResponse, Status> {
     let begun = Instant::now();
-    // To hold etcd's leases is to keep them from expiring here while etcd may still renew them. Older releases cannot, so they
-    // may only switch without leases. They also cannot disarm `NOSPACE`, the second alarm at etcd.
+    // Older releases cannot hold leases, so they may only switch without any. They cannot disarm
+    // `NOSPACE` either.
     let holds_leases = can_hold_leases(&**node);
     alarms::raise(client, attempt_id, /* with_nospace */ holds_leases).await?;
     let (phase_change, etcd_revision) =
@@ -182,7 +179,6 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
     let revision = etcd_revision?;
     let migration = &node.state().migration;
     let has_left_switch = |phase| phase != Some(Phase::Switching);
-    // The copy is settled once its compactions, leases and users have been compared with etcd's a last time.
     let settling = migration.wait_for(|progress| {
         has_left_switch(progress.phase) || progress.is_settled && progress.revision >= revision
     });
@@ -207,8 +203,7 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
     Ok(FinishResponse { revision: revision.0, hash, pause_ms, ..FinishResponse::default() })
 }
 
-/// Checks that etcd's writes are still blocked by the alarms that this switch has raised under the made-up member id
-/// `attempt_id`. A write after the last copied revision would be missing in this cluster.
+/// A write at etcd after the last copied revision would be missing in this cluster.
 async fn check_writes_stopped(
     client: &Client,
     attempt_id: u64,
@@ -217,12 +212,11 @@ async fn check_writes_stopped(
     let (raised, takes_writes) =
         zip(alarms::raised_by_switch(client), alarms::takes_writes(client)).await;
     let alarm_count = raised?.iter().filter(|alarm| alarm.member_id == attempt_id).count();
-    // `raise` has raised `CORRUPT`, and with `with_nospace` also `NOSPACE`.
     let expected_alarms = if with_nospace { 2 } else { 1 };
     if alarm_count != expected_alarms {
         return Err(precondition_error("somebody has disarmed the alarm that stops etcd"));
     }
-    // etcd 3.4 and 3.5 obey only the last change of their alarms, so a change of `NOSPACE` can make them ignore `CORRUPT`.
+    // A change of `NOSPACE` can make etcd 3.4 and 3.5 forget `CORRUPT`.
     if takes_writes? {
         return Err(precondition_error(
             "etcd takes writes in spite of the alarm, because another one was raised or disarmed",
@@ -231,20 +225,18 @@ async fn check_writes_stopped(
     Ok(())
 }
 
-/// Milliseconds since `begun`, when the switch from etcd began to block clients' writes.
 fn elapsed_ms(begun: Instant) -> i64 {
     i64::try_from(begun.elapsed().as_millis()).unwrap_or(i64::MAX)
 }
 
-/// The result of an attempt to undo a switch from etcd.
 pub(super) enum UndoOutcome {
     Undone,
     /// Nothing was undone, because this cluster takes writes already.
     MigrationEnded,
 }
 
-/// Undoes a switch from etcd: returns to [`Phase::Following`], and then disarms the alarms of `attempt_ids`, which block
-/// etcd's writes.
+/// Undoes a switch from etcd: returns to [`Phase::Following`], and then disarms the alarms of
+/// `attempt_ids`, which block etcd's writes.
 ///
 /// # Errors
 /// etcd does not respond, so the alarms may still be raised.
@@ -277,14 +269,11 @@ pub(super) async fn undo_switch<N: LogAccess>(
     Ok(UndoOutcome::Undone)
 }
 
-/// Changes the phase of the migration from etcd through the raft log, and waits until this member has applied that.
 pub(super) async fn set_phase<N: LogAccess>(node: &Rc<N>, phase: Phase) -> Result<(), Status> {
     propose_step(node, Step::SetPhase(SetPhase { phase: phase.into() })).await
 }
 
-/// Ends the migration, so that this cluster takes writes. If the cluster version allows it, the same entry begins a new timeline:
-/// a random id that tells this cluster's later entries from those of its source. `end` has the last copied revision, and says
-/// whether this is a planned switch or a failover from a lost source.
+/// Ends the migration. If the cluster version allows it, the same entry begins a new timeline.
 pub(super) async fn take_over<N: LogAccess>(node: &Rc<N>, end: End) -> Result<(), Status> {
     if !node.published().view.members().version().has(Feature::Histories) {
         return propose_step(node, end.into()).await;
@@ -296,8 +285,7 @@ pub(super) async fn take_over<N: LogAccess>(node: &Rc<N>, end: End) -> Result<()
     propose_step(node, Step::TakeOver(TakeOver { timeline, end: Some(end) })).await
 }
 
-/// Proposes one change of the migration's replicated state, which the store calls its mirror. `Ok` once this member has applied
-/// it.
+/// Returns once this member has applied the step.
 pub(super) async fn propose_step<N: LogAccess>(node: &Rc<N>, step: Step) -> Result<(), Status> {
     let message = Bytes::from(MigrationRequest { step: Some(step) }.encode_to_vec());
     response_to(|reply| node.propose(CommandKind::Migration, &message, reply)).await.map(drop)
@@ -314,7 +302,8 @@ pub(super) async fn newest_etcd_revision(
     Ok(Revision(response.header.map_or(0, |header| header.revision)))
 }
 
-/// Compares `HashKV` of etcd and of this cluster at a revision that both have. Returns the hash if they agree.
+/// Compares `HashKV` of etcd and of this cluster at a revision that both have. Returns the hash if
+/// they agree.
 async fn compare_hashes<N: MaintenanceAccess>(
     node: &Rc<N>,
     client: &Client,
@@ -328,14 +317,16 @@ async fn compare_hashes<N: MaintenanceAccess>(
         {
             return Ok(hashes.local.hash);
         }
-        // Also hash at revision 0, meaning the newest: etcd's releases differ in how they hash a just compacted revision.
+        // Also hash at revision 0, meaning the newest: etcd's releases differ in how they hash a
+        // just compacted revision.
         let at_newest = hash_both(node, client, Revision(0)).await?;
         let hashes = if at_newest.is_newest_on_both(revision) { at_newest } else { at_revision? };
         if hashes.agree() {
             return Ok(hashes.local.hash);
         }
         let HashPair { local, etcd } = hashes;
-        // Different hashes are an error, unless this cluster still lacks etcd's last compaction, which arrives a second late.
+        // Different hashes are an error, unless this cluster still lacks etcd's last compaction,
+        // which arrives a second late.
         if local.compact_revision == etcd.compact_revision || begun.elapsed() > COMPACTION_TIMEOUT {
             return Err(precondition_error(&format!(
                 "the data differ at revision {revision}: HashKV is {} here and {} at etcd, and the compacted revisions are {} and {}",
@@ -358,7 +349,6 @@ impl HashPair {
             && self.local.compact_revision == self.etcd.compact_revision
     }
 
-    /// Whether `revision` was the newest one on both sides.
     fn is_newest_on_both(&self, revision: Revision) -> bool {
         [self.local.header, self.etcd.header]
             .iter()
@@ -373,7 +363,7 @@ async fn hash_both<N: MaintenanceAccess>(
     revision: Revision,
 ) -> Result<HashPair, Status> {
     let request = HashKvRequest { revision: revision.0 };
-    // The scheduler of large reads charges each to a user and a connection. The default is for internal work.
+    // The default share is for internal work.
     let share = Share::default();
     let local = maintenance::hash_history(&**node, &share, revision);
     let etcd =
@@ -382,12 +372,12 @@ async fn hash_both<N: MaintenanceAccess>(
     Ok(HashPair { local: local?, etcd: etcd? })
 }
 
-/// The error `FailedPrecondition` of a command of `urdctl migrate`.
 pub(super) fn precondition_error(reason: &str) -> Status {
     Status::new(Code::FailedPrecondition, format!("urd: {reason}"))
 }
 
-/// Runs the checks that `urdctl migrate finish` needs to pass. Returns their results, and the time that hashing the data took.
+/// Runs the checks that `urdctl migrate finish` needs to pass. Returns their results, and the time
+/// that hashing the data took.
 async fn run_checks<N: MaintenanceAccess>(node: &Rc<N>, client: &Client) -> (Vec<Check>, Duration) {
     let etcd_members = named_check("members of etcd", check_etcd_members(client).await);
     let mut hash_time = Duration::ZERO;
@@ -404,7 +394,8 @@ async fn run_checks<N: MaintenanceAccess>(node: &Rc<N>, client: &Client) -> (Vec
     let error_text = |status: Status| status.message.into_owned();
     match newest_etcd_revision(client, CALL_TIMEOUT).await {
         Err(status) => checks.push(named_check("lag", Err(error_text(status)))),
-        // Refuse an etcd that never had a key: its empty copy would look like a cluster whose migration has not begun.
+        // Refuse an etcd that never had a key: its empty copy would look like a cluster whose
+        // migration has not begun.
         Ok(Revision(..=1)) => checks.push(named_check(
             "data",
             Err("etcd has never had a key: start Urd without --migrate-from instead".to_owned()),
@@ -434,7 +425,7 @@ pub(super) fn named_check(name: &str, finding: Result<String, String>) -> Check 
     }
 }
 
-/// The check of etcd's endpoints before a switch. It passes if one of them can be used. The text describes each.
+/// Passes if at least one endpoint is usable.
 async fn check_etcd_members(client: &Client) -> Result<String, String> {
     let mut usable = Vec::new();
     let mut unusable = Vec::new();
@@ -451,27 +442,23 @@ async fn check_etcd_members(client: &Client) -> Result<String, String> {
     Ok([usable, unusable].concat().join(", "))
 }
 
-/// Whether all members support `Feature::MigrationHold`: they can keep leases copied from etcd from expiring, and can disarm the
-/// `NOSPACE` alarm that `urdctl migrate finish` raises at etcd.
 fn can_hold_leases<N: StateAccess>(node: &N) -> bool {
     node.published().view.members().version().has(Feature::MigrationHold)
 }
 
-/// The error text that asks for an upgrade of all members, because `finding` makes a switch from etcd unsafe without one.
 fn needs_upgrade(finding: &str) -> String {
     let version = Feature::MigrationHold.needs();
     format!("{finding}, which is only safe with cluster version {version}: upgrade all members")
 }
 
-/// Checks etcd's alarms before writes switch to this cluster, which stops etcd's writes by raising `CORRUPT` there. Either text
-/// is a line in the report of `urdctl migrate finish`.
 async fn check_etcd_alarms<N: StateAccess>(node: &N, client: &Client) -> Result<String, String> {
     let alarms = alarms::all(client).await.map_err(|status| status.message.into_owned())?;
     if alarms.iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt) {
         return Err("CORRUPT is raised: find out why, then run `etcdctl alarm disarm`".to_owned());
     }
-    // etcd 3.4 and 3.5 would forget the switch's `CORRUPT` if an operator disarmed their last `NOSPACE`. From the cluster version
-    // that `can_hold_leases` checks, the switch prevents that by raising a second `NOSPACE`.
+    // etcd 3.4 and 3.5 would forget the switch's `CORRUPT` if an operator disarmed their last
+    // `NOSPACE`. From the cluster version that `can_hold_leases` checks, the switch prevents that
+    // by raising a second `NOSPACE`.
     match (alarms.is_empty(), can_hold_leases(node)) {
         (true, _) => Ok("none".to_owned()),
         (false, true) => Ok("NOSPACE is raised".to_owned()),
@@ -479,8 +466,7 @@ async fn check_etcd_alarms<N: StateAccess>(node: &N, client: &Client) -> Result<
     }
 }
 
-/// The check of etcd's clients before a switch. Watchers are only reported. Leases fail it, unless this cluster can keep them
-/// from expiring while etcd still renews them.
+/// Watchers are only reported. Leases fail the check unless this cluster can hold them.
 async fn check_etcd_clients<N: StateAccess>(node: &N, client: &Client) -> Result<String, String> {
     if !can_hold_leases(node) && has_leases(node).map_err(|status| status.message.into_owned())? {
         return Err(needs_upgrade("etcd has leases, and goes on renewing them after the switch"));
@@ -488,7 +474,7 @@ async fn check_etcd_clients<N: StateAccess>(node: &N, client: &Client) -> Result
     Ok(describe_watchers(&watchers::count(client).await))
 }
 
-/// The line about etcd's watchers in the report of `urdctl migrate finish`. An endpoint with a `problem` could not be counted.
+/// An endpoint with a `problem` could not be counted.
 fn describe_watchers(endpoints: &[Watchers]) -> String {
     let are_all_counted = endpoints.iter().all(|endpoint| endpoint.problem.is_empty());
     // Subtract the watcher with which this cluster follows etcd.
@@ -502,14 +488,12 @@ fn describe_watchers(endpoints: &[Watchers]) -> String {
     }
 }
 
-/// Whether this cluster has any lease.
 fn has_leases<N: StateAccess>(node: &N) -> Result<bool, Status> {
     // A listing of no leases only returns the id at which it would continue.
     let first_id = node.published().view.for_each_lease(LeaseId(i64::MIN), 0, |_, _| {});
     Ok(fail_if_damaged(node, first_id)?.is_some())
 }
 
-/// The check of this cluster before a switch from etcd: it needs a leader, and a connection to each member.
 fn check_own_members<N: MaintenanceAccess>(node: &N) -> Result<String, String> {
     let published = node.published();
     let member_count = published.view.members().iter().count();
@@ -526,8 +510,6 @@ fn check_own_members<N: MaintenanceAccess>(node: &N) -> Result<String, String> {
     }
 }
 
-/// Checks that this cluster has quota left before it takes over etcd's writes. Either text is a line in the report of `urdctl
-/// migrate finish`.
 fn check_quota<N: StateAccess>(node: &Rc<N>) -> Result<String, String> {
     let quota = node.state().limits.quota_bytes;
     let used = node.bytes_in_use();
@@ -535,7 +517,6 @@ fn check_quota<N: StateAccess>(node: &Rc<N>) -> Result<String, String> {
     if quota::exceeds(quota, used, 1) { Err(text) } else { Ok(text) }
 }
 
-/// The check of the copy before a switch: etcd's `revision` must arrive here within `LAG_TIMEOUT`.
 async fn check_lag<N: Tasks>(node: &N, revision: Revision) -> Result<String, String> {
     let begun = Instant::now();
     let arrived = node.state().migration.wait_for(|progress| progress.revision >= revision);

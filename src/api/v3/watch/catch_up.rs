@@ -15,14 +15,14 @@ use super::range::{EventOptions, WatchedRange};
 use super::sizes::{STEP_BYTES, WatchSizes};
 use super::stream::{ProgressNotification, Watcher};
 
-/// Most lagging watchers of a stream that catch up in one step. The shard does other work between two steps.
+/// Most lagging watchers of a stream that catch up in one step. The shard does other work between
+/// two steps.
 const STEP_WATCHERS_MAX: usize = 256;
-/// A catch-up step serves at most `STEP_WATCHERS_MAX` watchers. One that still lags after its read of the history counts as this
-/// many.
+/// Against `STEP_WATCHERS_MAX`, a watcher that still lags after its read counts as this many.
 const LONG_READ_WEIGHT: usize = 32;
 
-/// Reads the events of whole revisions for one watcher. Returns them and the next revision to read. If the first revision is too
-/// large to encode at once, returns no events and `revisions.start`.
+/// Reads the events of whole revisions for one watcher. Returns them and the next revision to read.
+/// If the first revision is too large to encode at once, returns no events and `revisions.start`.
 fn read_whole_revisions(
     view: &View,
     revisions: std::ops::Range<Revision>,
@@ -32,7 +32,8 @@ fn read_whole_revisions(
 ) -> Checked<(Events, Revision)> {
     let mut events = Events::default();
     let mut work_bytes = 0;
-    // `whole_events` counts the events of the revisions before `current_revision`, which is being read.
+    // `whole_events` counts the events of the revisions before `current_revision`, which is being
+    // read.
     let mut current_revision = revisions.start;
     let mut whole_events = 0;
     let stopped_at =
@@ -55,8 +56,8 @@ fn read_whole_revisions(
             } else {
                 Some(0)
             };
-            // Give up within a revision if the events would exceed their buffer of `lagging_bytes` (`None`), or the work has
-            // reached the hard limit `STEP_BYTES`.
+            // Give up within a revision if the events would exceed their buffer of `lagging_bytes`
+            // (`None`), or the work has reached the hard limit `STEP_BYTES`.
             match bytes {
                 Some(bytes) if work_bytes < STEP_BYTES => work_bytes += bytes + CHANGE_COST_BYTES,
                 _ => return Ok(ControlFlow::Break(())),
@@ -74,8 +75,8 @@ fn read_whole_revisions(
 }
 
 impl WatchHub {
-    /// A job that prefetches events for the stream's next [`WatchHub::catch_up`]. `None` if no watcher lags, or the outbox is
-    /// full.
+    /// A job that prefetches events for the stream's next [`WatchHub::catch_up`]. `None` if no
+    /// watcher lags, or the outbox is full.
     pub fn prefetch_job(&self, stream: usize, view: &View) -> Option<impl FnOnce() + Send + use<>> {
         let hub_stream = &self.streams[stream];
         if hub_stream.lagging_ids.is_empty() || self.is_full(stream) {
@@ -95,7 +96,8 @@ impl WatchHub {
             for (next_revision, options, range) in
                 reads.iter().filter(|(next_revision, ..)| *next_revision >= view.compacted())
             {
-                // Only the pages that this loads are of use. Damage is ignored: the real read meets it.
+                // Only the pages that this loads are of use. Damage is ignored: the real read meets
+                // it.
                 std::hint::black_box(
                     read_whole_revisions(
                         &view,
@@ -110,8 +112,8 @@ impl WatchHub {
         })
     }
 
-    /// Reads events for a stream's lagging watchers, until its outbox is full or [`STEP_WATCHERS_MAX`] are served. One that still
-    /// lags afterwards counts as several. True if some still lag.
+    /// Runs one catch-up step for a stream, or less if its outbox fills up. True if some watchers
+    /// still lag.
     pub fn catch_up(&mut self, stream: usize, view: &View) -> Checked<bool> {
         self.end_forbidden_watchers(view);
         let mut work = 0;
@@ -127,7 +129,6 @@ impl WatchHub {
         Ok(!self.streams[stream].lagging_ids.is_empty())
     }
 
-    /// Ends a watcher that needs events from before the revision `compacted`.
     fn end_compacted_watcher(&mut self, watcher_id: WatcherId, compacted: Revision) {
         let response = WatchResponse {
             watch_id: watcher_id.id,
@@ -141,7 +142,8 @@ impl WatchHub {
         self.streams[watcher_id.stream].outbox.push(&response);
     }
 
-    /// Reads some events from the history for one lagging watcher. True if it has caught up, or has ended.
+    /// Reads some events from the history for one lagging watcher. True if it has caught up, or has
+    /// ended.
     fn catch_up_watcher(&mut self, watcher_id: WatcherId, view: &View) -> Checked<bool> {
         let WatcherId { stream, id } = watcher_id;
         let sizes = self.sizes();
@@ -167,11 +169,13 @@ impl WatchHub {
             sizes,
         )?;
         let fragment_bytes = if accepts_fragments { self.fragment_bytes } else { usize::MAX };
-        // The read has made no progress, so revision `next_revision` is too large to be encoded at once. It is sent in parts.
+        // The read has made no progress, so revision `next_revision` is too large to be encoded at
+        // once. It is sent in parts.
         if resume_revision == next_revision
             && next_revision < self.next_revision.min(view.revision().next())
         {
-            // Queue a large revision only in an empty outbox: it pins a view of the store while it waits to be sent.
+            // Queue a large revision only in an empty outbox: it pins a view of the store while it
+            // waits to be sent.
             if !self.streams[stream].outbox.is_empty() {
                 return Ok(false);
             }

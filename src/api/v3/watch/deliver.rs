@@ -1,11 +1,13 @@
 //! How synced watchers get new events.
 //!
-//! The hub reads some revisions, encodes their events once for each group, and queues them for the group's watchers. There
-//! may be a million watchers, so a step serves only some, and the shard does other work before the next step. Watchers that
-//! become synced meanwhile begin after these events.
+//! The hub reads some revisions, encodes their events once for each group, and queues them for the
+//! group's watchers. There may be a million watchers, so a step serves only some, and the shard
+//! does other work before the next step. Watchers that become synced meanwhile begin after these
+//! events.
 //!
-//! A revision with many changes is read in several steps, too. If the events are too large to be held, the watchers of the
-//! groups concerned fall behind, and read the revision at their clients' pace.
+//! A revision with many changes is read in several steps, too. If the events are too large to be
+//! held, the watchers of the groups concerned fall behind, and read the revision at their clients'
+//! pace.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -20,8 +22,9 @@ use super::hub::WatchHub;
 use super::sizes::STEP_BYTES;
 use super::stream::{ProgressNotification, WatcherState};
 
-/// Bytes of events that each watcher group may buffer even after the limit for all groups together is reached. Otherwise, at a
-/// large revision, even single-key watchers would become unsynced, and each would scan the revision again.
+/// Bytes of events that each watcher group may buffer even after the limit for all groups together
+/// is reached. Otherwise, at a large revision, even single-key watchers would become unsynced, and
+/// each would scan the revision again.
 const GROUP_BYTES_MIN: usize = 1024;
 /// Most watchers for which events are queued before the shard does other work.
 const STEP_WATCHERS: usize = 1024;
@@ -29,13 +32,12 @@ const STEP_WATCHERS: usize = 1024;
 /// The state of delivering new events to synced watchers.
 #[derive(Debug)]
 pub(super) struct Delivery {
-    /// The first revision of the events that are being delivered.
     pub(super) first_revision: Revision,
     /// Set while a large revision is read in several steps.
     unfinished_scan: Option<PausedScan>,
-    /// The watcher groups that still wait for new events.
     pending_groups: VecDeque<GroupEvents>,
-    /// The last watcher that has got its events, in the first of `pending_groups`. Delivery resumes after it.
+    /// The last watcher that has got its events, in the first of `pending_groups`. Delivery resumes
+    /// after it.
     last_served: Option<WatcherId>,
 }
 
@@ -48,7 +50,6 @@ struct PausedScan {
     view: View,
 }
 
-/// The new events of one watcher group.
 #[derive(Debug)]
 struct GroupEvents {
     group_id: u32,
@@ -59,19 +60,19 @@ struct GroupEvents {
 /// The state of a scan that encodes new events into the watcher groups that they match.
 #[derive(Debug, Default)]
 struct EventScan {
-    /// The ids of the watcher groups that match at least one of the key changes read so far.
     matched_groups: Vec<u32>,
     /// Remaining buffer space in bytes for encoded events, shared by all watcher groups.
     free_bytes: usize,
-    /// Buffer for the ids of the watcher groups that match one changed key, reused between keys.
+    /// Scratch buffer, reused between keys.
     groups_of_key: Vec<u32>,
     /// The revision of the last change that was read, or at first the one at which the scan begins.
     last_revision: Revision,
 }
 
 impl EventScan {
-    /// Encodes the changes from `from` on and before revision `end`. Begins no further revision after `read_bytes` of work, and
-    /// pauses within one after [`STEP_BYTES`]. Returns the first change that is not read, if any.
+    /// Encodes the changes from `from` on and before revision `end`. Begins no further revision
+    /// after `read_bytes` of work, and pauses within one after [`STEP_BYTES`]. Returns the first
+    /// change that is not read, if any.
     fn step(
         &mut self,
         groups: &mut WatcherGroups,
@@ -93,7 +94,8 @@ impl EventScan {
         })
     }
 
-    /// Encodes a change as an event for each watcher group that it matches. Returns an estimate of the work done, in bytes.
+    /// Encodes a change as an event for each watcher group that it matches. Returns an estimate of
+    /// the work done, in bytes.
     fn encode_change(
         &mut self,
         groups: &mut WatcherGroups,
@@ -112,18 +114,17 @@ impl EventScan {
                 Box::default()
             });
             if events.has_overflowed {
-                // Nothing is encoded for this group any more. A nominal cost still bounds a step that visits many such groups.
+                // Nothing is encoded for this group any more. A nominal cost still bounds a step
+                // that visits many such groups.
                 work_bytes += 1;
                 continue;
             }
-            // All groups share `free_bytes`, but each may buffer at least `GROUP_BYTES_MIN`.
             let bytes_max = GROUP_BYTES_MIN.max(events.bytes.len() + self.free_bytes);
             match events.push(view, change, group.options, bytes_max)? {
                 Some(bytes) => {
                     work_bytes += bytes;
                     self.free_bytes = self.free_bytes.saturating_sub(bytes);
                 }
-                // The events are too large to buffer. The group's watchers will read them from the history.
                 None => **events = Events { has_overflowed: true, ..Events::default() },
             }
         }
@@ -132,10 +133,12 @@ impl EventScan {
 }
 
 impl WatchHub {
-    /// Reads some of the new events in `view`, and queues them for synced watchers. True if no events are left.
+    /// Reads some of the new events in `view`, and queues them for synced watchers. True if no
+    /// events are left.
     ///
     /// # Errors
-    /// A file is damaged. Some events may be lost, so the hub delivers nothing any more, and all its streams have to end.
+    /// A file is damaged. Some events may be lost, so the hub delivers nothing any more, and all
+    /// its streams have to end.
     pub fn step(&mut self, view: &View) -> Checked<bool> {
         if self.has_met_damage {
             return Ok(true);
@@ -147,11 +150,11 @@ impl WatchHub {
         })
     }
 
-    /// Ends the watchers that have lost their permission, and does one step of reading and queuing new events. True once all
-    /// events of `view` are queued. Only then are the waiting progress requests answered.
+    /// True once all events of `view` are queued. Only then are waiting progress requests answered.
     fn advance(&mut self, view: &View) -> Checked<bool> {
         self.end_forbidden_watchers(view);
-        // Read more only after the events of the last read are queued for all their watchers, which keeps them in order.
+        // Read more only after the events of the last read are queued for all their watchers, which
+        // keeps them in order.
         if self.events_in_delivery.is_none() {
             self.read_new_events(view)?;
         }
@@ -165,13 +168,12 @@ impl WatchHub {
         Ok(self.has_queued_all_events)
     }
 
-    /// Reads the next revisions from `view`, and encodes their events for delivery to the synced watchers. Each time
-    /// `next_revision` advances, the watchers whose future start revision it has reached are started.
     fn read_new_events(&mut self, view: &View) -> Checked<()> {
         if self.watcher_count == 0 {
             self.next_revision = view.revision().next();
         }
-        // A compaction waits for the hub, so unread events are missing only after the member has installed a snapshot.
+        // A compaction waits for the hub, so unread events are missing only after the member has
+        // installed a snapshot.
         if self.next_revision < view.started_compaction() {
             self.skip_to(view.started_compaction());
             self.start_future_watchers();
@@ -180,7 +182,6 @@ impl WatchHub {
             return Ok(());
         }
         let first_revision = self.next_revision;
-        // `synced_bytes` limits the memory of the encoded events, and `scan_bytes` the work before the scan ends.
         let sizes = self.sizes();
         let mut scan = EventScan {
             free_bytes: sizes.synced_bytes,
@@ -197,13 +198,14 @@ impl WatchHub {
             pending_groups: VecDeque::new(),
             last_served: None,
         };
-        // `stopped_at` is the first unread change, and `scan.last_revision` now the revision of the last change that was read. If
-        // both are of one revision, the scan has stopped within it.
+        // The scan stopped within a revision if the first unread change has the revision of the
+        // last one read.
         if let Some(position) =
             stopped_at.filter(|stopped_at| stopped_at.revision() == scan.last_revision)
         {
             self.next_revision = scan.last_revision.next();
-            // A large revision is only partly read. Keep this view for the rest: later views may have it compacted.
+            // A large revision is only partly read. Keep this view for the rest: later views may
+            // have it compacted.
             delivery.unfinished_scan = Some(PausedScan { scan, position, view: view.clone() });
         } else {
             self.next_revision = stopped_at.map_or(end_revision, WatchPosition::revision);
@@ -218,8 +220,7 @@ impl WatchHub {
         Ok(())
     }
 
-    /// Encodes the next part of a large revision's events, if `delivery` has a revision that is only partly read. The scan ends
-    /// before `self.next_revision`. Events are encoded once for each group: the watchers with the same key range and options.
+    /// Encodes the next part of a revision that is only partly read, if there is one.
     fn continue_large_revision(&mut self, delivery: &mut Delivery) -> Checked<()> {
         let Some(PausedScan { mut scan, position, view }) = delivery.unfinished_scan.take() else {
             return Ok(());
@@ -231,8 +232,6 @@ impl WatchHub {
         Ok(())
     }
 
-    /// Takes the events that `scan` has encoded out of their watcher groups. A group whose events have overflowed its buffer gets
-    /// `None`: its watchers then read them from the history.
     fn take_events(&mut self, scan: EventScan) -> VecDeque<GroupEvents> {
         let take_from_group = |group_id: u32| {
             let events = self.groups.get_mut(group_id)?.events.take()?;
@@ -244,22 +243,23 @@ impl WatchHub {
         scan.matched_groups.into_iter().filter_map(take_from_group).collect()
     }
 
-    /// Starts the watchers that asked for a future revision, once the shard's reading of events has reached that revision.
     fn start_future_watchers(&mut self) {
         while let Some(&(start_revision, watcher_id)) = self.watchers_of_future_revisions.first()
             && start_revision <= self.next_revision
         {
             self.watchers_of_future_revisions.pop_first();
-            // The watcher becomes synced, or lagging if the hub is past its start. Its stream's task must then read the history.
+            // The watcher becomes synced, or lagging if the hub is past its start. Its stream's
+            // task must then read the history.
             self.classify_watcher(watcher_id);
             self.streams[watcher_id.stream].outbox.waker.wake();
         }
     }
 
-    /// Queues the pending events for up to `STEP_WATCHERS` more synced watchers. True once all of them have the events.
+    /// Queues the pending events for up to `STEP_WATCHERS` more synced watchers. True once all of
+    /// them have the events.
     fn queue_pending_events(&mut self) -> Checked<bool> {
         let Some(mut delivery) = self.events_in_delivery.take() else { return Ok(true) };
-        // A revision with too many changes for one step is read in several. Nothing is queued until that scan has finished.
+        // Nothing is queued until the scan of a large revision has finished.
         self.continue_large_revision(&mut delivery)?;
         if delivery.unfinished_scan.is_some() {
             self.events_in_delivery = Some(delivery);
@@ -277,7 +277,6 @@ impl WatchHub {
                 group.synced.append_after(delivery.last_served, watchers_max, &mut watcher_ids);
             }
             for ids_of_stream in watcher_ids.chunk_by(|one, next| one.stream == next.stream) {
-                // Watchers whose stream cannot take the events will read them from the history, beginning at `first_revision`.
                 self.queue_for_stream(
                     ids_of_stream[0].stream,
                     ids_of_stream,
@@ -287,7 +286,6 @@ impl WatchHub {
             }
             watchers_served += watcher_ids.len().max(1);
             delivery.last_served = watcher_ids.last().copied();
-            // The group has no further watchers, so go on with the next group.
             if watcher_ids.len() < watchers_max {
                 delivery.pending_groups.pop_front();
                 delivery.last_served = None;
@@ -297,8 +295,9 @@ impl WatchHub {
         Ok(true)
     }
 
-    /// Queues events for synced watchers of one stream. If `events` is `None` (too large) or the stream's queue is full, the
-    /// watchers catch up from the history instead, from revision `first_revision`.
+    /// Queues events for synced watchers of one stream. If `events` is `None` (too large) or the
+    /// stream's queue is full, the watchers catch up from the history instead, from revision
+    /// `first_revision`.
     fn queue_for_stream(
         &mut self,
         stream_id: usize,
@@ -321,7 +320,8 @@ impl WatchHub {
                 "invariant: only synced watchers get new events"
             );
             if watcher.next_revision > first_revision {
-                // This watcher became synced after the whole batch was read, so it expects only revisions after `last_revision`.
+                // This watcher became synced after the whole batch was read, so it expects only
+                // revisions after `last_revision`.
                 continue;
             }
             // A watcher that gets events needs no progress notification in this interval.
@@ -350,8 +350,8 @@ impl WatchHub {
         }
     }
 
-    /// Skips events that this member does not have, since it has installed a snapshot. All synced watchers fall behind,
-    /// and get the error that their revision was compacted.
+    /// Skips events that this member does not have, since it has installed a snapshot. All synced
+    /// watchers fall behind, and get the error that their revision was compacted.
     fn skip_to(&mut self, resume_revision: Revision) {
         let missed_revision = std::mem::replace(&mut self.next_revision, resume_revision);
         let synced: Vec<WatcherId> =

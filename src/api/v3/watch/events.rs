@@ -12,7 +12,8 @@ use urd_store::{Checked, View};
 
 use super::range::EventOptions;
 
-/// Encoded events of at least this size are shared between responses. Shorter ones are copied into each, which is faster.
+/// Encoded events of at least this size are shared between responses. Shorter ones are copied into
+/// each, which is faster.
 pub(super) const SHARED_BYTES_MIN: usize = 16 * 1024;
 
 /// Encoded events, as fields of a `WatchResponse`.
@@ -21,12 +22,14 @@ pub(super) struct Events {
     pub(super) bytes: BytesMut,
     /// The offset in `bytes` at which each event ends.
     pub(super) end_offsets: Vec<usize>,
-    /// The encoded events exceeded their size limit, and were dropped. The watchers read them from the history instead.
+    /// The encoded events exceeded their size limit, and were dropped. The watchers read them from
+    /// the history instead.
     pub(super) has_overflowed: bool,
 }
 
 impl Events {
-    /// Appends an event, and returns its size in bytes. `None`, and no change, if all events would then exceed `bytes_max`.
+    /// Appends an event, and returns its size in bytes. `None`, and no change, if all events would
+    /// then exceed `bytes_max`.
     pub(super) fn push(
         &mut self,
         view: &View,
@@ -45,11 +48,11 @@ impl Events {
         })
     }
 
-    /// Keeps the first `count` events.
     pub(super) fn truncate(&mut self, count: usize) {
         if count < self.end_offsets.len() {
             self.end_offsets.truncate(count);
-            // Copy the kept events to a new buffer, so that the memory of the dropped ones is freed.
+            // Copy the kept events to a new buffer, so that the memory of the dropped ones is
+            // freed.
             self.bytes = self.bytes[..self.end_offsets.last().copied().unwrap_or(0)].into();
         }
     }
@@ -83,7 +86,6 @@ pub struct ResponseEvents {
 }
 
 impl EncodedEvents {
-    /// Returns all encoded events for a single `WatchResponse`, without fragmentation.
     pub(super) fn as_one_response(&self) -> ResponseEvents {
         ResponseEvents {
             events: self.bytes.clone(),
@@ -92,8 +94,8 @@ impl EncodedEvents {
         }
     }
 
-    /// Splits the events after the first `skipped_events` into fragments of less than `bytes_max` each, unless a single event is
-    /// larger. `self.ends` has the offset at which each event ends.
+    /// Splits the events after the first `skipped_events` into fragments of less than `bytes_max`
+    /// each, unless a single event is larger.
     pub fn parts(&self, skipped_events: usize, bytes_max: usize) -> Vec<ResponseEvents> {
         let mut parts = Vec::new();
         let mut start_offset = self.ends[..skipped_events].last().copied().unwrap_or(0);
@@ -116,18 +118,20 @@ impl EncodedEvents {
     }
 }
 
-/// An encoded `WatchResponse`, in two parts, so that responses to several watchers can share long events.
+/// An encoded `WatchResponse`, in two parts, so that responses to several watchers can share long
+/// events.
 #[derive(Debug)]
 pub struct Outgoing {
-    /// The encoded `WatchResponse`. It includes the events only if they are shorter than `SHARED_BYTES_MIN`.
+    /// The encoded `WatchResponse`. It includes the events only if they are shorter than
+    /// `SHARED_BYTES_MIN`.
     pub head: Encoded,
-    /// The shared, encoded field `events`, which is sent after `head`. Empty if the events were copied into `head`.
+    /// The shared, encoded field `events`, which is sent after `head`. Empty if the events were
+    /// copied into `head`.
     pub events: Bytes,
 }
 
 impl Outgoing {
-    /// Encodes the response `head`, which has no events, with the encoded `events`. Long events stay in their buffer, which
-    /// several responses share. Short ones are copied, which is faster.
+    /// `head` is the response without its events.
     pub fn new(head: &WatchResponse, events: Bytes) -> Self {
         let is_shared = events.len() >= SHARED_BYTES_MIN;
         let copied_bytes = if is_shared { 0 } else { events.len() };

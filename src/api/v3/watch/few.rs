@@ -16,12 +16,10 @@ impl<T: Copy + Ord> Few<T> {
         matches!(self, Self::None)
     }
 
-    /// Adds `value` to the set. A second value makes it allocate.
     pub(super) fn insert(&mut self, value: T) {
         match self {
             Self::None => *self = Self::One(value),
             Self::One(first) => {
-                // `BTreeSet::from` would compile a stable sort for each `T`.
                 let mut values = BTreeSet::new();
                 values.extend([*first, value]);
                 *self = Self::Many(values);
@@ -30,7 +28,6 @@ impl<T: Copy + Ord> Few<T> {
         }
     }
 
-    /// Removes `value` from the set. An emptied set becomes `None`, which frees its memory.
     pub(super) fn remove(&mut self, value: T) {
         let is_now_empty = match self {
             Self::None => false,
@@ -45,8 +42,8 @@ impl<T: Copy + Ord> Few<T> {
         }
     }
 
-    /// Appends up to `count_max` of the set's values to `found`, ascending. Begins after `last`, or at the lowest if that is
-    /// `None`.
+    /// Appends up to `count_max` of the set's values to `found`, ascending. Begins after `last`, or
+    /// at the lowest if that is `None`.
     pub(super) fn append_after(&self, last: Option<T>, count_max: usize, found: &mut Vec<T>) {
         match self {
             Self::None => {}

@@ -1,8 +1,8 @@
 //! The groups of watchers with the same range and options, and how an event finds them.
 //!
-//! Nearly all watchers have a single key or a prefix. These are found with a few lookups, whatever their number: a
-//! key's prefixes are looked up from the longest to the shortest. Other ranges are sorted by their first key, and all
-//! that begin at or before the key are checked.
+//! Nearly all watchers have a single key or a prefix. These are found with a few lookups, whatever
+//! their number: a key's prefixes are looked up from the longest to the shortest. Other ranges are
+//! sorted by their first key, and all that begin at or before the key are checked.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -16,7 +16,7 @@ use super::events::Events;
 use super::few::Few;
 use super::range::{EventOptions, WatchedRange, WatchedRangeEnd};
 
-/// Identifies a watcher, not a cluster member: its stream's id in the hub, and its watch id in that stream.
+/// A stream's id in the hub, and a watch id in that stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct WatcherId {
     pub(super) stream: usize,
@@ -30,18 +30,21 @@ pub(super) struct WatcherGroup {
     /// Number of the group's watchers, synced or not.
     watcher_count: u32,
     pub(super) synced: Few<WatcherId>,
-    /// The events that the current scan of new revisions has collected for the group's synced watchers.
+    /// The events that the current scan of new revisions has collected for the group's synced
+    /// watchers.
     pub(super) events: Option<Box<Events>>,
 }
 
-/// A hash table entry for a watcher group on a single key. It stores the hash, so that the table grows without reading keys.
+/// A hash table entry for a watcher group on a single key. It stores the hash, so that the table
+/// grows without reading keys.
 #[derive(Clone, Copy, Debug)]
 struct KeyEntry {
     hash: u32,
     group: u32,
 }
 
-/// A key's 32-bit hash repeated to 64 bits, since the hash table uses both the high and the low bits.
+/// A key's 32-bit hash repeated to 64 bits, since the hash table uses both the high and the low
+/// bits.
 fn table_hash(hash: u32) -> u64 {
     u64::from(hash) << 32 | u64::from(hash)
 }
@@ -72,7 +75,8 @@ impl WatcherGroups {
         self.slab.iter().map(|(_, group)| group)
     }
 
-    /// Counts one more watcher in the group for `range` and `options`, which is created if needed. Returns the group's id.
+    /// Counts one more watcher in the group for `range` and `options`, which is created if needed.
+    /// Returns the group's id.
     pub(super) fn add_watcher(&mut self, range: WatchedRange, options: EventOptions) -> u32 {
         let group_id =
             self.find(&range, options).unwrap_or_else(|| self.create_group(range, options));
@@ -80,7 +84,7 @@ impl WatcherGroups {
         group_id
     }
 
-    /// Decrements the number of watchers in `group_id`, and removes the group when none is left.
+    /// Removes the group with its last watcher.
     pub(super) fn remove_watcher(&mut self, group_id: u32) {
         let watcher_group = &mut self.slab[group_id as usize];
         watcher_group.watcher_count -= 1;
@@ -119,7 +123,6 @@ impl WatcherGroups {
         self.hasher.hash_one(key) as u32
     }
 
-    /// The id of the group whose watchers have exactly this range and these options.
     fn find(&self, range: &WatchedRange, options: EventOptions) -> Option<u32> {
         let mut found = Vec::new();
         match &range.end {
@@ -132,7 +135,6 @@ impl WatcherGroups {
         found.into_iter().find(|group| self.slab[*group as usize].options == options)
     }
 
-    /// Creates a group without watchers, enters it in the table for its kind of range, and returns its id.
     fn create_group(&mut self, range: WatchedRange, options: EventOptions) -> u32 {
         let group = WatcherGroup {
             range: range.clone(),
@@ -171,7 +173,8 @@ impl WatcherGroups {
             self.find_prefixes(key, found);
         }
         if !self.by_other_range.is_empty() {
-            // Other ranges are sorted by their first key. `upper_bound` sorts after all that begin at or before `key`.
+            // Other ranges are sorted by their first key. `upper_bound` sorts after all that begin
+            // at or before `key`.
             let upper_bound = (
                 WatchedRange { key: key.into(), end: WatchedRangeEnd::Unbounded },
                 EventOptions::MAX,
@@ -182,29 +185,29 @@ impl WatcherGroups {
         }
     }
 
-    /// Appends the ids of the watcher groups that watch exactly `key`.
     fn find_key(&self, key: &[u8], found: &mut Vec<u32>) {
         let hash = self.key_hash(key);
         let same_hash = self.by_key.iter_hash(table_hash(hash)).filter(|entry| entry.hash == hash);
         let watches_key = |entry: &&KeyEntry| *self.slab[entry.group as usize].range.key == *key;
         let first_new = found.len();
         found.extend(same_hash.filter(watches_key).map(|entry| entry.group));
-        // Sort the groups, so that the order of responses does not depend on the hash table's random seed.
+        // Sort the groups, so that the order of responses does not depend on the hash table's
+        // random seed.
         found[first_new..].sort_unstable();
     }
 
-    /// Appends the ids of the watcher groups that watch a prefix of `key`.
     fn find_prefixes(&self, key: &[u8], found: &mut Vec<u32>) {
-        // The search goes from long prefixes of `key` to short ones. `longest` is the longest one not ruled out yet.
+        // The search goes from long prefixes of `key` to short ones. `longest` is the longest one
+        // not ruled out yet.
         let mut longest = key;
         while let Some((prefix, groups)) =
             self.by_prefix.range::<[u8], _>((Unbounded, Included(longest))).next_back()
         {
-            // `prefix` is the greatest watched prefix left, so no further match for `key` is longer than their common prefix.
+            // `prefix` is the greatest watched prefix left, so no further match for `key` is longer
+            // than their common prefix.
             let common_len = prefix.iter().zip(key).take_while(|(a, b)| a == b).count();
             longest = &key[..common_len];
             if common_len == prefix.len() {
-                // Append all groups that watch this prefix.
                 groups.append_after(/* last */ None, /* count_max */ usize::MAX, found);
                 let Some((_, shorter)) = longest.split_last() else { return };
                 longest = shorter;
@@ -233,7 +236,8 @@ mod tests {
         WatchedRange::new(&key, &end)
     }
 
-    /// Short keys with few letters, so that many have common prefixes. The last letter has no successor.
+    /// Short keys with few letters, so that many have common prefixes. The last letter has no
+    /// successor.
     fn key(rng: &mut fastrand::Rng, least: usize) -> Vec<u8> {
         (0..rng.usize(least..5)).map(|_| [b'a', b'b', 255][rng.usize(..3)]).collect()
     }

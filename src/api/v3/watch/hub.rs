@@ -1,15 +1,17 @@
 //! The watchers of one shard.
 //!
-//! As in etcd, a watcher is *synced* if it has been sent all events that the hub has read. Synced watchers with the
-//! same range and options form a group, whose events are encoded once. If a stream's outbox is full, its watchers fall
-//! behind: each remembers its next revision, and reads on from the history when there is space again. So a slow client
-//! costs no more memory than its outbox.
+//! As in etcd, a watcher is *synced* if it has been sent all events that the hub has read. Synced
+//! watchers with the same range and options form a group, whose events are encoded once. If a
+//! stream's outbox is full, its watchers fall behind: each remembers its next revision, and reads
+//! on from the history when there is space again. So a slow client costs no more memory than its
+//! outbox.
 //!
-//! While authentication is enabled, each watcher belongs to a user. When users or roles change, the hub ends the
-//! watchers whose user may no longer read their range, before it reads new events.
+//! While authentication is enabled, each watcher belongs to a user. When users or roles change, the
+//! hub ends the watchers whose user may no longer read their range, before it reads new events.
 //!
-//! The hub does no I/O and reads no clock. `deliver` reads new events for synced watchers, and `catch_up` reads older ones for
-//! lagging watchers. Neither encodes more than [`WatchSizes`] allows: `large` sends a larger revision in parts.
+//! The hub does no I/O and reads no clock. `deliver` reads new events for synced watchers, and
+//! `catch_up` reads older ones for lagging watchers. Neither encodes more than [`WatchSizes`]
+//! allows: `large` sends a larger revision in parts.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -33,7 +35,8 @@ use super::sizes::{OUTBOX_BYTES_MAX, WatchSizes};
 pub use super::stream::WatchOwner;
 use super::stream::{HubStream, ProgressNotification, Watcher, WatcherState};
 
-/// Watchers that one step of `send_periodic_progress` checks for progress notifications. The shard does other work between steps.
+/// Watchers that one step of `send_periodic_progress` checks for progress notifications. The shard
+/// does other work between steps.
 const INTERVAL_WATCHERS: usize = 4096;
 
 /// The metrics of one shard's watch streams and watchers.
@@ -48,7 +51,6 @@ pub struct WatchCounts {
     pub events_sent: u64,
 }
 
-/// The v3 watchers of one shard, with their streams.
 #[derive(Debug)]
 pub struct WatchHub {
     /// The next revision whose events are to be read for the synced watchers.
@@ -56,11 +58,11 @@ pub struct WatchHub {
     pub(super) streams: Slab<HubStream>,
     pub(super) groups: WatcherGroups,
     pub(super) watcher_count: usize,
-    /// The watchers whose start revision is still in the future, sorted by that revision.
     pub(super) watchers_of_future_revisions: BTreeSet<(Revision, WatcherId)>,
     /// Events that were read and are not queued for all synced watchers yet.
     pub(super) events_in_delivery: Option<Delivery>,
-    /// Whether all events up to the newest revision that the hub has seen are queued for the synced watchers.
+    /// Whether all events up to the newest revision that the hub has seen are queued for the synced
+    /// watchers.
     pub(super) has_queued_all_events: bool,
     /// Whether the reading of new events has met damage.
     pub(super) has_met_damage: bool,
@@ -68,18 +70,19 @@ pub struct WatchHub {
     pub(super) progress_requests: BTreeSet<usize>,
     /// Size from which a watch response is split into fragments, if its watcher has set `fragment`.
     pub(super) fragment_bytes: usize,
-    /// Limit of the bytes queued for each stream: [`OUTBOX_BYTES_MAX`], except in tests and the simulator.
+    /// Limit of the bytes queued for each stream: [`OUTBOX_BYTES_MAX`], except in tests and the
+    /// simulator.
     outbox_bytes_max: usize,
     /// The memory budget to which encoded events are charged.
     pub(super) memory: Arc<MemoryBudget>,
     /// The header template for all watch responses. Each response sets the revision itself.
     pub(super) header: ResponseHeader,
     events_sent: u64,
-    /// The state of authentication at the last check of the watchers' permissions. A change triggers another check.
+    /// The state of authentication at the last check of the watchers' permissions. A change
+    /// triggers another check.
     auth_at_last_permission_check: AuthStamp,
 }
 
-/// A state of the users and roles.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct AuthStamp {
     is_enabled: bool,
@@ -87,7 +90,6 @@ struct AuthStamp {
 }
 
 impl WatchHub {
-    /// Creates a hub without streams. `fragment_bytes` is the size above which responses are sent in fragments.
     pub fn new(fragment_bytes: usize) -> Self {
         Self {
             // A placeholder: creating the first watcher sets it from the store's revision.
@@ -109,7 +111,6 @@ impl WatchHub {
         }
     }
 
-    /// Limits the bytes of responses that are queued for each stream.
     pub fn bound_outboxes(&mut self, bytes_max: usize) {
         self.outbox_bytes_max = bytes_max;
     }
@@ -132,7 +133,6 @@ impl WatchHub {
         self.watcher_count == 0
     }
 
-    /// Counts this shard's streams, watchers and events, for the metrics.
     pub fn watched(&self) -> WatchCounts {
         let streams = self.streams.iter().map(|(_, stream)| stream);
         WatchCounts {
@@ -149,7 +149,6 @@ impl WatchHub {
         self.streams.insert(HubStream::default())
     }
 
-    /// Removes a stream and its watchers.
     pub fn close(&mut self, stream: usize) {
         let ids: Vec<i64> = self.streams[stream].watchers.keys().copied().collect();
         for id in ids {
@@ -164,19 +163,20 @@ impl WatchHub {
         );
     }
 
-    /// Sets the waker that is called when a watch stream has responses to send, or lagging watchers that need to catch up.
+    /// Sets the waker that is called when a watch stream has responses to send, or lagging watchers
+    /// that need to catch up.
     pub fn register(&mut self, stream: usize, waker: &Waker) {
         self.streams[stream].outbox.waker.register(waker);
     }
 
-    /// Wakes the task of each watch stream, so that it notices a shutdown, or damage that the hub has met.
+    /// Wakes the task of each watch stream, so that it notices a shutdown, or damage that the hub
+    /// has met.
     pub fn wake_all(&mut self) {
         for (_, stream) in &mut self.streams {
             stream.outbox.waker.wake();
         }
     }
 
-    /// Takes the next queued responses of a watch stream, to be sent to its client. `None` if its outbox is empty.
     pub fn pop(&mut self, stream: usize) -> Option<WatchOutput> {
         let (output, event_count) = self.streams[stream].outbox.take(self.header)?;
         self.events_sent += event_count as u64;
@@ -187,13 +187,11 @@ impl WatchHub {
         !self.streams[stream].outbox.is_empty()
     }
 
-    /// Whether so many responses are queued for the stream that it must not take requests. The limit from `sizes` falls under
-    /// memory pressure. `outbox_bytes_max` is a fixed one, which tests and the simulator lower.
+    /// Whether so many responses are queued that the stream must not take requests.
     pub fn is_full(&self, stream: usize) -> bool {
         self.streams[stream].outbox.bytes() > self.outbox_bytes_max.min(self.sizes().outbox_bytes)
     }
 
-    /// Whether the stream has lagging watchers, which must catch up from the history.
     pub(super) fn has_lagging_watchers(&self, stream: usize) -> bool {
         !self.streams[stream].lagging_ids.is_empty()
     }
@@ -217,7 +215,8 @@ impl WatchHub {
         stream.outbox.push(&response);
     }
 
-    /// Creates a watcher, and queues the `created` response. That is a cancellation if `user` is an error or the request invalid.
+    /// Creates a watcher, and queues the `created` response. That is a cancellation if `user` is an
+    /// error or the request invalid.
     pub fn create(
         &mut self,
         stream: usize,
@@ -225,15 +224,14 @@ impl WatchHub {
         view: &View,
         user: Result<Option<WatchOwner>, Rejected>,
     ) {
-        // A hub without watchers does not follow the store. It skips to the present, and drops the events that it has read for
-        // former watchers.
+        // A hub without watchers does not follow the store. It skips to the present, and drops the
+        // events that it has read for former watchers.
         if self.watcher_count == 0 {
             self.next_revision = view.revision().next();
             self.events_in_delivery = None;
         }
         let range = WatchedRange::new(&request.key, &request.range_end);
         let HubStream { watchers, reserved_ids, next_free_id, .. } = &mut self.streams[stream];
-        // The id of a watcher that a compaction has ended stays reserved until the client cancels it.
         let is_taken = |id| watchers.contains_key(&id) || reserved_ids.contains(&id);
         let forbidden = user.as_ref().err().copied();
         let id = match check_create(request, &range, forbidden, next_free_id, is_taken) {
@@ -270,7 +268,6 @@ impl WatchHub {
                 ProgressNotification::Unwanted
             },
             accepts_fragments: request.fragment,
-            // Suppresses progress notifications before the requested revision: the client would resume too early from them.
             starts_in_future: request.start_revision > view.revision().0,
         };
         let replaced = hub_stream.watchers.insert(id, watcher);
@@ -280,8 +277,8 @@ impl WatchHub {
         self.classify_watcher(WatcherId { stream, id });
     }
 
-    /// Ends a watcher at the client's request, or frees the id of one that a compaction has ended. As in etcd, an unknown id gets
-    /// no response.
+    /// Ends a watcher at the client's request, or frees the id of one that a compaction has ended.
+    /// As in etcd, an unknown id gets no response.
     pub fn cancel(&mut self, stream: usize, id: i64, newest_revision: Revision) {
         let was_known =
             self.remove(WatcherId { stream, id }) || self.streams[stream].reserved_ids.remove(&id);
@@ -295,8 +292,8 @@ impl WatchHub {
         }
     }
 
-    /// Answers a progress request, if the stream has watchers and none of them lags or starts at a future revision. If some
-    /// events are not queued yet, the response is sent after them.
+    /// Answers a progress request, if the stream has watchers and none of them lags or starts at a
+    /// future revision. If some events are not queued yet, the response is sent after them.
     pub fn request_progress(&mut self, stream: usize) {
         if !self.has_queued_all_events {
             self.progress_requests.insert(stream);
@@ -317,11 +314,13 @@ impl WatchHub {
         }
     }
 
-    /// Sends periodic progress notifications to the watchers that asked for them and got no events in the interval. Begins at
-    /// `first_stream`. Returns the number at which to resume after other work, or `None` after the last stream.
+    /// Sends periodic progress notifications to the watchers that asked for them and got no events
+    /// in the interval. Begins at `first_stream`. Returns the number at which to resume after other
+    /// work, or `None` after the last stream.
     pub fn send_periodic_progress(&mut self, first_stream: usize) -> Option<usize> {
         let (last_stream, _) = self.streams.iter().next_back()?;
-        // While new events are still being queued for some watchers, report progress only up to the revision before them.
+        // While new events are still being queued for some watchers, report progress only up to the
+        // revision before them.
         let next_revision = self
             .events_in_delivery
             .as_ref()
@@ -344,7 +343,8 @@ impl WatchHub {
                 {
                     continue;
                 }
-                // Each interval resets a watcher to `Quiet`. If it still is, it has had no events since.
+                // Each interval resets a watcher to `Quiet`. If it still is, it has had no events
+                // since.
                 if watcher.progress_notification == ProgressNotification::Quiet {
                     let header = Some(ResponseHeader { revision: sent_revision.0, ..self.header });
                     stream.outbox.push_progress(&WatchResponse {
@@ -395,7 +395,8 @@ impl WatchHub {
         WatchResponse { header: Some(header), ..WatchResponse::default() }
     }
 
-    /// Registers a watcher as lagging, synced, or waiting for a future revision. It must not be registered as any of them yet.
+    /// Registers a watcher as lagging, synced, or waiting for a future revision. It must not be
+    /// registered as any of them yet.
     pub(super) fn classify_watcher(&mut self, watcher_id: WatcherId) {
         let stream = &mut self.streams[watcher_id.stream];
         let Some(watcher) = stream.watchers.get_mut(&watcher_id.id) else { return };
@@ -416,18 +417,19 @@ impl WatchHub {
         }
     }
 
-    /// Sets the next revision of a watcher that has started, and registers it anew as lagging or synced.
+    /// Sets the next revision of a watcher that has started, and registers it anew as lagging or
+    /// synced.
     pub(super) fn set_next_revision(&mut self, watcher_id: WatcherId, next_revision: Revision) {
         self.remove_from_lagging_synced_or_waiting(watcher_id);
         if let Some(watcher) = self.streams[watcher_id.stream].watchers.get_mut(&watcher_id.id) {
             watcher.next_revision = next_revision;
-            // Only watchers whose start revision the hub has reached get here. They may get progress notifications.
+            // Only watchers whose start revision the hub has reached get here. They may get
+            // progress notifications.
             watcher.starts_in_future = false;
         }
         self.classify_watcher(watcher_id);
     }
 
-    /// Removes a watcher from the set of lagging, synced or waiting watchers.
     fn remove_from_lagging_synced_or_waiting(&mut self, watcher_id: WatcherId) {
         let stream = &mut self.streams[watcher_id.stream];
         let Some(watcher) = stream.watchers.get(&watcher_id.id) else { return };
@@ -464,9 +466,9 @@ impl WatchHub {
     }
 }
 
-/// Validates a create request in etcd's order, and returns the new watcher's id. The error is the `cancel_reason`. `forbidden`
-/// is the reason why the user may not watch `range`. Unless the request names an id, the first free one from `next_free_id` is
-/// used.
+/// Validates a create request in etcd's order, and returns the new watcher's id. The error is the
+/// `cancel_reason`. `forbidden` is the reason why the user may not watch `range`. Unless the
+/// request names an id, the first free one from `next_free_id` is used.
 pub fn check_create(
     request: &WatchCreateRequest,
     range: &WatchedRange,

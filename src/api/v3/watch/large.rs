@@ -1,8 +1,10 @@
-//! Sends a revision whose events are too large to be encoded at once, such as a deletion of many keys.
+//! Sends a revision whose events are too large to be encoded at once, such as a deletion of many
+//! keys.
 //!
-//! A response is measured first, and then encoded in parts as the client takes them. Both happen in slices, each in its turn. A
-//! watcher that accepts fragments gets several responses, any other gets one. A slow client costs a position and a view, and one
-//! encoded event unless there is memory pressure.
+//! A response is measured first, and then encoded in parts as the client takes them. Both happen in
+//! slices, each in its turn. A watcher that accepts fragments gets several responses, any other
+//! gets one. A slow client costs a position and a view, and one encoded event unless there is
+//! memory pressure.
 
 mod send;
 
@@ -21,11 +23,11 @@ pub(super) use self::send::send;
 use super::range::{EventOptions, WatchedRange};
 use super::sizes::STEP_BYTES;
 
-/// Smallest size requested for a part of a large watch response. Small parts would waste CPU: under memory pressure, an event
-/// that spans several parts is encoded again for each.
+/// Smallest size requested for a part of a large watch response. Small parts would waste CPU: under
+/// memory pressure, an event that spans several parts is encoded again for each.
 const PART_BYTES_MIN: usize = 64 * 1024;
 
-/// The events of one revision for one watcher, which are too large to be encoded at once, and are sent in parts.
+/// The events of one large revision for one watcher.
 #[derive(Debug)]
 pub struct LargeRevision {
     view: View,
@@ -34,9 +36,11 @@ pub struct LargeRevision {
     options: EventOptions,
     /// The template of the responses: header and watch id, without events.
     head: WatchResponse,
-    /// Limit of the bytes of events in a fragment, which only a single event may exceed. `usize::MAX` for no fragments.
+    /// Limit of the bytes of events in a fragment, which only a single event may exceed.
+    /// `usize::MAX` for no fragments.
     fragment_bytes: usize,
-    /// The next change to count when computing a response's length before sending it. `None` at the end of the revision.
+    /// The next change to count when computing a response's length before sending it. `None` at the
+    /// end of the revision.
     next_to_measure: Option<WatchPosition>,
     /// Bytes of the current response's events that are still to be sent.
     unsent_bytes: usize,
@@ -51,8 +55,6 @@ pub struct LargeRevision {
 }
 
 impl LargeRevision {
-    /// Prepares to send one watcher the events of a revision that is too large to be encoded at once. `head` is its response
-    /// without events. `fragment_bytes` is `usize::MAX` unless the watcher accepts fragments.
     pub(super) fn new(
         view: &View,
         revision: Revision,
@@ -86,8 +88,8 @@ impl LargeRevision {
         self.options.wants(change) && self.range.contains(change.key)
     }
 
-    /// Adds the sizes of some more events to `unsent_bytes`, the length of the next response. True once that length is known: at
-    /// the end of the revision, or of a fragment.
+    /// Adds the sizes of some more events to `unsent_bytes`, the length of the next response. True
+    /// once that length is known: at the end of the revision, or of a fragment.
     fn measure(&mut self) -> Checked<bool> {
         let Some(first_change) = self.next_to_measure else { return Ok(true) };
         let view = self.view.clone();
@@ -108,7 +110,8 @@ impl LargeRevision {
             if is_fragment_full {
                 return Ok(ControlFlow::Break(()));
             }
-            // A change that matches the watcher counts as extra work, because its value and previous value are looked up.
+            // A change that matches the watcher counts as extra work, because its value and
+            // previous value are looked up.
             work_bytes += 2 * CHANGE_COST_BYTES;
             // The encoding of the response will begin at the first byte of its first event.
             if self.unsent_bytes == 0 {
@@ -122,14 +125,17 @@ impl LargeRevision {
         Ok(is_fragment_full || self.next_to_measure.is_none())
     }
 
-    /// Encodes the fields of the current `WatchResponse` that precede its events, such as the header and the watch id.
+    /// Encodes the fields of the current `WatchResponse` that precede its events, such as the
+    /// header and the watch id.
     fn head(&self) -> Bytes {
-        // If measuring this response's length stopped before the end of the revision, another response follows.
+        // If measuring this response's length stopped before the end of the revision, another
+        // response follows.
         let fragment = self.next_to_measure.is_some();
         WatchResponse { fragment, ..self.head.clone() }.encode_to_vec().into()
     }
 
-    /// Encodes up to `bytes_max` more bytes of the response's events. Empty if no change read in this call matches the watcher.
+    /// Encodes up to `bytes_max` more bytes of the response's events. Empty if no change read in
+    /// this call matches the watcher.
     fn next_part(&mut self, bytes_max: usize, memory: &Arc<MemoryBudget>) -> Checked<Bytes> {
         let bytes_max = bytes_max.min(self.unsent_bytes);
         let part = match self.event_rest.len() {
@@ -138,7 +144,6 @@ impl LargeRevision {
             _ => self.event_rest.split_to(bytes_max),
         };
         self.unsent_bytes -= part.len();
-        // A part may end within an event. Its rest is kept in `event_rest`, or under memory pressure only the offset is.
         let is_within_event = !self.event_rest.is_empty() || self.offset_in_next_event > 0;
         debug_assert!(
             self.unsent_bytes > 0 || !is_within_event,
@@ -147,9 +152,9 @@ impl LargeRevision {
         Ok(part)
     }
 
-    /// Encodes the next part, of up to `bytes_max` bytes, of a `WatchResponse` that is sent piecemeal. The last event may be cut.
-    /// Its rest goes to `event_rest`, which the caller, `next_part`, sends before it calls again. Under memory pressure only the
-    /// offset is kept, and the next call encodes that event again.
+    /// Encodes up to `bytes_max` bytes. If that cuts the last event, its rest goes to `event_rest`,
+    /// which must be sent before the next call. Under memory pressure only the offset is kept, and
+    /// the next call encodes the event again.
     fn encode(&mut self, bytes_max: usize, memory: &Arc<MemoryBudget>) -> Checked<Bytes> {
         let view = self.view.clone();
         let mut part = BytesMut::with_capacity(bytes_max);
@@ -183,7 +188,6 @@ impl LargeRevision {
                         self.offset_in_next_event = skipped_bytes + taken_bytes;
                         return ControlFlow::Break(());
                     }
-                    // The kept event counts against the memory budget until its last part is dropped.
                     self.event_rest = charge_until_dropped(memory, encoded_event.freeze());
                     self.event_rest.advance(skipped_bytes + taken_bytes);
                     ControlFlow::Continue(())
@@ -201,7 +205,8 @@ mod tests {
     impl LargeRevision {
         /// Encodes all responses of the revision at once, without flow control.
         pub(in crate::v3::watch) fn into_messages(mut self) -> Vec<Bytes> {
-            // With a memory budget of 0, events that span several parts of a response are encoded again.
+            // With a memory budget of 0, events that span several parts of a response are encoded
+            // again.
             let mut messages = Vec::new();
             let memory = Arc::new(MemoryBudget::new(0));
             loop {

@@ -1,7 +1,7 @@
 //! `etcdserverpb.Watch`.
 //!
-//! Each stream has a task that takes requests, lets unsynced watchers catch up, and sends responses. One task of the
-//! shard reads new events for all synced watchers ([`deliver_events`]).
+//! Each stream has a task that takes requests, lets unsynced watchers catch up, and sends
+//! responses. One task of the shard reads new events for all synced watchers ([`deliver_events`]).
 
 mod catch_up;
 mod deliver;
@@ -50,11 +50,10 @@ use crate::node::{DAMAGED, LeaderAccess, Tasks, WatchAccess, fail_if_damaged};
 
 /// Requests that a stream takes before other tasks run.
 const REQUESTS_PER_PASS: usize = 64;
-/// A large watch request counts as several against the limit `REQUESTS_PER_PASS`: one more for each multiple of this size.
+/// A large watch request counts as several against the limit `REQUESTS_PER_PASS`: one more for each
+/// multiple of this size.
 const BYTES_PER_EXTRA_REQUEST: usize = 16 * 1024;
 
-/// Serves a `Watch` stream in a new task, and removes its watchers from the shard's hub when it ends. With `needs_leader`, the
-/// stream ends when the leader is lost.
 pub fn watch<N: LeaderAccess + WatchAccess>(
     node: &Rc<N>,
     needs_leader: bool,
@@ -65,7 +64,6 @@ pub fn watch<N: LeaderAccess + WatchAccess>(
     let mut task = StreamTask {
         node: Rc::clone(node),
         stream_id,
-        // Lagging watchers read the history in turns, which a fair scheduler charges to this user and connection.
         share: reply.scheduler_share(),
         stream: reply.stream(),
         credentials,
@@ -82,7 +80,6 @@ pub fn watch<N: LeaderAccess + WatchAccess>(
         if hub.borrow().is_empty() {
             node.set_watching(false);
         }
-        // There is no status if the client has gone.
         if let Some(status) = end {
             task.stream.finish(status);
         }
@@ -100,16 +97,15 @@ struct StreamTask<N> {
     credentials: Credentials,
     /// The client has closed its sending side.
     is_input_closed: bool,
-    /// The stream's place in the shard's queue of large reads. Lagging watchers wait there between two steps of catching up.
+    /// The stream's place in the shard's queue of large reads. Lagging watchers wait there between
+    /// two steps of catching up.
     pending_turn: Option<BoxedLocal<()>>,
-    /// Reads the history for lagging watchers on another thread, so that the shard does not wait for the disk.
+    /// Reads the history for lagging watchers on another thread, so that the shard does not wait
+    /// for the disk.
     prefetch: Option<BoxedLocal<()>>,
 }
 
 impl<N: Tasks + WatchAccess> StreamTask<N> {
-    /// Serves the stream until it ends. `poll_serve` handles all requests and ordinary responses. It returns only for a revision
-    /// that is too large to encode at once, and `large::send` then sends its events in parts. The revision counts as a large read
-    /// of the stream's user and connection (`share`).
     async fn run(&mut self) -> Result<Infallible, WatchStreamEnd> {
         loop {
             let large_revision = poll_fn(|context| self.poll_serve(context)).await?;
@@ -124,8 +120,9 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
         }
     }
 
-    /// Handles the stream's requests and sends its responses. Returns `Poll::Ready` when a revision must be sent in parts, or
-    /// when the stream ends. After the client has closed its sending side, its watchers continue until it cancels the call.
+    /// Handles the stream's requests and sends its responses. Returns `Poll::Ready` when a revision
+    /// must be sent in parts, or when the stream ends. After the client has closed its sending
+    /// side, its watchers continue until it cancels the call.
     fn poll_serve(
         &mut self,
         context: &mut Context<'_>,
@@ -142,7 +139,6 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
         while hub.borrow().has_output(self.stream_id) {
             ready!(self.stream.poll_ready(context)).map_err(|_| CLIENT_GONE)?;
             let output = hub.borrow_mut().pop(self.stream_id);
-            // Short responses were copied into one buffer. Long events are shared between watchers, and sent without a copy.
             match output {
                 Some(WatchOutput::Short(messages)) => self.stream.send_all(messages),
                 Some(WatchOutput::Long(message)) => send(&mut *self.stream, message)?,
@@ -159,11 +155,11 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
         Poll::Pending
     }
 
-    /// Handles a bounded number of the stream's requests. Returns true if it stopped at a limit, so that more may be waiting.
+    /// Handles a bounded number of the stream's requests. Returns true if it stopped at a limit, so
+    /// that more may be waiting.
     fn take_requests(&mut self, context: &mut Context<'_>) -> Result<bool, Status> {
         let mut request_weight = 0;
         while !self.is_input_closed {
-            // Stop reading watch requests to let other tasks run, or while the client leaves too many responses unread.
             if request_weight >= REQUESTS_PER_PASS
                 || self.node.state().watchers.borrow().is_full(self.stream_id)
             {
@@ -172,7 +168,6 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
             match self.stream.poll_request(context) {
                 Poll::Ready(Some(message)) => {
                     let message = message?;
-                    // A large request counts as several.
                     request_weight += 1 + message.len() / BYTES_PER_EXTRA_REQUEST;
                     handle_request(&self.node, self.stream_id, &self.credentials, &message)?;
                 }
@@ -183,8 +178,9 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
         Ok(false)
     }
 
-    /// Lets the lagging watchers read some history, once the stream has its turn among the shard's large reads. If reads may wait
-    /// for the disk, another thread prefetches it first. True if some still lag after the read, false also while they wait.
+    /// Lets the lagging watchers read some history, once the stream has its turn among the shard's
+    /// large reads. If reads may wait for the disk, another thread prefetches it first. True if
+    /// some still lag after the read, false also while they wait.
     fn catch_up(&mut self, context: &mut Context<'_>) -> Result<bool, Status> {
         let published = self.node.published();
         let mut hub = self.node.state().watchers.borrow_mut();
@@ -208,21 +204,22 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
             && fail_if_damaged(&*self.node, hub.catch_up(self.stream_id, &published.view))?)
     }
 
-    /// Requests a turn from the shard's scheduler of large reads, so that the lagging watchers can read more history. The turn is
-    /// charged to the stream's user and connection (`share`). `poll_done` clears `pending_turn` once it is granted.
+    /// Requests a turn in which the lagging watchers can read more history.
     fn request_turn(&mut self, context: &mut Context<'_>) {
         let node = Rc::clone(&self.node);
         let share = self.share.clone();
         self.pending_turn =
             Some(Box::pin(async move { node.state().turns.wait_for_turn(&share).await }));
         if poll_done(&mut self.pending_turn, context) {
-            // A future that is ready at once registers no waker, and the turn is used only in the task's next poll.
+            // A future that is ready at once registers no waker, and the turn is used only in the
+            // task's next poll.
             context.waker().wake_by_ref();
         }
     }
 }
 
-/// Polls the future in `pending`, if any, and removes it once it is ready. True if no future is left.
+/// Polls the future in `pending`, if any, and removes it once it is ready. True if no future is
+/// left.
 pub fn poll_done(
     pending: &mut Option<impl Future<Output = ()> + Unpin>,
     context: &mut Context<'_>,
@@ -235,23 +232,22 @@ pub fn poll_done(
     pending.is_none()
 }
 
-/// Queues a bounded number of new events for the synced watchers of this shard. Returns true if events are left.
+/// Queues a bounded number of new events for the synced watchers of this shard. Returns true if
+/// events are left.
 pub fn deliver_events<N: WatchAccess>(node: &N) -> bool {
     let published = node.published();
     let mut hub = node.state().watchers.borrow_mut();
     // All watch responses take their ids and their term from this header.
     hub.header = node.header(&published);
-    // Damage in the store is reported, and the member then repairs itself.
     let Ok(has_queued_all_events) = fail_if_damaged(node, hub.step(&published.view)) else {
         return false;
     };
-    // The events before `hub.next_revision` may now be compacted.
     node.allow_compaction_before(hub.next_revision);
     !has_queued_all_events
 }
 
-/// Sends a watch response. Long events follow its head as a separate part, so that watchers share them without a copy. An error
-/// ends the stream.
+/// Sends a watch response. Long events follow its head as a separate part, so that watchers share
+/// them without a copy. An error ends the stream.
 pub fn send(stream: &mut dyn ReplyStream, message: Outgoing) -> Result<(), Status> {
     if message.events.is_empty() {
         stream.send(message.head);
@@ -267,7 +263,6 @@ pub fn send(stream: &mut dyn ReplyStream, message: Outgoing) -> Result<(), Statu
     Ok(())
 }
 
-/// Handles one request of a watch stream: creates a watcher, cancels one, or reports progress.
 fn handle_request<N: Tasks + WatchAccess>(
     node: &Rc<N>,
     stream_id: usize,
@@ -276,11 +271,12 @@ fn handle_request<N: Tasks + WatchAccess>(
 ) -> Result<(), Status> {
     let request = decode::<WatchRequest>(message)?;
     if matches!(request.request_union, Some(RequestUnion::CreateRequest(_))) {
-        // Subscribe this shard to the store's changes before creating the watcher, so that compaction spares unread events.
+        // Subscribe this shard to the store's changes before creating the watcher, so that
+        // compaction spares unread events.
         node.set_watching(true);
     }
-    // Deliver pending events before handling the request. Some may stay pending, but a new watcher without a start revision does
-    // not get them: it begins after the published revision.
+    // Deliver pending events before handling the request. Some may stay pending, but a new watcher
+    // without a start revision does not get them: it begins after the published revision.
     deliver_events(&**node);
     let published = node.published();
     let mut hub = node.state().watchers.borrow_mut();
@@ -299,7 +295,8 @@ fn handle_request<N: Tasks + WatchAccess>(
     Ok(())
 }
 
-/// Checks that the client may watch the requested keys, and returns the user that will own the watcher, if any.
+/// Checks that the client may watch the requested keys, and returns the user that will own the
+/// watcher, if any.
 fn authorize_watcher<N: Tasks>(
     node: &N,
     view: &View,
@@ -309,10 +306,10 @@ fn authorize_watcher<N: Tasks>(
     let auth = view.auth();
     if !auth.is_enabled() {
         if node.state().limits.requires_auth {
-            // With `--initial-root-password-file`, the member serves no client while authentication is disabled.
             return Err(Rejected::PermissionDenied);
         }
-        // Record the client certificate's common name as the user, so that the watch can go on if auth is enabled later.
+        // Record the client certificate's common name as the user, so that the watch can go on if
+        // auth is enabled later.
         let common_name = credentials.client.common_name.clone();
         return Ok(common_name.map(|user| WatchOwner { user, password_hash: None }));
     }
@@ -322,7 +319,8 @@ fn authorize_watcher<N: Tasks>(
     let caller = caller.ok().flatten();
     match permitted {
         Ok(()) => Ok(caller.map(|Caller { user, .. }| {
-            // Keep the password's hash if a token has proved the user, so that a new password ends the watch.
+            // Keep the password's hash if a token has proved the user, so that a new password ends
+            // the watch.
             let has_token = credentials.token.is_some();
             let token_user = if has_token { auth.user(&user) } else { None };
             WatchOwner { password_hash: token_user.map(|user| user.password_hash().clone()), user }

@@ -1,7 +1,7 @@
 //! The responses that wait to be sent on a stream.
 //!
-//! Events for several watchers of the stream are queued once, with the ids of the watchers. The responses are encoded when
-//! the client can take them.
+//! Events for several watchers of the stream are queued once, with the ids of the watchers. The
+//! responses are encoded when the client can take them.
 
 use std::collections::VecDeque;
 
@@ -24,10 +24,10 @@ const FRAMES_BYTES: usize = 32 * 1024;
 const WATCH_ID_FIELD: u32 = 2;
 /// Estimated size of a watch response without its events, for reserving buffer space.
 const HEAD_BYTES: usize = 48;
-/// Bytes that a queued large revision counts as: above any queue limit, so that the stream counts as full.
+/// Bytes that a queued large revision counts as: above any queue limit, so that the stream counts
+/// as full.
 const LARGE_COST_BYTES: usize = 1 << 30;
 
-/// Watch responses that were taken from a stream's outbox, to be sent to the client.
 #[derive(Debug)]
 pub enum WatchOutput {
     Short(Frames),
@@ -41,14 +41,16 @@ enum Queued {
     Response {
         message: Encoded,
         watch_id: i64,
-        /// The response reports that a watcher, or all of them, have been sent everything up to its revision.
+        /// The response reports that a watcher, or all of them, have been sent everything up to its
+        /// revision.
         is_progress: bool,
     },
     Events(Batch),
     Large(Box<LargeRevision>),
 }
 
-/// Events that are queued once for several watchers of a stream. Each watcher gets its own response.
+/// Events that are queued once for several watchers of a stream. Each watcher gets its own
+/// response.
 #[derive(Debug)]
 struct Batch {
     encoded: ResponseEvents,
@@ -64,7 +66,6 @@ impl Queued {
         Self::Response { message: Encoded::new(response), watch_id: response.watch_id, is_progress }
     }
 
-    /// Bytes that this queued item counts towards the size limit of the watch stream's outbox.
     fn cost_bytes(&self) -> usize {
         match self {
             Self::Response { message, .. } => size_of::<Self>() + message.payload_len(),
@@ -77,7 +78,8 @@ impl Queued {
 }
 
 impl Batch {
-    /// Whether each response is sent alone and shares the events' buffer. Short responses are copied together instead.
+    /// Whether each response is sent alone and shares the events' buffer. Short responses are
+    /// copied together instead.
     fn is_long(&self) -> bool {
         self.encoded.events.len() >= SHARED_BYTES_MIN
     }
@@ -86,7 +88,8 @@ impl Batch {
         self.watch_ids.len() - self.served_watchers
     }
 
-    /// Advances to the next watcher that gets these shared events, and returns its `WatchResponse` without the events.
+    /// Advances to the next watcher that gets these shared events, and returns its `WatchResponse`
+    /// without the events.
     fn next_head(&mut self, header: ResponseHeader) -> WatchResponse {
         let watch_id = *self
             .watch_ids
@@ -101,13 +104,14 @@ impl Batch {
         }
     }
 
-    /// Encodes a response for each watcher until `frames` has `FRAMES_BYTES`. Returns the number of events in these responses.
+    /// Encodes a response for each watcher until `frames` has `FRAMES_BYTES`. Returns the number of
+    /// events in these responses.
     fn encode_responses(&mut self, header: ResponseHeader, frames: &mut Frames) -> usize {
         let free_bytes = FRAMES_BYTES.saturating_sub(frames.bytes());
         frames.reserve(
             free_bytes.min(self.unserved_watchers() * (HEAD_BYTES + self.encoded.events.len())),
         );
-        // The response header is encoded only once, since it is the same for all watchers that get the same events.
+        // The header is the same for all watchers, so encode it only once.
         let header = Some(ResponseHeader { revision: self.revision.0, ..header });
         let header_field = WatchResponse { header, ..WatchResponse::default() }.encode_to_vec();
         let fragment_field =
@@ -147,7 +151,8 @@ impl Outbox {
         self.bytes
     }
 
-    /// The number of unsent events, counted once for each watcher that gets them. Events of large revisions are not counted.
+    /// The number of unsent events, counted once for each watcher that gets them. Events of large
+    /// revisions are not counted.
     pub(super) fn unsent_events(&self) -> usize {
         let unsent_events = |queued: &Queued| match queued {
             Queued::Response { .. } | Queued::Large(_) => 0,
@@ -164,7 +169,6 @@ impl Outbox {
         self.add(Queued::response(response, /* is_progress */ true));
     }
 
-    /// Queues events once for several watchers of the stream. Each gets its own response, which is encoded when it is sent.
     pub(super) fn push_events(
         &mut self,
         encoded: ResponseEvents,
@@ -175,28 +179,28 @@ impl Outbox {
         self.add(Queued::Events(Batch { encoded, revision, watch_ids, served_watchers: 0 }));
     }
 
-    /// Queues a revision that is too large to be encoded at once. `large` pins a view of the store, with its memory and files, so
-    /// it must not wait after other responses.
+    /// `large` pins a view, with its memory and files, so it must not wait behind other responses.
     pub(super) fn push_large(&mut self, large: LargeRevision) {
         assert!(self.queue.is_empty(), "invariant: a view is pinned only in an empty outbox");
         self.add(Queued::Large(Box::new(large)));
     }
 
-    /// Queues an item, counts its bytes against the outbox's limit, and wakes the stream's task to send it.
     fn add(&mut self, queued: Queued) {
         self.bytes += queued.cost_bytes();
         self.queue.push_back(queued);
         self.waker.wake();
     }
 
-    /// Drops the queued events of watcher `id`, and the queued progress notifications, which would imply that they were sent.
+    /// Drops the queued events of watcher `id`, and the queued progress notifications, which would
+    /// imply that they were sent.
     pub(super) fn drop_events(&mut self, id: i64) {
         self.queue.retain_mut(|queued| match queued {
             Queued::Response { is_progress, watch_id, .. } => {
                 !(*is_progress && (*watch_id == id || *watch_id == NO_WATCH_ID))
             }
             Queued::Events(batch) => {
-                // Forget the watchers that have their response already, then remove `id` from the others.
+                // Forget the watchers that have their response already, then remove `id` from the
+                // others.
                 batch.watch_ids.drain(..batch.served_watchers);
                 batch.served_watchers = 0;
                 batch.watch_ids.retain(|watch_id| *watch_id != id);
@@ -207,30 +211,29 @@ impl Outbox {
         self.bytes = self.queue.iter().map(Queued::cost_bytes).sum();
     }
 
-    /// Dequeues the next responses, with their number of events; `None` if empty. Events get `header` with their own revision. A
-    /// batch of events stays queued until the response of each of its watchers is taken.
+    /// Dequeues the next responses, with their number of events; `None` if empty. Events get
+    /// `header` with their own revision. A batch of events stays queued until the response of each
+    /// of its watchers is taken.
     pub(super) fn take(&mut self, header: ResponseHeader) -> Option<(WatchOutput, usize)> {
         match self.queue.front_mut()? {
-            // A revision with too many events to hold in memory. The caller reads and encodes them while it sends them.
             Queued::Large(_) => {
                 let Some(Queued::Large(large)) = self.queue.pop_front() else { return None };
                 self.bytes -= LARGE_COST_BYTES;
                 // Its events are counted while they are sent.
                 Some((WatchOutput::LargeRevision(large), 0))
             }
-            // Events that are encoded already, but too long to copy: each watcher's response shares their buffer.
             Queued::Events(batch) if batch.is_long() => {
                 let message = Outgoing::new(&batch.next_head(header), batch.encoded.events.clone());
                 let event_count = batch.encoded.event_count;
                 self.drop_front_if_all_taken();
                 Some((WatchOutput::Long(message), event_count))
             }
-            // Short responses are copied together into one buffer.
             Queued::Events(_) | Queued::Response { .. } => Some(self.take_short(header)),
         }
     }
 
-    /// Dequeues short responses until they have `FRAMES_BYTES`, or a longer one is next. Also returns their number of events.
+    /// Dequeues short responses until they have `FRAMES_BYTES`, or a longer one is next. Also
+    /// returns their number of events.
     fn take_short(&mut self, header: ResponseHeader) -> (WatchOutput, usize) {
         let mut frames = Frames::default();
         let mut event_count = 0;
@@ -249,7 +252,6 @@ impl Outbox {
         (WatchOutput::Short(frames), event_count)
     }
 
-    /// Removes the outbox's first item, unless it is a batch of events that some of its watchers have not been sent yet.
     fn drop_front_if_all_taken(&mut self) {
         if let Some(Queued::Events(batch)) = self.queue.front()
             && batch.unserved_watchers() > 0

@@ -8,7 +8,8 @@ use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::keys::prefix_end;
 use urd_store::watch::WatchedChange;
 
-/// The keys that a watcher watches: a single key, or a range that begins at `key`. Clones share the bytes.
+/// The keys that a watcher watches: a single key, or a range that begins at `key`. Clones share the
+/// bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WatchedRange {
     pub(super) key: Arc<[u8]>,
@@ -18,14 +19,14 @@ pub struct WatchedRange {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum WatchedRangeEnd {
     OneKey,
-    /// The range has all keys with the prefix `key`.
     Prefix,
     Before(Arc<[u8]>),
     Unbounded,
 }
 
 impl WatchedRange {
-    /// The range of a request. As in etcd, an empty key is the first possible one, and a range end of one zero byte is no end.
+    /// The range of a request. As in etcd, an empty key is the first possible one, and a range end
+    /// of one zero byte is no end.
     pub fn new(key: &[u8], range_end: &[u8]) -> Self {
         let key = if key.is_empty() { &[0] } else { key };
         let end = match range_end {
@@ -41,7 +42,8 @@ impl WatchedRange {
         matches!(&self.end, WatchedRangeEnd::Before(end) if self.key >= *end)
     }
 
-    /// The end of the watched range, encoded as etcd's `range_end`: empty for a single key, `\0` for no end.
+    /// The end of the watched range, encoded as etcd's `range_end`: empty for a single key, `\0`
+    /// for no end.
     pub(super) fn range_end(&self) -> Cow<'_, [u8]> {
         match &self.end {
             WatchedRangeEnd::OneKey => Cow::Borrowed(&[]),
@@ -51,7 +53,6 @@ impl WatchedRange {
         }
     }
 
-    /// Whether the watched range has `key`.
     pub(super) fn contains(&self, key: &[u8]) -> bool {
         match &self.end {
             WatchedRangeEnd::OneKey => *self.key == *key,
@@ -62,8 +63,8 @@ impl WatchedRange {
     }
 }
 
-/// Whether `end` is `key` with its last byte incremented, so that the range is a prefix. A prefix that ends in 0xff is not
-/// recognized: it is matched as an ordinary range, which is only slower.
+/// Whether `end` is `key` with its last byte incremented, so that the range is a prefix. A prefix
+/// that ends in 0xff is not recognized: it is matched as an ordinary range, which is only slower.
 fn is_prefix_end(key: &[u8], end: &[u8]) -> bool {
     match (key.split_last(), end.split_last()) {
         (Some((last, rest)), Some((end_last, end_rest))) => {
@@ -85,7 +86,6 @@ impl EventOptions {
     pub(super) const MAX: EventOptions =
         EventOptions { prev_kv: true, no_put: true, no_delete: true };
 
-    /// The options of a create request that decide which events a watcher gets, and whether they have the previous value.
     pub fn new(request: &WatchCreateRequest) -> Self {
         let has_filter = |filter| request.filters.contains(&i32::from(filter));
         Self {

@@ -1,15 +1,18 @@
 //! How much the hub reads and queues at once.
 
-/// Limit of the bytes of responses queued for one watch stream. Beyond it, the stream's watchers fall behind.
+/// Limit of the bytes of responses queued for one watch stream. Beyond it, the stream's watchers
+/// fall behind.
 pub(super) const OUTBOX_BYTES_MAX: usize = 1 << 20;
 
 /// Limits of the bytes of watch events that a shard reads, encodes and queues at once.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WatchSizes {
-    /// Bytes of events after which a scan of the history begins no further revision. Each scanned change also counts a few bytes.
-    /// This limits a watch response, unless a single revision is larger.
+    /// Bytes of events after which a scan of the history begins no further revision. Each scanned
+    /// change also counts a few bytes. This limits a watch response, unless a single revision is
+    /// larger.
     pub(super) scan_bytes: usize,
-    /// Most bytes of events that one scan of new revisions encodes for all synced watchers together.
+    /// Most bytes of events that one scan of new revisions encodes for all synced watchers
+    /// together.
     pub(super) synced_bytes: usize,
     /// Most bytes of events that one scan of the history encodes for a lagging watcher.
     pub(super) lagging_bytes: usize,
@@ -31,5 +34,6 @@ impl WatchSizes {
     };
 }
 
-/// Bytes of events after which the scan of a single revision pauses for other work. Each scanned change adds a fixed cost.
+/// Bytes of events after which the scan of a single revision pauses for other work. Each scanned
+/// change adds a fixed cost.
 pub(super) const STEP_BYTES: usize = 4 * WatchSizes::PLENTY.scan_bytes;

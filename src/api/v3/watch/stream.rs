@@ -10,19 +10,21 @@ use urd_store::auth::Auth;
 
 use super::outbox::Outbox;
 
-/// When compaction ends a watcher, its id stays reserved until the client cancels it. A stream reserves at most this many ids.
+/// Bounds `HubStream::reserved_ids`.
 const RETIRED_MAX: usize = 4096;
 
 /// The user that a watch was created for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchOwner {
     pub user: Arc<str>,
-    /// The user's password hash when the watch was created, if a token proved the user. A new password ends the watch.
+    /// The user's password hash when the watch was created, if a token proved the user. A new
+    /// password ends the watch.
     pub password_hash: Option<Bytes>,
 }
 
 impl WatchOwner {
-    /// Whether the watch's user was deleted or got a new password since the watch was created. False unless it used a token.
+    /// Whether the watch's user was deleted or got a new password since the watch was created.
+    /// False unless it used a token.
     pub(super) fn is_outdated(&self, auth: &Auth) -> bool {
         let Some(hash) = &self.password_hash else { return false };
         auth.user(&self.user).is_none_or(|user| user.password_hash() != hash)
@@ -31,11 +33,13 @@ impl WatchOwner {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WatcherState {
-    /// The watcher is up to date: it has, or is just being sent, all events that its shard has read from the history.
+    /// The watcher is up to date: it has, or is just being sent, all events that its shard has read
+    /// from the history.
     Synced,
     /// The watcher catches up from the history.
     Behind,
-    /// The watcher begins at a future revision, and gets no events until the shard has read up to it.
+    /// The watcher begins at a future revision, and gets no events until the shard has read up to
+    /// it.
     Waiting,
 }
 
@@ -43,23 +47,27 @@ pub(super) enum WatcherState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ProgressNotification {
     Unwanted,
-    /// The watcher got a response in the current progress interval, so it needs no progress notification.
+    /// The watcher got a response in the current progress interval, so it needs no progress
+    /// notification.
     Busy,
-    /// The watcher got no events in the current progress interval, so it gets a progress notification at the end.
+    /// The watcher got no events in the current progress interval, so it gets a progress
+    /// notification at the end.
     Quiet,
 }
 
-/// One watcher. It is kept small, since a server may have a million: its key range and filters are stored in its group.
+/// One watcher. It is kept small, since a server may have a million: its key range and filters are
+/// stored in its group.
 #[derive(Debug)]
 pub(super) struct Watcher {
-    /// The next revision whose events the watcher needs. It is not advanced while the watcher is synced.
+    /// The next revision whose events the watcher needs. It is not advanced while the watcher is
+    /// synced.
     pub(super) next_revision: Revision,
-    /// The user that created the watcher; `None` for an anonymous client. Most watchers of a stream share one allocation.
+    /// The user that created the watcher; `None` for an anonymous client. Most watchers of a stream
+    /// share one allocation.
     pub(super) owner: Option<Arc<WatchOwner>>,
     pub(super) group: u32,
     pub(super) state: WatcherState,
     pub(super) progress_notification: ProgressNotification,
-    /// The watcher takes large responses in fragments.
     pub(super) accepts_fragments: bool,
     /// The watcher's start revision was in the future when the watcher was created.
     pub(super) starts_in_future: bool,
@@ -68,8 +76,9 @@ pub(super) struct Watcher {
 const _: () = assert!(size_of::<Watcher>() == 24);
 
 impl Watcher {
-    /// Whether the watcher has been sent everything up to `sent_revision`. False if it starts at a future revision: after a
-    /// progress notification, its client would resume from `sent_revision`, which is too early.
+    /// Whether the watcher has been sent everything up to `sent_revision`. False if it starts at a
+    /// future revision: after a progress notification, its client would resume from
+    /// `sent_revision`, which is too early.
     pub(super) fn may_report_progress(&self, sent_revision: Revision) -> bool {
         self.state == WatcherState::Synced
             && !(self.starts_in_future && self.next_revision > sent_revision)
@@ -80,19 +89,19 @@ impl Watcher {
 pub(super) struct HubStream {
     pub(super) outbox: Outbox,
     pub(super) watchers: BTreeMap<i64, Watcher>,
-    /// Ids of watchers that compaction has ended. As in etcd, no new watcher may use one until the client cancels it.
+    /// Ids of watchers that compaction has ended. As in etcd, no new watcher may use one until the
+    /// client cancels it.
     pub(super) reserved_ids: BTreeSet<i64>,
     pub(super) next_free_id: i64,
-    /// The ids of the lagging watchers, which catch up from the history.
     pub(super) lagging_ids: BTreeSet<i64>,
     /// The watch id at which the round-robin over the stream's lagging watchers continues.
     pub(super) next_lagging_id: i64,
-    /// The user of the stream's newest watcher, kept so that further watchers of that user share the allocation.
+    /// The user of the stream's newest watcher, kept so that further watchers of that user share
+    /// the allocation.
     last_owner: Option<Arc<WatchOwner>>,
 }
 
 impl HubStream {
-    /// The ids of the lagging watchers in the order in which they catch up: round-robin, from `next_lagging_id` on.
     pub(super) fn lagging_in_turn(&self) -> impl Iterator<Item = i64> {
         self.lagging_ids
             .range(self.next_lagging_id..)
@@ -100,8 +109,6 @@ impl HubStream {
             .copied()
     }
 
-    /// Reserves the id of a watcher that a compaction has ended, until the client cancels it. Beyond `RETIRED_MAX` ids, the
-    /// lowest one is freed.
     pub(super) fn reserve_ended_id(&mut self, id: i64) {
         self.reserved_ids.insert(id);
         if self.reserved_ids.len() > RETIRED_MAX {
@@ -109,7 +116,6 @@ impl HubStream {
         }
     }
 
-    /// Wraps a new watcher's user in an `Arc`. To save memory, reuses the previous watcher's `Arc` if the user is the same.
     pub(super) fn shared_owner(&mut self, owner: Option<WatchOwner>) -> Option<Arc<WatchOwner>> {
         if self.last_owner.as_deref() != owner.as_ref() {
             self.last_owner = owner.map(Arc::new);
@@ -121,5 +127,4 @@ impl HubStream {
 /// The end of a stream: its status, or `None` if the client has gone.
 pub(super) type WatchStreamEnd = Option<Status>;
 
-/// The end of a watch stream whose client has gone, so that no status is sent.
 pub(super) const CLIENT_GONE: WatchStreamEnd = None;

@@ -160,7 +160,8 @@ fn on(key: &str, range_end: &str) -> WatchCreateRequest {
     WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() }
 }
 
-/// The events in short: `+key@revision=value` for puts, `-key@revision` for deletions, then `<previous`.
+/// The events in short: `+key@revision=value` for puts, `-key@revision` for deletions, then
+/// `<previous`.
 fn short(responses: &[WatchResponse]) -> Vec<String> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let events = responses.iter().flat_map(|response| &response.events);

@@ -1,4 +1,5 @@
-//! A watch at the cluster with a buffer of its newest events, which all watchers of the same keys share.
+//! A *feed* is a watch at the cluster with a buffer of its newest events, which all watchers of the
+//! same topic share.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -12,13 +13,14 @@ use urd_proto::mvccpb::Event;
 
 use crate::grpc::namespace::Namespace;
 
-/// Bytes of recent events that a shared watch buffers for watchers that lag or begin in the past.
+/// Bytes of recent events that a feed buffers for watchers that lag or begin in the past.
 pub(super) const FEED_BUFFER_BYTES_MAX: usize = 1 << 20;
-/// Above this many buffered bytes in all shared watches, each keeps only the events that none of its watchers has read.
+/// Above this total, each feed keeps only the events that none of its watchers has read.
 pub(super) const ALL_BUFFERS_BYTES_MAX: usize = 256 << 20;
-/// Most bytes of events in one response of the cluster, with all its fragments. A larger response cancels the shared watch.
+/// Limits one response of the cluster, with all its fragments. A larger response cancels the feed.
 pub(super) const BATCH_BYTES_MAX: usize = 256 << 20;
-/// The start revision of a watch that begins at the cluster's current revision, as long as that is not known.
+/// The start revision of a watch that begins at the cluster's current revision, as long as that is
+/// not known.
 pub(super) const FROM_NOW: Revision = Revision(0);
 /// The protobuf field number of `WatchResponse.events`.
 const EVENTS_FIELD: u32 = 11;
@@ -29,13 +31,13 @@ pub(super) struct Topic {
     pub(super) key: Bytes,
     pub(super) range_end: Bytes,
     pub(super) options: EventOptions,
-    /// The stream to the cluster of the user that the watch is for. Different users share no watch, because their permissions
-    /// differ.
+    /// Users have different upstreams, and share no feed, because their permissions differ.
     pub(super) upstream: usize,
 }
 
 impl Topic {
-    /// The request that creates this watch at the cluster, from revision `start` on, or [`FROM_NOW`].
+    /// The request that creates this watch at the cluster, from revision `start` on, or
+    /// [`FROM_NOW`].
     pub(super) fn create_request(&self, start: Revision) -> WatchCreateRequest {
         let EventOptions { prev_kv, no_put, no_delete } = self.options;
         let filters = [(no_put, FilterType::Noput), (no_delete, FilterType::Nodelete)];
@@ -51,7 +53,8 @@ impl Topic {
                 .map(|(_, it)| (*it).into())
                 .collect(),
             prev_kv,
-            // Request fragmented responses, so that the proxy holds a large revision only once, and can drop an oversized one.
+            // Request fragmented responses, so that the proxy holds a large revision only once, and
+            // can drop an oversized one.
             fragment: true,
             ..WatchCreateRequest::default()
         }
@@ -74,7 +77,8 @@ pub(super) struct ArrivingEvents {
 }
 
 impl ArrivingEvents {
-    /// Appends `events`, encoded for the proxy's clients and without the prefix of `namespace` in their keys.
+    /// Appends `events`, encoded for the proxy's clients and without the prefix of `namespace` in
+    /// their keys.
     pub(super) fn add(&mut self, events: Vec<Event>, namespace: &Namespace) {
         for mut event in events {
             namespace.strip_keys(event.kv.iter_mut().chain(&mut event.prev_kv));
@@ -104,36 +108,38 @@ impl EventBatch {
         self.events.bytes.len()
     }
 
-    /// The events from revision `start` on, in parts of less than `bytes_max`, unless a single event is larger.
+    /// The events from revision `start` on, in parts of less than `bytes_max`, unless a single
+    /// event is larger.
     pub(super) fn events_since(&self, start: Revision, bytes_max: usize) -> Vec<ResponseEvents> {
         let earlier = self.revisions.partition_point(|revision| *revision < start);
         self.events.parts(earlier, bytes_max)
     }
 }
 
-/// The state of a shared watch at the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FeedState {
     /// The proxy has requested the watch, and the cluster has not confirmed it yet.
     Opening,
     /// The cluster sends the watch's events, under this watch id.
     Open(i64),
-    /// The proxy has cancelled its upstream watch for now, because all its watchers lag and its event buffer is full.
+    /// The proxy has cancelled its upstream watch for now, because all its watchers lag and its
+    /// event buffer is full.
     Paused,
 }
 
 pub(super) struct Feed {
     pub(super) topic: Topic,
     pub(super) state: FeedState,
-    /// The first revision from which this shared watch has, or will get, all events. `None`: it starts at the cluster's current
-    /// revision, which is not known yet.
+    /// The feed has, or will get, all events from this revision on. `None` if it starts at the
+    /// cluster's current revision, which is not known yet.
     pub(super) first_revision: Option<Revision>,
     /// The first revision whose events have not arrived yet.
     pub(super) next_revision: Revision,
-    /// Whether the cluster has confirmed the creation of this shared watch at least once.
+    /// Whether the cluster has confirmed the feed at least once.
     pub(super) was_created_at_cluster: bool,
-    /// Watchers without a start revision may join this shared watch only once it has passed this revision: the cluster's revision
-    /// when the watch was created or paused, or the watch's start revision if that is in the future.
+    /// Watchers without a start revision may join only once the feed has passed this revision: the
+    /// cluster's revision when the feed was created or paused, or its start revision if that is in
+    /// the future.
     pub(super) joinable_after: Revision,
     pub(super) watchers: BTreeSet<usize>,
     pub(super) arriving: ArrivingEvents,
@@ -144,8 +150,7 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    /// Creates a feed: one watch at the cluster, which watchers share. It begins at revision `start`, or [`FROM_NOW`]. `topic`
-    /// has its keys, its options and its user's stream to the cluster.
+    /// `start` may be [`FROM_NOW`].
     pub(super) fn new(topic: Topic, start: Revision) -> Feed {
         Feed {
             topic,
@@ -153,8 +158,7 @@ impl Feed {
             first_revision: if start > FROM_NOW { Some(start) } else { None },
             next_revision: start,
             was_created_at_cluster: false,
-            // Once created, the watch takes watchers without a start revision only after it has passed this one. The cluster's
-            // confirmation sets it.
+            // Set by the cluster's confirmation.
             joinable_after: Revision(i64::MAX),
             watchers: BTreeSet::new(),
             arriving: ArrivingEvents::default(),
@@ -164,9 +168,7 @@ impl Feed {
         }
     }
 
-    /// Records that the cluster has created this shared watch, at its `revision`. That happens again after each interruption, but
-    /// `was_created_at_cluster` stays set from the first time. Watchers without a start revision may join only once the watch has
-    /// passed `joinable_after`.
+    /// Records the cluster's confirmation, which comes again after each interruption.
     pub(super) fn record_creation(&mut self, revision: Revision) {
         // A watch without a start revision begins after the revision of its creation.
         if self.first_revision.is_none() {
@@ -175,23 +177,23 @@ impl Feed {
         }
         if !self.was_created_at_cluster {
             self.was_created_at_cluster = true;
-            // A watch that starts in the future skips the revisions until then, which a watcher without a start would need.
+            // A watch that starts in the future skips the revisions until then, which a watcher
+            // without a start would need.
             let starts_in_future = self.next_revision > revision.next();
             self.joinable_after = if starts_in_future { self.next_revision } else { revision };
         }
     }
 
-    /// Whether this shared watch can serve a watcher that needs the events from revision `start` on, or [`FROM_NOW`].
+    /// Whether the feed can serve a watcher that starts at `start`, which may be [`FROM_NOW`].
     pub(super) fn can_serve(&self, start: Revision) -> bool {
         match (start, self.first_revision) {
             // The watch also begins at the cluster's current revision, which is not known yet.
             (FROM_NOW, None) => true,
-            // Until the watch has passed `joinable_after`, it replays old events or waits for a future start revision. The
-            // watcher would then get old events, or miss new ones.
+            // Until the watch has passed `joinable_after`, it replays old events or waits for a
+            // future start revision. The watcher would then get old events, or miss new ones.
             (FROM_NOW, Some(_)) => {
                 self.was_created_at_cluster && self.next_revision > self.joinable_after
             }
-            // The watch buffers its recent events. It has, or will get, all from `first_revision` on.
             (start, first_revision) => {
                 first_revision.is_some_and(|first_revision| first_revision <= start)
             }
@@ -203,20 +205,23 @@ impl Feed {
         self.first_batch_number + self.batches.len() as u64
     }
 
-    /// Sequence number of the first buffered batch with events of revision `start` or later, else of the next batch to arrive.
+    /// Sequence number of the first buffered batch with events of revision `start` or later, else
+    /// of the next batch to arrive.
     pub(super) fn find_batch(&self, start: Revision) -> u64 {
         self.first_batch_number
             + self.batches.partition_point(|batch| batch.next_revision() <= start) as u64
     }
 
-    /// The batch of events with this sequence number. `None` if it has not arrived yet, an error if it is no longer buffered.
+    /// The batch of events with this sequence number. `None` if it has not arrived yet, an error if
+    /// it is no longer buffered.
     pub(super) fn batch(&self, number: u64) -> Result<Option<&EventBatch>, Lagging> {
         let index = number.checked_sub(self.first_batch_number).ok_or(Lagging)?;
         Ok(usize::try_from(index).ok().and_then(|index| self.batches.get(index)))
     }
 
-    /// Buffers a batch of events, and drops old batches to stay within `bytes_max`. Returns false, without buffering it, if that
-    /// would drop a batch that no watcher has read. `next_batch_of` gives the number of the batch that a watcher reads next.
+    /// Buffers a batch of events, and drops old batches to stay within `bytes_max`. Returns false,
+    /// without buffering it, if that would drop a batch that no watcher has read. `next_batch_of`
+    /// gives the number of the batch that a watcher reads next.
     pub(super) fn push(
         &mut self,
         batch: EventBatch,
@@ -243,7 +248,7 @@ impl Feed {
         self.buffered_bytes
     }
 
-    /// Drops the oldest buffered batch of events. From then on, only watchers that begin after it can join this shared watch.
+    /// From then on, only watchers that begin after that batch can join.
     fn drop_oldest_batch(&mut self) {
         if let Some(batch) = self.batches.pop_front() {
             self.first_batch_number += 1;

@@ -1,15 +1,18 @@
 //! The watchers of the proxy's clients, and the watches at the cluster that they share.
 //!
-//! Watchers of the same [`Topic`] read from one [`Feed`]. Each watcher knows the next revision that it needs. So it can begin
-//! anywhere in a feed's buffer, or move to another feed and skip events that it has already read. A watcher gets a new feed only
-//! if no buffer has the events that it needs. Feeds are merged as soon as one has all events that the other's watchers need.
+//! Watchers of the same [`Topic`] read from one [`Feed`]. Each watcher knows the next revision that
+//! it needs. So it can begin anywhere in a feed's buffer, or move to another feed and skip events
+//! that it has already read. A watcher gets a new feed only if no buffer has the events that it
+//! needs. Feeds are merged as soon as one has all events that the other's watchers need.
 //!
-//! A stream reads events when its client can take them. Only short responses are queued, and the fragments of one batch.
+//! A stream reads events when its client can take them. Only short responses are queued, and the
+//! fragments of one batch.
 //!
-//! The watches of one user share a stream to the cluster, an [`Upstream`]. If it breaks, each feed begins again at its next
-//! revision, maybe at another member.
+//! The watches of one user share a stream to the cluster, an [`Upstream`]. If it breaks, each feed
+//! begins again at its next revision, maybe at another member.
 //!
-//! The hub has no I/O and no clock: responses of the cluster go in; requests to the cluster and responses to clients come out.
+//! The hub has no I/O and no clock: responses of the cluster go in; requests to the cluster and
+//! responses to clients come out.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::task::Waker;
@@ -31,24 +34,24 @@ use super::feed::{ArrivingEvents, FROM_NOW, Feed, FeedState, Lagging, Topic};
 use crate::grpc::namespace::Namespace;
 use crate::grpc::users::WatchIdentity;
 
-/// Most responses, such as `created` and `canceled`, queued for a client's watch stream before it stops accepting requests.
+/// Most responses, such as `created` and `canceled`, queued for a client's watch stream before it
+/// stops accepting requests.
 const RESPONSES_MAX: usize = 1024;
-/// Size at which a watch response is split into fragments, if the watcher has asked for them. It matches a member's default.
+/// Size at which a watch response is split into fragments, if the watcher has asked for them. It
+/// matches a member's default.
 const FRAGMENT_BYTES: usize = 2 << 20;
 
 pub(super) struct ProxyWatcher {
     pub(super) stream: usize,
     pub(super) id: i64,
     pub(super) feed_key: usize,
-    /// The first revision that the watcher has not been sent. It may be [`FROM_NOW`] until the cluster confirms the shared watch.
+    /// The first revision that the watcher has not been sent. It may be [`FROM_NOW`] until the
+    /// cluster confirms the feed.
     pub(super) next_revision: Revision,
-    /// The watcher's position in its shared watch's buffer: the sequence number of the next batch of events to read.
+    /// The watcher's position in its feed's buffer.
     pub(super) next_batch_number: u64,
-    /// Whether the watcher has requested progress notifications.
     pub(super) wants_progress_notify: bool,
-    /// The watcher takes large responses in fragments.
     accepts_fragments: bool,
-    /// The watcher's `created` response has been queued for the client.
     pub(super) is_created_queued: bool,
     /// Whether the watcher is in its stream's list of watchers with events.
     pub(super) is_ready: bool,
@@ -75,7 +78,6 @@ impl ProxyWatchStream {
         self.waker.wake();
     }
 
-    /// Queues a progress notification for the revision in `header`.
     pub(super) fn queue_progress(&mut self, watch_id: i64, header: ResponseHeader) {
         self.respond(&WatchResponse { header: Some(header), watch_id, ..WatchResponse::default() });
     }
@@ -87,7 +89,8 @@ pub(super) struct Upstream {
     pub(super) identity: WatchIdentity,
     pub(super) stream_count: usize,
     pub(super) requests: VecDeque<WatchRequest>,
-    /// Shared watches that the cluster will confirm, in the order of their requests. `None`: the watch has ended meanwhile.
+    /// The feeds that the cluster will confirm, in request order. `None` if the feed has ended
+    /// meanwhile.
     pub(super) unconfirmed_feeds: VecDeque<Option<usize>>,
     pub(super) feed_by_watch_id: BTreeMap<i64, usize>,
     pub(super) waker: WakerSlot,
@@ -100,11 +103,11 @@ impl Upstream {
     }
 }
 
-/// The keys in the hub of a client's new watch stream, and of the stream to the cluster that it uses.
+/// The keys of a new client stream, and of its upstream.
 pub struct OpenedStream {
     pub stream_key: usize,
     pub upstream: usize,
-    /// If so, the caller must start the task of the stream to the cluster.
+    /// If so, the caller must start the upstream's task.
     pub is_upstream_new: bool,
 }
 
@@ -128,20 +131,18 @@ pub struct ProxyWatchHub {
     pub(super) feeds_by_topic: BTreeMap<Topic, Vec<usize>>,
     pub(super) upstreams: Slab<Upstream>,
     pub(super) upstream_by_identity: HashMap<WatchIdentity, usize>,
-    /// The newest response header received from the cluster. Its revision is the newest one that the proxy knows of.
+    /// The newest response header received from the cluster. Its revision is the newest one that
+    /// the proxy knows of.
     pub(super) header: ResponseHeader,
     pub(super) events_saved: u64,
     pub(super) buffered_bytes: usize,
 }
 
 impl ProxyWatchHub {
-    /// Creates a hub without streams, whose clients see only the keys of `namespace`.
     pub fn new(namespace: Namespace) -> ProxyWatchHub {
         ProxyWatchHub { namespace, ..ProxyWatchHub::default() }
     }
 
-    /// For the metrics: the numbers of clients' watchers, of the watches at the cluster that they share (feeds), and of the
-    /// responses with events that this sharing has spared the cluster.
     pub fn counts(&self) -> ProxyWatchCounts {
         ProxyWatchCounts {
             watchers: self.watchers.len(),
@@ -150,7 +151,8 @@ impl ProxyWatchHub {
         }
     }
 
-    /// Raises the newest revision that the proxy knows of. New watchers without a start revision begin after it.
+    /// Raises the newest revision that the proxy knows of. New watchers without a start revision
+    /// begin after it.
     pub fn raise_revision(&mut self, revision: Revision) {
         self.header.revision = self.header.revision.max(revision.0);
     }
@@ -160,7 +162,6 @@ impl ProxyWatchHub {
         Revision(self.header.revision)
     }
 
-    /// Adds a client's watch stream. All streams of one `identity` share a stream to the cluster, an upstream.
     pub fn open_stream(&mut self, identity: WatchIdentity, needs_leader: bool) -> OpenedStream {
         let is_upstream_new = !self.upstream_by_identity.contains_key(&identity);
         let upstream = *self.upstream_by_identity.entry(identity).or_insert_with_key(|identity| {
@@ -171,7 +172,7 @@ impl ProxyWatchHub {
         OpenedStream { stream_key: self.streams.insert(stream), upstream, is_upstream_new }
     }
 
-    /// Removes a client's watch stream and its watchers. Wakes the task of its stream to the cluster, which ends if it is unused.
+    /// Also wakes the upstream's task, which ends if it is unused.
     pub fn close_stream(&mut self, stream_key: usize) {
         for watcher_key in self.streams[stream_key].watchers.clone().into_values() {
             self.remove_watcher(watcher_key);
@@ -186,25 +187,22 @@ impl ProxyWatchHub {
         self.streams[stream].waker.register(waker);
     }
 
-    /// Whether the stream has something to send.
     pub fn has_output(&self, stream: usize) -> bool {
         let stream = &self.streams[stream];
         !stream.responses.is_empty() || !stream.ready_watchers.is_empty()
     }
 
-    /// Whether a client's watch stream has so many unsent responses that it must not accept more requests.
+    /// Whether a client's watch stream has so many unsent responses that it must not accept more
+    /// requests.
     pub fn is_full(&self, stream: usize) -> bool {
         self.streams[stream].responses.len() > RESPONSES_MAX
     }
 
-    /// Takes the status with which a client's watch stream must end. `None` if the stream may go on.
     pub fn take_end_status(&mut self, stream: usize) -> Option<Status> {
         self.streams[stream].end_status.take()
     }
 
-    /// Creates a watcher on a client's stream, or refuses an invalid request. The caller has checked the permission, so
-    /// `check_create` gets no denial (`None`). Watchers share a watch at the cluster, a feed, if they have the same keys, options
-    /// and `upstream`, which is their user's stream to the cluster.
+    /// Creates a watcher, or refuses an invalid request. The caller has checked the permission.
     pub fn create_watcher(&mut self, stream: usize, request: &WatchCreateRequest) {
         let range = WatchedRange::new(&request.key, &request.range_end);
         let ProxyWatchStream { watchers, id_next, .. } = &mut self.streams[stream];
@@ -254,11 +252,11 @@ impl ProxyWatchHub {
         WatchResponse { header: Some(self.header), ..WatchResponse::default() }
     }
 
-    /// The key of a shared watch that has the events from revision `start` on. Opens one at the cluster if there is none.
+    /// Returns the key of a feed that has the events from `start` on.
     fn find_or_open_feed(&mut self, topic: Topic, start: Revision) -> usize {
         let same_topic = self.feeds_by_topic.get(&topic).into_iter().flatten().copied();
         let suitable = same_topic.filter(|feed_key| self.feeds[*feed_key].can_serve(start));
-        // Prefer the shared watch that has advanced furthest.
+        // Prefer the feed that has advanced furthest.
         let suitable = suitable.max_by_key(|feed_key| self.feeds[*feed_key].next_revision);
         suitable.unwrap_or_else(|| {
             let feed_key = self.feeds.insert(Feed::new(topic.clone(), start));
@@ -268,7 +266,7 @@ impl ProxyWatchHub {
         })
     }
 
-    /// Moves a watcher from a shared watch that lacks its next events to one that has them.
+    /// Moves a watcher from a feed that lacks its next events to one that has them.
     pub(super) fn reassign_feed(&mut self, watcher_key: usize) {
         let topic = self.feeds[self.watchers[watcher_key].feed_key].topic.clone();
         self.detach(watcher_key);
@@ -276,27 +274,27 @@ impl ProxyWatchHub {
         self.attach(watcher_key, feed_key);
     }
 
-    /// Queues the request that creates a feed (a shared watch) at the cluster, from the first revision whose events have not
-    /// arrived. Drops the fragments of an incomplete response.
+    /// Asks the cluster to start a feed at its next revision. Drops the fragments of an incomplete
+    /// response.
     pub(super) fn request_feed(&mut self, feed_key: usize) {
         let Feed { topic, next_revision, state, arriving, .. } = &mut self.feeds[feed_key];
         *state = FeedState::Opening;
         *arriving = ArrivingEvents::default();
         let upstream = &mut self.upstreams[topic.upstream];
-        // The cluster confirms watches in the order of their requests. An item becomes `None` if its feed ends before that.
         upstream.unconfirmed_feeds.push_back(Some(feed_key));
         upstream.queue_request(RequestUnion::CreateRequest(topic.create_request(*next_revision)));
     }
 
-    /// Adds a watcher to a feed (a shared watch at the cluster), at the first buffered batch of events that it needs. Resumes a
-    /// paused feed if the watcher needs no buffered event. The client gets `created` once the cluster has confirmed the feed.
+    /// Adds a watcher to a feed. Resumes a paused feed if the watcher needs no buffered event. The
+    /// client gets `created` once the cluster has confirmed the feed.
     pub(super) fn attach(&mut self, watcher_key: usize, feed_key: usize) {
         let feed = &mut self.feeds[feed_key];
         feed.watchers.insert(watcher_key);
         let watcher = &mut self.watchers[watcher_key];
         watcher.feed_key = feed_key;
         if watcher.next_revision == FROM_NOW && feed.was_created_at_cluster {
-            // A watcher without a start revision begins after the proxy's newest revision, which its client may have seen.
+            // A watcher without a start revision begins after the proxy's newest revision, which
+            // its client may have seen.
             watcher.next_revision = feed.next_revision.max(Revision(self.header.revision).next());
         }
         watcher.next_batch_number = feed.find_batch(watcher.next_revision);
@@ -312,7 +310,6 @@ impl ProxyWatchHub {
         }
     }
 
-    /// Queues the `created` response for a watcher, unless it was queued before.
     pub(super) fn queue_created(&mut self, watcher_key: usize) {
         let ProxyWatcher { stream, id, ref mut is_created_queued, .. } = self.watchers[watcher_key];
         if std::mem::replace(is_created_queued, true) {
@@ -322,8 +319,8 @@ impl ProxyWatchHub {
         self.streams[stream].respond(&created);
     }
 
-    /// Takes the next response for a client's watch stream: a queued one, or else events of the next watcher that has some.
-    /// `None` if there is nothing to send now.
+    /// Takes the next response for a client's watch stream: a queued one, or else events of the
+    /// next watcher that has some. `None` if there is nothing to send now.
     pub fn pop_response(&mut self, stream_key: usize) -> Option<Outgoing> {
         if let Some(response) = self.streams[stream_key].responses.pop_front() {
             return Some(response);
@@ -337,8 +334,7 @@ impl ProxyWatchHub {
         None
     }
 
-    /// Builds a watcher's next response with events, from the buffer of its feed (a shared watch at the cluster). Returns the
-    /// first fragment, and queues any others. `None` if the watcher has no events now.
+    /// Returns the first fragment of a watcher's next events, and queues any others.
     fn next_events_response(&mut self, watcher_key: usize) -> Option<Outgoing> {
         loop {
             let ProxyWatcher {
@@ -347,7 +343,7 @@ impl ProxyWatchHub {
             let batch = match self.feeds[feed_key].batch(number) {
                 Ok(Some(batch)) => batch,
                 Ok(None) => {
-                    // The shared watch was paused while all its watchers lagged. This one has caught up, so resume it.
+                    // The feed was paused while all its watchers lagged. This one has caught up.
                     if self.feeds[feed_key].state == FeedState::Paused {
                         self.request_feed(feed_key);
                     }
@@ -371,7 +367,8 @@ impl ProxyWatchHub {
                 continue;
             }
             self.watchers[watcher_key].next_revision = batch.next_revision();
-            // Put the watcher at the end of its stream's queue, so that the other watchers get their turn.
+            // Put the watcher at the end of its stream's queue, so that the other watchers get
+            // their turn.
             self.watchers[watcher_key].is_ready = true;
             self.streams[stream].ready_watchers.push_back(watcher_key);
             // The header has the revision of the batch's last event.
@@ -401,7 +398,8 @@ impl ProxyWatchHub {
     pub fn request_progress(&mut self, stream_key: usize) {
         let ProxyWatchStream { upstream, watchers, awaits_progress, .. } =
             &mut self.streams[stream_key];
-        // Forward a progress request even if an earlier one is unanswered: the cluster ignores them while a watcher lags.
+        // Forward a progress request even if an earlier one is unanswered: the cluster ignores them
+        // while a watcher lags.
         if !watchers.is_empty() {
             *awaits_progress = true;
             let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
@@ -409,7 +407,7 @@ impl ProxyWatchHub {
         }
     }
 
-    /// Removes a watcher from its shared watch and from its client's stream, without a response.
+    /// Sends no response.
     pub(super) fn remove_watcher(&mut self, watcher_key: usize) {
         self.detach(watcher_key);
         let ProxyWatcher { stream, id, is_ready, .. } = self.watchers.remove(watcher_key);
@@ -420,7 +418,7 @@ impl ProxyWatchHub {
         }
     }
 
-    /// Removes a watcher from its shared watch, which ends with its last watcher.
+    /// Removes a watcher from its feed, which ends with its last watcher.
     fn detach(&mut self, watcher_key: usize) {
         let feed_key = self.watchers[watcher_key].feed_key;
         let feed = &mut self.feeds[feed_key];
@@ -430,7 +428,6 @@ impl ProxyWatchHub {
         }
     }
 
-    /// Cancels a feed (a shared watch) at the cluster, and drops it with its buffered events.
     pub(super) fn drop_feed(&mut self, feed_key: usize) {
         self.cancel_at_cluster(feed_key);
         let feed = self.feeds.remove(feed_key);
@@ -443,13 +440,14 @@ impl ProxyWatchHub {
         }
     }
 
-    /// Cancels a shared watch at the cluster, and marks it as paused. Its buffered events stay.
+    /// Leaves the feed paused, with its buffered events.
     pub(super) fn cancel_at_cluster(&mut self, feed_key: usize) {
         let feed = &mut self.feeds[feed_key];
         let upstream = &mut self.upstreams[feed.topic.upstream];
         match std::mem::replace(&mut feed.state, FeedState::Paused) {
             FeedState::Opening => {
-                // The cluster has not sent the watch's id yet. `None` makes the proxy cancel the watch when the id arrives.
+                // The cluster has not sent the watch's id yet. `None` makes the proxy cancel the
+                // watch when the id arrives.
                 for unconfirmed in &mut upstream.unconfirmed_feeds {
                     if *unconfirmed == Some(feed_key) {
                         *unconfirmed = None;
@@ -466,7 +464,6 @@ impl ProxyWatchHub {
     }
 }
 
-/// Adds a watcher to its stream's list of watchers with events.
 pub(super) fn mark_ready(
     watchers: &mut Slab<ProxyWatcher>,
     streams: &mut Slab<ProxyWatchStream>,

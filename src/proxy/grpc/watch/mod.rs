@@ -29,15 +29,13 @@ use self::upstream::AffectedStreams;
 use super::proxy::{Proxy, decode_response, is_transient};
 use super::users::WatchIdentity;
 
-/// Most requests that one poll of a client's watch stream handles.
 const REQUESTS_PER_POLL_MAX: usize = 64;
 /// Pause before a broken stream to the cluster is opened again.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
-/// How long the stream to the cluster may be broken before the watch streams of clients that require a leader are ended.
+/// How long the stream to the cluster may be broken before the watch streams of clients that
+/// require a leader are ended.
 const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 
-/// Serves a client's `Watch` stream until it ends or the proxy shuts down. All streams of one user or token share a stream to
-/// the cluster, the upstream. The first of them starts its task.
 pub(super) async fn watch(proxy: Rc<Proxy>, metadata: Metadata, mut stream: Box<dyn ReplyStream>) {
     let Metadata { token, needs_leader } = metadata;
     let identity = proxy.users.borrow().identity(&token);
@@ -66,14 +64,16 @@ struct Client<'a> {
 
 struct RequestReader<'a> {
     client: &'a Client<'a>,
-    /// The create request whose permission is being checked. Later requests wait, because clients expect responses in order.
+    /// The create request whose permission is being checked. Later requests wait, because clients
+    /// expect responses in order.
     pending_create: Option<Pin<Box<dyn Future<Output = ()> + 'a>>>,
     /// The client has closed its sending side. Its watchers continue until it cancels the call.
     has_sent_last_request: bool,
 }
 
 impl RequestReader<'_> {
-    /// Handles a bounded number of the client's requests. Returns true if it stopped at a limit, so that more may be waiting.
+    /// Handles a bounded number of the client's requests. Returns true if it stopped at a limit, so
+    /// that more may be waiting.
     fn take_requests(
         &mut self,
         stream: &mut dyn ReplyStream,
@@ -81,9 +81,7 @@ impl RequestReader<'_> {
     ) -> Result<bool, Status> {
         let Client { proxy, stream_key, .. } = *self.client;
         let mut requests_read = 0;
-        // Go on only if no create request is waiting for its permission check: clients expect responses in order.
         while poll_done(&mut self.pending_create, context) && !self.has_sent_last_request {
-            // Limit the requests of one poll, and read none while the client leaves too many responses unread.
             if requests_read >= REQUESTS_PER_POLL_MAX || proxy.hub.borrow().is_full(stream_key) {
                 return Ok(true);
             }
@@ -97,8 +95,6 @@ impl RequestReader<'_> {
         Ok(false)
     }
 
-    /// Handles one request of a client's watch stream. A create request stays in `pending_create` while its permission is
-    /// checked.
     fn handle_request(&mut self, message: Bytes) -> Result<(), Status> {
         let Client { proxy, stream_key, .. } = *self.client;
         match decode::<WatchRequest>(&message)?.request_union {
@@ -118,13 +114,13 @@ impl RequestReader<'_> {
     }
 }
 
-/// Creates a watcher if the client may read its keys, and refuses it otherwise.
 async fn create_if_permitted(client: &Client<'_>, request: WatchCreateRequest) {
     let checked = check_read_permission(client, &request).await;
     let mut hub = client.proxy.hub.borrow_mut();
     match checked {
         Ok(()) => hub.create_watcher(client.stream_key, &request),
-        // End the stream after a transient error, so that the client retries as after the loss of its member.
+        // End the stream after a transient error, so that the client retries as after the loss of
+        // its member.
         Err(status) if is_transient(&status) => {
             hub.streams[client.stream_key].end_status = Some(status)
         }
@@ -137,8 +133,7 @@ fn cancel_reason(status: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code, status.message)
 }
 
-/// Serves a client's watch stream: reads its requests, and then sends the responses that the hub of all watches has for it. Ready
-/// only with the error that ends the stream, which is `CANCELLED` if the client has gone.
+/// Ready only with the error that ends the stream, which is `CANCELLED` if the client has gone.
 fn poll_client_stream(
     stream: &mut dyn ReplyStream,
     requests: &mut RequestReader<'_>,
@@ -167,14 +162,16 @@ fn poll_client_stream(
         }
     }
     if has_stopped_early {
-        // Nothing else wakes this task for requests that are still unread, so poll again after the other tasks.
+        // Nothing else wakes this task for requests that are still unread, so poll again after the
+        // other tasks.
         context.waker().wake_by_ref();
     }
     Poll::Pending
 }
 
-/// Checks by a `Range` at the cluster that a client may read the keys that it wants to watch. Joining a watch that the proxy
-/// already has would skip the cluster's check, although tokens, permissions or the auth setting may have changed since it began.
+/// Checks by a `Range` at the cluster that a client may read the keys that it wants to watch.
+/// Joining a watch that the proxy already has would skip the cluster's check, although tokens,
+/// permissions or the auth setting may have changed since it began.
 async fn check_read_permission(
     client: &Client<'_>,
     create: &WatchCreateRequest,
@@ -189,15 +186,16 @@ async fn check_read_permission(
         ..RangeRequest::default()
     };
     let metadata = Metadata { token: client.token.clone(), needs_leader: false };
-    // Use the proxy's cache, since many clients may begin the same watch at once. It keeps a response for one second, and only
-    // for the same token, so a revocation takes effect that much later.
+    // Use the proxy's cache, since many clients may begin the same watch at once. It keeps a
+    // response for one second, and only for the same token, so a revocation takes effect that much
+    // later.
     client.proxy.respond(Method::Range, metadata, range.encode_to_vec().into()).await?;
-    // The proxy may use this token for the watches that the clients of this user (`identity`) share.
     client.proxy.users.borrow_mut().record_accepted_token(&client.identity, &client.token);
     Ok(())
 }
 
-/// Keeps a stream to the cluster for the watches of one user, and opens it again if it breaks. Ends when no client needs it.
+/// Keeps a stream to the cluster for the watches of one user, and opens it again if it breaks. Ends
+/// when no client needs it.
 async fn run_upstream(proxy: Rc<Proxy>, upstream_key: usize, identity: WatchIdentity) {
     let mut broken_since = None;
     while wait_for_request(&proxy, upstream_key).await
@@ -211,13 +209,13 @@ async fn run_upstream(proxy: Rc<Proxy>, upstream_key: usize, identity: WatchIden
     }
 }
 
-/// Waits until the hub of all watches has a request for a stream to the cluster. False if no client needs that stream any more.
+/// Returns false if no client needs the upstream any more.
 async fn wait_for_request(proxy: &Proxy, upstream_key: usize) -> bool {
     poll_fn(|context| proxy.hub.borrow_mut().poll_has_request(upstream_key, context)).await
 }
 
-/// Opens one watch stream to the cluster, sends the hub's requests, and passes the responses to the hub, until no client needs
-/// the stream. The error is the status with which it has broken. A response clears `broken_since`, the beginning of an outage.
+/// Runs one connection of an upstream until no client needs it, or until it breaks with the
+/// returned status. Any response clears `broken_since`.
 async fn run_upstream_once(
     proxy: &Proxy,
     upstream_key: usize,
@@ -225,7 +223,8 @@ async fn run_upstream_once(
     broken_since: &mut Option<Instant>,
 ) -> Result<(), Status> {
     let token = proxy.users.borrow().token(identity);
-    // Require a leader, so that a member without one ends the stream and the proxy can try another member.
+    // Require a leader, so that a member without one ends the stream and the proxy can try another
+    // member.
     let metadata = Metadata { token: token.clone(), needs_leader: true };
     let (requests, mut responses) = proxy.client.pass_stream(Method::Watch.path(), metadata);
     loop {
@@ -249,8 +248,9 @@ async fn run_upstream_once(
             if proxy.users.borrow().token(identity) != token {
                 return Err(end);
             }
-            // If the refused watch was running before the stream broke, end the clients' streams, so that they resume it with new
-            // tokens. The refusal of a new watch is passed to its clients below.
+            // If the refused watch was running before the stream broke, end the clients' streams,
+            // so that they resume it with new tokens. The refusal of a new watch is passed to its
+            // clients below.
             if hub.is_resuming_feed(upstream_key) {
                 hub.end_streams(upstream_key, AffectedStreams::All, &end);
             }
@@ -260,8 +260,8 @@ async fn run_upstream_once(
     }
 }
 
-/// Prepares to recreate the watches of a broken stream to the cluster. A permanent error ends the streams of all its clients. An
-/// outage longer than `LEADERLESS_MAX` ends those that require a leader.
+/// A permanent error ends the streams of all the upstream's clients. An outage longer than
+/// `LEADERLESS_MAX` ends those that require a leader.
 fn handle_broken_upstream(
     hub: &mut ProxyWatchHub,
     upstream_key: usize,
@@ -280,7 +280,8 @@ fn handle_broken_upstream(
     }
 }
 
-/// Whether the cluster has refused a watch because the token has expired, or is older than the newest change of users and roles.
+/// Whether the cluster has refused a watch because the token has expired, or is older than the
+/// newest change of users and roles.
 fn is_stale_token_refusal(response: &WatchResponse) -> bool {
     let reasons = ["invalid auth token", "revision of auth store is old"];
     let is_refused = response.created && response.canceled;

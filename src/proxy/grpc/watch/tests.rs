@@ -1,4 +1,5 @@
-//! The hub with a simulated cluster, which stores all events, and can compact, lag and lose its connection.
+//! The hub with a simulated cluster, which stores all events, and can compact, lag and lose its
+//! connection.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -273,7 +274,8 @@ fn a_start_in_the_future_does_not_delay_others() {
     assert_eq!((seen(&mut hub, now), seen(&mut hub, future)), (vec![4, 5, 6, 7], vec![6, 7]));
 }
 
-/// Each watcher gets all events from its start on, once and in order, whatever happens between the cluster and the proxy.
+/// Each watcher gets all events from its start on, once and in order, whatever happens between the
+/// cluster and the proxy.
 #[test]
 fn no_event_is_lost_or_repeated() {
     for seed in 0..40 {

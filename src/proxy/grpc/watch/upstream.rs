@@ -31,8 +31,8 @@ impl ProxyWatchHub {
         self.upstreams[upstream].requests.pop_front()
     }
 
-    /// Ready with `true` once one of the proxy's watch streams to the cluster has a request to send. If no client uses that
-    /// stream any more, removes it and is ready with `false`.
+    /// Ready with `true` once the upstream has a request to send. If no client uses it any more,
+    /// removes it and is ready with `false`.
     pub fn poll_has_request(&mut self, upstream_key: usize, context: &Context<'_>) -> Poll<bool> {
         let upstream = &mut self.upstreams[upstream_key];
         upstream.waker.register(context.waker());
@@ -43,12 +43,11 @@ impl ProxyWatchHub {
         if upstream.requests.is_empty() { Poll::Pending } else { Poll::Ready(true) }
     }
 
-    /// Handles a broken stream to the cluster: requests each of its shared watches (feeds) again, from where it stopped.
+    /// Requests each feed of a broken upstream again, from where it stopped.
     pub fn handle_upstream_loss(&mut self, upstream_key: usize) {
         let upstream = &mut self.upstreams[upstream_key];
         upstream.requests.clear();
         let confirmed = std::mem::take(&mut upstream.feed_by_watch_id).into_values();
-        // An unconfirmed feed is `None` if it has ended in the proxy since it was requested.
         let mut feed_keys: Vec<usize> =
             confirmed.chain(upstream.unconfirmed_feeds.drain(..).flatten()).collect();
         feed_keys.sort_unstable();
@@ -63,14 +62,13 @@ impl ProxyWatchHub {
         }
     }
 
-    /// Whether the oldest unanswered create request on a stream to the cluster resumes a watch that was confirmed before.
+    /// Whether the oldest unanswered create request on a stream to the cluster resumes a watch that
+    /// was confirmed before.
     pub fn is_resuming_feed(&self, upstream: usize) -> bool {
-        // The queue has an item per create request. It is `None` if the watch has ended in the proxy since then.
         let next = self.upstreams[upstream].unconfirmed_feeds.front().copied().flatten();
         next.is_some_and(|feed| self.feeds[feed].was_created_at_cluster)
     }
 
-    /// Ends the `affected` client streams of a stream to the cluster, with `status`.
     pub fn end_streams(&mut self, upstream_key: usize, affected: AffectedStreams, status: &Status) {
         for (_, stream) in &mut self.streams {
             if stream.upstream == upstream_key
@@ -82,9 +80,7 @@ impl ProxyWatchHub {
         }
     }
 
-    /// Handles a response on one of the proxy's watch streams to the cluster. A feed is a watch at the cluster that clients
-    /// share. Its events are collected until the last fragment, and then passed to its watchers. As a feed advances, it may be
-    /// merged with another one of the same keys.
+    /// Events are collected until the last fragment, and then passed to the feed's watchers.
     pub fn handle_response(&mut self, upstream_key: usize, response: WatchResponse) {
         let header = response.header.unwrap_or_default();
         let newest_revision = self.header.revision.max(header.revision);
@@ -128,8 +124,8 @@ impl ProxyWatchHub {
         }
     }
 
-    /// Handles the cluster's response to the oldest create request of a stream, and confirms the watchers of that shared watch
-    /// (feed). If the proxy has dropped the feed meanwhile, cancels the new watch. `revision` is that of the response.
+    /// Handles the response to the upstream's oldest create request. If the feed was dropped
+    /// meanwhile, cancels the new watch.
     fn handle_created(
         &mut self,
         upstream_key: usize,
@@ -152,8 +148,9 @@ impl ProxyWatchHub {
         let feed = &mut self.feeds[feed_key];
         feed.state = FeedState::Open(response.watch_id);
         feed.record_creation(revision);
-        // Watchers without a start revision begin after the newest revision that the proxy has seen (`self.header`).
-        // `feed.next_revision` follows from this response, and may be older if that comes from a lagging member.
+        // Watchers without a start revision begin after the newest revision that the proxy has seen
+        // (`self.header`). `feed.next_revision` follows from this response, and may be older if
+        // that comes from a lagging member.
         let first_new_revision = feed.next_revision.max(Revision(self.header.revision).next());
         for watcher_key in feed.watchers.iter().copied().collect::<Vec<_>>() {
             let watcher = &mut self.watchers[watcher_key];
@@ -162,12 +159,11 @@ impl ProxyWatchHub {
             }
             self.queue_created(watcher_key);
         }
-        // Another feed of the same keys may now be needless.
         self.try_merge(feed_key);
     }
 
-    /// Cancels the watchers of a shared watch that has ended or was refused. After a compaction, watchers that need no compacted
-    /// revision move to another shared watch instead.
+    /// Cancels the watchers of a feed that has ended or was refused. After a compaction, those that
+    /// need no compacted revision move to another feed instead.
     fn fail_feed(&mut self, feed_key: usize, response: &WatchResponse) {
         let feed = &mut self.feeds[feed_key];
         // `Paused` means that the cluster has no such watch, so no cancel request is sent for it.
@@ -180,11 +176,11 @@ impl ProxyWatchHub {
             let ProxyWatcher { stream, id, next_revision, is_created_queued, .. } =
                 self.watchers[watcher_key];
             if compact_revision > 0 && next_revision >= Revision(compact_revision) {
-                // A compaction ended the shared watch. This watcher needs no compacted revision, so it joins another watch.
                 self.reassign_feed(watcher_key);
                 continue;
             }
-            // A client that has not received `created` gets a refusal of its request, without a watch id.
+            // A client that has not received `created` gets a refusal of its request, without a
+            // watch id.
             let is_refused = response.created && !is_created_queued;
             let ended = WatchResponse {
                 watch_id: if is_refused { NO_WATCH_ID } else { id },
@@ -199,34 +195,35 @@ impl ProxyWatchHub {
         }
     }
 
-    /// Adds the events that have arrived from the cluster to the buffer of a feed (a shared watch), and wakes its watchers.
+    /// Moves the arrived events into the feed's buffer, and wakes its watchers.
     fn publish_events(&mut self, feed_key: usize) {
         let batch = std::mem::take(&mut self.feeds[feed_key].arriving).finish();
         let ProxyWatchHub { feeds, watchers, streams, .. } = self;
         let feed = &mut feeds[feed_key];
         let bytes_before = feed.buffered_bytes();
-        // If all shared watches together buffer too much, this one keeps only the events that none of its watchers has read.
         let bytes_max =
             if self.buffered_bytes > ALL_BUFFERS_BYTES_MAX { 0 } else { FEED_BUFFER_BYTES_MAX };
         let has_space =
             feed.push(batch, bytes_max, |watcher_key| watchers[watcher_key].next_batch_number);
         self.buffered_bytes = self.buffered_bytes + feed.buffered_bytes() - bytes_before;
         if !has_space {
-            // The shared watch's event buffer is full, and all its watchers lag. Stop watching the cluster until one catches up.
-            // The batch is dropped: the cluster sends it again when the watch resumes.
+            // The buffer is full and all watchers lag, so pause until one catches up. The batch is
+            // dropped, because the cluster sends it again when the feed resumes.
             self.cancel_at_cluster(feed_key);
-            // Watchers without a start revision must not join until the resumed watch has passed the current revision.
+            // Watchers without a start revision must not join until the resumed watch has passed
+            // the current revision.
             self.feeds[feed_key].joinable_after = Revision(self.header.revision);
             return;
         }
         for watcher_key in &feed.watchers {
             mark_ready(watchers, streams, *watcher_key);
         }
-        // For the metrics: without sharing, the cluster would have sent this response to each watcher.
+        // For the metrics: without sharing, the cluster would have sent this response to each
+        // watcher.
         self.events_saved += (feed.watchers.len() as u64).saturating_sub(1);
     }
 
-    /// Records that a shared watch has all events up to `revision`, and notifies the watchers that have requested progress.
+    /// Records that a feed has all events up to `revision`, and sends progress notifications.
     fn advance_feed(&mut self, feed_key: usize, revision: Revision) {
         let feed = &mut self.feeds[feed_key];
         feed.next_revision = feed.next_revision.max(revision.next());
@@ -234,7 +231,8 @@ impl ProxyWatchHub {
         let header = ResponseHeader { revision: revision.0, ..self.header };
         for watcher_key in &feed.watchers {
             let watcher = &mut self.watchers[*watcher_key];
-            // Skip a watcher that has buffered events to read first, or that begins at a later revision.
+            // Skip a watcher that has buffered events to read first, or that begins at a later
+            // revision.
             if watcher.next_batch_number < end_batch_number
                 || watcher.next_revision > revision.next()
             {
@@ -247,8 +245,9 @@ impl ProxyWatchHub {
         }
     }
 
-    /// Forwards the cluster's progress response to the clients that requested one and have read all events. The proxy does not
-    /// record `revision` as reached, because etcd before 3.4.25 and 3.5.8 may report it before sending all events up to it.
+    /// Forwards the cluster's progress response to the clients that requested one and have read all
+    /// events. The proxy does not record `revision` as reached, because etcd before 3.4.25 and
+    /// 3.5.8 may report it before sending all events up to it.
     fn forward_progress(&mut self, upstream_key: usize, revision: Revision) {
         let header = ResponseHeader { revision: revision.0, ..self.header };
         for (_, stream) in &mut self.streams {
@@ -260,8 +259,8 @@ impl ProxyWatchHub {
                     self.watchers[*watcher_key];
                 let feed = &self.feeds[feed_key];
                 let is_open = matches!(feed.state, FeedState::Open(_));
-                // A watcher may be ahead of `revision`, for example if it starts in the future. Its client would resume too
-                // early from such a progress response.
+                // A watcher may be ahead of `revision`, for example if it starts in the future. Its
+                // client would resume too early from such a progress response.
                 is_open
                     && next_batch_number == feed.end_batch_number()
                     && next_revision <= revision.next()
@@ -272,8 +271,8 @@ impl ProxyWatchHub {
         }
     }
 
-    /// Merges a feed (a shared watch) with another one of the same keys, options and user, if one of the two has all events that
-    /// the other's watchers need.
+    /// Merges a feed with another of the same topic, if one has all events that the other's
+    /// watchers need.
     fn try_merge(&mut self, feed_key: usize) {
         let Some(Merge { from, to }) = self.find_merge(feed_key) else { return };
         let watchers = std::mem::take(&mut self.feeds[from].watchers);
@@ -283,8 +282,7 @@ impl ProxyWatchHub {
         }
     }
 
-    /// Finds a possible merge of a feed (a shared watch) with another one of the same topic. If both directions are possible,
-    /// chooses the one that moves fewer watchers.
+    /// If both directions are possible, chooses the one that moves fewer watchers.
     fn find_merge(&self, feed_key: usize) -> Option<Merge> {
         let same_topic = self.feeds_by_topic.get(&self.feeds.get(feed_key)?.topic)?;
         same_topic.iter().filter(|other| **other != feed_key).find_map(|&other| {
@@ -295,7 +293,7 @@ impl ProxyWatchHub {
         })
     }
 
-    /// Whether shared watch `to` can take over the watchers of `from`: it runs, does not lag `from`, and has their next events.
+    /// Whether `to` is running, does not lag `from`, and has the next events of `from`'s watchers.
     fn can_merge(&self, from: usize, to: usize) -> bool {
         let from = &self.feeds[from];
         let to = &self.feeds[to];

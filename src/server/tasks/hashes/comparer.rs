@@ -15,7 +15,8 @@ use super::hasher::Hasher;
 /// Time that peers get to apply a revision before this member asks for their hashes of it.
 const PEER_APPLY_DELAY: Duration = Duration::from_millis(200);
 
-/// Computes this member's HashKV, and requests those of its peers. Used on the log shard's executor.
+/// Computes this member's HashKV, and requests those of its peers. Used on the log shard's
+/// executor.
 #[derive(Clone)]
 pub struct Comparer {
     pub own_id: MemberId,
@@ -34,9 +35,9 @@ pub struct OwnHash {
 
 /// The members' hashes of one revision.
 pub struct HashPoll {
-    /// This member's hash.
     pub own_hash: u32,
-    /// Each member's HashKV, this member's first. Omits peers that are silent, lack the revision, or differ in compaction.
+    /// Each member's HashKV, this member's first. Omits peers that are silent, lack the revision,
+    /// or differ in compaction.
     pub hashes: Vec<(MemberId, u32)>,
     /// The hash that a majority of all voters has. `None` if no hash has such a majority.
     pub majority: Option<u32>,
@@ -50,10 +51,9 @@ impl Comparer {
         Some(OwnHash { history, took: begun.elapsed() })
     }
 
-    /// Requests a peer's hash of the revision that this member has hashed. `None` if the peer does not respond, lacks the
-    /// revision, or has another compacted revision.
+    /// Requests a peer's hash of the revision that this member has hashed. `None` if the peer does
+    /// not respond, lacks the revision, or has another compacted revision.
     pub async fn request_peer_hash(&self, member: MemberId, own_hash: OwnHash) -> Option<u32> {
-        // The peer needs about as long to hash as this member did.
         let timeout = self.request_timeout + 2 * own_hash.took;
         let own = own_hash.history;
         let Revision(revision) = own.revision;
@@ -78,8 +78,8 @@ impl Comparer {
         Some(peer.hash)
     }
 
-    /// Collects the members' hashes of `revision`. `None` if this member cannot hash it, and during a migration from etcd, in
-    /// which data change without a new revision.
+    /// Collects the members' hashes of `revision`. `None` if this member cannot hash it, and during
+    /// a migration from etcd, in which data change without a new revision.
     pub async fn poll(&self, view: &View, revision: Revision) -> Option<HashPoll> {
         if view.migration_record().is_some() {
             return None;
@@ -99,7 +99,8 @@ impl Comparer {
         Some(HashPoll { own_hash: own_hash.history.hash, hashes, majority })
     }
 
-    /// Whether a majority of the voters agrees on a hash of the view's revision that differs from this member's.
+    /// Whether a majority of the voters agrees on a hash of the view's revision that differs from
+    /// this member's.
     pub async fn is_outvoted(&self, view: &View) -> bool {
         let Some(poll) = self.poll(view, view.revision()).await else { return false };
         poll.majority.is_some_and(|hash| hash != poll.own_hash)

@@ -1,10 +1,11 @@
-//! The leader's comparison of the members' data. A member whose hash of the keys' history differs from a majority's replaces its
-//! data. Without such a majority, or if the member's release cannot do that, the leader raises the alarm CORRUPT for it. From
-//! then on the cluster refuses writes.
+//! The leader's comparison of the members' data. A member whose hash of the keys' history differs
+//! from a majority's replaces its data. Without such a majority, or if the member's release cannot
+//! do that, the leader raises the alarm CORRUPT for it. From then on the cluster refuses writes.
 //!
-//! As in etcd there are two checks: of the newest revision (`--corrupt-check-time`), and of the last compacted revision
-//! (`--compact-hash-check-time`), whose hashes can be compared even if a member lags. A member that does not have the revision
-//! yet, or does not respond, is checked again the next time.
+//! As in etcd there are two checks: of the newest revision (`--corrupt-check-time`), and of the
+//! last compacted revision (`--compact-hash-check-time`), whose hashes can be compared even if a
+//! member lags. A member that does not have the revision yet, or does not respond, is checked again
+//! the next time.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -25,14 +26,14 @@ use urd_store::command::CommandKind;
 use super::comparer::Comparer;
 use crate::tasks::response_log::log_response;
 
-/// The revision at which a corruption check compares the members' hashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CheckedRevision {
     Newest,
     Compacted,
 }
 
-/// Starts the periodic checks of `--corrupt-check-time` and `--compact-hash-check-time`, unless their interval is zero.
+/// Starts the periodic checks of `--corrupt-check-time` and `--compact-hash-check-time`, unless
+/// their interval is zero.
 pub fn start(shard: &Rc<ServerShard>, comparer: &Comparer, config: &Config) {
     let checks = [
         (CheckedRevision::Newest, config.corrupt_check_time),
@@ -51,8 +52,6 @@ pub fn start(shard: &Rc<ServerShard>, comparer: &Comparer, config: &Config) {
     }
 }
 
-/// While this member leads, compares the members' hashes in each `interval`, at the newest or the last compacted revision. A
-/// member that differs replaces its data, or gets the alarm CORRUPT.
 async fn check_periodically(
     shard: Rc<ServerShard>,
     comparer: Comparer,
@@ -62,7 +61,8 @@ async fn check_periodically(
     let mut last_compared = Revision(0);
     loop {
         runtime::sleep(interval).await;
-        // The linearizable read confirms that this member still leads, and has applied all committed entries.
+        // The linearizable read confirms that this member still leads, and has applied all
+        // committed entries.
         if shard.published().leader != Some(comparer.own_id) || linearizable(&shard).await.is_err()
         {
             continue;
@@ -72,7 +72,8 @@ async fn check_periodically(
             CheckedRevision::Newest => view.revision(),
             CheckedRevision::Compacted => view.compacted(),
         };
-        // Skip a revision that was compared already, since its data cannot change, and a store that was never compacted.
+        // Skip a revision that was compared already, since its data cannot change, and a store that
+        // was never compacted.
         if revision > last_compared && compare_and_act(&shard, &comparer, &view, revision).await {
             // All members have sent their hash. Otherwise the next check may repeat this revision.
             last_compared = revision;
@@ -80,8 +81,7 @@ async fn check_periodically(
     }
 }
 
-/// Compares the members' hashes at `revision`. A member that differs from a majority replaces its data. Without a majority, or if
-/// that member refuses, it gets the alarm CORRUPT. Returns whether all members could be compared.
+/// Returns whether all members could be compared.
 async fn compare_and_act(
     shard: &Rc<ServerShard>,
     comparer: &Comparer,
@@ -115,7 +115,6 @@ async fn request_replacement(comparer: &Comparer, member: MemberId) -> bool {
     comparer.transport.request(member, kind, Bytes::new(), comparer.request_timeout).await.is_ok()
 }
 
-/// Proposes the alarm CORRUPT for `member`, after which the cluster refuses writes.
 fn raise_corrupt_alarm(shard: &Rc<ServerShard>, member: MemberId) {
     let request = AlarmRequest {
         action: AlarmAction::Activate.into(),

@@ -1,4 +1,5 @@
-//! Hashes the history of the keys, for comparisons between members. That reads all data, so it runs on a background thread.
+//! Hashes the history of the keys, for comparisons between members. That reads all data, so it runs
+//! on a background thread.
 
 use std::sync::Arc;
 
@@ -17,7 +18,6 @@ pub struct Hasher {
 }
 
 impl Hasher {
-    /// Creates a hasher whose thread runs on `cpus`. If it reads a damaged file, `restarter` restarts the process for a repair.
     pub fn new(cpus: &[usize], restarter: Arc<Restarter>) -> Self {
         Self { pool: Pool::in_background("urd-hash", /* threads */ 1, cpus.to_vec()), restarter }
     }
@@ -45,7 +45,6 @@ impl Hasher {
             let outcome = hashing?.await.expect("invariant: the work goes on while it is awaited");
             drop(waiter);
             let hash = outcome.map_err(|damage| {
-                // The store's files are damaged, so the process restarts to repair them.
                 restarter.restart_after_failed_read(&damage);
                 Unavailable::Stopped
             })?;

@@ -1,9 +1,11 @@
-//! The feature gate `InitialCorruptCheck`: a member compares its data with those of the other members before it serves clients.
+//! The feature gate `InitialCorruptCheck`: a member compares its data with those of the other
+//! members before it serves clients.
 //!
-//! etcd compares before raft starts, so members that start together compare nothing. Here the check runs beside raft, and waits
-//! for a majority. It compares the data that the start has found. If the other members have compacted that revision or lack it,
-//! it compares again once this member has caught up. If a majority has the same other data, the member replaces its own.
-//! Otherwise the process exits, unless more members agree with this one, itself included, than differ from it.
+//! etcd compares before raft starts, so members that start together compare nothing. Here the check
+//! runs beside raft, and waits for a majority. It compares the data that the start has found. If
+//! the other members have compacted that revision or lack it, it compares again once this member
+//! has caught up. If a majority has the same other data, the member replaces its own. Otherwise the
+//! process exits, unless more members agree with this one, itself included, than differ from it.
 
 use std::cmp::Ordering;
 use std::rc::Rc;
@@ -22,15 +24,16 @@ use super::comparer::{Comparer, OwnHash};
 use crate::tasks::member_reports;
 use crate::tasks::publish::lists_name_and_client_urls;
 
-/// Most attempts at startup to compare data hashes with a majority. Peers that lag or are still starting may need a retry.
+/// Most attempts at startup to compare data hashes with a majority. Peers that lag or are still
+/// starting may need a retry.
 const ATTEMPTS_MAX: u32 = 3;
-/// How often the corruption check at startup polls while it waits for a majority or a leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The revision of an empty store, which has nothing to compare.
 const EMPTY_REVISION: Revision = Revision(1);
 
-/// The result of comparing this member's data hash with its peers'. Peers that could not be compared are not counted.
+/// The result of comparing this member's data hash with its peers'. Peers that could not be
+/// compared are not counted.
 struct Tally {
     revision: Revision,
     /// Number of members whose hash equals this member's, itself included.
@@ -56,19 +59,18 @@ struct StorePosition {
 }
 
 impl StorePosition {
-    /// Whether one of two stores has a higher revision without a higher applied index. This detects a member restored from an
-    /// older backup, whose hashes still match.
+    /// Whether one of two stores has a higher revision without a higher applied index. This detects
+    /// a member restored from an older backup, whose hashes still match.
     fn contradicts(self, other: Self) -> bool {
         let revision_order = self.revision.cmp(&other.revision);
-        // Revision 0 means unknown: earlier releases do not report it.
         other.revision != Revision(0)
             && revision_order != Ordering::Equal
             && revision_order != self.applied.cmp(&other.applied)
     }
 }
 
-/// Compares this member's data with its peers', and returns once it may serve clients. `startup_view` is the store before raft
-/// started.
+/// Compares this member's data with its peers', and returns once it may serve clients.
+/// `startup_view` is the store before raft started.
 ///
 /// # Errors
 /// This member's data differ from those of other members.
@@ -77,18 +79,19 @@ pub fn run<'a>(
     comparer: &'a Comparer,
     startup_view: View,
 ) -> LocalBoxFuture<'a, Result<(), RunError>> {
-    // Boxed, so that it is compiled in this crate.
     Box::pin(async {
         match compare_until_conclusive(shard, comparer, startup_view).await {
             Some(tally) => judge(comparer.own_id, tally),
-            // There is nothing to compare: this is the only member, or a migration from etcd still changes the data.
+            // There is nothing to compare: this is the only member, or a migration from etcd still
+            // changes the data.
             None => Ok(()),
         }
     })
 }
 
-/// Repeats the comparison with the peers until a majority or all members have taken part, or the attempts are used up. Restarts
-/// the process if most voters agree on other data. `None` if the check is skipped.
+/// Repeats the comparison with the peers until a majority or all members have taken part, or the
+/// attempts are used up. Restarts the process if most voters agree on other data. `None` if the
+/// check is skipped.
 async fn compare_until_conclusive(
     shard: &Rc<ServerShard>,
     comparer: &Comparer,
@@ -106,7 +109,8 @@ async fn compare_until_conclusive(
             None => await_caught_up_view(shard).await,
         };
         let member_count = view.members().len();
-        // Skip the check without peers, and during a migration from etcd, in which data change without a new revision.
+        // Skip the check without peers, and during a migration from etcd, in which data change
+        // without a new revision.
         if member_count == 1 || view.migration_record().is_some() {
             return None;
         }
@@ -116,7 +120,6 @@ async fn compare_until_conclusive(
             > view.members().voters().count() / 2;
         let is_tied = tally.agreeing_count == tally.differing_members.len();
         if (has_majority && !is_tied) || compared_count == member_count {
-            // If most voters agree on other data, restart to replace this member's.
             if tally.differing_members.len() > tally.agreeing_count
                 && comparer.is_outvoted(&view).await
             {
@@ -124,7 +127,8 @@ async fn compare_until_conclusive(
             }
             return Some(tally);
         }
-        // Too few peers could be compared at the start's revision. Begin again once this member has caught up.
+        // Too few peers could be compared at the start's revision. Begin again once this member has
+        // caught up.
         if tally.differing_members.is_empty() && startup_view.take().is_some() {
             attempt = 1;
             continue;
@@ -137,12 +141,12 @@ async fn compare_until_conclusive(
     }
 }
 
-/// Logs the result of the initial corruption check, or returns the error with which the member `own_id` exits.
+/// Logs the result of the initial corruption check, or returns the error with which the member
+/// `own_id` exits.
 fn judge(own_id: MemberId, tally: Tally) -> Result<(), RunError> {
     let Tally { revision, agreeing_count, differing_members } = tally;
     let differing_ids =
         differing_members.iter().map(MemberId::to_string).collect::<Vec<_>>().join(", ");
-    // Exit unless more members agree with this one, itself included, than differ from it.
     if differing_members.len() >= agreeing_count {
         return Err(RunError::OtherData { own: own_id, members: differing_ids, revision });
     }
@@ -164,8 +168,9 @@ fn judge(own_id: MemberId, tally: Tally) -> Result<(), RunError> {
     Ok(())
 }
 
-/// Waits until this member is connected to a majority of the voters in `view`, or to the leader. A known leader is not enough:
-/// its entries can arrive before both directions are connected, and only fully connected peers are asked for their hash.
+/// Waits until this member is connected to a majority of the voters in `view`, or to the leader. A
+/// known leader is not enough: its entries can arrive before both directions are connected, and
+/// only fully connected peers are asked for their hash.
 async fn await_majority(shard: &ServerShard, transport: &PeerTransport, view: &View) {
     let own_id = shard.host().shared.identity.member;
     let is_connected = |id: MemberId| id == own_id || transport.connected_since(id).is_some();
@@ -176,7 +181,6 @@ async fn await_majority(shard: &ServerShard, transport: &PeerTransport, view: &V
     }
 }
 
-/// Waits until this member has caught up with a leader, and returns this member's newest published view.
 async fn await_caught_up_view(shard: &Rc<ServerShard>) -> View {
     loop {
         let has_joined = {
@@ -194,12 +198,12 @@ async fn await_caught_up_view(shard: &Rc<ServerShard>) -> View {
     }
 }
 
-/// Compares `view` with the data of the connected peers. Unlike [`Comparer::poll`], it asks them all at once, and also finds
-/// peers whose hashes match, but whose revision does not fit their applied index.
+/// Compares `view` with the data of the connected peers. Unlike [`Comparer::poll`], it asks them
+/// all at once, and also finds peers whose hashes match, but whose revision does not fit their
+/// applied index.
 async fn compare_with_peers(comparer: &Comparer, view: &View) -> Tally {
     let revision = view.revision();
     let own_position = StorePosition { applied: view.applied(), revision };
-    // This member counts as agreeing with itself.
     let mut tally = Tally { revision, agreeing_count: 1, differing_members: Vec::new() };
     let Some(own_hash) = comparer.own_hash(view, revision).await else { return tally };
     let members = view.members().iter().map(|member| MemberId(member.id));
@@ -219,8 +223,9 @@ async fn compare_with_peers(comparer: &Comparer, view: &View) -> Tally {
     if tally.agreeing_count > 1 {
         return tally;
     }
-    // No peer has a matching hash, so also compare with each lagging peer at that peer's revision. The peers may only seem to
-    // lag, if this member was restored from a different backup with a higher revision.
+    // No peer has a matching hash, so also compare with each lagging peer at that peer's revision.
+    // The peers may only seem to lag, if this member was restored from a different backup with a
+    // higher revision.
     for (member, peer_revision) in lagging {
         let Some(own_earlier_hash) = comparer.own_hash(view, peer_revision).await else { continue };
         // The peer gets as much time as for the first request.
@@ -234,7 +239,6 @@ async fn compare_with_peers(comparer: &Comparer, view: &View) -> Tally {
     tally
 }
 
-/// Compares the data of the peer `member` with this member's, which are at `own_position` and have `own_hash`.
 async fn compare_with_peer(
     comparer: &Comparer,
     member: MemberId,
@@ -245,13 +249,11 @@ async fn compare_with_peer(
     let report = member_reports::request(&comparer.transport, member).await.unwrap_or_default();
     let peer_position =
         StorePosition { applied: Index(report.applied), revision: Revision(report.revision) };
-    // The data differ if one store has a higher revision without a higher applied index.
     if own_position.contradicts(peer_position) {
         return PeerData::Different;
     }
     let is_lagging =
         peer_position.revision > EMPTY_REVISION && peer_position.revision < own_position.revision;
-    // The peer hashes the revision of `own_hash`. `None`: it does not respond, lacks that revision, or has another compacted one.
     match comparer.request_peer_hash(member, own_hash).await {
         Some(hash) if hash == own_hash.history.hash => PeerData::Same,
         Some(_) => PeerData::Different,

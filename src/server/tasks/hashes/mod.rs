@@ -1,7 +1,8 @@
 //! Hashes of the data, and their comparison between members.
 //!
-//! Three checks use one [`Comparer`](comparer::Comparer), and each decides for itself: the leader's periodic one
-//! (`corruption`), the one at a start ([`initial_check`]), and the one after a scrub (`scrubber`).
+//! Three checks use one [`Comparer`](comparer::Comparer), and each decides for itself: the leader's
+//! periodic check (`corruption`), the one at startup ([`initial_check`]), and the one after a scrub
+//! (`scrubber`).
 
 pub mod comparer;
 pub(crate) mod corruption;

@@ -15,8 +15,7 @@ use crate::v3::waits::unless_stalled;
 use crate::v3::watch::groups::WatcherId;
 use crate::v3::watch::stream::{CLIENT_GONE, WatchStreamEnd};
 
-/// Sends the events of one large revision to a watcher. Cancels the watcher if a response is larger than clients accept. The work
-/// takes turns with the shard's other large reads. `share` names the user and the connection to which their scheduler charges it.
+/// Cancels the watcher if a response is larger than clients accept.
 pub(in crate::v3::watch) async fn send<N: Tasks>(
     node: &N,
     stream_id: usize,
@@ -25,9 +24,9 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
     share: &Share,
 ) -> Result<(), WatchStreamEnd> {
     let state = node.state();
-    // The bytes that this task may still send in its current turn.
     let mut credit = Credit::default();
-    // Each round sends one response. A gRPC message begins with its length, so the events are measured first.
+    // Each round sends one response. A gRPC message begins with its length, so the events are
+    // measured first.
     while large.next_to_measure.is_some() {
         let mut is_measured = false;
         while !is_measured && large.unsent_bytes <= limits::RESPONSE_BYTES_MAX {
@@ -63,7 +62,7 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
             (large, part) =
                 run_read_step(node, large, move |large| large.next_part(bytes, &memory)).await?;
             if part.is_empty() {
-                // End this watcher's turn among the large reads: its scan used CPU time, though it found no events to send.
+                // End the turn: the scan used CPU time, although it found no events.
                 credit = Credit::default();
             } else {
                 stream.send_part(part);
@@ -74,8 +73,8 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
     Ok(())
 }
 
-/// Waits until the client can take more of a watch response, and returns how many bytes. Fails if the client stalls for too long,
-/// because the response's view keeps obsolete store files on disk.
+/// Waits until the client can take more of a watch response, and returns how many bytes. Fails if
+/// the client stalls for too long, because the response's view keeps obsolete store files on disk.
 async fn wait_for_capacity<N: Tasks>(
     node: &N,
     stream: &mut dyn ReplyStream,
