@@ -109,7 +109,7 @@ impl Checkpoints {
         let excess =
             self.memory_to_limit_ratio(sizes).max(sizes.runs as f64 / self.bounds.runs as f64)
                 - 1.0;
-        if excess > 0.0 { Some(THROTTLE_PAUSE_MAX.mul_f64(excess.min(1.0))) } else { None }
+        (excess > 0.0).then(|| THROTTLE_PAUSE_MAX.mul_f64(excess.min(1.0)))
     }
 
     /// Whether the unwritten changes take twice the memory at which proposals are throttled. No
@@ -130,9 +130,10 @@ impl Checkpoints {
         // Members should not write their checkpoints at once. After a checkpoint by the log's size
         // they are apart already. Other causes, such as the number of entries, are the same on all
         // members, so a random size separates them again.
-        self.due_at_log_bytes = match self.is_due_by_log_bytes {
-            true => self.bounds.log_bytes,
-            false => draw_staggered_log_bytes(&self.bounds, &mut self.random),
+        self.due_at_log_bytes = if self.is_due_by_log_bytes {
+            self.bounds.log_bytes
+        } else {
+            draw_staggered_log_bytes(&self.bounds, &mut self.random)
         };
     }
 

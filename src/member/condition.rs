@@ -3,8 +3,10 @@
 //!
 //! ```text
 //! 0       1      2
-//! | flags | disk | reached_voters u32 |   flags: 1 stopping, 2 lacks space, 4 serving, 8 lacks its reserve
-//!                                         disk: 0 fast, 1 slow, 2 stuck
+//! | flags | disk | reached_voters u32 |
+//!
+//! flags: 1 stopping, 2 lacks space, 4 serving, 8 lacks its reserve
+//! disk: 0 fast, 1 slow, 2 stuck
 //! ```
 //!
 //! `reached_voters` is little-endian. Further flags and bytes are ignored, so that a later release

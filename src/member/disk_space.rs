@@ -124,9 +124,10 @@ impl DiskSpace {
             return;
         };
         self.retry_segment_at = Some(world.now() + FULL_DISK_RETRY);
-        match error.is_full() {
-            true => self.set_or_clear_full_flag(Some(&error), |it| &mut it.lacks_segment_space),
-            false => tracing::warn!("cannot prepare the next log segment, trying again: {error}"),
+        if error.is_full() {
+            self.set_or_clear_full_flag(Some(&error), |it| &mut it.lacks_segment_space);
+        } else {
+            tracing::warn!("cannot prepare the next log segment, trying again: {error}");
         }
     }
 

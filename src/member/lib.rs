@@ -28,9 +28,9 @@
 //!
 //! The owner delivers events ([`Member::receive`]), then runs a pass ([`Member::pass`]):
 //!
-//! 1. Step the messages of peers, as far as the log has space for their entries ([`peers`]). Look
-//!    for another leader if the present one is gone ([`suspicion`]). Drive raft until it has
-//!    nothing to do: send messages, write entries to the log, apply what is committed.
+//! 1. Step the messages of peers, as far as the log has space for their entries ([`peer_events`]).
+//!    Look for another leader if the present one is gone ([`failure_detector`]). Drive raft until
+//!    it has nothing to do: send messages, write entries to the log, apply what is committed.
 //! 2. Request one read index for all reads that wait ([`reads`]).
 //! 3. Queue what this member proposes itself: expired leases ([`leases`]) and expired nodes of v2
 //!    ([`v2_expiry`]). Propose changes of the members ([`membership`]).
@@ -50,6 +50,7 @@
 
 pub mod admission;
 mod applied;
+mod apply_timer;
 pub mod batches;
 mod change_check;
 mod checkpoints;
@@ -58,16 +59,16 @@ pub mod condition;
 pub mod defragmentation;
 mod disk_space;
 mod failure;
+mod failure_detector;
 mod health;
-mod identify;
-mod late_write;
+mod id_recorder;
 pub mod lease_request;
 pub mod leases;
 mod lessor;
 mod membership;
 mod pass;
+mod peer_events;
 pub mod peer_request;
-mod peers;
 pub mod prefetch;
 mod promotion;
 mod proposals;
@@ -82,12 +83,11 @@ mod settings;
 pub mod slow;
 pub mod snapshots;
 pub mod stages;
+mod stall_policy;
 mod stopping;
 pub mod supersession;
-mod suspicion;
 #[cfg(test)]
 mod tests;
-mod timings;
 mod transfers;
 mod upkeep;
 mod v2_expiry;
@@ -111,23 +111,31 @@ use std::time::Instant;
 
 use urd_base::error::Unavailable;
 
+use crate::apply_timer::ApplyTimer;
 use crate::checkpoints::Checkpoints;
+use crate::commit_notices::CommitNotices;
 use crate::defragmentation::DefragmentationRequests;
+use crate::failure_detector::FailureDetector;
 use crate::health::Health;
+use crate::id_recorder::IdRecorder;
 use crate::leases::LeaseService;
 use crate::membership::Membership;
+use crate::peer_events::PeerEvents;
 use crate::peer_request::PeerResponse;
-use crate::peers::PeerEvents;
 use crate::prefetch::{Prefetch, Prefetched};
+use crate::promotion::Promotion;
 use crate::proposals::Proposals;
 use crate::reads::{Reads, fail_overdue_read};
+use crate::repair::SnapshotOffers;
 use crate::serving::ServingState;
 use crate::snapshots::Snapshots;
+use crate::stall_policy::StallPolicy;
 use crate::stopping::Stopping;
-use crate::timings::Timings;
+use crate::transfers::Transfers;
 use crate::upkeep::MemberUpkeep;
 use crate::v2_expiry::V2Expiry;
 use crate::waiters::{BatchOwner, ProposalPart, ReadPurpose};
+use crate::write_times::WriteTimes;
 
 /// One member of the cluster. Its owner calls [`Member::receive`], [`Member::pass`] and
 /// [`Member::tick`].
@@ -135,17 +143,40 @@ pub struct Member<W: World> {
     world: W,
     settings: MemberSettings,
     driver: MemberDriver<W::Disk>,
-    peers: PeerEvents,
+
+    // Peers and leadership.
+    peer_events: PeerEvents,
+    commit_notices: CommitNotices,
+    failure_detector: FailureDetector,
     health: Health,
+    leader_transfers: Transfers,
+
+    // Requests and expiry.
     reads: Reads,
     proposals: Proposals,
     leases: LeaseService,
     v2_expiry: V2Expiry,
+
+    // The cluster's members.
     membership: Membership,
-    snapshots: Snapshots<W::Disk>,
-    upkeep: MemberUpkeep<W::Disk>,
+    promotion: Promotion,
+    id_recorder: IdRecorder,
+
+    // Applying entries.
     prefetch: Prefetch,
-    timings: Timings,
+    stall_policy: StallPolicy,
+    /// The current pass begins no further slice of its apply budget after this time.
+    apply_deadline: Instant,
+
+    // Background work.
+    snapshots: Snapshots<W::Disk>,
+    repair_offers: SnapshotOffers,
+    upkeep: MemberUpkeep<W::Disk>,
+
+    // Latency measurements.
+    write_times: WriteTimes,
+    apply_timer: ApplyTimer,
+
     stopping: Stopping,
 }
 
@@ -172,17 +203,26 @@ impl<W: World> Member<W> {
         let checkpoints =
             Checkpoints::new(settings.checkpoint_entries, settings.bounds, settings.random);
         let mut member = Self {
-            peers: PeerEvents::default(),
+            peer_events: PeerEvents::default(),
+            commit_notices: CommitNotices::default(),
+            failure_detector: FailureDetector::default(),
             health: Health::default(),
+            leader_transfers: Transfers::default(),
             reads: Reads::default(),
             proposals: Proposals::default(),
             leases: LeaseService::new(now, settings.failover.checkpoints_leases),
             v2_expiry: V2Expiry::new(settings.v2_history),
             membership: Membership::new(&settings, Arc::clone(driver.published().members())),
-            snapshots: Snapshots::default(),
-            upkeep: MemberUpkeep::new(disk, checkpoints, defragmentations),
+            promotion: Promotion::default(),
+            id_recorder: IdRecorder::new(settings.random),
             prefetch: Prefetch::default(),
-            timings: Timings::new(now),
+            stall_policy: StallPolicy::default(),
+            apply_deadline: now,
+            snapshots: Snapshots::default(),
+            repair_offers: SnapshotOffers::default(),
+            upkeep: MemberUpkeep::new(disk, checkpoints, defragmentations),
+            write_times: WriteTimes::default(),
+            apply_timer: ApplyTimer::default(),
             stopping: Stopping::default(),
             world,
             settings,
@@ -204,7 +244,7 @@ impl<W: World> Member<W> {
         let Self { world, driver, .. } = self;
         match event {
             MemberEvent::Request { shard, request } => self.queue_request(shard, request),
-            MemberEvent::Peer(event) => self.peers.push(event),
+            MemberEvent::Peer(event) => self.peer_events.push(event),
             MemberEvent::Written(written) => self.finish_log_write(written)?,
             MemberEvent::SegmentPrepared(prepared) => {
                 self.upkeep.space.finish_segment_preparation(world, driver.log(), prepared)
@@ -245,7 +285,7 @@ impl<W: World> Member<W> {
             }
             ShardRequest::MoveLeader { key, to } => {
                 let Self { world, settings, driver, .. } = self;
-                self.membership.transfers.begin(world, settings, driver, shard, key, to);
+                self.leader_transfers.begin(world, settings, driver, shard, key, to);
             }
             ShardRequest::ReadIndex { key } => {
                 self.reads.push(now, ReadPurpose::Reads { shard, key })
@@ -280,7 +320,7 @@ impl<W: World> Member<W> {
             &self.settings,
             &self.driver,
             self.oldest_request_at(),
-            self.peers.defers_entries(),
+            self.peer_events.defers_entries(),
         );
         for (unavailable, proposal) in failed_proposals {
             self.fail_batches(proposal.parts, unavailable);
@@ -305,16 +345,16 @@ impl<W: World> Member<W> {
         let Self { world, settings, driver, membership, upkeep, .. } = self;
         membership.fail_overdue_changes(now, world, settings);
         membership.raise_version(now, world, settings, driver);
-        membership.identifier.propose_missing_ids(world, driver);
+        self.id_recorder.propose_missing_ids(world, driver);
         upkeep.space.retry_waiting_writes(now, driver.log());
         if let Some(batch) = upkeep.quota.check(now, world, settings, driver) {
             self.proposals.push(now, BatchOwner::Quota, batch);
         }
         // Only one membership change can be pending, and those of clients come first.
         if !membership.has_queued_changes() {
-            membership.promotion.promote(now, world, settings, driver);
+            self.promotion.promote(now, world, settings, driver);
         }
-        membership.suspicion.tick(world, settings, driver.node().leader());
+        self.failure_detector.tick(world, settings, driver.node().leader());
     }
 
     fn update_condition(&mut self) {
@@ -337,7 +377,7 @@ impl<W: World> Member<W> {
     fn finish_log_write(&mut self, written: CompletedLogWrite) -> Result<(), MemberFailure> {
         let CompletedLogWrite { result, bytes, begun, ended } = written;
         let duration = ended.duration_since(begun);
-        self.timings.write_times.record(begun..ended);
+        self.write_times.record(begun..ended);
         self.world.measure(Measurement::LogWrite { took: duration, bytes });
         let messages = self.driver.write_completed(result?);
         self.world.send(messages);
@@ -393,7 +433,7 @@ impl<W: World> Member<W> {
             return Some(if may_leave { MemberEnd::Removed } else { MemberEnd::Stopped });
         }
         if self.health.serving.is_superseded() {
-            return if self.is_disk_idle() { Some(MemberEnd::Stopped) } else { None };
+            return self.is_disk_idle().then_some(MemberEnd::Stopped);
         }
         let Self { world, settings, driver, stopping, upkeep, leases, .. } = self;
         // The steps run in order, each once the one before it is done. Only a leader that can write
@@ -405,7 +445,7 @@ impl<W: World> Member<W> {
             && stopping.poll_transfer_leadership(world, settings, driver)
             && stopping.poll_last_checkpoint(world, driver, upkeep)
             && self.has_no_pending_work();
-        if is_complete { Some(MemberEnd::Stopped) } else { None }
+        is_complete.then_some(MemberEnd::Stopped)
     }
 
     /// Whether [`Member::stop`] has started work that needs another [`Member::pass`], since the

@@ -18,14 +18,10 @@ use urd_wal::disk::Disk;
 
 use crate::change_check::check_change;
 use crate::disk_space::DiskSpace;
-use crate::identify::Identifier;
 use crate::peer_request::{ChangeResponse, PeerRequest, PeerResponse};
-use crate::promotion::Promotion;
-use crate::raft::pending;
 use crate::raft::upgrade::Upgrade;
+use crate::raft::{ProposeError, pending};
 use crate::settings::MemberSettings;
-use crate::suspicion::Suspicion;
-use crate::transfers::Transfers;
 use crate::waiters::{BatchOwner, MemberDriver, Proposal, RequestKey, Ticket};
 use crate::world::{RequestId, ShardResponse, World};
 
@@ -42,10 +38,6 @@ pub(super) struct Membership {
     /// its raft entry.
     forwarded_to_leader: Slab<(ClientChange, Bytes)>,
     follower_changes: VecDeque<FollowerChange>,
-    pub(super) transfers: Transfers,
-    pub(super) promotion: Promotion,
-    pub(super) suspicion: Suspicion,
-    pub(super) identifier: Identifier,
     upgrade: Upgrade,
 }
 
@@ -85,7 +77,7 @@ impl ClientChange {
 impl Membership {
     pub(super) fn new(settings: &MemberSettings, connected: Arc<Members>) -> Self {
         let upgrade = Upgrade::new(settings.upgrade_after);
-        Self { connected, upgrade, identifier: Identifier::new(settings.random), ..Self::default() }
+        Self { connected, upgrade, ..Self::default() }
     }
 
     pub(super) fn is_removed(&self) -> bool {
@@ -176,7 +168,7 @@ impl Membership {
             let outcome = pending::batch_in_context(&context)
                 .ok_or(Unavailable::NoLeader)
                 .and_then(|batch| check_change(world, settings, driver, &batch))
-                .and_then(|()| driver.propose_change(context));
+                .and_then(|()| driver.propose_change(context).map_err(Unavailable::from));
             respond_to_follower(world, ticket, outcome);
         }
         while !driver.node().has_pending_change()
@@ -285,9 +277,12 @@ impl Membership {
             self.upgrade = Upgrade::new(settings.upgrade_after);
             return;
         }
-        let highest_version_of = |member: MemberId| match member == settings.member {
-            true => Some(settings.understands),
-            false => world.connection(member)?.understands,
+        let highest_version_of = |member: MemberId| {
+            if member == settings.member {
+                Some(settings.understands)
+            } else {
+                world.connection(member)?.understands
+            }
         };
         let due_version = self.upgrade.due_version(now, driver.members(), highest_version_of);
         if let Some(version) = due_version
@@ -316,12 +311,12 @@ fn propose_change(
         return None;
     }
     let context = change.register(driver);
-    let Err(unavailable) = driver.propose_change(context.clone()) else { return None };
+    let Err(error) = driver.propose_change(context.clone()) else { return None };
     driver.unregister_change(&context);
     // A log without space usually gets its next segment soon. Fail the change only if that cannot
     // be expected.
-    if unavailable == Unavailable::DiskFull && space.is_log_io_failing() {
-        respond_with_failure(world, &change, unavailable);
+    if error == ProposeError::DiskFull && space.is_log_io_failing() {
+        respond_with_failure(world, &change, error.into());
         return None;
     }
     Some(change)

@@ -66,7 +66,7 @@ impl<W: World> Member<W> {
         self.start_background_work(&mut next_pass)?;
         next_pass.is_now |= self.has_due_proposals()?;
         next_pass.no_later_than(self.late_write_at());
-        next_pass.no_later_than(self.peers.commit_notices.due_at());
+        next_pass.no_later_than(self.commit_notices.due_at());
         next_pass.no_later_than(self.leases.lessor.next_renewal_deadline());
         // Compare with the start of the pass: a pause that has ended since may have held back a
         // proposal.
@@ -81,28 +81,28 @@ impl<W: World> Member<W> {
         results: &mut PassResults,
         next_pass: &mut NextPass,
     ) -> Result<(), MemberFailure> {
-        self.peers.begin_pass();
+        self.peer_events.begin_pass();
         // Deferred appends may take as much memory as the changes that trigger a checkpoint.
         let deferred_bytes_max =
             usize::try_from(self.settings.bounds.heap_bytes).unwrap_or(usize::MAX);
         while let Some(event) =
-            self.peers.next_to_handle(&self.driver, &self.upkeep, deferred_bytes_max)
+            self.peer_events.next_to_handle(&self.driver, &self.upkeep, deferred_bytes_max)
         {
             self.handle_peer_event(event)?;
         }
-        let Self { world, settings, driver, membership, health, .. } = self;
-        next_pass.no_later_than(membership.suspicion.campaign_if_leader_lost(
+        let Self { world, settings, driver, failure_detector, health, .. } = self;
+        next_pass.no_later_than(failure_detector.campaign_if_leader_lost(
             world,
             settings,
             driver,
             health.condition,
         )?);
-        next_pass.is_now |= self.peers.needs_another_pass();
+        next_pass.is_now |= self.peer_events.needs_another_pass();
         self.prefetch.limit_apply(&self.world, &mut self.driver);
         let now = self.world.now();
-        self.timings.late_write.decide_running_ahead(now, &self.driver);
-        self.timings.apply_deadline = now + APPLY_TIME_PER_PASS;
-        self.driver.apply_queue().set_pass_budget(self.settings.bounds.apply_work);
+        self.stall_policy.decide_running_ahead(now, &self.driver);
+        self.apply_deadline = now + APPLY_TIME_PER_PASS;
+        self.driver.apply_budget().begin_pass(self.settings.bounds.apply_work);
         self.drive_raft(results)
     }
 
@@ -138,9 +138,8 @@ impl<W: World> Member<W> {
         next_pass: &mut NextPass,
     ) -> Result<(), MemberFailure> {
         loop {
-            let Self { world, settings, driver, upkeep, timings, .. } = self;
-            let attempt =
-                self.proposals.propose(world, settings, driver, upkeep, &timings.late_write);
+            let Self { world, settings, driver, upkeep, stall_policy, .. } = self;
+            let attempt = self.proposals.propose(world, settings, driver, upkeep, stall_policy);
             let has_dequeued = !matches!(attempt, ProposalAttempt::Postponed);
             if let ProposalAttempt::Refused(unavailable, parts) = attempt {
                 self.fail_batches(parts, unavailable);
@@ -179,15 +178,15 @@ impl<W: World> Member<W> {
         self.fail_batches(dropped, Unavailable::LeaderFailed);
         self.respond_to_waiters(results, published_at, apply_time);
         self.leases.respond(&self.world);
-        let commit_notices = self.peers.commit_notices.take_due(self.world.now());
+        let commit_notices = self.commit_notices.take_due(self.world.now());
         if !commit_notices.is_empty() {
             self.world.send(commit_notices);
         }
         // A snapshot that was promised to a peer with damaged files waits for an index, which may
         // be applied by now.
-        self.snapshots.repair_offers.send_due_snapshots(&self.world, &mut self.driver);
+        self.repair_offers.send_due_snapshots(&self.world, &mut self.driver);
         self.upkeep.defragmentation.report_end();
-        self.membership.transfers.respond(&self.world, &self.settings, self.driver.node().leader());
+        self.leader_transfers.respond(&self.world, &self.settings, self.driver.node().leader());
         Ok(())
     }
 
@@ -220,7 +219,7 @@ impl<W: World> Member<W> {
     /// Sends the held commit notices first, so that a removed member learns of its removal before
     /// it is disconnected.
     fn update_peer_connections(&mut self) {
-        self.world.send(self.peers.commit_notices.take_all());
+        self.world.send(self.commit_notices.take_all());
         let view = self.driver.published();
         self.membership.connected = Arc::clone(view.members());
         self.world.update_connections(view.members(), self.driver.node().leads());
@@ -240,7 +239,7 @@ impl<W: World> Member<W> {
             return Ok(());
         }
         if message.get_msg_type() == MessageType::MsgRequestPreVote {
-            self.membership.suspicion.yield_to_pre_vote_request(
+            self.failure_detector.yield_to_pre_vote_request(
                 self.world.now(),
                 &mut self.driver,
                 &message,
@@ -249,7 +248,7 @@ impl<W: World> Member<W> {
         let is_forwarded = message.get_msg_type() == MessageType::MsgPropose;
         self.driver.step(message)?;
         if is_forwarded {
-            self.peers.commit_notices.record_forwarded(self.driver.node().last_index());
+            self.commit_notices.record_forwarded(self.driver.node().last_index());
         }
         Ok(())
     }
@@ -274,7 +273,7 @@ impl<W: World> Member<W> {
                 self.membership.queue_for_peer(self.world.now(), ticket, encoded_change);
             }
             PeerEvent::Request { ticket, request: PeerRequest::Repair(from, wanted) } => {
-                self.snapshots.repair_offers.serve_request(
+                self.repair_offers.serve_request(
                     &self.world,
                     &mut self.driver,
                     ticket,
@@ -309,16 +308,16 @@ impl<W: World> Member<W> {
     fn drive_raft(&mut self, output: &mut PassResults) -> Result<(), MemberFailure> {
         loop {
             if self.driver.node().committed() > self.driver.applied() {
-                self.timings.apply_timer.begin(|| self.world.now());
+                self.apply_timer.begin(|| self.world.now());
             }
-            if self.driver.apply_queue().is_slice_spent()
+            if self.driver.apply_budget().needs_clock_check()
                 && self.driver.has_entry_to_apply()
-                && self.world.now() < self.timings.apply_deadline
+                && self.world.now() < self.apply_deadline
             {
-                self.driver.apply_queue().begin_slice();
+                self.driver.apply_budget().begin_slice();
             }
             if !self.driver.advance(output)? {
-                if self.timings.late_write.may_run_ahead_of_disk()
+                if self.stall_policy.may_run_ahead_of_disk()
                     && self.driver.queue_committed_undurable()
                 {
                     continue;
@@ -328,7 +327,7 @@ impl<W: World> Member<W> {
             // These messages, mostly a leader's appends, leave before the log write because they do
             // not depend on it.
             let messages =
-                self.peers.commit_notices.hold_back(take(&mut output.messages), self.world.now());
+                self.commit_notices.hold_back(take(&mut output.messages), self.world.now());
             // An entry may have raised the cluster version. Refuse peers that do not understand it
             // before they get that entry.
             self.world.require_version(self.driver.required_version());
@@ -347,7 +346,7 @@ impl<W: World> Member<W> {
 
     fn publish(&mut self) {
         let view = self.driver.publish();
-        let leader = self.membership.suspicion.presumed_leader(self.driver.node());
+        let leader = self.failure_detector.presumed_leader(self.driver.node());
         let has_leader = leader.is_some();
         self.health.serving = self.health.serving.next(ServingFacts {
             has_leader,
@@ -383,7 +382,7 @@ impl<W: World> Member<W> {
         // keeps running.
         let may_still_be_applying =
             self.prefetch.may_hold_back_entries() || self.driver.store().is_applying();
-        let wait = self.timings.apply_timer.end(now, self.driver.applied(), may_still_be_applying);
+        let wait = self.apply_timer.end(now, self.driver.applied(), may_still_be_applying);
         // `Commit` feeds etcd's histogram of backend commits.
         if wait.has_published_entries {
             self.world.measure(Measurement::Commit(wait.duration));
@@ -426,7 +425,7 @@ impl<W: World> Member<W> {
         let Proposal { parts, origin } = proposal;
         let stages = origin.as_ref().map(|origin| {
             let is_alone = self.driver.node().is_alone();
-            EntryStages::of(origin, published_at, apply_time, &self.timings.write_times, is_alone)
+            EntryStages::of(origin, published_at, apply_time, &self.write_times, is_alone)
         });
         if let Some(stages) = stages {
             self.world.measure(Measurement::Stages { stages, requests: outcomes.len() });
@@ -457,10 +456,10 @@ impl<W: World> Member<W> {
 
     /// When to wake up because the oldest log write becomes late. `None` if nothing waits for it.
     fn late_write_at(&mut self) -> Option<Instant> {
-        self.timings.late_write.track_oldest_write(self.world.now(), &self.driver);
+        self.stall_policy.track_oldest_write(self.world.now(), &self.driver);
         let node = self.driver.node();
         let is_awaited = node.committed() > node.durable() || !self.proposals.is_empty();
-        if is_awaited { self.timings.late_write.late_at() } else { None }
+        if is_awaited { self.stall_policy.late_at() } else { None }
     }
 
     /// Whether there are expired leases or v2 nodes whose removal is not proposed yet.

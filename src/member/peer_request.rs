@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! leases      request:   (kind u8: 0 renew, 1 remaining | lease i64) ...
-//!             response:  (kind u8: 0 no such lease, 1 seconds, 2.. why there is no response | seconds i64) ...
+//!             response:  (kind u8: 0 no such lease, 1 seconds, 2 + error code | seconds i64) ...
 //! change      request:   the proposal's name and its batch, as the entry's context will have them
 //!             response:  empty if it was proposed, or why not u8
 //! hash        request:   revision i64
@@ -18,7 +18,8 @@
 //! rejoin      request:   `admission::rejoin::RejoinRequest`
 //!             response:  the list of members, as for `PeerRequestKind::Members`
 //! admission   request:   `admission::AdmissionRequest` as JSON
-//!             response:  `admission::AdmissionResponse` as JSON | line feed | a running member's list of members, if it has one
+//!             response:  `admission::AdmissionResponse` as JSON | line feed
+//!                        | a running member's list of members, if it has one
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};

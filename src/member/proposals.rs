@@ -13,8 +13,8 @@ use urd_base::limits;
 use urd_store::command::BatchBuilder;
 use urd_wal::disk::Disk;
 
-use crate::late_write::LateWrite;
 use crate::settings::{MemberSettings, WorkBounds};
+use crate::stall_policy::StallPolicy;
 use crate::upkeep::MemberUpkeep;
 use crate::waiters::{BatchOwner, MemberDriver, Proposal, ProposalOrigin, ProposalPart};
 use crate::world::World;
@@ -136,7 +136,7 @@ impl Proposals {
         settings: &MemberSettings,
         driver: &mut MemberDriver<impl Disk>,
         upkeep: &MemberUpkeep<impl Disk>,
-        late_write: &LateWrite,
+        stall_policy: &StallPolicy,
     ) -> ProposalAttempt {
         if self.queue.is_empty() || !driver.node().can_propose() {
             return ProposalAttempt::Postponed;
@@ -144,7 +144,7 @@ impl Proposals {
         // While a write to this member's log is overdue, entries are committed by the other
         // members' disks alone. The next entry then follows when the last one has its outcome.
         let may_skip_disk_wait =
-            late_write.may_run_ahead_of_disk() && driver.pending_proposals() == 0;
+            stall_policy.may_run_ahead_of_disk() && driver.pending_proposals() == 0;
         let is_due = may_skip_disk_wait
             || self.is_worth_a_write(
                 driver.writer().writes_in_flight(),

@@ -2,7 +2,8 @@
 //! the console all read the result from [`Published`](crate::published::Published).
 //!
 //! ```text
-//! AwaitingLeader <──> CatchingUp ──> Preparing ──> Serving <──> Outvoted        any state ──> Superseded
+//! AwaitingLeader <──> CatchingUp ──> Preparing ──> Serving <──> Outvoted
+//! any state ──> Superseded
 //! ```
 //!
 //! Knowing a leader does not make a member's data current. So a starting member requests a read

@@ -31,23 +31,20 @@ use urd_wal::disk::Disk;
 use crate::defragmentation::{DefragmentationStatus, Defragmenter};
 use crate::failure::MemberFailure;
 use crate::raft::received_snapshot;
-use crate::repair::SnapshotOffers;
 use crate::waiters::MemberDriver;
 use crate::world::{Installed, Measurement, MemberEvent, World};
 
 pub use crate::world::ArrivedSnapshot;
 
-/// The snapshot that this member has received and not installed yet, and those that it has offered
-/// for repairs.
+/// The snapshot that this member has received and not installed yet.
 pub(super) struct Snapshots<D: Disk> {
     arrived: Option<Box<ArrivedSnapshot<D>>>,
     is_installing: bool,
-    pub(super) repair_offers: SnapshotOffers,
 }
 
 impl<D: Disk> Default for Snapshots<D> {
     fn default() -> Self {
-        Self { arrived: None, is_installing: false, repair_offers: SnapshotOffers::default() }
+        Self { arrived: None, is_installing: false }
     }
 }
 

@@ -96,7 +96,7 @@ impl<D: Disk> MemberUpkeep<D> {
         }
         let waits_for_watchers = pending_compaction != allowed_compaction;
         RarePath::CompactionWaitsForWatchers.mark_test_coverage_if(waits_for_watchers);
-        if waits_for_watchers { Some(now + WATCHERS_RECHECK_INTERVAL) } else { None }
+        waits_for_watchers.then(|| now + WATCHERS_RECHECK_INTERVAL)
     }
 
     fn spawn_job(

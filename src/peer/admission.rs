@@ -51,9 +51,9 @@ impl RemotePeers {
             return self.check_hello(hello).map(|()| Caller::NonMember);
         }
         let introduction = self.exchange_identities(hello, stream).await;
-        let (process, handshake_identity) =
+        let (process, identity) =
             introduction.map_err(|broken| (RefusalReason::Malformed, broken.to_string()))?;
-        if handshake_identity.is_none() {
+        if identity.is_none() {
             self.check_hello(hello)?;
         }
         // A clone is refused before its identity is judged, so that it leaves no trace.
@@ -61,25 +61,25 @@ impl RemotePeers {
         if hello.from == self.shared.options.member {
             // A wrong peer URL, such as one with `localhost`, may have led this member to itself.
             self.check_hello(hello)?;
-            return Err(self.refuse_clone(hello.from, process, handshake_identity.as_ref()));
+            return Err(self.refuse_clone(hello.from, process, identity.as_ref()));
         }
         if let Some(peer) = self.get(hello.from) {
             if !self.counts_as(&peer, process).await {
-                return Err(self.refuse_clone(peer.id, process, handshake_identity.as_ref()));
+                return Err(self.refuse_clone(peer.id, process, identity.as_ref()));
             }
             is_at_recorded_address = peer.occupant.borrow().is_at_recorded_address;
         }
-        if let Some(handshake_identity) = &handshake_identity {
-            self.shared.records.meet(hello.from, handshake_identity, is_at_recorded_address);
+        if let Some(identity) = &identity {
+            self.shared.records.meet(hello.from, identity, is_at_recorded_address);
         }
-        let handshake_identity = handshake_identity.unwrap_or_default();
-        let comparison = self.shared.compare_identity(hello.from, &handshake_identity);
+        let identity = identity.unwrap_or_default();
+        let comparison = self.shared.compare_identity(hello.from, &identity);
         // Check the membership only if the raft logs agree, as they do if just one of the two has a
         // new disk. A member with another log must not be refused as removed: it would stop, and
         // its data would seem worthless.
         if matches!(comparison, Ok(()) | Err(IdentityMismatch::Disk { .. })) {
             self.check_hello(hello)?;
-            if self.get(hello.from).is_none() && !self.may_have_missed(hello, &handshake_identity) {
+            if self.get(hello.from).is_none() && !self.may_have_missed(hello, &identity) {
                 let text = format!("member {} is not known here", hello.from);
                 return Err((RefusalReason::Unknown, text));
             }
@@ -94,9 +94,9 @@ impl RemotePeers {
             self.add(hello.from, Vec::new(), Standing::Unlisted)
         });
         if !self.counts_as(&peer, process).await {
-            return Err(self.refuse_clone(peer.id, process, Some(&handshake_identity)));
+            return Err(self.refuse_clone(peer.id, process, Some(&identity)));
         }
-        peer.record_disk(&self.shared, &handshake_identity).await;
+        peer.record_disk(&self.shared, &identity).await;
         Ok(Caller::Member(peer, process))
     }
 
@@ -164,12 +164,12 @@ impl RemotePeers {
         &self,
         member: MemberId,
         process: ProcessId,
-        handshake_identity: Option<&HandshakeIdentity>,
+        identity: Option<&HandshakeIdentity>,
     ) -> Refused {
-        if let Some(handshake_identity) = handshake_identity.filter(|handshake_identity| {
-            self.shared.compare_identity(member, handshake_identity).is_ok()
-        }) {
-            self.shared.vote_floor.raise(handshake_identity.nonces.applied, self.shared.host.now());
+        if let Some(identity) =
+            identity.filter(|identity| self.shared.compare_identity(member, identity).is_ok())
+        {
+            self.shared.vote_floor.raise(identity.nonces.applied, self.shared.host.now());
         }
         let text = format!(
             "process {process} is a clone of member {member}: another process runs as that member, or did so beside this one. \
@@ -198,15 +198,14 @@ impl RemotePeers {
     /// Whether the unknown sender of `hello` may have been added by an entry that this member
     /// lacks. The sender may then need this member's vote, or be its leader. With a listed leader
     /// there is no such need: that leader will send the entry.
-    fn may_have_missed(&self, hello: &Hello, handshake_identity: &HandshakeIdentity) -> bool {
+    fn may_have_missed(&self, hello: &Hello, identity: &HandshakeIdentity) -> bool {
         let own_id = self.shared.options.member;
         let is_listed = |id| id == own_id || self.get(id).is_some_and(|peer| peer.is_listed());
         let unlisted_peers = self.by_id.borrow().values().filter(|peer| !peer.is_listed()).count();
         // Without an address, only callbacks reach the sender.
         self.shares_feature(hello, Feature::Callbacks)
             && !self.shared.options.skips_raft_connections
-            && handshake_identity.nonces.applied
-                > self.shared.records.handshake_identity().nonces.applied
+            && identity.nonces.applied > self.shared.records.handshake_identity().nonces.applied
             && !self.shared.handler.leader().is_some_and(is_listed)
             && unlisted_peers < UNLISTED_PEERS_MAX
     }

@@ -16,9 +16,9 @@ use futures_lite::future::poll_once;
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use thiserror::Error;
 
+use super::error_log;
 use super::frame::{self, Hello, MalformedFrame, PeerDeframer, PeerFrameKind};
 use super::host::{ByteStream, PeerHost};
-use super::refused;
 
 /// How often a receiver confirms that bytes arrive, while the sender's pings are stuck behind them.
 const RECEIPT_INTERVAL: Duration = Duration::from_millis(500);
@@ -33,7 +33,7 @@ thread_local! {
 /// Why a connection ended.
 #[derive(Debug, Error)]
 pub(super) enum BrokenConnection {
-    #[error("{}", refused::explain_outgoing(.0).unwrap_or_else(|| .0.to_string()))]
+    #[error("{}", error_log::explain_outgoing(.0).unwrap_or_else(|| .0.to_string()))]
     Io(#[from] io::Error),
     #[error("the peer has closed the connection")]
     Closed,

@@ -235,12 +235,10 @@ impl RemotePeers {
                 }
                 // The peer's identity has changed. It must still agree with ours.
                 PeerFrameKind::HandshakeIdentity => {
-                    let handshake_identity = frame::decode_identity(&body)?;
+                    let identity = frame::decode_identity(&body)?;
                     let is_at_recorded_address = peer.occupant.borrow().is_at_recorded_address;
-                    self.shared.records.meet(peer.id, &handshake_identity, is_at_recorded_address);
-                    if let Err(mismatch) =
-                        self.shared.compare_identity(peer.id, &handshake_identity)
-                    {
+                    self.shared.records.meet(peer.id, &identity, is_at_recorded_address);
+                    if let Err(mismatch) = self.shared.compare_identity(peer.id, &identity) {
                         peer.disconnect_for_mismatch(&self.shared, mismatch);
                         return Err(BrokenConnection::IdentityMismatch);
                     }

@@ -167,11 +167,8 @@ impl RemotePeer {
             ConnectionEnd::Refused(refusal) if refusal.reason != RefusalReason::Stopping => {
                 // A refusal by another cluster is logged with etcd's `error` field, because
                 // entrypoint scripts search for it.
-                let error = if refusal.reason == RefusalReason::Cluster {
-                    Some("cluster ID mismatch")
-                } else {
-                    None
-                };
+                let error =
+                    (refusal.reason == RefusalReason::Cluster).then_some("cluster ID mismatch");
                 tracing::warn!(member = %self.id, error, "a member refuses connections of this one: {end}");
             }
             ConnectionEnd::NoUpgrade { .. } => {
@@ -306,9 +303,10 @@ impl RemotePeer {
             if now + early_by >= next_ping_at {
                 // A ping without other frames waits for a tick that all connections share, which
                 // saves wake-ups.
-                next_ping_at = match can_piggyback {
-                    true => now + shared.options.ping_interval,
-                    false => shared.host.next_tick(shared.options.ping_interval),
+                next_ping_at = if can_piggyback {
+                    now + shared.options.ping_interval
+                } else {
+                    shared.host.next_tick(shared.options.ping_interval)
                 };
                 shared.put_ping(&mut out);
             }
@@ -336,7 +334,7 @@ impl RemotePeer {
         sent_condition: &mut Option<Condition>,
         out: &mut Vec<u8>,
     ) {
-        if self.history_check.is_own_identity_unsent.take() && self.supports(Feature::Histories) {
+        if self.is_own_identity_unsent.take() && self.supports(Feature::Histories) {
             frame::put(out, PeerFrameKind::HandshakeIdentity, |out| {
                 out.extend(shared.encode_identity())
             });

@@ -15,20 +15,12 @@ use super::address::PeerAddress;
 use super::callbacks::Callbacks;
 use super::connection::BrokenConnection;
 use super::error::RequestError;
+use super::error_log::LoggedErrors;
 use super::frame::ConnectionPurpose;
 use super::liveness::Liveness;
 use super::occupant::{Occupant, ProcessId};
 use super::queue::{MessageQueue, RequestQueue};
-use super::refused::LoggedErrors;
 use super::shared::TransportState;
-
-#[derive(Default)]
-pub(super) struct HistoryCheck {
-    /// This member's identity has changed since it was last sent on the control connection.
-    pub(super) is_own_identity_unsent: Cell<bool>,
-    /// The identities have disagreed since the last successful handshake.
-    is_mismatched: Cell<bool>,
-}
 
 /// A peer's place in this member's list of members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +46,10 @@ pub(super) struct RemotePeer {
     /// before the first one.
     pub(super) supported_versions: Cell<Option<VersionRange>>,
     pub(super) leader_priority: Cell<u32>,
-    pub(super) history_check: HistoryCheck,
+    /// This member's identity has changed since it was last sent on the control connection.
+    pub(super) is_own_identity_unsent: Cell<bool>,
+    /// The identities have disagreed since the last successful handshake.
+    has_identity_mismatch: Cell<bool>,
     pub(super) standing: Cell<Standing>,
     pub(super) occupant: RefCell<Occupant>,
     pub(super) callbacks: Callbacks,
@@ -74,7 +69,8 @@ impl RemotePeer {
             liveness: Liveness::default(),
             supported_versions: Cell::new(None),
             leader_priority: Cell::new(0),
-            history_check: HistoryCheck::default(),
+            is_own_identity_unsent: Cell::new(false),
+            has_identity_mismatch: Cell::new(false),
             standing: Cell::new(standing),
             occupant: RefCell::default(),
             callbacks: Callbacks::default(),
@@ -198,7 +194,7 @@ impl RemotePeer {
         shared: &TransportState,
         handshake_identity: &HandshakeIdentity,
     ) {
-        self.history_check.is_mismatched.set(false);
+        self.has_identity_mismatch.set(false);
         let stored = Rc::clone(&shared.records).record_peer_disk(self.id, handshake_identity).await;
         if let Err(error) = stored
             && shared.should_log(&error)
@@ -214,7 +210,7 @@ impl RemotePeer {
         shared: &TransportState,
         mismatch: IdentityMismatch,
     ) -> String {
-        self.history_check.is_mismatched.set(true);
+        self.has_identity_mismatch.set(true);
         self.wake_connections();
         shared.report_mismatch(self.id, mismatch)
     }
@@ -227,7 +223,7 @@ impl RemotePeer {
         process: ProcessId,
     ) -> Result<(), BrokenConnection> {
         self.check_occupant(process)?;
-        if self.history_check.is_mismatched.get() {
+        if self.has_identity_mismatch.get() {
             return Err(BrokenConnection::IdentityMismatch);
         }
         let Some(supported_versions) = self.supported_versions.get() else { return Ok(()) };

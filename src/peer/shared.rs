@@ -26,11 +26,11 @@ use urd_member::condition::Condition;
 use super::address::PeerAddress;
 use super::dial::Dialler;
 use super::error::PeerRefusal;
+use super::error_log::LoggedErrors;
 use super::frame::{self, ConnectionPurpose, Hello, PRIORITY_DEFAULT, PeerFrameKind};
 use super::host::PeerHost;
 use super::occupant::ProcessId;
 use super::records::DirectoryRecords;
-use super::refused::LoggedErrors;
 use super::snapshot_reader::{ResumableSnapshot, SnapshotReader};
 use super::vote_floor::VoteFloor;
 

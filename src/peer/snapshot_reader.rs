@@ -19,7 +19,7 @@ use super::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter};
 use super::error::SnapshotError;
 use super::frame::{self, PeerFrameKind};
 use super::host::PeerHost;
-use super::transfer::CountedTransfer;
+use super::snapshot_metrics::CountedTransfer;
 
 /// One connection on which a snapshot's chunks arrive. The transfer can resume on another if this
 /// one breaks.

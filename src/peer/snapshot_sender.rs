@@ -18,8 +18,8 @@ use super::frame::{self, ConnectionPurpose, PeerFrameKind};
 use super::handshake::ConnectionEnd;
 use super::remote::RemotePeer;
 use super::shared::TransportState;
+use super::snapshot_metrics::CountedTransfer;
 use super::snapshot_reader::resume_timeout_error;
-use super::transfer::CountedTransfer;
 
 /// How long the sender of a snapshot waits until the receiver has installed it.
 const PEER_INSTALL_TIMEOUT: Duration = Duration::from_secs(120);

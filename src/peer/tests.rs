@@ -1,8 +1,8 @@
 //! Members that talk to each other on the loopback interface, all on one executor.
 
-mod encrypted;
 mod networks;
-mod resumed;
+mod snapshot_resumption;
+mod tls;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -722,7 +722,7 @@ fn a_request_fails_when_its_peer_is_removed() {
 }
 
 #[test]
-fn a_request_connection_ends_with_a_removal_or_a_mismatch_of_cards() {
+fn a_request_connection_ends_with_a_removal_or_an_identity_mismatch() {
     run(async {
         for is_removal in [true, false] {
             let one = Member::new(TransportOptions { silence_max: 4 * PATIENCE, ..options(9, 1) });

@@ -25,7 +25,7 @@ use super::host::{ByteStream, PeerHost};
 use super::records::DirectoryRecords;
 use super::remote::{RemotePeer, RemotePeers, Standing};
 use super::shared::{Handler, TransportOptions, TransportState};
-use super::{refused, snapshot_sender};
+use super::{error_log, snapshot_sender};
 
 /// How long a shutdown, or the removal of a peer, waits until the messages queued for a peer are
 /// written.
@@ -117,7 +117,7 @@ impl PeerTransport {
     /// logged lately.
     pub fn log_tls_failure(&self, client: Option<IpAddr>, error: &io::Error) {
         let address = client.map_or_else(|| "a unix socket".to_owned(), |ip| ip.to_string());
-        match refused::explain_incoming(error) {
+        match error_log::explain_incoming(error) {
             Some(text) if self.shared.should_log(&format!("{address}: {text}")) => {
                 tracing::warn!(address, "rejected connection on peer endpoint: {text}");
             }
@@ -169,7 +169,7 @@ impl PeerTransport {
     /// Sends this member's changed handshake identity to all peers.
     pub fn show_identity(&self) {
         for peer in self.peers.by_id.borrow().values() {
-            peer.history_check.is_own_identity_unsent.set(true);
+            peer.is_own_identity_unsent.set(true);
             peer.control_queue.wake_writer.notify_one();
         }
     }

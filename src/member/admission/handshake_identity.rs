@@ -107,7 +107,7 @@ impl HandshakeIdentity {
         let nonces =
             &self.nonces.newest[self.nonces.newest.len().saturating_sub(TERM_NONCES_MAX)..];
         out.put_u32_le(
-            u32::try_from(nonces.len()).expect("invariant: there are MARKS_MAX at most"),
+            u32::try_from(nonces.len()).expect("invariant: there are TERM_NONCES_MAX at most"),
         );
         for nonce in nonces {
             put_numbers(out, &[nonce.index, nonce.term, nonce.number]);

@@ -47,7 +47,8 @@ pub enum AdmissionResponse {
 /// A process that is waiting to bootstrap a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BootstrapPeer {
-    pub disk: DirectoryId,
+    #[serde(rename = "disk")]
+    pub directory_id: DirectoryId,
     /// `None` if its directory is empty.
     #[serde(rename = "seed")]
     pub restored_from: Option<DataFingerprint>,

@@ -125,11 +125,12 @@ impl Newcomer {
     #[must_use]
     pub fn new(plan: NewcomerPlan, mut record: DirectoryIdentity, random: u64) -> Self {
         let is_own = |vote: &Vote| vote.identity == plan.identity;
-        let vote = record.vote.take().filter(is_own).unwrap_or_else(|| Vote::new(plan.identity));
+        let vote =
+            record.bootstrap_vote.take().filter(is_own).unwrap_or_else(|| Vote::new(plan.identity));
         // Forget any admission from an interrupted startup. It never ran raft, so we ask again.
         let record = DirectoryIdentity {
             restored_from: record.restored_from,
-            vote: Some(vote),
+            bootstrap_vote: Some(vote),
             ..DirectoryIdentity::new(record.disk)
         };
         Self {
@@ -193,10 +194,7 @@ impl Newcomer {
     }
 
     fn other_bootstrap_peers(&self) -> impl Iterator<Item = &InitialMember> {
-        self.plan
-            .bootstrap_peers
-            .iter()
-            .filter(|bootstrap_peer| bootstrap_peer.id != self.plan.identity.member.0)
+        self.plan.bootstrap_peers.iter().filter(|peer| peer.id != self.plan.identity.member.0)
     }
 
     fn majority(&self) -> usize {
@@ -211,7 +209,7 @@ impl Newcomer {
 
     fn vote_on(&mut self, request: &AdmissionRequest) {
         let own_identity = self.plan.identity;
-        let vote = self.record.vote.get_or_insert_with(|| Vote::new(own_identity));
+        let vote = self.record.bootstrap_vote.get_or_insert_with(|| Vote::new(own_identity));
         match request {
             AdmissionRequest::Prepare { cluster, ballot } if *cluster == own_identity.cluster => {
                 vote.promise(*ballot)
@@ -226,8 +224,13 @@ impl Newcomer {
     }
 
     fn own_state(&self) -> BootstrapPeer {
-        let vote = self.record.vote.clone().expect("invariant: a newcomer's record has a vote");
-        BootstrapPeer { vote, disk: self.record.disk, restored_from: self.record.restored_from }
+        let vote =
+            self.record.bootstrap_vote.clone().expect("invariant: a newcomer's record has a vote");
+        BootstrapPeer {
+            vote,
+            directory_id: self.record.disk,
+            restored_from: self.record.restored_from,
+        }
     }
 
     /// Joins the cluster if any member is running. Otherwise the [`NewcomerRole`] decides.
@@ -252,15 +255,15 @@ impl Newcomer {
                         continue;
                     }
                 },
-                Ok(AdmissionResponse::BootstrapPeer(bootstrap_peer))
-                    if bootstrap_peer.vote.identity == expected_identity =>
+                Ok(AdmissionResponse::BootstrapPeer(peer))
+                    if peer.vote.identity == expected_identity =>
                 {
                     self.known_not_running.insert(expected_identity.member);
-                    ready_peers.push(bootstrap_peer);
+                    ready_peers.push(peer);
                     continue;
                 }
-                Ok(AdmissionResponse::BootstrapPeer(bootstrap_peer)) => {
-                    wait::cluster_mismatch_reason(bootstrap_peer.vote.identity.cluster)
+                Ok(AdmissionResponse::BootstrapPeer(peer)) => {
+                    wait::cluster_mismatch_reason(peer.vote.identity.cluster)
                 }
                 Ok(AdmissionResponse::Restoring) => {
                     self.known_not_running.insert(expected_identity.member);
@@ -311,10 +314,7 @@ impl Newcomer {
     /// Begins the first phase, with a ballot above all that the `responders` have promised.
     fn begin_paxos(&mut self, responders: Vec<BootstrapPeer>) -> NewcomerStep {
         let own_state = self.own_state();
-        let promised = responders
-            .iter()
-            .chain([&own_state])
-            .filter_map(|bootstrap_peer| bootstrap_peer.vote.promised);
+        let promised = responders.iter().chain([&own_state]).filter_map(|peer| peer.vote.promised);
         let round = promised.map(|ballot| ballot.round).max().unwrap_or(0).saturating_add(1);
         let ballot = Ballot { round, proposer: self.record.disk };
         let request = AdmissionRequest::Prepare { cluster: self.plan.identity.cluster, ballot };
@@ -336,18 +336,17 @@ impl Newcomer {
         // A directory responds as a bootstrap peer only until it first runs raft, and counts only
         // if it responded to both `Status` and `Prepare`. So at some moment in between, all these
         // directories existed and none had run: none replaces a directory that ran meanwhile.
-        promised.retain(|bootstrap_peer| {
-            responders.iter().any(|responder| responder.disk == bootstrap_peer.disk)
+        promised.retain(|peer| {
+            responders.iter().any(|responder| responder.directory_id == peer.directory_id)
         });
-        promised.retain(|bootstrap_peer| bootstrap_peer.vote.promised == Some(ballot));
+        promised.retain(|peer| peer.vote.promised == Some(ballot));
         let peers = self.peer_urls_of(&promised);
         let own_state = self.own_state();
         if own_state.vote.promised != Some(ballot) || promised.len() + 1 < self.peers_needed() {
             return NewcomerStep::Wait(Wait::Briefly);
         }
         promised.push(own_state);
-        let accepted =
-            promised.iter().filter_map(|bootstrap_peer| bootstrap_peer.vote.accepted.as_ref());
+        let accepted = promised.iter().filter_map(|peer| peer.vote.accepted.as_ref());
         let bootstrap = match accepted.max_by_key(|(ballot, _)| *ballot) {
             Some((_, bootstrap)) => bootstrap.clone(),
             None => match self.draw_decision(&promised) {
@@ -364,8 +363,7 @@ impl Newcomer {
 
     /// The log begins with a restored backup if any peer has one. `None` if their backups differ.
     fn draw_decision(&mut self, bootstrap_peers: &[BootstrapPeer]) -> Option<BootstrapDecision> {
-        let mut fingerprints =
-            bootstrap_peers.iter().filter_map(|bootstrap_peer| bootstrap_peer.restored_from);
+        let mut fingerprints = bootstrap_peers.iter().filter_map(|peer| peer.restored_from);
         let fingerprint = fingerprints.next();
         if fingerprints.any(|other| Some(other) != fingerprint) {
             return None;
@@ -374,8 +372,7 @@ impl Newcomer {
         let random_origin = Origin::from_random(self.random.draw());
         let origin = fingerprint.and_then(|it| it.origin).unwrap_or(random_origin);
         let timeline = Timeline::from_random(self.random.draw());
-        let disks =
-            bootstrap_peers.iter().map(|bootstrap_peer| (bootstrap_peer.id(), bootstrap_peer.disk));
+        let disks = bootstrap_peers.iter().map(|peer| (peer.id(), peer.directory_id));
         let log = LogId { origin, timeline, assigned_by_upgrade: false };
         Some(BootstrapDecision { log, restored_from: fingerprint, disks: disks.collect() })
     }
@@ -389,7 +386,7 @@ impl Newcomer {
     ) -> NewcomerStep {
         let mut accepted = distinct_peers(replies);
         accepted.push(self.own_state());
-        accepted.retain(|bootstrap_peer| bootstrap_peer.vote.has_accepted(ballot));
+        accepted.retain(|peer| peer.vote.has_accepted(ballot));
         let own_identity = self.plan.identity;
         let names_other_disk =
             bootstrap.disks.get(&own_identity.member).is_some_and(|it| *it != self.record.disk);
@@ -413,9 +410,8 @@ impl Newcomer {
     }
 
     fn peer_urls_of(&self, bootstrap_peers: &[BootstrapPeer]) -> Vec<Vec<String>> {
-        let is_among = |other: &&InitialMember| {
-            bootstrap_peers.iter().any(|bootstrap_peer| bootstrap_peer.id().0 == other.id)
-        };
+        let is_among =
+            |other: &&InitialMember| bootstrap_peers.iter().any(|peer| peer.id().0 == other.id);
         self.other_bootstrap_peers().filter(is_among).map(|other| other.peer_urls.clone()).collect()
     }
 }
@@ -423,10 +419,10 @@ impl Newcomer {
 fn distinct_peers(replies: Vec<AdmissionReply>) -> Vec<BootstrapPeer> {
     let mut bootstrap_peers: Vec<BootstrapPeer> = Vec::new();
     for reply in replies {
-        if let Ok(AdmissionResponse::BootstrapPeer(bootstrap_peer)) = reply
-            && bootstrap_peers.iter().all(|other| other.disk != bootstrap_peer.disk)
+        if let Ok(AdmissionResponse::BootstrapPeer(peer)) = reply
+            && bootstrap_peers.iter().all(|other| other.directory_id != peer.directory_id)
         {
-            bootstrap_peers.push(bootstrap_peer);
+            bootstrap_peers.push(peer);
         }
     }
     bootstrap_peers

@@ -35,7 +35,8 @@ pub struct DirectoryIdentity {
     #[serde(rename = "founding")]
     pub bootstrap: Option<BootstrapDecision>,
     /// Kept until the member first runs raft.
-    pub vote: Option<Vote>,
+    #[serde(rename = "vote")]
+    pub bootstrap_vote: Option<Vote>,
     /// Earlier releases ignore this field, and do not write it.
     #[serde(default)]
     pub encounters: Encounters,
@@ -50,7 +51,7 @@ impl DirectoryIdentity {
             disks: BTreeMap::new(),
             restored_from: None,
             bootstrap: None,
-            vote: None,
+            bootstrap_vote: None,
             encounters: Encounters::default(),
         }
     }
@@ -69,7 +70,7 @@ impl DirectoryIdentity {
             // The restored data have since been lost.
             Some(stored) if stored.restored_from.is_some() => Self::new(new_directory_id),
             // A bootstrap was interrupted, and its vote must stand.
-            Some(stored) if stored.vote.is_some() => stored,
+            Some(stored) if stored.bootstrap_vote.is_some() => stored,
             // The directory is new, or has lost its data. With a new id, peers cannot take it for
             // the one that had them.
             _ => Self::new(new_directory_id),
@@ -84,7 +85,7 @@ impl DirectoryIdentity {
         // refuse it after an upgrade that was rolled back and repeated.
         let disk = recorded.disks.get(&own_id).copied().unwrap_or(DirectoryId(own_id.0));
         let mut record = stored.unwrap_or_else(|| Self::new(disk));
-        record.vote = None;
+        record.bootstrap_vote = None;
         record.update_from_store(recorded);
         record
     }

@@ -54,6 +54,33 @@ pub enum RejoinChange {
     Nothing,
 }
 
+/// Why a [`RejoinRequest`] is refused for now. In the texts, "it" is the member that decides.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RejoinRefusal {
+    #[error("it does not lead")]
+    NotLeader,
+    #[error("member {0} has these peer URLs now")]
+    UrlsTaken(MemberId),
+    #[error("it runs without --auto-rejoin")]
+    AutoRejoinDisabled,
+    #[error("it has added this member less than a second ago")]
+    JustAdded,
+    #[error("the request names no disk")]
+    NoDirectoryId,
+    #[error("it knows a disk of member {0}")]
+    DirectoryKnown(MemberId),
+    #[error("the cluster version is too low to record a disk")]
+    VersionTooLowToRecord,
+    #[error("the member with these peer URLs has the name {0}")]
+    NameMismatch(String),
+    #[error("the former member {0} still answers")]
+    StillConnected(MemberId),
+    #[error("too few other members are connected")]
+    NoQuorum,
+    #[error("the cluster version is too low: use `member remove` and `member add`")]
+    VersionTooLowToReplace,
+}
+
 /// The state of a member at which a [`RejoinRequest`] arrives.
 pub struct RejoinLeader<'a> {
     pub own: MemberId,
@@ -68,9 +95,14 @@ pub struct RejoinLeader<'a> {
 }
 
 impl RejoinLeader<'_> {
+    /// Like [`Self::plan_change`], with a refusal as the text that is sent to the newcomer.
     pub fn decide(&self, request: &RejoinRequest) -> Result<RejoinChange, String> {
+        self.plan_change(request).map_err(|refusal| refusal.to_string())
+    }
+
+    pub fn plan_change(&self, request: &RejoinRequest) -> Result<RejoinChange, RejoinRefusal> {
         if !self.leads {
-            return Err("it does not lead".to_owned());
+            return Err(RejoinRefusal::NotLeader);
         }
         let Some(former) = find_by_peer_urls(self.members.iter(), &request.peer_urls) else {
             // If an earlier request has removed the member with these URLs, this leader goes on to
@@ -79,13 +111,13 @@ impl RejoinLeader<'_> {
         };
         let id = MemberId(former.id);
         if request.member != 0 && request.member != former.id {
-            return Err(format!("member {id} has these peer URLs now"));
+            return Err(RejoinRefusal::UrlsTaken(id));
         }
         if request.is_first_disk {
             return self.record_first_disk(id, request.disk);
         }
         if !self.rejoins {
-            return Err("it runs without --auto-rejoin".to_owned());
+            return Err(RejoinRefusal::AutoRejoinDisabled);
         }
         let is_from_earlier_release = request.disk == 0;
         // A newcomer sends no member id if it found no member with its URLs. So `former` was added
@@ -108,7 +140,7 @@ impl RejoinLeader<'_> {
         };
         // The new id is a hash of the peer URLs and the current second.
         if add.id == former.id {
-            return Err("it has added this member less than a second ago".to_owned());
+            return Err(RejoinRefusal::JustAdded);
         }
         if !self.members.version().has(Feature::Histories) {
             return Ok(RejoinChange::RemoveAndAdd(id, add));
@@ -116,36 +148,34 @@ impl RejoinLeader<'_> {
         Ok(RejoinChange::Replace(MemberAdd { replaces: former.id, disk: request.disk, ..add }))
     }
 
-    fn record_first_disk(&self, id: MemberId, disk: u64) -> Result<RejoinChange, String> {
-        let disk = DirectoryId::unless_zero(disk).ok_or("the request names no disk")?;
+    fn record_first_disk(&self, id: MemberId, disk: u64) -> Result<RejoinChange, RejoinRefusal> {
+        let disk = DirectoryId::unless_zero(disk).ok_or(RejoinRefusal::NoDirectoryId)?;
         if self.handshake_identity.disks.contains_key(&id) {
-            return Err(format!("it knows a disk of member {id}"));
+            return Err(RejoinRefusal::DirectoryKnown(id));
         }
         if !self.members.version().has(Feature::Histories) {
-            return Err("the cluster version is too low to record a disk".to_owned());
+            return Err(RejoinRefusal::VersionTooLowToRecord);
         }
         Ok(RejoinChange::Record(Identify::default().with_disks([(id, disk)])))
     }
 
     /// Checks that `former` may be replaced by the process `name`, which claims to be that member
     /// with a new disk.
-    fn check_replaceable(&self, former: &Member, name: &str) -> Result<(), String> {
+    fn check_replaceable(&self, former: &Member, name: &str) -> Result<(), RejoinRefusal> {
         let id = MemberId(former.id);
         let is_up = |voter: MemberId| voter == self.own || self.connected.contains(&voter);
         if is_started(former) && former.name != name {
-            return Err(format!("the member with these peer URLs has the name {}", former.name));
+            return Err(RejoinRefusal::NameMismatch(former.name.clone()));
         }
         if is_up(id) {
-            return Err(format!("the former member {id} still answers"));
+            return Err(RejoinRefusal::StillConnected(id));
         }
         if !self.members.has_majority(is_up) {
-            return Err("too few other members are connected".to_owned());
+            return Err(RejoinRefusal::NoQuorum);
         }
         // The replacement joins as a learner, and must be able to become a voter by itself.
         if !self.members.version().has(Feature::AutoPromotion) {
-            return Err(
-                "the cluster version is too low: use `member remove` and `member add`".to_owned()
-            );
+            return Err(RejoinRefusal::VersionTooLowToReplace);
         }
         Ok(())
     }

@@ -132,11 +132,10 @@ impl Encounters {
         let meeting = Meeting { own, peer, own_identity, place };
         let comparison = own_identity.check(own.member, peer.member, peer_identity);
         let is_other_log = matches!(comparison, Err(IdentityMismatch::History { .. }));
-        let cause = match is_other_log {
-            true => meeting.judge_other_log(&self.former_members),
-            false => {
-                meeting.judge_same_log(matches!(comparison, Err(IdentityMismatch::Fork { .. })))
-            }
+        let cause = if is_other_log {
+            meeting.judge_other_log(&self.former_members)
+        } else {
+            meeting.judge_same_log(matches!(comparison, Err(IdentityMismatch::Fork { .. })))
         };
         self.superseded = cause.map(|cause| Supersession { by: peer.member, cause });
         let is_rival = cause.is_some() || (is_other_log && place.is_some());
@@ -145,9 +144,10 @@ impl Encounters {
         }
         if comparison.is_ok() && peer.seat(own.member).is_some() {
             // A joining member has no list until its snapshot arrives.
-            let address = match own.seats.is_empty() && is_at_recorded_address {
-                true => peer.address(),
-                false => peer_seat.filter(|it| it.id == peer.member).map(|it| it.address),
+            let address = if own.seats.is_empty() && is_at_recorded_address {
+                peer.address()
+            } else {
+                peer_seat.filter(|it| it.id == peer.member).map(|it| it.address)
             };
             self.sightings.retain(|id, _| !own.removed.contains(id));
             if let Some(address) = address {
@@ -191,7 +191,7 @@ impl Meeting<'_> {
         let sighted_voters = self.own.voters().filter_map(|it| self.sighting_at(it)).count();
         let covers_quorum = 2 * sighted_voters > self.own.voters().count();
         let is_missed = sighting.id == self.own.member && self.peer.has_leader;
-        if covers_quorum || is_missed { Some(sighting) } else { None }
+        (covers_quorum || is_missed).then_some(sighting)
     }
 
     /// Finds out whether this side runs on old copies that have elected their own leader. Until
@@ -253,6 +253,6 @@ impl Meeting<'_> {
             let has_never_joined = |seat: &Seat| !self.own_identity.disks.contains_key(&seat.id);
             peer.has_removed(own) && self.place.is_some_and(has_never_joined)
         };
-        if is_recovery { Some(SupersessionCause::Recovery) } else { None }
+        is_recovery.then_some(SupersessionCause::Recovery)
     }
 }

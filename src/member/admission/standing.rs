@@ -132,7 +132,7 @@ impl Standing {
     }
 
     pub(super) fn decode(reader: &mut ByteReader<'_>) -> Option<Self> {
-        let unless_zero = |number: u64| if number == 0 { None } else { Some(number) };
+        let unless_zero = |number: u64| (number != 0).then_some(number);
         let [member, flags, advertised, verified, generation, timeline] = reader.numbers()?;
         let [advertised, verified] =
             [advertised, verified].map(|address| unless_zero(address).map(AddressHash));

@@ -19,7 +19,7 @@ fn urls(id: u64) -> Vec<String> {
     vec![format!("http://127.0.0.1:{id}")]
 }
 
-fn handshake_identity(log: Option<LogId>, disks: &[(u64, u64)]) -> HandshakeIdentity {
+fn identity(log: Option<LogId>, disks: &[(u64, u64)]) -> HandshakeIdentity {
     let disks = disks.iter().map(|(member, disk)| (MemberId(*member), DirectoryId(*disk)));
     HandshakeIdentity { log, disks: disks.collect(), ..HandshakeIdentity::default() }
 }
@@ -81,7 +81,7 @@ fn store(learner: Option<u64>) -> Store {
 fn running(id: u64, disks: &[(u64, u64)]) -> AdmissionReply {
     let record = DirectoryIdentity {
         log: Some(LOG),
-        disks: handshake_identity(None, disks).disks,
+        disks: identity(None, disks).disks,
         ..DirectoryIdentity::new(DirectoryId(id))
     };
     let identity = MemberIdentity { cluster: ClusterId(9), member: MemberId(id) };
@@ -99,8 +99,8 @@ fn after(rejoins: bool, replies: [AdmissionReply; 2]) -> NewcomerStep {
 }
 
 #[test]
-fn both_members_judge_their_cards_alike() {
-    let late = LogId { assigned_by_upgrade: true, ..LOG };
+fn both_members_judge_their_identities_alike() {
+    let upgraded = LogId { assigned_by_upgrade: true, ..LOG };
     let other = LogId { timeline: Timeline(3), ..LOG };
     let judge = |one: &HandshakeIdentity, two: &HandshakeIdentity| {
         let verdict = one.check(MemberId(1), MemberId(2), two);
@@ -108,16 +108,13 @@ fn both_members_judge_their_cards_alike() {
         verdict
     };
     assert_eq!(
-        judge(
-            &handshake_identity(Some(LOG), &[(1, 1), (2, 2)]),
-            &handshake_identity(Some(LOG), &[(2, 2), (3, 3)])
-        ),
+        judge(&identity(Some(LOG), &[(1, 1), (2, 2)]), &identity(Some(LOG), &[(2, 2), (3, 3)])),
         Ok(())
     );
-    assert_eq!(judge(&handshake_identity(Some(late), &[]), &handshake_identity(None, &[])), Ok(()));
+    assert_eq!(judge(&identity(Some(upgraded), &[]), &identity(None, &[])), Ok(()));
     for log in [None, Some(other)] {
         assert!(matches!(
-            judge(&handshake_identity(Some(LOG), &[]), &handshake_identity(log, &[])),
+            judge(&identity(Some(LOG), &[]), &identity(log, &[])),
             Err(IdentityMismatch::History { .. })
         ));
     }
@@ -126,22 +123,19 @@ fn both_members_judge_their_cards_alike() {
         known: DirectoryId(2),
         found: DirectoryId(7),
     };
-    assert_eq!(
-        judge(&handshake_identity(None, &[(2, 2)]), &handshake_identity(None, &[(2, 7)])),
-        Err(replaced)
-    );
+    assert_eq!(judge(&identity(None, &[(2, 2)]), &identity(None, &[(2, 7)])), Err(replaced));
     assert!(matches!(
-        judge(&handshake_identity(None, &[(3, 3)]), &handshake_identity(None, &[(3, 7)])),
+        judge(&identity(None, &[(3, 3)]), &identity(None, &[(3, 7)])),
         Err(IdentityMismatch::Split { .. })
     ));
 }
 
 #[test]
-fn only_a_whole_card_is_decoded_and_it_always_has_the_own_disk() {
+fn only_a_whole_identity_is_decoded_and_it_always_has_the_own_disk() {
     let mut bytes = Vec::new();
     let small = HandshakeIdentity {
         nonces: nonces(9, 3, &[(3, 2, 7)]),
-        ..handshake_identity(Some(LOG), &[(1, 1), (2, 2)])
+        ..identity(Some(LOG), &[(1, 1), (2, 2)])
     };
     small.encode(MemberId(2), &mut bytes);
     assert_eq!(HandshakeIdentity::decode(&bytes), Some(small));
@@ -149,13 +143,13 @@ fn only_a_whole_card_is_decoded_and_it_always_has_the_own_disk() {
 
     let many: Vec<(u64, u64)> = (1..5000).map(|id| (id, id)).collect();
     bytes.clear();
-    handshake_identity(Some(LOG), &many).encode(MemberId(4999), &mut bytes);
+    identity(Some(LOG), &many).encode(MemberId(4999), &mut bytes);
     assert!(bytes.len() <= HandshakeIdentity::BYTES_MAX);
     assert!(HandshakeIdentity::decode(&bytes).unwrap().disks.contains_key(&MemberId(4999)));
 }
 
 #[test]
-fn marks_tell_a_fork_from_a_member_that_lags() {
+fn nonces_tell_a_fork_from_a_member_that_lags() {
     let ahead = nonces(30, 3, &[(3, 2, 7), (21, 3, 8)]);
     for lagging in [TermNonces::default(), nonces(19, 2, &[(3, 2, 7)]), nonces(20, 3, &[(3, 2, 7)])]
     {
@@ -168,7 +162,7 @@ fn marks_tell_a_fork_from_a_member_that_lags() {
     }
     let many: Vec<_> =
         (100..).take(TERM_NONCES_MAX).map(|number| (2 * number, number, 1)).collect();
-    assert_eq!(nonces(9999, 999, &many).fork(&ahead), None, "the older marks are forgotten");
+    assert_eq!(nonces(9999, 999, &many).fork(&ahead), None, "the older nonces are forgotten");
 }
 
 #[test]
@@ -180,7 +174,7 @@ fn a_new_leader_that_lacks_applied_entries_is_a_fork_before_it_commits() {
 }
 
 #[test]
-fn two_of_three_found_a_cluster_only_without_the_flag() {
+fn two_of_three_bootstrap_a_cluster_only_without_the_flag() {
     assert!(matches!(
         attempt(&mut newcomer(1, 10, false), &mut [newcomer(2, 20, false)]),
         NewcomerStep::Admitted(_)
@@ -201,7 +195,7 @@ fn a_second_attempt_keeps_the_log_that_a_majority_has_accepted() {
     // The member has lost its disk, so the accepted decision names its former directory.
     let mut second = newcomer(1, 11, false);
     assert_eq!(attempt(&mut second, &mut others), NewcomerStep::Wait(Wait::Briefly));
-    let accepted = second.record().vote.clone().unwrap().accepted.unwrap().1;
+    let accepted = second.record().bootstrap_vote.clone().unwrap().accepted.unwrap().1;
     assert_eq!(Some(accepted.log), first.record().log);
 }
 
@@ -228,7 +222,7 @@ fn an_empty_disk_takes_no_id_that_is_known_with_another_one() {
 }
 
 #[test]
-fn a_founder_does_not_join_another_cluster() {
+fn a_bootstrap_peer_does_not_join_another_cluster() {
     let mut own = newcomer(1, 10, false);
     let Ok(AdmissionResponse::Running(member)) = running(2, &[]) else { panic!("it does not run") };
     let foreign = AdmissionResponse::Running(RunningMember { cluster: ClusterId(8), ..member });

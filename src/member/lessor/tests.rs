@@ -168,7 +168,7 @@ fn a_renewal_that_comes_too_late_waits_for_the_revocation() {
 }
 
 #[test]
-fn what_is_left_survives_a_leader() {
+fn the_remaining_ttl_survives_a_leader_change() {
     let mut bench = Bench::new();
     bench.grant(7, 60);
     bench.live(31);
@@ -438,7 +438,7 @@ fn the_interval_grows_with_the_number_of_leases() {
 }
 
 #[test]
-fn who_does_not_lead_knows_nothing() {
+fn a_demoted_lessor_refuses_requests_and_expires_nothing() {
     let mut bench = Bench::new();
     bench.grant(7, 60);
     bench.live(7);
@@ -479,7 +479,7 @@ fn a_leader_waits_for_what_earlier_ones_did() {
 }
 
 #[test]
-fn a_cluster_that_follows_another_one_decides_about_no_leases() {
+fn a_migration_stops_the_lessor() {
     let mut bench = Bench::new();
     let begin = Step::Begin(migration::Begin { cluster_id: 1 });
     bench.command(&Command::Migration(migration::MigrationRequest { step: Some(begin) }));

@@ -1,5 +1,6 @@
 //! The driver of the raft group. [`crate::raft`] explains its steps and their order.
 
+mod apply_budget;
 mod applying;
 mod checkpoints;
 mod clock;
@@ -28,6 +29,7 @@ use urd_wal::{CloseError, CompletedWrite, Log, LogEntries, Recovered};
 pub use self::checkpoints::LogSize;
 pub(crate) use self::leadership::{PeerSurvey, ReachedPeer};
 pub use self::node::{FollowerProgress, RaftNode};
+pub use self::proposals::ProposeError;
 pub use self::stall::Disks;
 pub use self::state::PreparedEntry;
 pub use self::writes::LogWriter;
@@ -343,7 +345,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// snapshots and write.
     pub fn advance(&mut self, output: &mut DriverOutput<P, R>) -> Result<bool, Fatal> {
         let has_ready = !self.node.has_stopped() && self.node.raw.has_ready();
-        let can_apply = || self.apply_queue.has_slice_budget() && self.has_entry_to_apply();
+        let can_apply = || self.apply_queue.budget.allows_work() && self.has_entry_to_apply();
         if !has_ready && !can_apply() && !self.removal.may_leave(&self.node) {
             return Ok(false);
         }

@@ -93,7 +93,9 @@ mod window;
 #[cfg(test)]
 mod tests;
 
-pub use driver::{Disks, Driver, FollowerProgress, LogSize, LogWriter, PreparedEntry, RaftNode};
+pub use driver::{
+    Disks, Driver, FollowerProgress, LogSize, LogWriter, PreparedEntry, ProposeError, RaftNode,
+};
 pub(crate) use driver::{PeerSurvey, ReachedPeer};
 pub use fatal::{Fatal, InvalidEntry};
 pub use options::{DriverOptions, Flow};

@@ -158,9 +158,10 @@ impl<P> PendingProposals<P> {
         {
             let Waiting { may_repeat_if_lost, proposal, .. } = oldest.remove();
             RarePath::UnknownOutcome.mark_test_coverage_if(!may_repeat_if_lost);
-            match may_repeat_if_lost {
-                true => former.not_applied.push(proposal),
-                false => former.unknown.push((Unavailable::LeaderFailed, proposal)),
+            if may_repeat_if_lost {
+                former.not_applied.push(proposal);
+            } else {
+                former.unknown.push((Unavailable::LeaderFailed, proposal));
             }
         }
         former

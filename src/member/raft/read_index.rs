@@ -101,7 +101,7 @@ impl<R> ReadIndex<R> {
     pub(super) fn awaited_since(&self) -> Option<u64> {
         let newest = self.unconfirmed.back()?;
         let has_readers = self.unconfirmed.iter().any(|it| !it.readers.is_empty());
-        if has_readers { Some(newest.requested_tick) } else { None }
+        has_readers.then_some(newest.requested_tick)
     }
 
     /// Moves the reads whose read index is applied to `released`.

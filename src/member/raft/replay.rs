@@ -272,7 +272,7 @@ pub(super) fn report_earlier_entries<D: ReadDisk>(
         return Ok(());
     }
     for_each_entry(entries, first_needed.max(entries.first()), applied, |entry| {
-        let revision = if entry.index == applied { Some(store.revision()) } else { None };
+        let revision = (entry.index == applied).then(|| store.revision());
         report_to_observer(observer, &entry, revision);
         Ok(())
     })

@@ -102,7 +102,7 @@ impl RepairFindings {
         let mut damages: Vec<&str> =
             self.store.as_ref().err().into_iter().chain(log_damage).map(|it| &it[..]).collect();
         damages.dedup();
-        if damages.is_empty() { None } else { Some(damages.join("; ")) }
+        (!damages.is_empty()).then(|| damages.join("; "))
     }
 
     /// A message for the operator: the damage to this member's files, and the data that no peer has
@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     /// Examines an initial member that has no checkpoint yet. Its log has one entry, at `index`.
-    async fn examine_bootstrap_peer(index: u64) -> RepairFindings {
+    async fn examine_initial_member(index: u64) -> RepairFindings {
         let files = RepairFiles {
             store: MemoryDisk::new(4096),
             log: MemoryDisk::new(4096),
@@ -268,9 +268,9 @@ mod tests {
     }
 
     #[test]
-    fn without_a_checkpoint_the_log_of_a_founder_must_begin_after_its_first_store() {
-        assert_eq!(block_on(examine_bootstrap_peer(2)).describe_damage(), None);
-        assert!(matches!(block_on(examine_bootstrap_peer(3)).log, LogState::Partial { .. }));
+    fn without_a_checkpoint_the_log_of_an_initial_member_must_begin_after_its_first_store() {
+        assert_eq!(block_on(examine_initial_member(2)).describe_damage(), None);
+        assert!(matches!(block_on(examine_initial_member(3)).log, LogState::Partial { .. }));
     }
 
     #[test]
@@ -278,8 +278,8 @@ mod tests {
         const CLUSTER_VERSION_KEY: &[u8] = &[0x07];
         let disk = MemoryDisk::new(4096);
         let mut store = Store::open(block_on(urd_engine::open(&disk)).unwrap()).unwrap();
-        let bootstrap_peer = urd_proto::etcdserverpb::Member { id: 1, ..Default::default() };
-        store.bootstrap(&[bootstrap_peer]).unwrap();
+        let member = urd_proto::etcdserverpb::Member { id: 1, ..Default::default() };
+        store.bootstrap(&[member]).unwrap();
         store.insert_raw(CLUSTER_VERSION_KEY, &[u8::MAX]).unwrap();
         block_on(store.write_checkpoint(&disk)).unwrap();
         let examined = block_on(examine_store(&disk));

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! request   kind u8 | member u64 | two numbers u64
-//! response  a record, an entry as the log has it, or an offer: index u64 | term u64. Empty: the peer does not have it
+//! response  a record, an entry as the log has it, or an offer: index u64 | term u64
+//!           empty if the peer does not have it
 //! ```
 
 use bytes::Bytes;
@@ -112,7 +113,7 @@ pub(super) fn entry_before(
     let is_of_term = |payload: &[u8]| term_of(payload) == Some(term);
     let logs_match =
         is_of_term(&previous_entry) || read_entry(index.0).is_some_and(|it| is_of_term(&it));
-    if logs_match { Some(previous_entry) } else { None }
+    logs_match.then_some(previous_entry)
 }
 
 /// The term of an entry that is encoded as in the log.

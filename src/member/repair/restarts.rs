@@ -72,7 +72,7 @@ impl RestartFacts {
     pub fn next_failures(self) -> Option<u32> {
         let failures =
             if self.stage == StartStage::Serving { 1 } else { self.failures.saturating_add(1) };
-        if failures > FAILURES_MAX { None } else { Some(failures) }
+        (failures <= FAILURES_MAX).then_some(failures)
     }
 }
 
@@ -149,7 +149,7 @@ impl RepairCause {
     }
 
     pub fn of_engine(error: &EngineError) -> Option<Self> {
-        if matches!(error, EngineError::Damaged(_)) { Some(Self::Damaged) } else { None }
+        matches!(error, EngineError::Damaged(_)).then_some(Self::Damaged)
     }
 
     pub fn of_store(fault: &StoreFault) -> Option<Self> {
@@ -157,13 +157,13 @@ impl RepairCause {
     }
 
     pub fn of_log(error: &urd_wal::OpenError) -> Option<Self> {
-        if matches!(error, urd_wal::OpenError::Damaged(_)) { Some(Self::Damaged) } else { None }
+        matches!(error, urd_wal::OpenError::Damaged(_)).then_some(Self::Damaged)
     }
 
     /// A missing file, or a missing part of the log, counts as damage only if there are peers to
     /// fetch its data from.
     pub fn of_missing_data(has_peers: bool) -> Option<Self> {
-        if has_peers { Some(Self::Damaged) } else { None }
+        has_peers.then_some(Self::Damaged)
     }
 }
 

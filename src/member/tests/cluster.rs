@@ -68,15 +68,15 @@ impl Node {
         let disk = MemoryDisk::new(4096);
         let options = LogOptions { segment_bytes: SEGMENT_BYTES, salt: 1 };
         let (log, recovered) = block_on(Log::open(disk.clone(), options)).unwrap();
-        let bootstrap_peer = |id| etcdserverpb::Member {
+        let initial_member = |id| etcdserverpb::Member {
             id,
             name: format!("m{id}"),
             peer_urls: vec![format!("http://127.0.0.1:{id}")],
             ..etcdserverpb::Member::default()
         };
-        let bootstrap_peers: Vec<_> = (1..=count).map(bootstrap_peer).collect();
+        let initial_members: Vec<_> = (1..=count).map(initial_member).collect();
         let mut store = Store::open(block_on(urd_engine::open(&disk)).unwrap()).unwrap();
-        store.bootstrap(&bootstrap_peers).unwrap();
+        store.bootstrap(&initial_members).unwrap();
         let options = DriverOptions {
             member: own,
             election_ticks: 10,

@@ -101,7 +101,7 @@ fn clients_see_a_suspected_leader_for_an_election_timeout() {
         follower.advance(time);
         let node = follower.member.driver.node();
         assert_eq!(node.leader(), None);
-        assert_eq!(follower.member.membership.suspicion.presumed_leader(node), expected);
+        assert_eq!(follower.member.failure_detector.presumed_leader(node), expected);
     }
 }
 

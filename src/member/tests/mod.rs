@@ -17,8 +17,8 @@ use urd_store::command::{BatchBuilder, Command, MemberAdd};
 use self::cluster::{ELECTION_TIMEOUT, Node, SEGMENT_BYTES, deliver, led_by_1, sole_leader};
 use crate::condition::{Condition, DiskState};
 use crate::defragmentation::DefragmentationStatus;
+use crate::peer_events::PeerEvents;
 use crate::peer_request::PeerResponse;
-use crate::peers::PeerEvents;
 use crate::{Member, MemberEvent, PeerEvent, ShardRequest, ShardResponse, World, snapshots};
 
 /// Longer than a commit notice waits, and than a write takes to be late.

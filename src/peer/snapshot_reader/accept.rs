@@ -12,7 +12,7 @@ use crate::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter};
 use crate::frame::{MalformedFrame, PeerFrameKind};
 use crate::remote::RemotePeer;
 use crate::shared::TransportState;
-use crate::transfer::CountedTransfer;
+use crate::snapshot_metrics::CountedTransfer;
 
 const PEER_SNAPSHOT_HEADER_BYTES_MAX: usize = 1 << 20;
 

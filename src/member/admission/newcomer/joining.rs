@@ -108,10 +108,7 @@ impl Newcomer {
     }
 
     fn own_initial_member(&self) -> Option<&InitialMember> {
-        self.plan
-            .bootstrap_peers
-            .iter()
-            .find(|bootstrap_peer| bootstrap_peer.id == self.plan.identity.member.0)
+        self.plan.bootstrap_peers.iter().find(|peer| peer.id == self.plan.identity.member.0)
     }
 
     /// `find_own_id` matches all of `--initial-cluster` against the member list, as etcd does for a
@@ -202,7 +199,7 @@ fn members_of_joinable_log(mut running: Vec<RunningMember>) -> Option<Vec<Runnin
     }
     let all_have_same_log =
         running.iter().all(|one| running.iter().all(|other| have_same_log(one, other)));
-    if all_have_same_log { Some(running) } else { None }
+    all_have_same_log.then_some(running)
 }
 
 fn all_other_voters_respond(

@@ -39,7 +39,7 @@ impl Wait {
     pub fn cluster_mismatch(&self) -> Option<&'static str> {
         let Self::BootstrapPeers { missing, .. } = self else { return None };
         let is_found = missing.iter().any(|(_, reason)| reason.starts_with(CLUSTER_MISMATCH));
-        if is_found { Some(CLUSTER_MISMATCH) } else { None }
+        is_found.then_some(CLUSTER_MISMATCH)
     }
 }
 
@@ -48,11 +48,10 @@ impl fmt::Display for Wait {
         match self {
             Self::Briefly => f.write_str("the founders of the cluster have not agreed yet"),
             Self::BootstrapPeers { missing, needs_all } => {
-                f.write_str(match needs_all {
-                    true => {
-                        "with --auto-rejoin a new cluster needs all members of --initial-cluster, since a silent one may have data"
-                    }
-                    false => "a new cluster needs a majority of the members of --initial-cluster",
+                f.write_str(if *needs_all {
+                    "with --auto-rejoin a new cluster needs all members of --initial-cluster, since a silent one may have data"
+                } else {
+                    "a new cluster needs a majority of the members of --initial-cluster"
                 })?;
                 for (member, reason) in missing {
                     let urls = member.peer_urls.join(",");

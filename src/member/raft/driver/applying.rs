@@ -16,6 +16,7 @@ use urd_wal::disk::Disk;
 
 use super::super::fatal::Fatal;
 use super::super::replay;
+use super::apply_budget::ApplyBudget;
 use super::node::MembershipStage;
 use super::state::{AppliedState, PreparedEntry};
 use super::{Driver, DriverOutput};
@@ -23,12 +24,8 @@ use super::{Driver, DriverOutput};
 /// While so many bytes of committed entries wait to be applied, a member takes no further entries
 /// from its peers.
 const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
-/// About 25 puts.
-const FIRST_SLICE_WORK: usize = 16 << 10;
-const SLICE_GROWTH: usize = 3;
 
 /// Committed entries that are not applied.
-#[derive(Default)]
 pub(crate) struct ApplyQueue {
     entries: VecDeque<Entry>,
     bytes: usize,
@@ -39,9 +36,7 @@ pub(crate) struct ApplyQueue {
     /// Index of the last entry that may be applied. Later ones are held back, for example until
     /// their pages are prefetched.
     last_allowed_index: Index,
-    pass_work_left: usize,
-    pass_work_spent: usize,
-    slice_work_left: usize,
+    pub(super) budget: ApplyBudget,
     /// Term and index of the log's last entry when this member started. Logins up to this entry
     /// create no auth tokens when they are replayed, because a restart must invalidate the tokens.
     last_entry_at_start: (Term, Index),
@@ -51,12 +46,13 @@ impl ApplyQueue {
     /// An empty queue for a member whose log ends with an entry of `last_term` at `last_index`.
     pub(super) fn new(last_term: Term, last_index: Index) -> Self {
         Self {
+            entries: VecDeque::new(),
+            bytes: 0,
+            paused_entry: None,
+            prepared: BTreeMap::new(),
             last_allowed_index: Index(u64::MAX),
-            pass_work_left: usize::MAX,
-            pass_work_spent: usize::MAX,
-            slice_work_left: usize::MAX,
+            budget: ApplyBudget::UNLIMITED,
             last_entry_at_start: (last_term, last_index),
-            ..Self::default()
         }
     }
 
@@ -81,19 +77,6 @@ impl ApplyQueue {
         self.paused_entry = None;
     }
 
-    fn next_slice_work(&self) -> usize {
-        self.pass_work_spent
-            .saturating_mul(SLICE_GROWTH)
-            .max(FIRST_SLICE_WORK)
-            .min(self.pass_work_left)
-    }
-
-    fn spend_work(&mut self, work: usize) {
-        self.pass_work_left = self.pass_work_left.saturating_sub(work);
-        self.slice_work_left = self.slice_work_left.saturating_sub(work);
-        self.pass_work_spent = self.pass_work_spent.saturating_add(work);
-    }
-
     /// Takes the decoded batch and key look-ups that were prefetched for `entry`. Drops those of
     /// earlier entries.
     fn take_prepared(&mut self, entry: &Entry) -> Option<PreparedEntry> {
@@ -110,25 +93,6 @@ impl ApplyQueue {
     /// memory. Their outcomes and reads wait too. `u64::MAX` means no limit.
     pub(crate) fn set_limit(&mut self, limit: Index) {
         self.last_allowed_index = limit;
-    }
-
-    #[inline]
-    pub(crate) fn set_pass_budget(&mut self, work: usize) {
-        self.pass_work_left = work;
-        self.pass_work_spent = 0;
-        self.begin_slice();
-    }
-
-    pub(super) fn has_slice_budget(&self) -> bool {
-        self.slice_work_left > 0 && self.pass_work_left > 0
-    }
-
-    pub(crate) fn is_slice_spent(&self) -> bool {
-        self.slice_work_left == 0 && self.pass_work_left > 0
-    }
-
-    pub(crate) fn begin_slice(&mut self) {
-        self.slice_work_left = self.next_slice_work();
     }
 
     /// Keeps an entry's decoded batch and key look-ups until it is applied. They are ignored if a
@@ -174,22 +138,22 @@ impl ApplyQueue {
         // for the next pass. A whole new slice is the measure, since the current one may be nearly
         // spent.
         let work_allowed = if state.store().applied() == state.published().applied() {
-            self.slice_work_left
-        } else if prepared.batch.work_max() <= self.next_slice_work() {
+            self.budget.slice_left()
+        } else if prepared.batch.work_max() <= self.budget.next_slice() {
             usize::MAX
         } else {
             self.paused_entry = Some(prepared);
             RarePath::LongEntryWaits.mark_test_coverage();
-            self.pass_work_left = 0;
+            self.budget.end_pass();
             return Ok(Poll::Pending);
         };
         let mut work_left = work_allowed;
         let outcomes = state.apply(entry, &mut prepared, &mut work_left)?;
         if outcomes.is_pending() {
-            self.spend_work(work_allowed);
+            self.budget.spend(work_allowed);
             self.paused_entry = Some(prepared);
         } else {
-            self.spend_work(work_allowed - work_left);
+            self.budget.spend(work_allowed - work_left);
         }
         Ok(outcomes)
     }
@@ -243,7 +207,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Applies queued committed entries to the store while the work budget lasts, and reports the
     /// applied index to raft-rs.
     pub(super) fn apply(&mut self, output: &mut DriverOutput<P, R>) -> Result<(), Fatal> {
-        while self.apply_queue.has_slice_budget()
+        while self.apply_queue.budget.allows_work()
             && self.has_entry_to_apply()
             && let Some(entry) = self.apply_queue.entries.pop_front()
         {
@@ -317,6 +281,10 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     pub(crate) fn is_apply_lagging(&self) -> bool {
         self.apply_queue.bytes >= UNAPPLIED_BYTES_MAX
+    }
+
+    pub(crate) fn apply_budget(&mut self) -> &mut ApplyBudget {
+        &mut self.apply_queue.budget
     }
 
     pub(crate) fn apply_queue(&mut self) -> &mut ApplyQueue {

@@ -18,6 +18,41 @@ use super::node::MembershipStage;
 /// ms.
 const READ_REPEAT_TICKS: u64 = 2;
 
+/// Why an entry that only the leader may propose was not proposed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProposeError {
+    #[error("this member is not the leader")]
+    NotLeader,
+    #[error("leadership must first move to another member")]
+    TransferringLeadership,
+    #[error("another membership change is pending")]
+    ChangePending,
+    #[error("the cluster already has this version")]
+    AlreadyAtVersion,
+    #[error("the membership change is malformed")]
+    Malformed,
+    #[error("the log has no space")]
+    DiskFull,
+    #[error("raft dropped the proposal")]
+    Dropped,
+}
+
+/// Most causes have no code in the peer protocol. They become `NoLeader`, so that the sender
+/// retries.
+impl From<ProposeError> for Unavailable {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::DiskFull => Self::DiskFull,
+            ProposeError::NotLeader
+            | ProposeError::TransferringLeadership
+            | ProposeError::ChangePending
+            | ProposeError::AlreadyAtVersion
+            | ProposeError::Malformed
+            | ProposeError::Dropped => Self::NoLeader,
+        }
+    }
+}
+
 impl<D: Disk, P, R> Driver<D, P, R> {
     /// Proposes a batch as one entry. The log must have space for it. The caller gets `proposal`
     /// back later: in [`DriverOutput::outcomes`](super::DriverOutput::outcomes) once the batch is
@@ -91,26 +126,29 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// an election and the next leader can report the outcome. It proposes its own removal only if
     /// it is the sole voter, or if there are at least three voters and it has already tried a
     /// transfer in this term.
-    pub fn propose_change(&mut self, context: Bytes) -> Result<(), Unavailable> {
+    pub fn propose_change(&mut self, context: Bytes) -> Result<(), ProposeError> {
         let batch = pending::batch_in_context(&context).and_then(|batch| Batch::decode(batch).ok());
         let Some([command]) = batch.as_ref().map(Batch::commands) else {
-            return Err(Unavailable::NoLeader);
+            return Err(ProposeError::Malformed);
         };
-        let change = conf_state::proposed_change(command).ok_or(Unavailable::NoLeader)?;
+        let change = conf_state::proposed_change(command).ok_or(ProposeError::Malformed)?;
         let leads = self.node.stage == MembershipStage::Member
             && self.node.raw.raft.state == StateRole::Leader;
-        if !leads || self.node.has_pending_change() {
-            return Err(Unavailable::NoLeader);
+        if !leads {
+            return Err(ProposeError::NotLeader);
+        }
+        if self.node.has_pending_change() {
+            return Err(ProposeError::ChangePending);
         }
         let removes_self =
             matches!(command, Command::MemberRemove(it) if it.id == self.node.raw.raft.id);
         let successor = self.successor();
         if removes_self && self.removal.transfer_before_own_removal(&mut self.node, successor) {
-            return Err(Unavailable::NoLeader);
+            return Err(ProposeError::TransferringLeadership);
         }
-        let data = change.write_to_bytes().map_err(|_| Unavailable::NoLeader)?;
+        let data = change.write_to_bytes().map_err(|_| ProposeError::Malformed)?;
         if !self.writer.has_space_for_entry(data.len() + context.len()) {
-            return Err(Unavailable::DiskFull);
+            return Err(ProposeError::DiskFull);
         }
         let entry = Entry {
             entry_type: EntryType::EntryConfChangeV2,
@@ -118,7 +156,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             context,
             ..Entry::default()
         };
-        self.node.step_proposal(entry).map_err(|_| Unavailable::NoLeader)
+        self.node.step_proposal(entry).map_err(|_| ProposeError::Dropped)
     }
 
     /// The version that other members must understand: the cluster version. On the leader, an entry
@@ -134,15 +172,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// Proposes a higher cluster version. All members must understand it.
-    pub(crate) fn raise_version(&mut self, to: Version) -> Result<(), Unavailable> {
+    pub(crate) fn raise_version(&mut self, to: Version) -> Result<(), ProposeError> {
         if self.required_version() >= to {
-            return Err(Unavailable::NoLeader);
+            return Err(ProposeError::AlreadyAtVersion);
         }
         self.propose_untracked(&Command::ClusterVersion(ClusterVersion::new(to))).map(drop)
     }
 
     /// Proposes an entry without a proposal id, because no request waits for its outcome.
-    pub(crate) fn propose_untracked(&mut self, command: &Command) -> Result<Index, Unavailable> {
+    pub(crate) fn propose_untracked(&mut self, command: &Command) -> Result<Index, ProposeError> {
         self.append_untracked(BatchBuilder::of_command(command).finish())
     }
 
@@ -152,15 +190,18 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.append_untracked(Bytes::new()).ok()
     }
 
-    fn append_untracked(&mut self, data: Bytes) -> Result<Index, Unavailable> {
-        if !self.node.leads() || !self.node.can_propose() {
-            return Err(Unavailable::NoLeader);
+    fn append_untracked(&mut self, data: Bytes) -> Result<Index, ProposeError> {
+        if !self.node.leads() {
+            return Err(ProposeError::NotLeader);
+        }
+        if !self.node.can_propose() {
+            return Err(ProposeError::TransferringLeadership);
         }
         if !self.writer.has_space_for_entry(data.len()) {
-            return Err(Unavailable::DiskFull);
+            return Err(ProposeError::DiskFull);
         }
         let entry = Entry { data, ..Entry::default() };
-        self.node.step_proposal(entry).map_err(|_| Unavailable::NoLeader)?;
+        self.node.step_proposal(entry).map_err(|_| ProposeError::Dropped)?;
         Ok(self.node.last_index())
     }
 

@@ -103,9 +103,10 @@ impl Retention {
         // Entries that were applied ahead of the disk stay: raft-rs reads them until they are
         // durable.
         let applied = applied.min(Index(node.raw.raft.raft_log.applied));
-        let (entries_max, bytes_max) = match node.is_alone() {
-            true => (WINDOW_ENTRIES_MAX_ALONE, WINDOW_BYTES_MAX_ALONE),
-            false => (self.window_entries_max, limits::WINDOW_BYTES_MAX),
+        let (entries_max, bytes_max) = if node.is_alone() {
+            (WINDOW_ENTRIES_MAX_ALONE, WINDOW_BYTES_MAX_ALONE)
+        } else {
+            (self.window_entries_max, limits::WINDOW_BYTES_MAX)
         };
         self.forget_caught_up(node.raw.raft.prs(), state.published().applied());
         let last_droppable = self.catching_up.values().copied().fold(applied, Index::min);

@@ -158,18 +158,19 @@ impl Speeds {
             let had_entries_to_write =
                 progress.state != ProgressState::Snapshot && progress.matched < previous_last_index;
             let is_unreached = unreached.contains(&MemberId(*id));
-            let tick = match progress.matched > previous_matched {
-                true => TickWrites::InTime,
-                false if had_entries_to_write && !is_unreached => TickWrites::Late,
-                false => TickWrites::Idle,
+            let tick = if progress.matched > previous_matched {
+                TickWrites::InTime
+            } else if had_entries_to_write && !is_unreached {
+                TickWrites::Late
+            } else {
+                TickWrites::Idle
             };
             if follower.speed.record(tick, election_ticks) {
                 let member = MemberId(*id);
-                match follower.speed.is_slow {
-                    true => {
-                        tracing::warn!(%member, "a follower's disk is slow: it acknowledges entries late")
-                    }
-                    false => tracing::info!(%member, "a follower's disk is fast again"),
+                if follower.speed.is_slow {
+                    tracing::warn!(%member, "a follower's disk is slow: it acknowledges entries late");
+                } else {
+                    tracing::info!(%member, "a follower's disk is fast again");
                 }
             }
         }

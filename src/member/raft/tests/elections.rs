@@ -486,7 +486,7 @@ fn a_forced_new_cluster_keeps_its_sole_member() {
 }
 
 #[test]
-fn each_member_records_the_mark_of_a_new_leader() {
+fn each_member_records_the_nonce_of_a_new_leader() {
     let mut group = led_by_1_of(3);
     group.raise_version(1);
     group.settle();

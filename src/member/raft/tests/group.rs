@@ -252,7 +252,8 @@ impl Group {
         batch.append_command(command);
         let driver = self.driver(id);
         let context = driver.register_change(&batch.finish(), what.to_owned());
-        if let Err(unavailable) = driver.propose_change(context.clone()) {
+        if let Err(unavailable) = driver.propose_change(context.clone()).map_err(Unavailable::from)
+        {
             driver.unregister_change(&context);
             self.record(format_args!("{id}: cannot {what}: {unavailable}"));
         }

@@ -5,9 +5,10 @@
 //! review as a diff.
 //!
 //! ```text
-//! group N [ENTRIES]             a new cluster of members 1 to N, the first command; applied entries to keep in memory
+//! group N [ENTRIES]             a new cluster of members 1 to N, the first command;
+//!                               applied entries to keep in memory
 //! tick ID [TIMES]
-//! deliver [FROM TO [COUNT]]     delivers messages, and the messages that they cause; 0 means any member
+//! deliver [FROM TO [COUNT]]     delivers messages, and those that they cause; 0 is any member
 //! network                       lists the messages in flight
 //! cut FROM TO, heal [FROM TO]   a cut link loses its messages
 //! drop [FROM TO]                loses messages in flight

@@ -80,7 +80,7 @@ fn put(key: u32) -> Bytes {
 /// The effects of one step of the driver. `None` if it had nothing to do.
 fn advance(driver: &mut TestDriver) -> Option<DriverOutput<u32, u32>> {
     let mut output = DriverOutput::default();
-    if driver.advance(&mut output).unwrap() { Some(output) } else { None }
+    driver.advance(&mut output).unwrap().then_some(output)
 }
 
 /// Advances the driver and completes its writes until nothing is left to do.

@@ -35,7 +35,7 @@ const DOUBLINGS_MAX: u32 = 3;
 const FALSE_ALARMS_RESET_AFTER: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
-pub(super) struct Suspicion {
+pub(super) struct FailureDetector {
     search: Option<LeaderSearch>,
     /// Whether this process has known a leader, or has looked for its first one.
     has_known_or_sought_leader: bool,
@@ -135,13 +135,13 @@ fn reaches_majority(
     driver.members().has_majority(is_reached)
 }
 
-impl Suspicion {
+impl FailureDetector {
     /// The leader as clients see it. A suspected one still counts until the search ends or a new
     /// term begins, because calls that require a leader must not fail on a mere suspicion.
     pub(super) fn presumed_leader(&self, node: &RaftNode) -> Option<MemberId> {
         node.leader().or_else(|| {
             let (suspect, term) = self.search.as_ref()?.suspect?;
-            if term == node.term() { Some(suspect) } else { None }
+            (term == node.term()).then_some(suspect)
         })
     }
 

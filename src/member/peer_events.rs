@@ -11,7 +11,6 @@ use std::collections::VecDeque;
 use raft::eraftpb::{Message, MessageType};
 use urd_wal::disk::Disk;
 
-use crate::commit_notices::CommitNotices;
 use crate::upkeep::MemberUpkeep;
 use crate::waiters::MemberDriver;
 use crate::world::PeerEvent;
@@ -31,7 +30,6 @@ pub(super) struct PeerEvents {
     /// Number of entries in the peer messages that the current pass has stepped.
     appended_entries: usize,
     appended_bytes: usize,
-    pub(super) commit_notices: CommitNotices,
 }
 
 impl PeerEvents {

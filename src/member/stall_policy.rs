@@ -16,7 +16,7 @@ use crate::waiters::MemberDriver;
 const LATE_AFTER: Duration = Duration::from_millis(15);
 
 #[derive(Default)]
-pub(super) struct LateWrite {
+pub(super) struct StallPolicy {
     /// The oldest write in flight.
     oldest_write: Option<WriteNumber>,
     late_at: Option<Instant>,
@@ -24,7 +24,7 @@ pub(super) struct LateWrite {
     may_run_ahead_of_disk: bool,
 }
 
-impl LateWrite {
+impl StallPolicy {
     /// Whether the member applies and proposes entries without waiting for its disk.
     pub(super) fn may_run_ahead_of_disk(&self) -> bool {
         self.may_run_ahead_of_disk

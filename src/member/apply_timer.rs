@@ -4,27 +4,6 @@ use std::time::{Duration, Instant};
 
 use urd_base::ids::Index;
 
-use super::late_write::LateWrite;
-use super::write_times::WriteTimes;
-
-pub(super) struct Timings {
-    pub(super) write_times: WriteTimes,
-    pub(super) late_write: LateWrite,
-    pub(super) apply_timer: ApplyTimer,
-    pub(super) apply_deadline: Instant,
-}
-
-impl Timings {
-    pub(super) fn new(now: Instant) -> Self {
-        Self {
-            write_times: WriteTimes::default(),
-            late_write: LateWrite::default(),
-            apply_timer: ApplyTimer::default(),
-            apply_deadline: now,
-        }
-    }
-}
-
 /// Measures the time from the commit of raft entries until they are applied and published,
 /// including waits for prefetches. It is reported as `etcd_disk_backend_commit_duration_seconds`:
 /// like etcd's backend commit, and unlike a checkpoint, this time delays requests.

@@ -15,12 +15,12 @@ use crate::world::World;
 
 /// Proposes what the store does not record yet, one entry at a time.
 #[derive(Debug, Default)]
-pub(super) struct Identifier {
+pub(super) struct IdRecorder {
     random: SplitMix64,
     last_proposed: Option<(Term, Index)>,
 }
 
-impl Identifier {
+impl IdRecorder {
     /// `seed` must be unpredictable, because a log id may be drawn from it.
     pub(super) fn new(seed: u64) -> Self {
         Self { random: SplitMix64::new(seed), ..Self::default() }
