@@ -10,9 +10,9 @@ use http::StatusCode;
 use tonic::Status;
 
 use super::connect::Connector;
+use super::endpoints::{Endpoints, RESPONSE_BYTES_MAX, Target};
 use super::failover::{Timeout, run_until};
 use super::http1::{HttpCause, HttpRequest, HttpSession};
-use super::link::{Endpoints, RESPONSE_BYTES_MAX, Target};
 use super::{CALL_TIMEOUT, Client, ClientCall};
 
 impl Client {

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Shards may run on glommio, but tonic needs tokio. So a separate thread has the connections
-//! (`link`). It ends with the last [`Client`] and the last stream.
+//! (`endpoints`). It ends with the last [`Client`] and the last stream.
 //!
 //! **Failover.** All calls use the current connection. If there is none, the endpoints are tried in
 //! turn until one responds or the call times out. If the connection breaks during a read, the read
@@ -14,12 +14,13 @@
 //! status is `Unavailable` with a text that says so. A broken stream is not opened again.
 //!
 //! - [`failover`] chooses an endpoint, logs in again and fails over, also for `urdctl`.
-//! - `link` and `members` decide which endpoints a [`Client`] uses, and learn endpoints from the
-//!   list of members.
+//! - `endpoints` and `members` decide which endpoints a [`Client`] uses, and learn endpoints from
+//!   the list of members.
 //! - [`call`] makes one call on one connection, and interprets its status.
 //! - [`connect`] opens connections: TCP or a unix socket, with or without TLS.
 //! - [`http1`] sends HTTP/1.1 requests, also those of the tools and of the archive.
-//! - `get`, `passing` and `raw` fetch HTTP pages, and pass on the calls of other clients as bytes.
+//! - `get`, `forwarding` and `raw` fetch HTTP pages, and pass on the calls of other clients as
+//!   bytes.
 //! - [`tls`] has the certificates, keys and the encrypted stream, for both ends of a connection.
 //! - [`dns`] finds the servers of a service by their SRV records.
 //! - [`lookup`] resolves host names and addresses with the system's resolver.
@@ -37,13 +38,13 @@
 pub mod call;
 pub mod connect;
 pub mod dns;
+mod endpoints;
 pub mod failover;
+mod forwarding;
 mod get;
 pub mod http1;
-mod link;
 pub mod lookup;
 mod members;
-mod passing;
 mod raw;
 pub mod tls;
 
@@ -68,9 +69,9 @@ use urd_proto::etcdserverpb::{
 
 pub use self::call::Metadata;
 use self::call::{AUTH_NOT_ENABLED, AUTHENTICATE};
+use self::endpoints::{ClientRole, Endpoints, KEEP_ALIVE, NO_LEADER, ServerPolicy, TargetLink};
+pub use self::endpoints::{LEARNER, StartError, UNREACHABLE};
 use self::failover::Timeout;
-use self::link::{ClientRole, Endpoints, KEEP_ALIVE, NO_LEADER, ServerPolicy, TargetLink};
-pub use self::link::{LEARNER, StartError, UNREACHABLE};
 pub use self::raw::Raw;
 pub use urd_base::credentials::ClientCredentials;
 pub use urd_base::source::{SourceCluster, Timing};

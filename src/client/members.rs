@@ -7,7 +7,7 @@ use std::time::Duration;
 use urd_base::url::Url;
 use urd_proto::etcdserverpb::{MemberListRequest, MemberListResponse};
 
-use super::link::Endpoints;
+use super::endpoints::Endpoints;
 use super::{CALL_TIMEOUT, Client};
 
 const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";

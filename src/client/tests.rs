@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use urd_base::url::Url;
 use urd_proto::etcdserverpb as pb;
 
-use crate::link::{KEEP_ALIVE, NO_LEADER};
+use crate::endpoints::{KEEP_ALIVE, NO_LEADER};
 use crate::{Client, ClientCredentials, SourceCluster, tls};
 
 const TTL: i64 = 60;

@@ -114,7 +114,7 @@ async fn serve_http<S: Service>(
 fn common_name(stream: &ClientStream, listener: &ListenerOptions) -> Option<Arc<str>> {
     let identity = listener.identity.as_ref()?;
     let name = stream.common_name().filter(|name| !name.is_empty())?;
-    if identity.settings().client_cert_auth { Some(name.into()) } else { None }
+    identity.settings().client_cert_auth.then(|| name.into())
 }
 
 /// Checks that the peer's certificate, if there is one, is valid for the address that the peer
@@ -202,11 +202,14 @@ async fn begins_tls(stream: &TcpStream) -> io::Result<bool> {
 
 /// `None` if the connection ends first.
 async fn detect_protocol(transport: &ClientTransport, control: &Control) -> Option<Protocol> {
-    let sniffing = transport.drive(|context| match control.must_drain.get() {
-        // During a graceful shutdown, a connection that has sent no request is closed without
-        // waiting.
-        true => Poll::Ready(None),
-        false => transport.poll_protocol(context),
+    let sniffing = transport.drive(|context| {
+        if control.must_drain.get() {
+            // During a graceful shutdown, a connection that has sent no request is closed without
+            // waiting.
+            Poll::Ready(None)
+        } else {
+            transport.poll_protocol(context)
+        }
     });
     sniffing.await?
 }

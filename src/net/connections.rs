@@ -34,7 +34,7 @@ pub struct Connections {
     deadlines: Deadlines<Expiry>,
     spare_send_buffers: RefCell<Vec<Vec<u8>>>,
     paused_at_poll_limit: RefCell<Vec<Rc<Control>>>,
-    delayed_ping_acks: Rc<HeldAcks>,
+    held_acks: Rc<HeldAcks>,
     slow_calls: RefCell<Option<Rc<SlowCalls>>>,
     handshakes: Rc<Handshakes>,
     clock: CoarseClock,
@@ -94,7 +94,7 @@ impl Connections {
             deadlines: Deadlines::new(),
             spare_send_buffers: RefCell::new(Vec::new()),
             paused_at_poll_limit: RefCell::default(),
-            delayed_ping_acks: Rc::default(),
+            held_acks: Rc::default(),
             slow_calls: RefCell::default(),
             handshakes: Rc::default(),
             clock: CoarseClock { created_at: Instant::now(), tick: Cell::new(0) },
@@ -184,8 +184,8 @@ impl Connections {
         &self.options
     }
 
-    pub(super) fn delayed_ping_acks(&self) -> &Rc<HeldAcks> {
-        &self.delayed_ping_acks
+    pub(super) fn held_acks(&self) -> &Rc<HeldAcks> {
+        &self.held_acks
     }
 
     pub(super) fn handshakes(&self) -> &Rc<Handshakes> {
@@ -307,7 +307,7 @@ impl Connections {
             }
         }
 
-        let until_next_tick = if self.count() > 0 { Some(self.options.tick) } else { None };
+        let until_next_tick = (self.count() > 0).then_some(self.options.tick);
         // Wait at least `GRANULARITY`, since each check for expired deadlines may scan all of them.
         let until_next_deadline = self
             .deadlines

@@ -98,7 +98,7 @@ fn parse_timeout_header(headers: &HeaderMap) -> Result<Option<Duration>, Status>
         let value = String::from_utf8_lossy(value.as_bytes());
         Status::new(Code::InvalidArgument, format!("invalid grpc-timeout: {value}"))
     })?;
-    if timeout.is_zero() { Ok(None) } else { Ok(Some(timeout)) }
+    Ok((!timeout.is_zero()).then_some(timeout))
 }
 
 struct PiecesWithDeadline {

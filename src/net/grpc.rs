@@ -153,9 +153,10 @@ impl GrpcDeframer {
             Some(head) if self.bytes.len() >= head.frame_bytes => {
                 let mut message = self.bytes.split_to(head.frame_bytes);
                 message.advance(HEAD_BYTES);
-                let message = match head.is_compressed {
-                    true => gzip::decompress(&message, bytes_max)?,
-                    false => Bytes::copy_from_slice(&message),
+                let message = if head.is_compressed {
+                    gzip::decompress(&message, bytes_max)?
+                } else {
+                    Bytes::copy_from_slice(&message)
                 };
                 if self.bytes.is_empty() {
                     // Free the empty buffer: streams are long-lived, and mostly idle.

@@ -1,10 +1,7 @@
 //! A connection as both versions of HTTP see it, and the dispatch of its requests that are not
 //! gRPC.
 
-use std::future::poll_fn;
-use std::pin::{Pin, pin};
 use std::rc::Rc;
-use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response, Uri};
@@ -68,12 +65,6 @@ impl<S: Service> ServedConnection<S> {
             Body::Whole(bytes) => bytes,
             Body::Pieces(_) => Bytes::new(),
         });
-        let mut response = pin!(service.http(*scope, client, request));
-        poll_fn(|context| poll_out_of_line(response.as_mut(), context)).await
+        service.http(*scope, client, request).await
     }
-}
-
-#[inline(never)]
-fn poll_out_of_line<F: Future>(future: Pin<&mut F>, context: &mut Context<'_>) -> Poll<F::Output> {
-    future.poll(context)
 }

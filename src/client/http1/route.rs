@@ -145,9 +145,12 @@ fn warn_of_unusable_proxy() {
 fn escape_login(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
     let Some((login, address)) = rest.rsplit_once('@') else { return url.to_owned() };
-    let escape = |byte: u8| match byte.is_ascii_alphanumeric() || b"%:".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
+    let escape = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || b"%:".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
     };
     format!("{scheme}://{}@{address}", String::from_iter(login.bytes().map(escape)))
 }

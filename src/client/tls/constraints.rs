@@ -36,7 +36,7 @@ impl Name {
             .into_iter()
             .filter_map(Self::from_general_name)
             .collect();
-        if names.iter().all(is_valid) { Some(names) } else { None }
+        names.iter().all(is_valid).then_some(names)
     }
 
     /// Converts an X.509 `GeneralName`. `None` for the kinds that Go does not know.
@@ -84,7 +84,7 @@ impl Name {
             }
             Self::Address(_) => "",
         };
-        if is_domain(domain) { Some(domain) } else { None }
+        is_domain(domain).then_some(domain)
     }
 }
 

@@ -135,7 +135,7 @@ impl<'a> DerReader<'a> {
     pub(super) fn enter_explicit(&mut self, number: u8) -> Option<Self> {
         let mut field = self.enter(constructed_field_tag(number))?;
         let value = field.read_any()?;
-        if field.is_empty() { Some(Self::new(value.encoded)) } else { None }
+        field.is_empty().then(|| Self::new(value.encoded))
     }
 
     /// Calls `read`, which must consume at least one value, until nothing is left.
@@ -201,7 +201,7 @@ impl<'a> DerReader<'a> {
         let bytes = self.read_content(OBJECT_IDENTIFIER)?;
         let is_shortest = split_oid_numbers(bytes).all(|digits| !digits.starts_with(&[0x80]));
         let is_complete = *bytes.last()? < 0x80;
-        if is_shortest && is_complete { Some(bytes) } else { None }
+        (is_shortest && is_complete).then_some(bytes)
     }
 
     /// Reads an object identifier (OID) as text, such as `2.5.29.17`. As in Go, each number must

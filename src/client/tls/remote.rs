@@ -85,9 +85,8 @@ mod tests {
                 "node.example.com" => Ok(vec![known]),
                 _ => Err(io::Error::other("no such host")),
             },
-            reverse: |address| match address == known {
-                true => Ok(vec!["x.y.internal.".to_owned()]),
-                false => Ok(Vec::new()),
+            reverse: |address| {
+                if address == known { Ok(vec!["x.y.internal.".to_owned()]) } else { Ok(Vec::new()) }
             },
         };
         check_remote(&names, remote.parse().unwrap(), &resolver)

@@ -81,10 +81,8 @@ fn pss_hash(parameters: &[u8]) -> Option<SignatureHash> {
     let mask_function = fields.enter_explicit(1)?.read_algorithm()?;
     let mask_digest = DerReader::new(mask_function.parameters).read_algorithm()?;
     let salt_bytes = fields.enter_explicit(2)?.read_i64(INTEGER)?;
-    let trailer = match fields.is_empty() {
-        true => 1,
-        false => fields.enter_explicit(3)?.read_i64(INTEGER)?,
-    };
+    let trailer =
+        if fields.is_empty() { 1 } else { fields.enter_explicit(3)?.read_i64(INTEGER)? };
     let hash = match (digest.id.as_str(), salt_bytes) {
         ("2.16.840.1.101.3.4.2.1", 32) => SignatureHash::Sha256,
         ("2.16.840.1.101.3.4.2.2", 48) => SignatureHash::Sha384,
@@ -95,7 +93,7 @@ fn pss_hash(parameters: &[u8]) -> Option<SignatureHash> {
         && mask_digest.id == digest.id
         && [digest, mask_digest].iter().all(|it| matches!(it.parameters, [] | NULL))
         && trailer == 1;
-    if is_supported { Some(hash) } else { None }
+    is_supported.then_some(hash)
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -223,7 +221,7 @@ fn modulus_bits(parameters: &[u8], key: &[u8]) -> Option<usize> {
     let mut numbers = DerReader::new(key).enter(SEQUENCE)?;
     let modulus = numbers.read_positive_integer()?;
     let exponent = numbers.read_i64(INTEGER)?;
-    if parameters == NULL && exponent > 0 { Some(bit_length(modulus)) } else { None }
+    (parameters == NULL && exponent > 0).then(|| bit_length(modulus))
 }
 
 /// Whether a DSA key and its three parameters are positive numbers.

@@ -97,7 +97,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
     async fn handshake(stream: S, mut tls: Connection) -> io::Result<Self> {
         tls.set_buffer_limit(Some(UNSENT_BYTES_MAX));
         let is_server = matches!(tls, Connection::Server(_));
-        let partial_hello = if is_server { Some(Vec::new()) } else { None };
+        let partial_hello = is_server.then(Vec::new);
         let mut encrypted = Box::new(Encrypted {
             stream,
             tls,
@@ -240,7 +240,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
             self.tls.handshake_kind() == Some(HandshakeKind::FullWithHelloRetryRequest);
         let awaits_second_hello =
             hello == ClientHelloScan::Hidden && is_first_hello && is_retry_requested;
-        self.partial_hello = if awaits_second_hello { Some(Vec::new()) } else { None };
+        self.partial_hello = awaits_second_hello.then(Vec::new);
         Ok(())
     }
 

@@ -27,11 +27,7 @@ pub(super) fn host(uri: &str) -> Option<&str> {
     let authority = authority_and_path.split('/').next()?;
     let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     let is_http = ["http", "https"].iter().any(|it| it.eq_ignore_ascii_case(scheme.unwrap_or("")));
-    if has_only_authority_bytes_or(user, b"@%") && is_host(host, is_http) {
-        Some(host)
-    } else {
-        None
-    }
+    (has_only_authority_bytes_or(user, b"@%") && is_host(host, is_http)).then_some(host)
 }
 
 fn is_scheme(text: &str) -> bool {

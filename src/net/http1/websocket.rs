@@ -246,9 +246,10 @@ impl Socket<'_> {
             let has_response_ended = self.send(context)?;
             let was_socket_full = self.is_socket_full;
             let stream = &mut Stream::new(self.transport, context);
-            let flushed = match has_response_ended {
-                true => self.protocol.close(stream, None),
-                false => self.protocol.flush(stream),
+            let flushed = if has_response_ended {
+                self.protocol.close(stream, None)
+            } else {
+                self.protocol.flush(stream)
             };
             self.is_socket_full = !has_completed(flushed)?;
             // While the socket is full, `protocol` may still hold the last message and the close

@@ -523,7 +523,7 @@ impl<S: Service> Connection<'_, S> {
         if sender.may_need_larger_window() {
             return true;
         }
-        match self.connections.delayed_ping_acks().start_or_read_age(self.control) {
+        match self.connections.held_acks().start_or_read_age(self.control) {
             AckAge::New => false,
             // Other frames are about to be sent, so the ACK costs no extra system call.
             AckAge::Due => !sender.buffer.is_empty(),

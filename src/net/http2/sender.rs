@@ -170,8 +170,7 @@ impl Sender {
     pub(super) fn write_frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
         let frame_offset = self.buffer.len();
         let is_extendable = kind == kind::DATA && flags == flag::NONE;
-        self.last_data_frame =
-            if is_extendable { Some(LastDataFrame { stream, frame_offset }) } else { None };
+        self.last_data_frame = is_extendable.then_some(LastDataFrame { stream, frame_offset });
         self.expects_bandwidth_probe |=
             matches!(kind, kind::DATA | kind::HEADERS | kind::WINDOW_UPDATE);
         FrameHeader { length: payload.len(), kind, flags, stream }.put(&mut self.buffer);
@@ -241,7 +240,7 @@ impl Sender {
             .last_data_frame
             .filter(|last| last.stream == stream && last.frame_offset >= self.sent_bytes)?;
         let payload_bytes = self.buffer.len().checked_sub(last.frame_offset + HEAD_BYTES)?;
-        if payload_bytes < PAYLOAD_BYTES_MAX { Some(last.frame_offset) } else { None }
+        (payload_bytes < PAYLOAD_BYTES_MAX).then_some(last.frame_offset)
     }
 
     /// Ends a stream without trailers.

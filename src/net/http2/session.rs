@@ -286,9 +286,10 @@ impl Session {
         }
         if self.bodies_bytes > bytes_max {
             let text = "too many incomplete requests on one connection";
-            let status = match is_reduced {
-                true => Unavailable::TooManyRequests.into(),
-                false => Status::new(Code::ResourceExhausted, text),
+            let status = if is_reduced {
+                Unavailable::TooManyRequests.into()
+            } else {
+                Status::new(Code::ResourceExhausted, text)
             };
             return Some(SessionEvent::Refused(slot, status));
         }

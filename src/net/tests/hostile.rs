@@ -332,9 +332,10 @@ fn a_connection_reads_on_after_its_buffer_was_full() {
                     first.write_all(bytes).unwrap();
                     second.write_all(more).unwrap();
                 };
-            match responses_first {
-                true => write_both(&mut trigger, b"1", &mut client, &ping),
-                false => write_both(&mut client, &ping, &mut trigger, b"1"),
+            if responses_first {
+                write_both(&mut trigger, b"1", &mut client, &ping)
+            } else {
+                write_both(&mut client, &ping, &mut trigger, b"1")
             }
             answering.await;
             client.set_nonblocking(true).unwrap();

@@ -4,8 +4,8 @@ mod calls;
 mod gateway;
 mod hostile;
 mod http1;
+mod ping_acks;
 mod tls;
-mod turns;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -61,7 +61,7 @@ struct Toy {
 impl Service for Toy {
     fn gateway(&self) -> Option<GatewaySettings<'_>> {
         let settings = GatewaySettings { origins: &self.origins, is_auth_enabled: false };
-        if self.has_gateway.get() { Some(settings) } else { None }
+        self.has_gateway.get().then_some(settings)
     }
 
     fn call(self: &Rc<Self>, call: Call) {

@@ -67,9 +67,10 @@ pub fn health(address: &str) -> io::Result<()> {
     let answer = http::get(address, &ClientTls::none(HTTP_1), "/health?exclude=NOSPACE");
     let answer = answer.map_err(io::Error::other)?;
     let body = String::from_utf8_lossy(&answer.body);
-    match answer.status == 200 && is_healthy(&body) {
-        true => Ok(()),
-        false => Err(io::Error::other(format!("status {}: {body}", answer.status))),
+    if answer.status == 200 && is_healthy(&body) {
+        Ok(())
+    } else {
+        Err(io::Error::other(format!("status {}: {body}", answer.status)))
     }
 }
 

@@ -157,11 +157,12 @@ const NO_TLS: &str = "the server does not speak TLS at this address";
 /// received TLS alert.
 fn explain_alert(text: &str) -> Option<String> {
     let (_, alert) = text.split_once(ALERT_RECEIVED)?;
-    Some(match alert.contains("certificate") && !alert.ends_with("is revoked") {
-        true => format!(
+    Some(if alert.contains("certificate") && !alert.ends_with("is revoked") {
+        format!(
             "the server wants a certificate that it accepts, which --cert and --key name ({alert})"
-        ),
-        false => format!("the server has ended the handshake of TLS ({alert})"),
+        )
+    } else {
+        format!("the server has ended the handshake of TLS ({alert})")
     })
 }
 

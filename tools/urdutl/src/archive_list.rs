@@ -62,7 +62,7 @@ impl ListedRange {
                 } else {
                     id.to_string()
                 },
-                origin: if id.origin.0 == 0 { None } else { Some(id.origin.to_string()) },
+                origin: (id.origin.0 != 0).then(|| id.origin.to_string()),
                 parent: descent.parent.map(|parent| match parent {
                     // The series continues files of a release up to 0.2.0, which name no timeline.
                     UNNAMED => SeriesId::LEGACY.to_string(),

@@ -145,7 +145,7 @@ mod tests {
     use crate::member::tests::new_cluster_with_a_rejected_txn;
 
     #[test]
-    fn a_new_clusters_log_is_replayed_under_its_founded_version() {
+    fn a_new_clusters_log_is_replayed_under_its_bootstrap_version() {
         let directory = tempfile::tempdir().unwrap();
         let args = Args { directories: new_cluster_with_a_rejected_txn(directory.path()) };
         let mut out = Vec::new();

@@ -128,10 +128,7 @@ impl From<Fatal> for Failure {
 
 impl From<StoreFault> for Failure {
     fn from(fault: StoreFault) -> Failure {
-        match fault.is_newer() {
-            true => Failure::unusable(fault),
-            false => Failure::damaged(fault),
-        }
+        if fault.is_newer() { Failure::unusable(fault) } else { Failure::damaged(fault) }
     }
 }
 

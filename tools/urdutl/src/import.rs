@@ -151,9 +151,6 @@ fn missing_flags_message(etcd_member: Option<&EtcdMember>, report: &ReplayReport
 
 impl From<ImportError> for Failure {
     fn from(error: ImportError) -> Failure {
-        match error.is_damage() {
-            true => Failure::damaged(error),
-            false => Failure::unusable(error),
-        }
+        if error.is_damage() { Failure::damaged(error) } else { Failure::unusable(error) }
     }
 }

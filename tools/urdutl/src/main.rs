@@ -224,9 +224,10 @@ fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Fa
             )))
         }
         Command::Version => {
-            let (name, version) = match is_etcdutl() {
-                true => ("etcdutl", ETCD_VERSION),
-                false => ("urdutl", env!("CARGO_PKG_VERSION")),
+            let (name, version) = if is_etcdutl() {
+                ("etcdutl", ETCD_VERSION)
+            } else {
+                ("urdutl", env!("CARGO_PKG_VERSION"))
             };
             Ok(writeln!(out, "{name} version: {version}\nAPI version: 3.7")?)
         }

@@ -211,8 +211,8 @@ pub(crate) mod tests {
     pub(crate) fn new_cluster_with_a_rejected_txn(path: &Path) -> Directories {
         let data_dir = DataDir::open(path).unwrap();
         let peer_urls = vec!["http://127.0.0.1:2380".to_owned()];
-        let bootstrap_peer = InitialMember { id: 2, name: "a".to_owned(), peer_urls };
-        data_dir.write_first_identity(&StoredIdentity::new(1, 2, vec![bootstrap_peer])).unwrap();
+        let member = InitialMember { id: 2, name: "a".to_owned(), peer_urls };
+        data_dir.write_first_identity(&StoredIdentity::new(1, 2, vec![member])).unwrap();
         fs::create_dir(urd_config::engine_dir(&data_dir.state_dir())).unwrap();
 
         let log = LogId { origin: Origin(3), timeline: Timeline(4), assigned_by_upgrade: false };

@@ -132,10 +132,7 @@ fn restore_backup(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
     let target = args.target.resolve()?;
     let data_dir = target.data_dir.display().to_string();
     let to_failure = |error| file_failure(&args.file, error);
-    let missing_log = match args.skip_hash_check {
-        true => MissingLog::Warn,
-        false => MissingLog::Refuse,
-    };
+    let missing_log = if args.skip_hash_check { MissingLog::Warn } else { MissingLog::Refuse };
     let database = backup::open(&args.file, missing_log)?;
     let checks_hash = !args.skip_hash_check;
     if checks_hash && !has_hash(&database) {

@@ -35,9 +35,9 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
     let log = member.open_log()?;
     // A cluster's first start sets its history and version without a log entry. Repeat that, in
     // case no checkpoint has them yet.
-    let bootstrap = member.apply_bootstrap_state(&log, &mut store);
+    let bootstrapped = member.apply_bootstrap_state(&log, &mut store);
     let history =
-        bootstrap.and_then(|()| newest_history(&member, &store, &log)).unwrap_or_else(|_| {
+        bootstrapped.and_then(|()| newest_history(&member, &store, &log)).unwrap_or_else(|_| {
             complain("warning: the history cannot be read: run `urdutl check`");
             None
         });

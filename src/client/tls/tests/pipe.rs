@@ -67,8 +67,8 @@ impl AsyncRead for End {
             return Poll::Pending;
         }
         let length = buffer.len().min(incoming.bytes.len());
-        for (files, byte) in buffer.iter_mut().zip(incoming.bytes.drain(..length)) {
-            *files = byte;
+        for (slot, byte) in buffer.iter_mut().zip(incoming.bytes.drain(..length)) {
+            *slot = byte;
         }
         incoming.wake();
         Poll::Ready(Ok(length))

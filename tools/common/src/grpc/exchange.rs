@@ -282,9 +282,10 @@ impl Exchange {
 }
 
 fn error_of_open_calls(error: &TransportError) -> CallError {
-    match error.is_transient() {
-        true => CallError::Lost(error.to_string()),
-        false => CallError::Protocol(error.to_string()),
+    if error.is_transient() {
+        CallError::Lost(error.to_string())
+    } else {
+        CallError::Protocol(error.to_string())
     }
 }
 

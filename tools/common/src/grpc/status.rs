@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn invalid_header_blocks_are_errors() {
+    fn only_a_refusal_proves_that_a_write_was_not_applied() {
         let of = |code, message| leaves_outcome_open(Code(code), message);
         assert!(of(14, "error reading from server: EOF"));
         assert!(of(4, "context deadline exceeded"));

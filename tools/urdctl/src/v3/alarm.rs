@@ -4,10 +4,10 @@ use clap::Subcommand;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 
+use super::arguments::refuse_arguments;
 use super::client::Client;
 use super::global::Global;
 use super::methods::{ALARM_CHANGE, ALARM_LIST};
-use super::words::refuse_arguments;
 use crate::failure::Failure;
 use crate::options::NoArguments;
 

@@ -5,6 +5,7 @@ use prost::Message;
 use urd_proto::etcdserverpb as pb;
 use urd_tools::login::ClientCredentials;
 
+use super::arguments::{one_argument, refuse_arguments};
 use super::client::Client;
 use super::global::Global;
 use super::methods::{
@@ -12,7 +13,6 @@ use super::methods::{
     USER_GRANT_ROLE,
 };
 use super::print::NamedResponse;
-use super::words::{one_argument, refuse_arguments};
 use crate::failure::Failure;
 use crate::options::NoArguments;
 use crate::output::print;

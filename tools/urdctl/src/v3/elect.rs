@@ -9,14 +9,14 @@ use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use urd_proto::mvccpb::KeyValue;
 use urd_proto::mvccpb::event::EventType;
 
+use super::arguments::bytes_of;
 use super::client::Client;
 use super::global::Global;
 use super::interrupts::Interrupts;
 use super::methods::RANGE;
 use super::print::Printer;
 use super::queue::{keys_of, run_when_first_in_queue};
-use super::watching::ResumingWatch;
-use super::words::bytes_of;
+use super::resuming_watch::ResumingWatch;
 use crate::failure::Failure;
 
 /// TTL of the candidate's lease, in seconds. If urdctl crashes while it leads, another candidate

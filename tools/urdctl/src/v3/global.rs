@@ -154,9 +154,10 @@ pub(crate) fn load_tls(
     insecure_transport: bool,
     protocol: &'static [u8],
 ) -> Result<ClientTls, Failure> {
-    let loaded = match insecure_transport {
-        true => ClientTls::load(settings, protocol),
-        false => ClientTls::load_secure(settings, protocol),
+    let loaded = if insecure_transport {
+        ClientTls::load(settings, protocol)
+    } else {
+        ClientTls::load_secure(settings, protocol)
     };
     loaded.map_err(Failure::bad_arguments)
 }

@@ -14,7 +14,7 @@ use super::client::Client;
 use super::global::Global;
 use super::kv::Span;
 use super::print::{Format, Printer, hex_escaped};
-use super::watching::{ResumingWatch, event_revision, is_progress, why_canceled};
+use super::resuming_watch::{ResumingWatch, event_revision, is_progress, why_canceled};
 use crate::failure::Failure;
 use crate::go;
 use crate::output::print;

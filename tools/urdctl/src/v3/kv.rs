@@ -10,11 +10,11 @@ use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use urd_proto::keys::prefix_end;
 
+use super::arguments::bytes_of;
 use super::client::Client;
 use super::global::Global;
 use super::methods::{DELETE_RANGE, PUT, RANGE, RANGE_STREAM};
 use super::print::Format;
-use super::words::bytes_of;
 use crate::failure::Failure;
 use crate::go;
 
@@ -202,10 +202,7 @@ impl Span {
             return Err(Failure::bad_arguments("the key is empty: add --prefix for all keys"));
         }
         let key = bytes_of(key);
-        Ok(match is_prefix {
-            true => Span::of_prefix(key),
-            false => Span { key, end: Bytes::new() },
-        })
+        Ok(if is_prefix { Span::of_prefix(key) } else { Span { key, end: Bytes::new() } })
     }
 
     pub(super) fn range(&self) -> pb::RangeRequest {

@@ -5,12 +5,12 @@ use std::time::Duration;
 use clap::Subcommand;
 use urd_proto::etcdserverpb as pb;
 
+use super::arguments::one_argument;
 use super::client::Client;
 use super::global::Global;
 use super::methods::{LEASE_GRANT, LEASE_LEASES, LEASE_REVOKE, LEASE_TIME_TO_LIVE};
 use super::print::Format;
 use super::session::renew;
-use super::words::one_argument;
 use crate::failure::Failure;
 use crate::go;
 use crate::options::NoArguments;

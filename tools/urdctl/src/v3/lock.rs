@@ -8,10 +8,10 @@ use bytes::Bytes;
 use clap::Args;
 use urd_proto::etcdserverpb::RangeResponse;
 
+use super::arguments::bytes_of;
 use super::client::Client;
 use super::global::Global;
 use super::queue::run_when_first_in_queue;
-use super::words::bytes_of;
 use crate::failure::Failure;
 use crate::{go, process};
 

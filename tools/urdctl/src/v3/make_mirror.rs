@@ -14,12 +14,12 @@ use urd_proto::mvccpb::event::EventType;
 use urd_tools::login::Secret;
 use urd_tools::tls::{ClientTls, HTTP_2};
 
+use super::arguments::one_argument;
 use super::client::Client;
 use super::global::{Global, load_tls, password_credentials, path_flag};
 use super::kv::{Span, operation};
 use super::methods::{PUT, RANGE, TXN};
-use super::watching::{ResumingWatch, event_revision};
-use super::words::one_argument;
+use super::resuming_watch::{ResumingWatch, event_revision};
 use crate::failure::Failure;
 use crate::go;
 use crate::output::print;

@@ -4,6 +4,7 @@ use clap::Subcommand;
 use prost::Message;
 use urd_proto::etcdserverpb as pb;
 
+use super::arguments::one_argument;
 use super::client::Client;
 use super::global::Global;
 use super::kv::is_serializable;
@@ -12,7 +13,6 @@ use super::methods::{
 };
 use super::print::{Format, NamedResponse};
 use super::scale;
-use super::words::one_argument;
 use crate::failure::Failure;
 use crate::go;
 use crate::output::print;

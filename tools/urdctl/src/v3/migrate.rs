@@ -98,9 +98,10 @@ pub(crate) async fn run(global: &Global, command: MigrateCommand) -> Result<(), 
 /// The response's `problem` is empty if etcd has responded.
 fn describe_status(response: &urdpb::StatusResponse) -> String {
     let urdpb::StatusResponse { revision, etcd_revision, etcd_version, problem, .. } = response;
-    let etcd_state = match problem.is_empty() {
-        true => format!("etcd {etcd_version} is at revision {etcd_revision}"),
-        false => format!("etcd cannot be asked: {problem}"),
+    let etcd_state = if problem.is_empty() {
+        format!("etcd {etcd_version} is at revision {etcd_revision}")
+    } else {
+        format!("etcd cannot be asked: {problem}")
     };
     let mut text = match response.phase() {
         urdpb::Phase::None => {
@@ -163,11 +164,10 @@ fn describe_remains(remains: &urdpb::Remains, has_etcd_responded: bool) -> Vec<S
         lines.push(format!("Leases that were not examined in time: {}", remains.unexamined_leases));
     }
     for urdpb::Watchers { endpoint, watchers, streams, problem } in &remains.watchers {
-        lines.push(match problem.is_empty() {
-            true => format!(
-                "Watchers at {endpoint}, which get no events: {watchers}; streams: {streams}"
-            ),
-            false => format!("Watchers at {endpoint}: unknown ({problem})"),
+        lines.push(if problem.is_empty() {
+            format!("Watchers at {endpoint}, which get no events: {watchers}; streams: {streams}")
+        } else {
+            format!("Watchers at {endpoint}: unknown ({problem})")
         });
     }
     lines.push(NEXT_STEPS.to_owned());
@@ -217,12 +217,13 @@ fn describe_finish(response: &urdpb::FinishResponse, is_dry_run: bool) -> String
 fn describe_finish_without_source(response: &urdpb::FinishResponse, is_dry_run: bool) -> String {
     let urdpb::FinishResponse { revision, raised_revision, endless_leases, .. } = response;
     let mut text = format!("The last revision that was copied is {revision}. ");
-    text += &match is_dry_run {
-        true => "Later changes of the source would be lost\n".to_owned(),
-        false => format!(
+    text += &if is_dry_run {
+        "Later changes of the source would be lost\n".to_owned()
+    } else {
+        format!(
             "Later changes of the source are lost\nThis cluster takes writes now, after revision {raised_revision}. Never \
              start the source again, and remove --migrate-from\n"
-        ),
+        )
     };
     if !endless_leases.is_empty() {
         let ids = count_and_ids(endless_leases);

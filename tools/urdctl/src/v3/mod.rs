@@ -4,12 +4,13 @@
 //! Each command or group has a file with its arguments, calls and output. Errors have the words and
 //! exit codes of etcdctl. [`client`] is the connection, [`methods`] has the calls, [`mod@print`]
 //! the output formats, [`session`] a lease that is kept alive (for `lock` and `elect`),
-//! [`watching`] a watch that continues after the loss of its connection (for `watch`, `history`,
-//! `elect` and `make-mirror`).
+//! [`resuming_watch`] a watch that continues after the loss of its connection (for `watch`,
+//! `history`, `elect` and `make-mirror`).
 //!
 //! All tasks run in one thread. Blocking work (standard input, other programs) has its own threads.
 
 mod alarm;
+mod arguments;
 mod auth;
 mod check;
 mod client;
@@ -35,20 +36,19 @@ mod move_leader;
 mod offline;
 mod print;
 mod queue;
+mod resuming_watch;
 mod revert;
 mod role;
 mod scale;
+mod scale_lock;
 mod scrub;
 mod session;
 mod snapshot;
 mod takeover;
-mod turn;
 mod txn;
 mod txn_text;
 mod user;
 mod watch;
-mod watching;
-mod words;
 
 use std::ffi::OsString;
 
@@ -209,9 +209,10 @@ fn print_options() -> Result<(), Failure> {
 }
 
 fn print_version() -> Result<(), Failure> {
-    let (name, version) = match is_invoked_as("etcdctl") {
-        true => ("etcdctl", ETCD_VERSION),
-        false => ("urdctl", env!("CARGO_PKG_VERSION")),
+    let (name, version) = if is_invoked_as("etcdctl") {
+        ("etcdctl", ETCD_VERSION)
+    } else {
+        ("urdctl", env!("CARGO_PKG_VERSION"))
     };
     print(format!("{name} version: {version}\nAPI version: 3.7\n"))
 }

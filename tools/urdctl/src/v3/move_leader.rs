@@ -3,10 +3,10 @@
 use clap::Args;
 use urd_proto::etcdserverpb as pb;
 
+use super::arguments::one_argument;
 use super::client::Client;
 use super::global::Global;
 use super::methods::{MOVE_LEADER, STATUS};
-use super::words::one_argument;
 use crate::failure::Failure;
 use crate::go;
 

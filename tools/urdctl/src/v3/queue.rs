@@ -14,8 +14,8 @@ use super::client::Client;
 use super::interrupts::Interrupts;
 use super::kv::{Span, operation};
 use super::methods::{PUT, RANGE, TXN};
+use super::resuming_watch::ResumingWatch;
 use super::session::Session;
-use super::watching::ResumingWatch;
 use crate::failure::Failure;
 
 /// A session's key in the queue of a lock or an election.

@@ -7,6 +7,7 @@ use clap::Subcommand;
 use urd_proto::authpb::{Permission, permission};
 use urd_proto::etcdserverpb as pb;
 
+use super::arguments::{bytes_of, refuse_arguments};
 use super::auth::{change_and_print, name_argument};
 use super::client::Client;
 use super::global::Global;
@@ -14,7 +15,6 @@ use super::kv::Span;
 use super::methods::{
     ROLE_ADD, ROLE_DELETE, ROLE_GET, ROLE_GRANT_PERMISSION, ROLE_LIST, ROLE_REVOKE_PERMISSION,
 };
-use super::words::{bytes_of, refuse_arguments};
 use crate::failure::Failure;
 use crate::options::{NoArguments, RoleName};
 

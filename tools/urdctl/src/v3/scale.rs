@@ -11,7 +11,7 @@ use urd_proto::etcdserverpb as pb;
 use super::client::Client;
 use super::global::Global;
 use super::methods::{MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, MEMBER_REMOVE};
-use super::turn::{self, ScaleLock};
+use super::scale_lock::{self, ScaleLock};
 use crate::failure::Failure;
 use crate::output::print;
 
@@ -183,7 +183,7 @@ async fn try_next_step(
     let connected_member_id = member_list.header.unwrap_or_default().member_id;
     let step = args.next_step(&member_list.members, connected_member_id);
     if step == Step::Done {
-        turn::release(client).await;
+        scale_lock::release(client).await;
         return Ok(StepOutcome::Done(member_list.members.len()));
     }
     match carry_out(client, &step).await {

@@ -113,11 +113,10 @@ fn switching_members(
         return Ok(switching.iter().map(|member| member.id).collect());
     }
     print(cluster.describe())?;
-    Err(Failure::error(match has_majority {
-        true => {
-            "not all members are ready, so nothing was changed. With --force, the others switch without them"
-        }
-        false => "no majority of the members is ready, so nothing was changed",
+    Err(Failure::error(if has_majority {
+        "not all members are ready, so nothing was changed. With --force, the others switch without them"
+    } else {
+        "no majority of the members is ready, so nothing was changed"
     }))
 }
 

@@ -5,11 +5,11 @@ use std::io::BufRead;
 use clap::Args;
 use urd_proto::etcdserverpb as pb;
 
+use super::arguments::refuse_arguments;
 use super::client::Client;
 use super::global::Global;
 use super::methods::TXN;
 use super::txn_text;
-use super::words::refuse_arguments;
 use crate::failure::Failure;
 use crate::options::NoArguments;
 use crate::output::print;

@@ -4,6 +4,7 @@ use clap::{ArgAction, Subcommand};
 use urd_proto::authpb::UserAddOptions;
 use urd_proto::etcdserverpb as pb;
 
+use super::arguments::refuse_arguments;
 use super::auth::{change_and_print, name_argument};
 use super::client::Client;
 use super::global::Global;
@@ -11,7 +12,6 @@ use super::methods::{
     ROLE_GET, USER_ADD, USER_CHANGE_PASSWORD, USER_DELETE, USER_GET, USER_GRANT_ROLE, USER_LIST,
     USER_REVOKE_ROLE,
 };
-use super::words::refuse_arguments;
 use crate::failure::Failure;
 use crate::options::NoArguments;
 use crate::output::print;

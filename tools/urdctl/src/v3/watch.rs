@@ -12,8 +12,8 @@ use super::client::Client;
 use super::global::Global;
 use super::kv::parse_span;
 use super::print::Printer;
+use super::resuming_watch::{ProgressRequester, ResumingWatch, is_progress, why_canceled};
 use super::txn_text;
-use super::watching::{ProgressRequester, ResumingWatch, is_progress, why_canceled};
 use crate::failure::Failure;
 use crate::output::print;
 use crate::{go, options, process};
@@ -245,7 +245,7 @@ async fn run_interactive(
 fn parse_input_line(line: &[u8], environment: &EnvironmentRange) -> Result<Input, Failure> {
     let text = String::from_utf8_lossy(line);
     let mut words = txn_text::split_words(line)?;
-    let verb = if words.is_empty() { None } else { Some(words.remove(0)) };
+    let verb = (!words.is_empty()).then(|| words.remove(0));
     match verb.as_ref().and_then(|verb| verb.to_str()) {
         Some("progress") => Ok(Input::Progress),
         Some("watch") if words.is_empty() && environment.key.is_none() => Ok(Input::Invalid(

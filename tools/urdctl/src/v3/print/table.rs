@@ -45,9 +45,10 @@ impl Table {
 }
 
 fn is_learner_cell(member: &pb::Member) -> String {
-    match member.urd_auto_promote {
-        true => "true (auto-promote)".to_owned(),
-        false => member.is_learner.to_string(),
+    if member.urd_auto_promote {
+        "true (auto-promote)".to_owned()
+    } else {
+        member.is_learner.to_string()
     }
 }
 

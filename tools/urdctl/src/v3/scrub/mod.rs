@@ -30,9 +30,10 @@ pub(crate) struct ScrubArgs {
 
 pub(crate) async fn run(global: &Global, args: ScrubArgs) -> Result<(), Failure> {
     let client = Client::new(global)?;
-    let all_sound = match args.cluster {
-        true => scrub_cluster(global, &client).await?,
-        false => scrub_endpoints(&client).await?,
+    let all_sound = if args.cluster {
+        scrub_cluster(global, &client).await?
+    } else {
+        scrub_endpoints(&client).await?
     };
     succeed_or_exit(all_sound, 1)
 }

@@ -162,8 +162,8 @@ impl ServerPolicy {
             ClientRole::MakesOwnCalls => endpoint.http2_adaptive_window(true),
         };
         let channel = target.connector.clone().channel(endpoint).await;
-        let channel = channel
-            .map_err(|error| unusable_endpoint(self.add_ca_hint(root_cause_text(&error))))?;
+        let channel =
+            channel.map_err(|error| unusable_endpoint(self.connect_error_text(&error)))?;
         let mut link = TargetLink::new(Arc::clone(target), channel, RESPONSE_BYTES_MAX);
         link.metadata.token = self.fetch_token(&link).await?;
         let status = match link.status().await {
@@ -230,13 +230,12 @@ impl ServerPolicy {
         self.skips_learners() && status.message().ends_with(REFUSED_BY_LEARNER)
     }
 
-    fn add_ca_hint(&self, reason: String) -> String {
-        match &*reason {
-            UNTRUSTED_CA_REASON => {
-                format!("{reason} ({} names the file with trusted CAs)", self.ca_flag)
-            }
-            _ => reason,
+    fn connect_error_text(&self, error: &(dyn Error + 'static)) -> String {
+        let reason = root_cause_text(error);
+        if causes(error).find_map(TlsFailure::of).is_some_and(is_untrusted_ca) {
+            return format!("{reason} ({} names the file with trusted CAs)", self.ca_flag);
         }
+        reason
     }
 
     /// Replaces the endpoints that came from the cluster's member list by `urls`. Returns all
@@ -484,12 +483,14 @@ pub(super) fn failure_text(status: &Status) -> String {
     status.source().map_or_else(|| status.message().to_owned(), root_cause_text)
 }
 
+fn is_untrusted_ca(failure: &TlsFailure) -> bool {
+    matches!(failure.0, rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer))
+}
+
 /// The text of an error's root cause, such as `Connection refused` instead of `transport error`.
 fn root_cause_text(error: &(dyn Error + 'static)) -> String {
     match causes(error).find_map(TlsFailure::of) {
-        Some(TlsFailure(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer))) => {
-            UNTRUSTED_CA_REASON.to_owned()
-        }
+        Some(failure) if is_untrusted_ca(failure) => UNTRUSTED_CA_REASON.to_owned(),
         Some(failure) => format!("TLS: {failure}"),
         None => causes(error).last().unwrap_or(error).to_string(),
     }

@@ -12,7 +12,7 @@ use futures_lite::stream::Stream;
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
 
-use super::link::{Endpoints, PAUSE, TargetLink, failure_text, is_read};
+use super::endpoints::{Endpoints, PAUSE, TargetLink, failure_text, is_read};
 use super::{
     CALL_TIMEOUT, Client, RESPONSES_MAX, Raw, RequestSender, ResponseReceiver, forward_responses,
     request_channel,
