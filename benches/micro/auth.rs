@@ -14,8 +14,8 @@ use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_store::{Store, View};
 
 const ROLES: u64 = 100;
-const RANGES_OF_A_ROLE: u64 = 100;
-const ROLES_OF_A_USER: u64 = 3;
+const RANGES_PER_ROLE: u64 = 100;
+const ROLES_PER_USER: u64 = 3;
 
 fn main() {
     let micro = Micro::from_arguments();
@@ -24,7 +24,7 @@ fn main() {
         for nth in 0..operations {
             let user = user(nth * 7 % 1000).into();
             let caller = Caller { user, revision: view.auth().revision() };
-            let key = key(nth % ROLES, nth % RANGES_OF_A_ROLE);
+            let key = key(nth % ROLES, nth % RANGES_PER_ROLE);
             let permitted = view.auth().check_range(Some(&caller), &key, b"");
             hash.add_number(u64::from(permitted.is_ok()));
         }
@@ -32,12 +32,12 @@ fn main() {
     };
     // The first check merges each user's ranges.
     let warm = |_| {
-        let view = guarded(1000).view();
+        let view = store_with_users(1000).view();
         checked(view.clone(), 1000);
         view
     };
     micro.run("permission check, 1,000 users", 2_000_000, warm, checked);
-    micro.run("change of a user among 10,000", 1_000, |_| guarded(10_000), changes);
+    micro.run("change of a user among 10,000", 1_000, |_| store_with_users(10_000), changes);
 }
 
 fn user(nth: u64) -> String {
@@ -53,7 +53,7 @@ fn key(role: u64, range: u64) -> Bytes {
 }
 
 /// A store with this number of users and authentication enabled.
-fn guarded(users: u64) -> Store {
+fn store_with_users(users: u64) -> Store {
     let mut requests = vec![AuthRequest::UserAdd(AuthUserAddRequest {
         name: ROOT.to_owned(),
         ..AuthUserAddRequest::default()
@@ -61,7 +61,7 @@ fn guarded(users: u64) -> Store {
     requests.push(grant(ROOT.to_owned(), ROOT.to_owned()));
     for nth in 0..ROLES {
         requests.push(AuthRequest::RoleAdd(AuthRoleAddRequest { name: role(nth) }));
-        for range in 0..RANGES_OF_A_ROLE {
+        for range in 0..RANGES_PER_ROLE {
             let key = format!("/{nth:03}/{range:03}/").into();
             let range_end = format!("/{nth:03}/{range:03}0").into();
             let perm_type = permission::Type::Readwrite.into();
@@ -76,7 +76,7 @@ fn guarded(users: u64) -> Store {
             name,
             ..AuthUserAddRequest::default()
         }));
-        let roles = (0..ROLES_OF_A_USER).map(|of| role((nth + of * 31) % ROLES));
+        let roles = (0..ROLES_PER_USER).map(|of| role((nth + of * 31) % ROLES));
         requests.extend(roles.map(|role| grant(user(nth), role)));
     }
     requests.push(AuthRequest::Enable(AuthEnableRequest {}));

@@ -295,7 +295,7 @@ impl Cluster {
                 wanted = leader.and_then(|leader| Some(statuses[leader].as_ref()?.raft_index));
             }
             let applied = statuses[nth].as_ref()?.raft_applied_index;
-            if applied >= wanted? { Some(()) } else { None }
+            (applied >= wanted?).then_some(())
         })
     }
 

@@ -37,9 +37,10 @@ impl Micro {
         mut prepare: impl FnMut(u64) -> S,
         mut body: impl FnMut(S, u64) -> u64,
     ) {
-        let (operations, repetitions) = match self.full_size {
-            true => (operations, REPETITIONS),
-            false => ((operations / TEST_DIVISOR).max(1), 1),
+        let (operations, repetitions) = if self.full_size {
+            (operations, REPETITIONS)
+        } else {
+            ((operations / TEST_DIVISOR).max(1), 1)
         };
         let mut hashes = Vec::new();
         let mut times = Vec::new();

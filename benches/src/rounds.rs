@@ -75,9 +75,10 @@ pub fn judge(load: &str, base: &[Round], head: &[Round], is_paired: bool) -> Vec
     let row = |Metric { name, value, tolerance, is_tail }| {
         let base: Vec<_> = base.iter().map(value).collect();
         let head: Vec<_> = head.iter().map(value).collect();
-        let ratio = match is_paired {
-            true => Ratio::of_pairs(&base, &head),
-            false => Ratio::of_independent(&base, &head),
+        let ratio = if is_paired {
+            Ratio::of_pairs(&base, &head)
+        } else {
+            Ratio::of_independent(&base, &head)
         };
         let base = figure(median(&base).unwrap_or_default());
         let head = figure(median(&head).unwrap_or_default());

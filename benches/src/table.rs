@@ -36,9 +36,10 @@ impl Display for Table {
         for (nth, row) in self.rows.iter().enumerate() {
             write!(f, "|")?;
             for (column, (cell, &width)) in row.iter().zip(&widths).enumerate() {
-                match column < self.text_columns {
-                    true => write!(f, " {cell:width$} |")?,
-                    false => write!(f, " {cell:>width$} |")?,
+                if column < self.text_columns {
+                    write!(f, " {cell:width$} |")?
+                } else {
+                    write!(f, " {cell:>width$} |")?
                 }
             }
             writeln!(f)?;

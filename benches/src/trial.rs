@@ -69,9 +69,10 @@ impl TrialArgs {
         let part = self.only.as_deref().unwrap_or_default();
         let chosen = all.iter().filter(|workload| workload.name.contains(part));
         let chosen: Vec<Workload> = chosen.copied().collect();
-        match chosen.is_empty() {
-            true => Err(io::Error::other("--only: no load has a name that contains it")),
-            false => Ok(chosen),
+        if chosen.is_empty() {
+            Err(io::Error::other("--only: no load has a name that contains it"))
+        } else {
+            Ok(chosen)
         }
     }
 }

@@ -161,11 +161,10 @@ impl Workload {
     pub fn fill(&self, has_transactions: bool) -> Vec<String> {
         let Workload { keys, value_bytes, .. } = *self;
         let puts = keys.min(FILL_PUTS).min(FILL_BYTES / value_bytes);
-        let command = match has_transactions {
-            true => {
-                format!("txn-put --clients=32 --txn-ops={puts} --total={}", keys.div_ceil(puts))
-            }
-            false => format!("put --clients=1000 --sequential-keys --total={keys}"),
+        let command = if has_transactions {
+            format!("txn-put --clients=32 --txn-ops={puts} --total={}", keys.div_ceil(puts))
+        } else {
+            format!("put --clients=1000 --sequential-keys --total={keys}")
         };
         words(&format!(
             "{command} --conns=4 --key-size={KEY_BYTES} --val-size={value_bytes} --key-space-size={keys}"

@@ -88,9 +88,10 @@ fn no_status_error<T>(flag: &str, responses: &[Result<T, UnaryError>]) -> String
     let needs_login = responses
         .iter()
         .any(|it| matches!(it, Err(UnaryError::Call(error)) if error.needs_login()));
-    let reason = match needs_login {
-        true => "the cluster requires authentication: log in with --user",
-        false => "no endpoint responds",
+    let reason = if needs_login {
+        "the cluster requires authentication: log in with --user"
+    } else {
+        "no endpoint responds"
     };
     format!("{flag}: {reason}{}", error_lines(responses))
 }
@@ -105,9 +106,10 @@ pub(crate) async fn reachable_endpoints(endpoints: &[Endpoint]) -> Result<Vec<En
     let responses = members::statuses(endpoints, STATUS_TIMEOUT).await;
     let reachable = endpoints.iter().zip(&responses).filter(|(_, response)| response.is_ok());
     let reachable: Vec<Endpoint> = reachable.map(|(endpoint, _)| endpoint.clone()).collect();
-    match reachable.is_empty() {
-        true => Err(no_status_error("--survive-failover", &responses)),
-        false => Ok(reachable),
+    if reachable.is_empty() {
+        Err(no_status_error("--survive-failover", &responses))
+    } else {
+        Ok(reachable)
     }
 }
 

@@ -89,9 +89,10 @@ impl Failover for MemberChooser {
     /// The leader with `--target-leader`, and else the endpoint after `failed`.
     fn next_server<'a>(&'a self, failed: &'a Dial) -> NextServer<'a> {
         Box::pin(async {
-            Ok(match self.plan.target_leader {
-                true => self.plan.dials[self.leader_index().await?].clone(),
-                false => dial_after(&self.plan.dials, failed),
+            Ok(if self.plan.target_leader {
+                self.plan.dials[self.leader_index().await?].clone()
+            } else {
+                dial_after(&self.plan.dials, failed)
             })
         })
     }

@@ -223,10 +223,12 @@ mod tests {
     #[test]
     fn merged_records_equal_one_record_of_all() {
         let events = [(1_000, 0, false), (2_500_000_000, 900_000, false), (2_600_000_000, 0, true)];
-        let add = |record: &mut LoadMeasurements, &(now, due, fails): &(u64, u64, bool)| match fails
-        {
-            true => record.record_error(now, "error".into()),
-            false => record.record_response(now, due, 7),
+        let add = |record: &mut LoadMeasurements, &(now, due, fails): &(u64, u64, bool)| {
+            if fails {
+                record.record_error(now, "error".into())
+            } else {
+                record.record_response(now, due, 7)
+            }
         };
         let mut one = LoadMeasurements::new();
         let mut first = LoadMeasurements::new();

@@ -36,9 +36,10 @@ pub(crate) fn run(
 ) -> Result<FinishedRun, String> {
     let schedule = Arc::new(Schedule::new(cli.total_requests(), cli.rate(), cli.common.duration));
     let connections = plan_connections(cli, endpoints)?;
-    let failover = match cli.common.survive_failover {
-        true => Some(plan_failover(cli, failover_endpoints)?),
-        false => None,
+    let failover = if cli.common.survive_failover {
+        Some(plan_failover(cli, failover_endpoints)?)
+    } else {
+        None
     };
     let thread_count = connections.len();
     let plan_thread = |(thread_index, connections)| {

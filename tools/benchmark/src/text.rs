@@ -24,9 +24,10 @@ impl Display for TextReport<'_> {
             self.write_summary(f)?;
             self.write_histogram(f)?;
             self.write_percentiles(f)?;
-            match self.sample {
-                true => self.write_seconds_as_csv(f)?,
-                false => self.write_seconds_as_table(f)?,
+            if self.sample {
+                self.write_seconds_as_csv(f)?
+            } else {
+                self.write_seconds_as_table(f)?
             }
         }
         self.write_request_kinds(f)?;

@@ -61,10 +61,7 @@ impl Workload {
             lease: args.lease.unwrap_or(0),
             ..PutRequest::default()
         };
-        let order = match args.sequential_keys {
-            true => Order::Sequential,
-            false => Order::Random { seed },
-        };
+        let order = if args.sequential_keys { Order::Sequential } else { Order::Random { seed } };
         Ok(Workload {
             message: framed(&request),
             keys: Some(Keys::new(pairs.key_size, pairs.key_space_size, order)?),

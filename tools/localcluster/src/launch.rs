@@ -1,9 +1,9 @@
 //! Starts members and waits until they are ready.
 
-use crate::ask;
 use crate::cluster::Cluster;
 use crate::failure::Failure;
 use crate::process::{Process, ProcessState};
+use crate::status_requests;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::process::CommandExt;
@@ -16,7 +16,7 @@ const LOG_LINES_SHOWN: usize = 15;
 /// How long to wait for a member's ports to become free: they stay in use for a moment after its
 /// previous process has exited.
 const PORTS_TIMEOUT: Duration = Duration::from_secs(2);
-const ASK_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Cluster {
     /// Fails if one of the member's ports is still in use after [`PORTS_TIMEOUT`].
@@ -34,7 +34,7 @@ impl Cluster {
                         _ => format!("{name}: port {port}: {error}"),
                     }));
                 }
-                thread::sleep(ASK_INTERVAL);
+                thread::sleep(POLL_INTERVAL);
             }
         }
         Ok(())
@@ -78,13 +78,13 @@ impl Cluster {
                     log.display()
                 )));
             }
-            thread::sleep(ASK_INTERVAL);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Finds a member among `indexes` that is not ready, and says why.
     fn not_ready(&self, indexes: &[usize]) -> Result<Option<(usize, String)>, Failure> {
-        let answers = ask::all(self)?;
+        let answers = status_requests::all(self)?;
         for &nth in indexes {
             match &answers[nth] {
                 None => return Ok(Some((nth, "it does not run".into()))),

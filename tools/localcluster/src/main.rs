@@ -3,14 +3,14 @@
 //! Members run in the background. `start` ends when the cluster is ready. Later commands find the
 //! members in the files of the cluster's directory ([`cluster`]). [`process`] identifies a process
 //! by its id and start time, so that no other process gets a signal after the id was reused.
-//! [`launch`] starts members, [`ask`] requests their status. Each command has its own file.
+//! [`launch`] starts members, [`status_requests`] requests their status. Each command has its own
+//! file.
 //!
 //! Exit codes: 0, success; 1, failure; 2, the command line is wrong, or the command is invalid in
 //! the current state of the cluster.
 //!
 //! To add and remove members, use `urdctl member` or `etcdctl member`.
 
-mod ask;
 mod clean;
 mod cluster;
 mod failure;
@@ -21,6 +21,7 @@ mod restart;
 mod signal;
 mod start;
 mod status;
+mod status_requests;
 mod stop;
 
 use clap::{Parser, Subcommand};

@@ -1,9 +1,9 @@
 //! `localcluster status`: prints the members' processes and status.
 
-use crate::ask::{self, StatusResult};
 use crate::cluster::{Cluster, ClusterFileMember};
 use crate::failure::Failure;
 use crate::process::ProcessState;
+use crate::status_requests::{self, StatusResult};
 use clap::ValueEnum;
 use serde::Serialize;
 use std::io::Write;
@@ -43,7 +43,7 @@ struct Row {
 
 pub(crate) fn run(dir: &Path, args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let cluster = Cluster::open(dir)?;
-    let responses = ask::all(&cluster)?;
+    let responses = status_requests::all(&cluster)?;
     let members = cluster.settings.members.iter().zip(responses);
     let rows: Vec<Row> = members.map(|(member, response)| row(member, response)).collect();
     match args.write_out {

@@ -75,9 +75,10 @@ struct MemoryGroup(PathBuf);
 impl MemoryGroup {
     fn create() -> io::Result<MemoryGroup> {
         let version_1 = Path::new("/sys/fs/cgroup/memory");
-        let (parent, limit) = match version_1.is_dir() {
-            true => (version_1, "memory.limit_in_bytes"),
-            false => (Path::new("/sys/fs/cgroup"), "memory.max"),
+        let (parent, limit) = if version_1.is_dir() {
+            (version_1, "memory.limit_in_bytes")
+        } else {
+            (Path::new("/sys/fs/cgroup"), "memory.max")
         };
         let path = parent.join(format!("urd-figures-{}", std::process::id()));
         let named = |error| io::Error::other(format!("{}: {error}", path.display()));

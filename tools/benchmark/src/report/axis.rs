@@ -35,10 +35,11 @@ impl Axis {
     pub(super) fn logarithmic(unit: Unit, values: impl Iterator<Item = f64> + Clone) -> Axis {
         let lowest = values.clone().fold(f64::INFINITY, f64::min).max(LATENCY_NS_MIN);
         let highest = values.fold(lowest, f64::max);
-        let (bottom, top) = match lowest.is_finite() {
-            true => (round_below(lowest), round_above(highest)),
+        let (bottom, top) = if lowest.is_finite() {
+            (round_below(lowest), round_above(highest))
+        } else {
             // There are no values, so any range will do.
-            false => (1.0, 10.0),
+            (1.0, 10.0)
         };
         Axis { unit, scale: Scale::Logarithmic { bottom, top } }
     }

@@ -122,9 +122,10 @@ fn most_frequent_errors(errors: &BTreeMap<String, u64>) -> BTreeMap<String, u64>
     sorted.sort_by_key(|&(_, count)| std::cmp::Reverse(count));
     let mut kept = BTreeMap::new();
     for (rank, (text, count)) in sorted.into_iter().enumerate() {
-        let text = match rank < ERRORS_MAX {
-            true => text.chars().take(ERROR_CHARACTERS_MAX).collect(),
-            false => "other errors".to_owned(),
+        let text = if rank < ERRORS_MAX {
+            text.chars().take(ERROR_CHARACTERS_MAX).collect()
+        } else {
+            "other errors".to_owned()
         };
         *kept.entry(text).or_default() += count;
     }

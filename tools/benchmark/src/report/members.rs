@@ -141,7 +141,7 @@ impl Samples {
         let cpu_seconds_between = |begin: f64, end: f64| {
             let used_seconds = sample_at(end)?.cpu_seconds - sample_at(begin)?.cpu_seconds;
             // The difference is negative if a restart reset the counter.
-            if used_seconds >= 0.0 { Some(used_seconds) } else { None }
+            (used_seconds >= 0.0).then_some(used_seconds)
         };
         let cpu = timeline.interval_bounds().map(|(begin, end)| {
             let cores = cpu_seconds_between(begin, end)? / (end - begin).max(f64::EPSILON);
@@ -195,10 +195,12 @@ fn parse_sample(metrics: &str) -> Option<Sample> {
 fn parse_program(metrics: &str) -> String {
     let version = metrics.lines().find_map(|line| line.strip_prefix("etcd_server_version{"));
     let version = version.and_then(|labels| labels.split('"').nth(1)).unwrap_or_default();
-    match metrics.lines().any(|line| line.starts_with("urd_")) {
-        true => format!("Urd with the API of etcd {version}"),
-        false if version.is_empty() => String::new(),
-        false => format!("etcd {version}"),
+    if metrics.lines().any(|line| line.starts_with("urd_")) {
+        format!("Urd with the API of etcd {version}")
+    } else if version.is_empty() {
+        String::new()
+    } else {
+        format!("etcd {version}")
     }
 }
 

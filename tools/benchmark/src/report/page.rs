@@ -447,11 +447,10 @@ fn render_errors(runs: &[&ReportedRun]) -> String {
             );
         }
     }
-    match html.is_empty() {
-        true => html,
-        false => {
-            format!("<h2>Errors</h2>\n<table class=\"errors\"><tbody>\n{html}</tbody></table>\n")
-        }
+    if html.is_empty() {
+        html
+    } else {
+        format!("<h2>Errors</h2>\n<table class=\"errors\"><tbody>\n{html}</tbody></table>\n")
     }
 }
 

@@ -131,9 +131,10 @@ impl Plot {
             let lowest = series.values().fold(f64::INFINITY, f64::min);
             let highest = series.values().fold(0.0, f64::max);
             let show = |value| self.y_axis.unit.format_value(value);
-            match lowest.is_finite() {
-                true => format!("{} from {} to {}", series.name, show(lowest), show(highest)),
-                false => format!("{} without values", series.name),
+            if lowest.is_finite() {
+                format!("{} from {} to {}", series.name, show(lowest), show(highest))
+            } else {
+                format!("{} without values", series.name)
             }
         };
         let ranges: Vec<String> = self.series.iter().map(range).collect();

@@ -216,9 +216,10 @@ impl Fairness {
                 let error = format!("--server-pid={pid}: there is no such process");
                 return thread.record_error(KIND_PUT_BESIDE, error);
             };
-            let counter = match self.listers_may_begin.load(Ordering::SeqCst) {
-                true => "server-bytes-beside",
-                false => "server-bytes-alone",
+            let counter = if self.listers_may_begin.load(Ordering::SeqCst) {
+                "server-bytes-beside"
+            } else {
+                "server-bytes-alone"
             };
             thread.measurements.borrow_mut().raise_counter_to(counter, bytes);
             Timer::new(MEMORY_INTERVAL).await;

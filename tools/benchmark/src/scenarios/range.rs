@@ -5,6 +5,7 @@ use super::thread::{LoadClient, Method, ScenarioThread};
 use crate::args::RangeArgs;
 use crate::workload::range_request;
 use bytes::Bytes;
+use std::fmt;
 use std::time::Instant;
 use urd_proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use urd_proto::mvccpb::KeyValue;
@@ -31,11 +32,24 @@ pub(super) struct RangeTotals {
 
 pub(super) type OnPair<'a> = &'a mut dyn FnMut(KeyValue);
 
-/// Error text for a broken `RangeStream`. With `--survive-failover`, the range is then read again.
-pub(super) const INTERRUPTED: &str = "the stream was interrupted";
+pub(super) enum RangeError {
+    /// The stream broke with an error that `--survive-failover` tolerates. The caller may retry.
+    Interrupted,
+    NoRangeStream(CallError),
+    Failed(String),
+}
 
-/// The beginning of the error text for a server that does not implement `RangeStream`.
-pub(super) const NO_RANGE_STREAM: &str = "the server has no RangeStream";
+impl fmt::Display for RangeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Interrupted => f.write_str("the stream was interrupted"),
+            Self::NoRangeStream(error) => {
+                write!(f, "the server has no RangeStream (etcd has it since 3.7): {error}")
+            }
+            Self::Failed(text) => f.write_str(text),
+        }
+    }
+}
 
 impl Range {
     pub(crate) fn new(args: &RangeArgs) -> Range {
@@ -54,14 +68,12 @@ impl RequestScenario for Range {
         client: &LoadClient,
         _: u64,
     ) -> Result<Instant, String> {
-        let (counter, totals) = match self.stream {
-            true => {
-                ("chunks", read_stream(thread, &client.channel, &self.request, &mut drop).await?)
-            }
-            false => {
-                ("pages", read_pages(thread, &client.channel, &self.request, &mut drop).await?)
-            }
+        let (counter, outcome) = if self.stream {
+            ("chunks", read_stream(thread, &client.channel, &self.request, &mut drop).await)
+        } else {
+            ("pages", read_pages(thread, &client.channel, &self.request, &mut drop).await)
         };
+        let totals = outcome.map_err(|error| error.to_string())?;
         thread.add_to_counter("keys", totals.keys);
         thread.add_to_counter(counter, totals.parts);
         Ok(totals.finished_at)
@@ -75,12 +87,13 @@ pub(super) async fn read_pages(
     channel: &Channel,
     request: &RangeRequest,
     on_pair: OnPair<'_>,
-) -> Result<RangeTotals, String> {
+) -> Result<RangeTotals, RangeError> {
     let mut request = request.clone();
     let mut keys = 0;
     let mut parts = 0;
     loop {
-        let (page, at): (RangeResponse, _) = thread.call(channel, Method::Range, &request).await?;
+        let (page, at): (RangeResponse, _) =
+            thread.call(channel, Method::Range, &request).await.map_err(RangeError::Failed)?;
         parts += 1;
         keys += page.kvs.len() as u64;
         if request.revision == 0 {
@@ -112,15 +125,13 @@ fn key_after(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 
-/// Reads all chunks of a RangeStream, and calls `on_pair` for each key-value pair. Fails with
-/// `INTERRUPTED` after an error that `--survive-failover` tolerates, so that the caller can begin
-/// again.
+/// Reads all chunks of a RangeStream, and calls `on_pair` for each key-value pair.
 pub(super) async fn read_stream(
     thread: &ScenarioThread,
     channel: &Channel,
     request: &RangeRequest,
     on_pair: OnPair<'_>,
-) -> Result<RangeTotals, String> {
+) -> Result<RangeTotals, RangeError> {
     let stream = channel.stream(Method::RangeStream.path_index(), framed(request));
     let mut totals = RangeTotals { keys: 0, parts: 0, revision: 0, finished_at: Instant::now() };
     loop {
@@ -128,11 +139,12 @@ pub(super) async fn read_stream(
             Ok(Some(message)) => message,
             Ok(None) => return Ok(totals),
             Err(error) => {
-                thread.fail_over_at_once(channel, error).map_err(range_stream_error_text)?;
-                return Err(INTERRUPTED.into());
+                thread.fail_over_at_once(channel, error).map_err(range_stream_error)?;
+                return Err(RangeError::Interrupted);
             }
         };
-        let chunk: RangeStreamResponse = thread.decode(message.bytes, "response")?;
+        let chunk: RangeStreamResponse =
+            thread.decode(message.bytes, "response").map_err(RangeError::Failed)?;
         let part = chunk.range_response.unwrap_or_default();
         totals.keys += part.kvs.len() as u64;
         totals.parts += 1;
@@ -145,14 +157,12 @@ pub(super) async fn read_stream(
     }
 }
 
-/// The text of a failed RangeStream call. It begins with `NO_RANGE_STREAM` if the server lacks that
-/// method.
-fn range_stream_error_text(error: CallError) -> String {
+fn range_stream_error(error: CallError) -> RangeError {
     match &error {
         CallError::Status { code, .. } if *code == UNIMPLEMENTED => {
-            format!("{NO_RANGE_STREAM} (etcd has it since 3.7): {error}")
+            RangeError::NoRangeStream(error)
         }
-        _ => error.to_string(),
+        _ => RangeError::Failed(error.to_string()),
     }
 }
 

@@ -330,7 +330,7 @@ impl ScenarioThread {
         {
             Timer::new(Duration::from_nanos(wait_ns).min(STOP_CHECK_INTERVAL)).await;
         }
-        if self.is_stopped.get() { None } else { Some(request) }
+        (!self.is_stopped.get()).then_some(request)
     }
 
     /// Ends the thread's load: [`next_due_request`](Self::next_due_request) returns `None` from now

@@ -62,9 +62,10 @@ impl Unary {
             {
                 let mut measurements = thread.measurements.borrow_mut();
                 let text = format!("compaction: {error}");
-                match thread.tolerates(&error) {
-                    true => measurements.record_tolerated_error(thread.schedule.now_ns(), text),
-                    false => measurements.record_error(thread.schedule.now_ns(), text),
+                if thread.tolerates(&error) {
+                    measurements.record_tolerated_error(thread.schedule.now_ns(), text)
+                } else {
+                    measurements.record_error(thread.schedule.now_ns(), text)
                 }
             }
         }

@@ -87,9 +87,12 @@ impl Watch {
         let key_count = u64::from(args.watched_key_total);
         let key_space_size = if args.key_space_size == 0 { key_count } else { args.key_space_size };
         check_key_size(args.key_size, key_space_size)?;
-        let key_number = |nth| match args.key_space_size == 0 || args.sequential_keys {
-            true => nth % key_space_size,
-            false => scale_below(seeded_random(seed, nth), key_space_size),
+        let key_number = |nth| {
+            if args.key_space_size == 0 || args.sequential_keys {
+                nth % key_space_size
+            } else {
+                scale_below(seeded_random(seed, nth), key_space_size)
+            }
         };
         let mut index_by_key = BTreeMap::new();
         let key_with_index = |nth| {
@@ -121,9 +124,10 @@ impl Watch {
         let per_stream = self.args.watch_per_stream;
         (stream_number * per_stream..(stream_number + 1) * per_stream).map(move |nth| {
             let (key, target) = this.key_and_target(nth);
-            let (key, range_end) = match this.args.prefix {
-                true => (Self::PREFIX.into(), prefix_end(Self::PREFIX.as_bytes())),
-                false => (key, Bytes::new()),
+            let (key, range_end) = if this.args.prefix {
+                (Self::PREFIX.into(), prefix_end(Self::PREFIX.as_bytes()))
+            } else {
+                (key, Bytes::new())
             };
             let request = WatchCreateRequest {
                 key,

@@ -304,9 +304,10 @@ impl<'a> Check<'a> {
         let request = &self.operations[nth].request;
         if let ClientRequest::LeaseRevoke(revoke) = request {
             // The revocation made a revision only if keys were attached.
-            return match model.is_attached(revoke.id, revision) {
-                true => Err(self.accuse(&[nth], "a lease is revoked and a key is still attached")),
-                false => Ok(()),
+            return if model.is_attached(revoke.id, revision) {
+                Err(self.accuse(&[nth], "a lease is revoked and a key is still attached"))
+            } else {
+                Ok(())
             };
         }
         let executed = model.execute_at(revision, request).map_err(|refusal| {

@@ -99,9 +99,12 @@ impl<'a> Changes<'a> {
     /// etcd compares with the end of a deletion as it is, so a deletion without an end conflicts
     /// with no put.
     fn add_put(&mut self, key: &'a Bytes) -> Validity {
-        let deletes = |it: &&DeleteRangeRequest| match it.range_end.is_empty() {
-            true => it.key == *key,
-            false => it.key <= *key && *key < it.range_end,
+        let deletes = |it: &&DeleteRangeRequest| {
+            if it.range_end.is_empty() {
+                it.key == *key
+            } else {
+                it.key <= *key && *key < it.range_end
+            }
         };
         require(!self.puts.contains(&key) && !self.deletions.iter().any(deletes), DUPLICATE_KEY)?;
         self.puts.push(key);

@@ -117,7 +117,7 @@ fn parse(mut bytes: &[u8]) -> Option<Vec<RawCommand>> {
         requests.push((kind, message.to_vec()));
         bytes = rest;
     }
-    if bytes.is_empty() { Some(requests) } else { None }
+    bytes.is_empty().then_some(requests)
 }
 
 fn encode(requests: &[RawCommand]) -> Vec<u8> {

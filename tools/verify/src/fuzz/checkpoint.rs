@@ -55,7 +55,7 @@ fn run(set: &CheckpointSample, edits: &Edits<'_>) -> FuzzOutcome {
     }
     let mut outcome = FuzzOutcome::default();
     let mut warnings = Vec::new();
-    let states = if edits.can_forge() { None } else { Some(&set.states[..]) };
+    let states = (!edits.can_forge()).then_some(&set.states[..]);
     match block_on(storage::read(&disk, &mut warnings)) {
         Err(error) => outcome.text(&error),
         Ok(engine) => check(engine, states, &mut outcome),

@@ -75,7 +75,7 @@ fn run(set: &EngineSample, edits: &Edits<'_>) -> FuzzOutcome {
     if edits.fixes_checksums {
         files.iter_mut().filter_map(|file| file.bytes.get_mut(head..)).for_each(fix_checksums);
     }
-    let states = if edits.can_forge() { None } else { Some(&set.states[..]) };
+    let states = (!edits.can_forge()).then_some(&set.states[..]);
     if set.is_stream {
         block_on(state::install(&files, states.map(|states| states[1]), &mut outcome));
         return outcome;

@@ -17,7 +17,7 @@ use urd_rpc::cors::Origins;
 use urd_rpc::gateway::{self, GatewaySettings};
 use urd_rpc::{Body, BodyPieces, ClientInfo};
 
-use super::node::RaftlessMember;
+use super::raftless_member::RaftlessMember;
 use super::target::FuzzTarget;
 use super::{FuzzOutcome, mutate};
 

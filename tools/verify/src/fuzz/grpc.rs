@@ -18,7 +18,7 @@ use urd_rpc::{
     Status,
 };
 
-use super::node::RaftlessMember;
+use super::raftless_member::RaftlessMember;
 use super::target::FuzzTarget;
 use super::{FuzzOutcome, mutate, protobuf, samples};
 

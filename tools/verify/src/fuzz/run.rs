@@ -330,9 +330,10 @@ impl Loop<'_> {
         }
         // Half of the time use one of the newest inputs, which were changed least often.
         let recent = corpus.len() / 4;
-        let at = match random.bool() {
-            true => random.usize(corpus.len() - recent - 1..corpus.len()),
-            false => random.usize(..corpus.len()),
+        let at = if random.bool() {
+            random.usize(corpus.len() - recent - 1..corpus.len())
+        } else {
+            random.usize(..corpus.len())
         };
         let mut input = corpus[at].clone();
         let mut changes = 1;

@@ -67,7 +67,7 @@ fn run(set: &SnapshotSample, edits: &Edits<'_>) -> FuzzOutcome {
         fix_checksums(&mut chunks);
     }
     let mut outcome = FuzzOutcome::default();
-    let state = if edits.can_forge() { None } else { Some(set.state) };
+    let state = (!edits.can_forge()).then_some(set.state);
     block_on(install(&chunks, state, &mut outcome));
     outcome
 }

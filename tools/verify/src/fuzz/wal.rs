@@ -262,8 +262,7 @@ impl Writer {
         };
         let payloads: Vec<(u64, Vec<u8>)> =
             (first..first + count).map(|index| (index, payload(index))).collect();
-        let hard_state =
-            if version.is_multiple_of(3) { Some(version.to_le_bytes().to_vec()) } else { None };
+        let hard_state = version.is_multiple_of(3).then(|| version.to_le_bytes().to_vec());
         let entries: Vec<NewEntry<'_>> = payloads
             .iter()
             .map(|(index, payload)| NewEntry {

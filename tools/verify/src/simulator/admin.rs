@@ -90,7 +90,7 @@ impl Admin {
         rng: &mut Rng,
     ) -> Option<OperatorCall> {
         let is_lost = |id: u64| {
-            members.get(&id).is_some_and(|member| member.hurt.is_some() || member.is_gone)
+            members.get(&id).is_some_and(|member| member.unrecoverable.is_some() || member.is_gone)
         };
         if let Some(lost) = known.iter().find(|member| is_lost(member.id)) {
             return Some(self.remove(lost.id));

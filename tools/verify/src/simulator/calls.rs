@@ -82,7 +82,7 @@ impl ClientCall {
             Self::Read(_) => return Ok(ClientReply::Read(Message::decode(message)?)),
             Self::KeepAlive(_) => {
                 let ttl = LeaseKeepAliveResponse::decode(message)?.ttl;
-                return Ok(ClientReply::KeptAlive(if ttl > 0 { Some(ttl) } else { None }));
+                return Ok(ClientReply::KeptAlive((ttl > 0).then_some(ttl)));
             }
             Self::Write(command) => command,
         };

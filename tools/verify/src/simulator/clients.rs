@@ -93,11 +93,7 @@ impl Clients {
             padding: settings.space.padding,
             load: settings.scale.load.map(|shape| BackgroundLoad::new(shape, settings.seed)),
             load_call: 0,
-            varied: if settings.scale.is_varied {
-                Some(VariedRequests::new(settings))
-            } else {
-                None
-            },
+            varied: settings.scale.is_varied.then(|| VariedRequests::new(settings)),
             history: Vec::new(),
             under_way: BTreeMap::new(),
             next: 1,
@@ -217,7 +213,7 @@ impl Clients {
                 if answer.is_refused_for_space() {
                     self.refused_for_space += 1;
                 }
-                let ended = if answer == ClientOutcome::Unknown { None } else { Some(now * 1000) };
+                let ended = (answer != ClientOutcome::Unknown).then(|| now * 1000);
                 let begun = begun * 1000;
                 let operation = ClientOperation { client, begun, ended, request, answer };
                 self.newest = self.newest.max(operation.revision().unwrap_or(0));
@@ -365,9 +361,10 @@ impl Clients {
         };
         let compare = if rng.u32(0..8) == 0 { Vec::new() } else { vec![compare] };
         let success = self.branch(rng, key.clone());
-        let failure = match rng.bool() {
-            true => vec![op(Op::RequestRange(RangeRequest { key, ..RangeRequest::default() }))],
-            false => self.branch(rng, key),
+        let failure = if rng.bool() {
+            vec![op(Op::RequestRange(RangeRequest { key, ..RangeRequest::default() }))]
+        } else {
+            self.branch(rng, key)
         };
         let txn = TxnRequest { compare, success, failure };
         if rng.u32(0..4) == 0 { self.nest(rng, txn) } else { txn }

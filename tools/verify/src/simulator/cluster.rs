@@ -1,6 +1,7 @@
 //! The cluster: members, links, clients and operators share one clock, and one event happens after
 //! another.
 
+mod administration;
 mod ending;
 mod event;
 mod failover;
@@ -10,7 +11,6 @@ mod operator;
 mod operator_progress;
 mod repairs;
 mod restarts;
-mod rounds;
 mod take_over;
 
 use std::cell::RefCell;
@@ -57,8 +57,8 @@ pub(super) struct SimulatedCluster {
     rng: Rng,
     /// Ordered by time, then by the order in which they were scheduled.
     events: BTreeMap<(Time, u64), ScheduledEvent>,
-    thought_of: u64,
-    happened: u64,
+    events_scheduled: u64,
+    events_run: u64,
     members: BTreeMap<u64, SimulatedMember>,
     network: SimulatedNetwork,
     clients: Clients,
@@ -71,7 +71,7 @@ pub(super) struct SimulatedCluster {
     operator: Operator,
     sites: Rc<Sites>,
     jobs: u64,
-    counts: FaultCounts,
+    fault_counts: FaultCounts,
     /// The time with faults is over, and clients send no more requests.
     is_calm: bool,
     /// The operator disarms alarms from then on.
@@ -79,7 +79,7 @@ pub(super) struct SimulatedCluster {
     /// No outage begins before this time.
     next_outage: Time,
     starts: u64,
-    states_taken: u64,
+    snapshots_installed: u64,
     /// Number of terms that had a leader before the faults ended.
     leaders: u64,
 }
@@ -94,8 +94,8 @@ impl SimulatedCluster {
             origin: Instant::now(),
             now: 0,
             events: BTreeMap::new(),
-            thought_of: 0,
-            happened: 0,
+            events_scheduled: 0,
+            events_run: 0,
             members: BTreeMap::new(),
             network: SimulatedNetwork::new(settings.links.clone()),
             clients: Clients::new(&settings),
@@ -107,12 +107,12 @@ impl SimulatedCluster {
             operator: Operator::default(),
             sites: Rc::new(Sites::new(&settings.sites, settings.seed)),
             jobs: 0,
-            counts: FaultCounts::new(),
+            fault_counts: FaultCounts::new(),
             is_calm: false,
             alarms_until: 0,
             next_outage: 0,
             starts: 0,
-            states_taken: 0,
+            snapshots_installed: 0,
             leaders: 0,
             rng,
             settings,
@@ -140,8 +140,8 @@ impl SimulatedCluster {
     }
 
     fn at(&mut self, time: Time, event: ScheduledEvent) {
-        self.thought_of += 1;
-        self.events.insert((time, self.thought_of), event);
+        self.events_scheduled += 1;
+        self.events.insert((time, self.events_scheduled), event);
     }
 
     pub(super) fn run_until(&mut self, end: Time) -> Result<(), ClusterViolation> {
@@ -151,16 +151,16 @@ impl SimulatedCluster {
                 break;
             }
             self.now = time;
-            self.happened += 1;
-            self.happen(event)?;
+            self.events_run += 1;
+            self.run_event(event)?;
         }
         self.now = self.now.max(end);
         Ok(())
     }
 
-    fn happen(&mut self, event: ScheduledEvent) -> Result<(), ClusterViolation> {
+    fn run_event(&mut self, event: ScheduledEvent) -> Result<(), ClusterViolation> {
         match event {
-            ScheduledEvent::Tick { member, life } => self.tick(member, life),
+            ScheduledEvent::Tick { member, incarnation } => self.tick(member, incarnation),
             ScheduledEvent::Message { message, program, state } => {
                 self.arrive(message, program, state)
             }
@@ -169,14 +169,18 @@ impl SimulatedCluster {
             }
             ScheduledEvent::PeerCall { from, call } => self.take_call(from, &call),
             ScheduledEvent::PeerReply { to, number, reply } => self.take_reply(to, number, reply),
-            ScheduledEvent::Repair { member, life } => self.poll_repair(member, life),
+            ScheduledEvent::Repair { member, incarnation } => self.poll_repair(member, incarnation),
             ScheduledEvent::Refused { member } => {
                 self.change(member, |process| process.push_peer(PeerEvent::Removed))
             }
-            ScheduledEvent::Disk { member, life, job } => self.disk(member, life, job),
-            ScheduledEvent::Pass { member, life } if self.is_up(member, life) => self.work(member),
+            ScheduledEvent::Disk { member, incarnation, job } => {
+                self.disk(member, incarnation, job)
+            }
+            ScheduledEvent::Pass { member, incarnation } if self.is_up(member, incarnation) => {
+                self.work(member)
+            }
             ScheduledEvent::Start { member } => self.start(member),
-            ScheduledEvent::Restart { member, life } if self.is_up(member, life) => {
+            ScheduledEvent::Restart { member, incarnation } if self.is_up(member, incarnation) => {
                 self.restart_for_repair(member);
                 Ok(())
             }
@@ -187,8 +191,8 @@ impl SimulatedCluster {
             ScheduledEvent::Call { member, call, what } => self.call(member, call, what),
             ScheduledEvent::Reply { call, reply } => self.end_call(call, reply),
             ScheduledEvent::Fault => self.fault(),
-            ScheduledEvent::Mend { member, life } => {
-                self.mend(member, life);
+            ScheduledEvent::Mend { member, incarnation } => {
+                self.mend(member, incarnation);
                 Ok(())
             }
             ScheduledEvent::LeadAgain { member, since } => self.lead_again(member, since),
@@ -202,26 +206,28 @@ impl SimulatedCluster {
     }
 
     /// Whether this process still runs.
-    fn is_up(&self, member: u64, life: u64) -> bool {
-        self.members.get(&member).is_some_and(|it| it.life == life && it.process.is_some())
+    fn is_up(&self, member: u64, incarnation: u64) -> bool {
+        self.members
+            .get(&member)
+            .is_some_and(|it| it.incarnation == incarnation && it.process.is_some())
     }
 
     /// When a paused process continues.
-    fn hangs_until(&self, member: u64) -> Option<Time> {
+    fn paused_until(&self, member: u64) -> Option<Time> {
         self.members.get(&member).map(|it| it.paused_until).filter(|until| *until > self.now)
     }
 
-    fn tick(&mut self, id: u64, life: u64) -> Result<(), ClusterViolation> {
-        if !self.is_up(id, life) {
+    fn tick(&mut self, id: u64, incarnation: u64) -> Result<(), ClusterViolation> {
+        if !self.is_up(id, incarnation) {
             return Ok(());
         }
         let drift = self.members.get(&id).map_or(0, |member| member.drift);
         let tick = self.settings.tick * 1_000_000 / 1_000_000_u64.saturating_add_signed(drift);
-        if let Some(until) = self.hangs_until(id) {
-            self.at(until, ScheduledEvent::Tick { member: id, life });
+        if let Some(until) = self.paused_until(id) {
+            self.at(until, ScheduledEvent::Tick { member: id, incarnation });
             return Ok(());
         }
-        self.after(tick, ScheduledEvent::Tick { member: id, life });
+        self.after(tick, ScheduledEvent::Tick { member: id, incarnation });
         self.ping(id);
         let is_busy = !self.is_calm;
         let stops = self.may_stop_for_repair(id);
@@ -245,9 +251,9 @@ impl SimulatedCluster {
 
     /// Runs a pass of a process, and carries out its effects.
     fn work(&mut self, id: u64) -> Result<(), ClusterViolation> {
-        let life = self.members.get(&id).map_or(0, |member| member.life);
-        if let Some(until) = self.hangs_until(id) {
-            self.at(until, ScheduledEvent::Pass { member: id, life });
+        let incarnation = self.members.get(&id).map_or(0, |member| member.incarnation);
+        if let Some(until) = self.paused_until(id) {
+            self.at(until, ScheduledEvent::Pass { member: id, incarnation });
             return Ok(());
         }
         let origin = self.origin;
@@ -263,7 +269,7 @@ impl SimulatedCluster {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let clock = member.clock(origin, now);
         let Some(process) = &mut member.process else { return Ok(()) };
-        let read = self.watchers.open_and_read(id, life, process, now, &mut self.rng);
+        let read = self.watchers.open_and_read(id, incarnation, process, now, &mut self.rng);
         ClusterChecker::Protocol.check(read)?;
         let entries = process.take_entries();
         let (mut effects, results) = process.take_effects();
@@ -273,31 +279,33 @@ impl SimulatedCluster {
         ClusterChecker::Permissions.check(self.judge_access(id, entries, &effects, &results))?;
         self.carry_out(id, effects)?;
         self.schedule_results(results)?;
-        self.look_at_reads(id)?;
+        self.handle_found_damage(id)?;
         match passed {
             Ok(next) => {
-                let soon = if next.is_now { Some(self.settings.disk_delay / 10 + 1) } else { None };
+                let soon = next.is_now.then_some(self.settings.disk_delay / 10 + 1);
                 let later = next.at.map(|at| at.saturating_duration_since(clock).as_micros());
                 let later = later.map(|delay| u64::try_from(delay).unwrap_or(u64::MAX).max(1));
                 if let Some(delay) = soon.into_iter().chain(later).min() {
-                    self.wake(id, life, delay);
+                    self.wake(id, incarnation, delay);
                 }
             }
             Err(end) => self.end(id, end)?,
         }
-        self.look_at_power(id);
+        self.handle_power_loss(id);
         Ok(())
     }
 
     /// Runs a pass after `delay`, unless one is planned earlier.
-    fn wake(&mut self, id: u64, life: u64, delay: Time) {
+    fn wake(&mut self, id: u64, incarnation: u64, delay: Time) {
         let at = self.now + delay;
-        let Some(member) = self.members.get_mut(&id).filter(|member| member.life == life) else {
+        let Some(member) =
+            self.members.get_mut(&id).filter(|member| member.incarnation == incarnation)
+        else {
             return;
         };
         if member.wakes_at.is_none_or(|earlier| at < earlier || earlier <= self.now) {
             member.wakes_at = Some(at);
-            self.at(at, ScheduledEvent::Pass { member: id, life });
+            self.at(at, ScheduledEvent::Pass { member: id, incarnation });
         }
     }
 
@@ -338,7 +346,7 @@ impl SimulatedCluster {
         }
         for (sent, is_taken) in verdicts {
             if is_taken {
-                self.states_taken += 1;
+                self.snapshots_installed += 1;
             }
             self.after(MILLISECOND, ScheduledEvent::Verdict { sent, to: id, is_taken });
         }
@@ -365,7 +373,7 @@ impl SimulatedCluster {
             }
         }
         if dies && !self.is_calm {
-            *self.counts.entry(Fault::Vote).or_default() += 1;
+            *self.fault_counts.entry(Fault::Vote).or_default() += 1;
             self.lose(id, Loss::Kill);
             return Ok(());
         }
@@ -386,7 +394,7 @@ impl SimulatedCluster {
         for (call, reply) in results.replies {
             let delay = self.rng.u64(20..500);
             let is_lost = self.rng.u32(0..200) < self.settings.links.lost_replies;
-            let reply = if is_lost { None } else { Some(reply) };
+            let reply = (!is_lost).then_some(reply);
             self.after(delay, ScheduledEvent::Reply { call, reply });
         }
         Ok(())
@@ -443,7 +451,7 @@ impl SimulatedCluster {
     ) -> Result<(), ClusterViolation> {
         let from = message.from;
         let to = message.to;
-        if let Some(until) = self.hangs_until(to) {
+        if let Some(until) = self.paused_until(to) {
             self.at(until, ScheduledEvent::Message { message, program, state });
             return Ok(());
         }
@@ -515,22 +523,22 @@ impl SimulatedCluster {
         let number = self.jobs;
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         member.jobs.insert(number, job);
-        let life = member.life;
-        self.poll(id, life, number)
+        let incarnation = member.incarnation;
+        self.poll(id, incarnation, number)
     }
 
-    fn disk(&mut self, id: u64, life: u64, number: u64) -> Result<(), ClusterViolation> {
-        if !self.is_up(id, life) {
+    fn disk(&mut self, id: u64, incarnation: u64, number: u64) -> Result<(), ClusterViolation> {
+        if !self.is_up(id, incarnation) {
             return Ok(());
         }
-        if let Some(until) = self.hangs_until(id) {
-            self.at(until, ScheduledEvent::Disk { member: id, life, job: number });
+        if let Some(until) = self.paused_until(id) {
+            self.at(until, ScheduledEvent::Disk { member: id, incarnation, job: number });
             return Ok(());
         }
-        self.poll(id, life, number)
+        self.poll(id, incarnation, number)
     }
 
-    fn poll(&mut self, id: u64, life: u64, number: u64) -> Result<(), ClusterViolation> {
+    fn poll(&mut self, id: u64, incarnation: u64, number: u64) -> Result<(), ClusterViolation> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let (factor, until) = member.slow;
         let factor = if until > self.now { factor } else { 1 };
@@ -546,24 +554,24 @@ impl SimulatedCluster {
         }
         if member.stalled_until > self.now {
             let delay = member.stalled_until - self.now + self.rng.u64(..5 * MILLISECOND);
-            self.after(delay, ScheduledEvent::Disk { member: id, life, job: number });
+            self.after(delay, ScheduledEvent::Disk { member: id, incarnation, job: number });
             return Ok(());
         }
         let mut context = Context::from_waker(Waker::noop());
         match job.future.as_mut().poll(&mut context) {
             Poll::Pending => {
                 let delay = self.rng.u64(1..=self.settings.disk_delay) * factor;
-                self.after(delay, ScheduledEvent::Disk { member: id, life, job: number });
+                self.after(delay, ScheduledEvent::Disk { member: id, incarnation, job: number });
             }
             Poll::Ready(event) => {
                 member.jobs.remove(&number);
                 if let Some(process) = self.process(id) {
                     process.done(event);
                 }
-                self.after(1, ScheduledEvent::Pass { member: id, life });
+                self.after(1, ScheduledEvent::Pass { member: id, incarnation });
             }
         }
-        self.look_at_power(id);
+        self.handle_power_loss(id);
         Ok(())
     }
 
@@ -602,10 +610,12 @@ impl SimulatedCluster {
                 };
                 let is_damaged = member.damage.is_found();
                 self.break_transfers(id, unreported);
-                match is_closed {
-                    true if is_damaged => self.restart_for_repair(id),
-                    true => self.lose(id, Loss::Kill),
-                    false => self.lose(id, Loss::Power),
+                if !is_closed {
+                    self.lose(id, Loss::Power);
+                } else if is_damaged {
+                    self.restart_for_repair(id);
+                } else {
+                    self.lose(id, Loss::Kill);
                 }
                 Ok(())
             }
@@ -624,7 +634,7 @@ impl SimulatedCluster {
         let processes = self.members.values().filter_map(|member| member.process.as_ref());
         let is_raised = processes.into_iter().any(|it| it.program().requires > FIRST);
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
-        if member.process.is_some() || member.hurt.is_some() || member.is_gone {
+        if member.process.is_some() || member.unrecoverable.is_some() || member.is_gone {
             return Ok(());
         }
         member.damage.needs_repair |= member.has_marker();
@@ -637,8 +647,8 @@ impl SimulatedCluster {
         self.starts += 1;
         match member.start(&self.first, &self.settings, now, &mut self.rng) {
             StartResult::Runs => {
-                let life = member.life;
-                self.after(self.settings.tick, ScheduledEvent::Tick { member: id, life });
+                let incarnation = member.incarnation;
+                self.after(self.settings.tick, ScheduledEvent::Tick { member: id, incarnation });
                 self.work(id)
             }
             StartResult::Lost => {
@@ -646,7 +656,7 @@ impl SimulatedCluster {
                 Ok(())
             }
             StartResult::Refused(reason) | StartResult::Damaged(reason) if member.is_in_doubt => {
-                member.hurt = Some(reason);
+                member.unrecoverable = Some(reason);
                 Ok(())
             }
             StartResult::Damaged(reason) => self.end_damaged(id, &reason),
@@ -691,7 +701,7 @@ impl SimulatedCluster {
     }
 
     /// Kills a process whose machine lost power during a disk operation.
-    fn look_at_power(&mut self, id: u64) {
+    fn handle_power_loss(&mut self, id: u64) {
         let crashed = self.members.get(&id).is_some_and(|it| it.disk.crashed());
         if crashed {
             self.lose(id, Loss::Power);
@@ -722,7 +732,7 @@ impl SimulatedCluster {
         call: CallId,
         what: ClientCall,
     ) -> Result<(), ClusterViolation> {
-        if let Some(until) = self.hangs_until(member) {
+        if let Some(until) = self.paused_until(member) {
             self.at(until, ScheduledEvent::Call { member, call, what });
             return Ok(());
         }

@@ -75,7 +75,7 @@ pub(super) struct SimulatedMember {
     pub(super) id: u64,
     pub(super) disk: MemoryDisk,
     /// Distinguishes successive processes, so that events for an earlier one are dropped.
-    pub(super) life: u64,
+    pub(super) incarnation: u64,
     pub(super) process: Option<Process>,
     pub(super) jobs: BTreeMap<u64, SimulatedJob>,
     pub(super) wakes_at: Option<Time>,
@@ -92,7 +92,7 @@ pub(super) struct SimulatedMember {
     /// Such writes may be lost, and the member has not started since.
     pub(super) is_in_doubt: bool,
     /// Why the member cannot start any more.
-    pub(super) hurt: Option<String>,
+    pub(super) unrecoverable: Option<String>,
     /// Only the newest program can read the data.
     pub(super) is_raised: bool,
     /// The member was removed from the cluster.
@@ -109,7 +109,7 @@ impl SimulatedMember {
         let member = Self {
             id,
             disk: MemoryDisk::new(BLOCK),
-            life: 0,
+            incarnation: 0,
             process: None,
             jobs: BTreeMap::new(),
             wakes_at: None,
@@ -120,7 +120,7 @@ impl SimulatedMember {
             damage: Damage::default(),
             has_lied: false,
             is_in_doubt: false,
-            hurt: None,
+            unrecoverable: None,
             is_raised: false,
             is_gone: false,
             drift: rng.i64(-drift..=drift) + too_fast,
@@ -182,12 +182,12 @@ impl SimulatedMember {
         self.damage.failures = 0;
         self.damage.decay.detach();
         self.jobs.clear();
-        self.life += 1;
+        self.incarnation += 1;
         self.wakes_at = None;
         self.paused_until = 0;
         self.is_disk_bad = false;
         let loses_power = loss == Loss::Power || self.disk.crashed();
-        let before = if self.has_lied { Some(self.disk.copy()) } else { None };
+        let before = self.has_lied.then(|| self.disk.copy());
         self.disk = match loss {
             Loss::Kill if !self.disk.crashed() => self.disk.after_kill(rng.u64(..)),
             Loss::Kill | Loss::Power => {
@@ -222,9 +222,9 @@ impl SimulatedMember {
         match log_end(self.disk.copy(), settings) {
             Some(Ok(has)) if had.as_ref() == Some(&has) => {}
             Some(Ok(_)) => {
-                self.hurt = Some("its disk has lied, and its log cannot tell".to_owned())
+                self.unrecoverable = Some("its disk has lied, and its log cannot tell".to_owned())
             }
-            Some(Err(reason)) => self.hurt = Some(reason),
+            Some(Err(reason)) => self.unrecoverable = Some(reason),
             None => {}
         }
     }
@@ -237,15 +237,17 @@ impl SimulatedMember {
         now: Instant,
         rng: &mut Rng,
     ) -> StartResult {
-        self.life += 1;
+        self.incarnation += 1;
         let options = self.options(settings);
-        let segment_bytes = match self.sites.acts(Site::SmallSegments) {
-            true => SEGMENT_BYTES_MIN,
-            false => settings.segment_bytes,
+        let segment_bytes = if self.sites.acts(Site::SmallSegments) {
+            SEGMENT_BYTES_MIN
+        } else {
+            settings.segment_bytes
         };
-        let segment_bytes = match settings.scale.is_varied {
-            true => segment_bytes.max(VARIED_SEGMENT_BYTES_MIN),
-            false => segment_bytes,
+        let segment_bytes = if settings.scale.is_varied {
+            segment_bytes.max(VARIED_SEGMENT_BYTES_MIN)
+        } else {
+            segment_bytes
         };
         let has_peers = settings.members > 1;
         let facts =
@@ -256,9 +258,10 @@ impl SimulatedMember {
             self.damage.decay.attach(&self.disk);
         }
         // A planted bug that loses the end of the log has to show in the data.
-        let known_end = match settings.is_for_canary {
-            true => LogPosition::default(),
-            false => self.damage.known_end.get(),
+        let known_end = if settings.is_for_canary {
+            LogPosition::default()
+        } else {
+            self.damage.known_end.get()
         };
         let opening = Opening { id: self.id, first, settings, segment_bytes, has_peers, known_end };
         let opened = drive(&self.disk, opening.open(&self.disk, options, rng));
@@ -275,7 +278,7 @@ impl SimulatedMember {
                     sites: &self.sites,
                     disk: self.disk.clone(),
                     restarter,
-                    understands: choose(self.id, self.life, is_newest, settings.seed),
+                    understands: choose(self.id, self.incarnation, is_newest, settings.seed),
                     learners_max: 1,
                     now,
                 };
@@ -295,7 +298,7 @@ impl SimulatedMember {
     fn options(&self, settings: &Settings) -> DriverOptions {
         let start = match settings.canary {
             Some(Canary::ReuseReadContext) => 1,
-            _ => self.life,
+            _ => self.incarnation,
         };
         DriverOptions {
             member: MemberId(self.id),
@@ -305,9 +308,10 @@ impl SimulatedMember {
             force_new_cluster: false,
             start_id: start,
             request_ticks: settings.patience / settings.tick,
-            window_entries: match self.sites.acts(Site::NoWindow) {
-                true => 0,
-                false => settings.window_entries,
+            window_entries: if self.sites.acts(Site::NoWindow) {
+                0
+            } else {
+                settings.window_entries
             },
             flow: self.flow(),
         }

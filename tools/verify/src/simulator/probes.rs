@@ -151,13 +151,13 @@ impl Probe {
             let range_end = Bytes::new();
             self.results.reads.push(Judged { user, index, key, range_end, is_answered: true });
         }
-        if status == Status::OK { Some(V3Response::TimeToLive(response)) } else { None }
+        (status == Status::OK).then_some(V3Response::TimeToLive(response))
     }
 
     async fn leases(&self, user: &str) -> Option<V3Response> {
         let call = OperatorCall::new(Method::LeaseLeases, &LeaseLeasesRequest {});
         let EndedCall { status, response, .. } = self.call(user, call).await;
-        if status == Status::OK { Some(V3Response::Leases(response)) } else { None }
+        (status == Status::OK).then_some(V3Response::Leases(response))
     }
 
     async fn login(&mut self) -> Option<V3Response> {

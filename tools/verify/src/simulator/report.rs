@@ -49,9 +49,9 @@ pub struct SimulationReport {
 pub struct MemberCounts {
     /// Processes started.
     pub starts: u64,
-    pub states_taken: u64,
+    pub snapshots_installed: u64,
     /// Requested changes, whether or not they succeeded.
-    pub changes_of_members: u64,
+    pub membership_changes: u64,
     /// Members whose files were checked on a real disk.
     pub moved: u64,
 }
@@ -79,8 +79,8 @@ impl AddAssign<&SimulationReport> for SimulationReport {
             *sum += count;
         }
         self.members.starts += other.members.starts;
-        self.members.states_taken += other.members.states_taken;
-        self.members.changes_of_members += other.members.changes_of_members;
+        self.members.snapshots_installed += other.members.snapshots_installed;
+        self.members.membership_changes += other.members.membership_changes;
         self.members.moved += other.members.moved;
         for (sum, count) in self.access.iter_mut().zip(other.access) {
             *sum += count;

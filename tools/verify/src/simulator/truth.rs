@@ -106,11 +106,10 @@ impl ObservedHistory {
     pub(super) fn observe_hash(&mut self, response: HashKvResponse) -> Result<(), String> {
         let revisions = (response.compact_revision, response.hash_revision);
         let first = self.hashes.entry(revisions).or_insert(response);
-        match first.hash == response.hash {
-            true => Ok(()),
-            false => {
-                Err(format!("two hashes of the same revisions differ: {first:?}, {response:?}"))
-            }
+        if first.hash == response.hash {
+            Ok(())
+        } else {
+            Err(format!("two hashes of the same revisions differ: {first:?}, {response:?}"))
         }
     }
 
@@ -135,9 +134,10 @@ impl ObservedHistory {
             self.served.insert(term);
         }
         let leader = *self.leaders.entry(term).or_insert(member);
-        match leader == member {
-            true => Ok(()),
-            false => Err(format!("members {leader} and {member} both lead in term {term}")),
+        if leader == member {
+            Ok(())
+        } else {
+            Err(format!("members {leader} and {member} both lead in term {term}"))
         }
     }
 }

@@ -222,7 +222,7 @@ impl VariedRequests {
             }
         };
         // A missing value counts as zero, and the fifth result is an unknown relation.
-        let target_union = if self.one_in(15) { None } else { Some(value) };
+        let target_union = (!self.one_in(15)).then_some(value);
         let result = self.rng.i32(0..5);
         Compare { result, target: target.into(), key, range_end, target_union }
     }

@@ -25,10 +25,7 @@ impl ProgramVersions {
 
 /// Chooses the version with which a member starts. `is_raised`: its log or its store needs the
 /// newer one.
-pub(super) fn choose(id: u64, life: u64, is_raised: bool, seed: u64) -> Version {
-    let mut rng = Rng::with_seed(seed ^ (id << 32) ^ life);
-    match is_raised || rng.u32(0..3) == 0 {
-        true => SUPPORTED_VERSIONS.highest,
-        false => FIRST,
-    }
+pub(super) fn choose(id: u64, incarnation: u64, is_raised: bool, seed: u64) -> Version {
+    let mut rng = Rng::with_seed(seed ^ (id << 32) ^ incarnation);
+    if is_raised || rng.u32(0..3) == 0 { SUPPORTED_VERSIONS.highest } else { FIRST }
 }

@@ -21,7 +21,7 @@ use crate::checkers::watching::WatchRecord;
 #[derive(Debug)]
 struct Open {
     member: u64,
-    life: u64,
+    incarnation: u64,
     stream: ClientEnd,
     record: WatchRecord,
 }
@@ -67,18 +67,18 @@ impl Watchers {
     pub(super) fn open_and_read(
         &mut self,
         member: u64,
-        life: u64,
+        incarnation: u64,
         process: &mut Process,
         now: Time,
         rng: &mut Rng,
     ) -> Result<(), String> {
         for watcher in &mut self.watchers {
-            watcher.drop_if_gone(member, life, &mut self.records);
+            watcher.drop_if_gone(member, incarnation, &mut self.records);
             if watcher.open.is_none() && rng.u32(0..4) == 0 {
-                watcher.open(member, life, process, rng);
+                watcher.open(member, incarnation, process, rng);
             }
             let Some(open) = &watcher.open else { continue };
-            if (open.member, open.life) != (member, life) {
+            if (open.member, open.incarnation) != (member, incarnation) {
                 continue;
             }
             if now >= watcher.reads_from {
@@ -132,8 +132,8 @@ impl Watcher {
         Self { user, request, open: None, last_revision: 0, resumes: false, reads_from: 0 }
     }
 
-    fn open(&mut self, member: u64, life: u64, process: &mut Process, rng: &mut Rng) {
-        let resumed_from = if self.resumes { Some(self.last_revision) } else { None };
+    fn open(&mut self, member: u64, incarnation: u64, process: &mut Process, rng: &mut Rng) {
+        let resumed_from = self.resumes.then_some(self.last_revision);
         let start_revision = match resumed_from {
             Some(last_revision) => last_revision + 1,
             None => self.request.start_revision * rng.i64(0..2),
@@ -155,7 +155,7 @@ impl Watcher {
             responses: Vec::new(),
             resumed_from,
         };
-        self.open = Some(Open { member, life, stream, record });
+        self.open = Some(Open { member, incarnation, stream, record });
     }
 
     fn read(&mut self, process: &mut Process, now: Time, splits: bool) -> Result<bool, String> {
@@ -188,14 +188,13 @@ impl Watcher {
                 self.request.start_revision = response.compact_revision;
             }
             let time = now * 1000;
-            match splits && response.events.len() > 1 {
-                true => {
-                    let mut first = response.clone();
-                    let mut second = response;
-                    second.events = first.events.split_off(1);
-                    open.record.responses.extend([(time, first), (time, second)]);
-                }
-                false => open.record.responses.push((time, response)),
+            if splits && response.events.len() > 1 {
+                let mut first = response.clone();
+                let mut second = response;
+                second.events = first.events.split_off(1);
+                open.record.responses.extend([(time, first), (time, second)]);
+            } else {
+                open.record.responses.push((time, response))
             }
         }
         match open.stream.status() {
@@ -204,8 +203,12 @@ impl Watcher {
         }
     }
 
-    fn drop_if_gone(&mut self, member: u64, life: u64, records: &mut Vec<WatchRecord>) {
-        if self.open.as_ref().is_some_and(|open| open.member == member && open.life != life) {
+    fn drop_if_gone(&mut self, member: u64, incarnation: u64, records: &mut Vec<WatchRecord>) {
+        if self
+            .open
+            .as_ref()
+            .is_some_and(|open| open.member == member && open.incarnation != incarnation)
+        {
             self.end(records);
         }
     }

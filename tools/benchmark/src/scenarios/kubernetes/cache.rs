@@ -92,9 +92,10 @@ impl Contents {
         }
         self.revision = revision;
         let is_delete = event.r#type() == EventType::Delete;
-        let cached = match is_delete {
-            true => self.entries.remove(&pair.key),
-            false => self.entries.insert(pair.key.clone(), Entry::new(pair)),
+        let cached = if is_delete {
+            self.entries.remove(&pair.key)
+        } else {
+            self.entries.insert(pair.key.clone(), Entry::new(pair))
         };
         let follows_cached = match cached {
             // A delete event has no version, so check its `prev_kv` against the cache, unless a
@@ -108,9 +109,10 @@ impl Contents {
             // An object that the cache lacks must have been created by this event.
             None => !is_delete && (pair.create_revision, pair.version) == (revision, 1),
         };
-        match follows_cached {
-            true => Ok(()),
-            false => Err(format!("an event of {name} is missing before {revision}: {cached:?}")),
+        if follows_cached {
+            Ok(())
+        } else {
+            Err(format!("an event of {name} is missing before {revision}: {cached:?}"))
         }
     }
 

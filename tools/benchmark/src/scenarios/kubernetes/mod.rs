@@ -324,9 +324,10 @@ impl KubernetesThread {
         let (listed, totals) = self.plan.list_all(&self.thread, &channel, listing).await?;
         // The revision that the watch caches must reach: the final list's, or without progress
         // notifications the last write's.
-        let final_revision = match self.plan.args.progress_interval.is_zero() {
-            true => self.plan.last_write_revision.load(Ordering::SeqCst),
-            false => totals.revision,
+        let final_revision = if self.plan.args.progress_interval.is_zero() {
+            self.plan.last_write_revision.load(Ordering::SeqCst)
+        } else {
+            totals.revision
         };
         for cache in caches {
             cache.check(&listed, final_revision).await?;

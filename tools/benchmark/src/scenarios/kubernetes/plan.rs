@@ -17,7 +17,7 @@ use super::values::Values;
 use crate::args::{Amount, CommonArgs};
 use crate::generate::{scale_below, seeded_random};
 use crate::scenarios::messages::get;
-use crate::scenarios::range::{INTERRUPTED, NO_RANGE_STREAM, RangeTotals, read_pages, read_stream};
+use crate::scenarios::range::{RangeError, RangeTotals, read_pages, read_stream};
 use crate::scenarios::thread::ScenarioThread;
 use crate::scenarios::watching::{Measure, WatchedWrites, WatchingArgs};
 
@@ -144,9 +144,10 @@ impl Kubernetes {
             revision_before_load: AtomicI64::new(0),
             last_write_revision: AtomicI64::new(0),
         };
-        match kubernetes.weights().iter().all(|(weight, _)| *weight == 0) {
-            true => Err("all weights of the mix are 0".into()),
-            false => Ok(kubernetes),
+        if kubernetes.weights().iter().all(|(weight, _)| *weight == 0) {
+            Err("all weights of the mix are 0".into())
+        } else {
+            Ok(kubernetes)
         }
     }
 
@@ -214,20 +215,20 @@ impl Kubernetes {
             };
             match outcome {
                 Ok(totals) => return Ok((folded, totals)),
-                Err(error) if error == INTERRUPTED => {}
+                Err(RangeError::Interrupted) => {}
                 // The list's revision was compacted meanwhile. Retry with all objects in one
                 // response, as Kubernetes' clients do.
-                Err(error) if Self::is_compacted(&error) => {
+                Err(RangeError::Failed(error)) if Self::is_compacted(&error) => {
                     listing = Listing::Pages;
                     // The request for a stream has no limit, so its first page has all objects.
                     request = self.list_request(Listing::Stream);
                 }
-                Err(error) if !self.args.list_stream && error.starts_with(NO_RANGE_STREAM) => {
+                Err(RangeError::NoRangeStream(_)) if !self.args.list_stream => {
                     listing = Listing::Pages;
                     request = self.list_request(Listing::Pages);
                     continue;
                 }
-                Err(error) => return Err(error),
+                Err(error) => return Err(error.to_string()),
             }
             thread.add_to_counter("lists-begun-anew", 1);
         }

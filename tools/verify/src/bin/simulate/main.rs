@@ -280,8 +280,8 @@ fn print(seeds: u64, report: &SimulationReport, took: Duration) {
         report.v2_changes,
         report.events_watched,
         report.members.starts,
-        report.members.states_taken,
-        report.members.changes_of_members
+        report.members.snapshots_installed,
+        report.members.membership_changes
     );
     let [lost, doubled, late] = report.messages;
     println!("messages: {lost} lost, {doubled} doubled, {late} late");

@@ -9,8 +9,8 @@ use urd_runtime::Timer;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_verify::checkers::history::ClientRequest;
 
+use crate::connection::ClientConnection;
 use crate::large_values::{LENGTHS, TEXT, VALUE_BYTES};
-use crate::line::Line;
 use crate::record::Record;
 
 /// The client's number.
@@ -21,7 +21,7 @@ const KEYS: usize = 4;
 const PAUSE: Duration = Duration::from_millis(20);
 /// Puts large values whenever the record reports a full disk.
 pub(crate) async fn run(endpoints: Vec<Endpoint>, record: Arc<Record>) {
-    let mut line = Line::new(&endpoints, 0);
+    let mut connection = ClientConnection::new(&endpoints, 0);
     let mut made = 0;
     while !record.load_is_over() {
         Timer::new(PAUSE).await;
@@ -31,11 +31,12 @@ pub(crate) async fn run(endpoints: Vec<Endpoint>, record: Arc<Record>) {
         made += 1;
         let key = Bytes::from(format!("{PREFIX}{}", made % KEYS));
         let value = TEXT.slice(..VALUE_BYTES + made);
-        line.ask(
-            &record,
-            CLIENT,
-            ClientRequest::Put(PutRequest { key, value, ..PutRequest::default() }),
-        )
-        .await;
+        connection
+            .ask(
+                &record,
+                CLIENT,
+                ClientRequest::Put(PutRequest { key, value, ..PutRequest::default() }),
+            )
+            .await;
     }
 }

@@ -54,7 +54,7 @@ impl Cluster {
             let mut member = MemberProcess::new(directory, nth);
             // A small disk is mounted there, if this run can do that.
             let own = directory.join(&member.name);
-            disks.push(if own.is_dir() { Some(own.clone()) } else { None });
+            disks.push(own.is_dir().then(|| own.clone()));
             std::fs::create_dir_all(&own).map_err(|error| error.to_string())?;
             member.data = own.join("data");
             if let Some(network) = &network {

@@ -12,7 +12,7 @@ use urd_tools::member::name;
 use urd_verify::checkers::history::ClientRequest;
 
 use crate::cluster::{Cluster, SETTLE_TIMEOUT};
-use crate::line::Line;
+use crate::connection::ClientConnection;
 use crate::record::Record;
 
 /// The number of the client that compacts.
@@ -72,24 +72,24 @@ impl fmt::Display for Fault {
 }
 
 /// Injects faults until the time is over, and repairs them.
-pub(crate) struct Breaker<'a> {
+pub(crate) struct FaultInjector<'a> {
     pub(crate) cluster: &'a mut Cluster,
     pub(crate) record: Arc<Record>,
     pub(crate) rng: Rng,
     /// Prefixes of the wanted faults' texts. Empty: all.
     pub(crate) only: Vec<String>,
-    line: Line,
+    connection: ClientConnection,
 }
 
-impl<'a> Breaker<'a> {
+impl<'a> FaultInjector<'a> {
     pub(crate) fn new(
         cluster: &'a mut Cluster,
         record: &Arc<Record>,
         rng: Rng,
         only: &[String],
-    ) -> Breaker<'a> {
-        let line = Line::new(&cluster.endpoints, 0);
-        Breaker { cluster, record: Arc::clone(record), rng, only: only.to_vec(), line }
+    ) -> FaultInjector<'a> {
+        let connection = ClientConnection::new(&cluster.endpoints, 0);
+        FaultInjector { cluster, record: Arc::clone(record), rng, only: only.to_vec(), connection }
     }
 
     pub(crate) async fn run(&mut self, duration: Duration) -> Result<(), String> {
@@ -223,7 +223,7 @@ impl<'a> Breaker<'a> {
         if revision > 1 {
             let physical = self.rng.bool();
             let request = ClientRequest::Compaction(CompactionRequest { revision, physical });
-            self.line.ask(&self.record, CLIENT, request).await;
+            self.connection.ask(&self.record, CLIENT, request).await;
         }
     }
 

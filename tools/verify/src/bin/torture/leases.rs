@@ -19,7 +19,7 @@ use urd_tools::grpc::unary::framed;
 use urd_verify::checkers::history::{ClientOutcome, ClientRequest, ClientResponse};
 use urd_verify::checkers::leases::LeaseRecord;
 
-use crate::line::{KEEP_ALIVE, Line, Task};
+use crate::connection::{ClientConnection, KEEP_ALIVE, Task};
 use crate::record::Record;
 
 const HOLDERS: u32 = 4;
@@ -35,7 +35,7 @@ const PAUSE_MILLIS: std::ops::Range<u64> = 100..800;
 pub(crate) fn start(endpoints: &[Endpoint], record: &Arc<Record>, mut rng: Rng) -> Vec<Task> {
     let holder = |nth| Holder {
         client: FIRST_CLIENT + nth,
-        line: Line::new(endpoints, nth as usize),
+        connection: ClientConnection::new(endpoints, nth as usize),
         record: Arc::clone(record),
         rng: rng.fork(),
         keys: 0,
@@ -45,7 +45,7 @@ pub(crate) fn start(endpoints: &[Endpoint], record: &Arc<Record>, mut rng: Rng) 
 
 struct Holder {
     client: u32,
-    line: Line,
+    connection: ClientConnection,
     record: Arc<Record>,
     rng: Rng,
     keys: u64,
@@ -61,7 +61,7 @@ impl Holder {
     }
 
     async fn ask(&mut self, request: ClientRequest) -> Option<ClientOutcome> {
-        self.line.ask(&self.record, self.client, request).await
+        self.connection.ask(&self.record, self.client, request).await
     }
 
     async fn pause(&mut self) {
@@ -112,12 +112,12 @@ impl Holder {
 
     /// Returns the time of the request and the remaining TTL. 0: the lease has expired.
     async fn keep_alive(&mut self, stream: &mut Option<CallStream>, id: i64) -> Option<(u64, i64)> {
-        if !self.line.connect().await {
+        if !self.connection.connect().await {
             *stream = None;
             return None;
         }
         if stream.is_none() {
-            *stream = self.line.open(KEEP_ALIVE);
+            *stream = self.connection.open(KEEP_ALIVE);
         }
         let open = stream.as_ref()?;
         let asked = self.record.now();
@@ -134,7 +134,7 @@ impl Holder {
         if answer.is_none() {
             // A delayed response must not count for the next request.
             *stream = None;
-            self.line.leave();
+            self.connection.leave();
         }
         answer.map(|answer| (asked, answer.ttl.max(0)))
     }

@@ -19,7 +19,7 @@ use urd_runtime::{self as runtime, Timer};
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_verify::checkers::history::{ClientOutcome, ClientRequest, ClientResponse};
 
-use crate::line::Line;
+use crate::connection::ClientConnection;
 use crate::record::Record;
 use crate::watchers::{PREFIX, PREFIX_END};
 use crate::{bulk, leases, watchers};
@@ -57,7 +57,7 @@ pub(crate) fn start(
 
 struct Client {
     number: u32,
-    line: Line,
+    connection: ClientConnection,
     record: Arc<Record>,
     rng: Rng,
     values: u64,
@@ -75,7 +75,7 @@ impl Client {
     fn new(number: u32, endpoints: &[Endpoint], record: &Arc<Record>, seed: u64) -> Client {
         Client {
             number,
-            line: Line::new(endpoints, number as usize),
+            connection: ClientConnection::new(endpoints, number as usize),
             record: Arc::clone(record),
             rng: Rng::with_seed(seed.wrapping_mul(31).wrapping_add(u64::from(number))),
             values: 0,
@@ -89,13 +89,13 @@ impl Client {
         while !record.load_is_over() {
             let request = self.request();
             if let Some(ClientOutcome::Done(response)) =
-                self.line.ask(&record, self.number, request).await
+                self.connection.ask(&record, self.number, request).await
             {
                 self.learn(response);
             }
             // Sometimes uses another member without a failure.
             if self.rng.u32(..200) == 0 {
-                self.line.leave();
+                self.connection.leave();
             }
             Timer::new(Duration::from_millis(self.rng.u64(PAUSE_MILLIS))).await;
         }

@@ -5,7 +5,7 @@
 //!   with it, and cleans up.
 //! - [`run`]: the inner run. Its members are in its process group and end with it.
 //! - [`cluster`]: the members.
-//! - [`load`], [`leases`], [`watchers`], [`bulk`]: clients, each over a [`line`](mod@line).
+//! - [`load`], [`leases`], [`watchers`], [`bulk`]: clients, each over a [`connection`].
 //! - [`record`]: requests, responses and events.
 //! - [`faults`]: injects faults one after the other.
 //! - [`upgrade`]: replaces the program of one member after the other instead.
@@ -25,11 +25,11 @@ extern crate urd_tools;
 mod bulk;
 mod cli;
 mod cluster;
+mod connection;
 mod damage;
 mod faults;
 mod large_values;
 mod leases;
-mod line;
 mod load;
 mod record;
 mod run;

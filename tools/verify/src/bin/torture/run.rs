@@ -12,7 +12,7 @@ use urd_tools::server::built;
 
 use crate::cli::Cli;
 use crate::cluster::{Cluster, SETTLE_TIMEOUT};
-use crate::faults::Breaker;
+use crate::faults::FaultInjector;
 use crate::load;
 use crate::record::Record;
 use crate::{damage, upgrade, verdict};
@@ -23,23 +23,22 @@ const CALM: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 /// In an upgrade only the servers end requests, as no member is cut off or paused.
 const UPGRADE_CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Exit code for a broken guarantee.
-const WRONG: u8 = 1;
-const CANNOT: u8 = 3;
+const EXIT_VIOLATION: u8 = 1;
+const EXIT_SETUP_FAILED: u8 = 3;
 
 pub(crate) fn run(cli: &Cli, seed: u64, directory: &Path) -> ExitCode {
     let executor = match Executor::new() {
         Ok(executor) => executor,
         Err(error) => {
             eprintln!("torture: {error}");
-            return ExitCode::from(CANNOT);
+            return ExitCode::from(EXIT_SETUP_FAILED);
         }
     };
     match executor.run(perform(cli, seed, directory)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             println!("WRONG: {error}\nthe seed was {seed}");
-            ExitCode::from(WRONG)
+            ExitCode::from(EXIT_VIOLATION)
         }
     }
 }
@@ -70,22 +69,22 @@ async fn perform(cli: &Cli, seed: u64, directory: &Path) -> Result<(), String> {
     let timeout = if old.is_some() { UPGRADE_CALL_TIMEOUT } else { CALL_TIMEOUT };
     let record = Arc::new(Record::new(timeout));
     let clients = load::start(&cluster.endpoints, &record, seed)?;
-    let came = match &old {
+    let outcome = match &old {
         Some(old) => upgrade::run(&mut cluster, &record, old, &urd).await,
         None => torture(cli, &mut cluster, &record, rng).await.map(|()| Vec::new()),
     };
     record.end_load();
-    let came = match came {
+    let outcome = match outcome {
         Ok(too_costly) => verdict::settle(&mut cluster, &record).await.map(|()| too_costly),
         Err(error) => Err(error),
     };
     record.end_watches();
     wait_for(clients).await;
-    if came.is_err() {
+    if outcome.is_err() {
         println!("the end of the record is missing; what follows may be wrong for want of it");
     }
     let judged = verdict::judge(record.collect(), seed);
-    match came?.join("\n") {
+    match outcome?.join("\n") {
         too_costly if !too_costly.is_empty() => judged.and(Err(too_costly)),
         _ => judged,
     }
@@ -100,7 +99,7 @@ async fn torture(
     Timer::new(CALM).await;
     match cli.damage {
         Some(rounds) => damage::run(cluster, record, rounds, rng).await?,
-        None => Breaker::new(cluster, record, rng, &cli.only).run(cli.duration()).await?,
+        None => FaultInjector::new(cluster, record, rng, &cli.only).run(cli.duration()).await?,
     }
     let mended = Instant::now();
     cluster.wait_until_healthy(SETTLE_TIMEOUT).await?;

@@ -25,8 +25,8 @@ const KIND: &str = "urd-torture-";
 const DISK_BYTES: u64 = 1 << 30;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Exit codes in addition to those of the inner run.
-const CANNOT: u8 = 3;
-const INTERRUPTED: u8 = 130;
+const EXIT_SETUP_FAILED: u8 = 3;
+const EXIT_INTERRUPTED: u8 = 130;
 
 /// Prepares, runs the inner run, and cleans up.
 pub(crate) fn run(cli: &Cli, seed: u64) -> ExitCode {
@@ -34,7 +34,7 @@ pub(crate) fn run(cli: &Cli, seed: u64) -> ExitCode {
     for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {
         if let Err(error) = signal_hook::flag::register(signal, Arc::clone(&interrupted)) {
             eprintln!("torture: signals: {error}");
-            return ExitCode::from(CANNOT);
+            return ExitCode::from(EXIT_SETUP_FAILED);
         }
     }
     match Setup::new(usize::from(cli.members)) {
@@ -43,11 +43,11 @@ pub(crate) fn run(cli: &Cli, seed: u64) -> ExitCode {
             if cli.keep || code.is_some_and(|code| code != 0) {
                 setup.keep();
             }
-            ExitCode::from(code.unwrap_or(INTERRUPTED))
+            ExitCode::from(code.unwrap_or(EXIT_INTERRUPTED))
         }
         Err(error) => {
             eprintln!("torture: the preparation failed: {error}");
-            ExitCode::from(CANNOT)
+            ExitCode::from(EXIT_SETUP_FAILED)
         }
     }
 }
@@ -91,7 +91,7 @@ impl Setup {
             Ok(child) => child,
             Err(error) => {
                 eprintln!("torture: {error}");
-                return Some(CANNOT);
+                return Some(EXIT_SETUP_FAILED);
             }
         };
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);

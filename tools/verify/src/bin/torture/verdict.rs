@@ -17,8 +17,8 @@ use urd_verify::checkers::watching::ExpectedEvents;
 use urd_verify::checkers::{Violation, leases as lease_checker, linearizability, watching};
 
 use crate::cluster::{Cluster, POLL_INTERVAL, SETTLE_TIMEOUT};
+use crate::connection::ClientConnection;
 use crate::leases;
-use crate::line::Line;
 use crate::record::{Collected, Record};
 
 /// The number of the client that reads in the end.
@@ -29,9 +29,9 @@ const SHOWN_BYTES: usize = 64;
 /// Waits until all leases have expired and all members and the first watcher have the same
 /// revision. Then compares the members' data.
 pub(crate) async fn settle(cluster: &mut Cluster, record: &Arc<Record>) -> Result<(), String> {
-    let mut line = Line::new(&cluster.endpoints, 0);
-    wait_for_leases(&mut line, record).await?;
-    let revision = read_everything(&mut line, record).await?;
+    let mut connection = ClientConnection::new(&cluster.endpoints, 0);
+    wait_for_leases(&mut connection, record).await?;
+    let revision = read_everything(&mut connection, record).await?;
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     while record.last_revision() < revision {
         if Instant::now() >= deadline {
@@ -46,13 +46,13 @@ pub(crate) async fn settle(cluster: &mut Cluster, record: &Arc<Record>) -> Resul
 }
 
 /// Without keepalives all leases expire, and their keys are deleted.
-async fn wait_for_leases(line: &mut Line, record: &Record) -> Result<(), String> {
+async fn wait_for_leases(connection: &mut ClientConnection, record: &Record) -> Result<(), String> {
     let key = leases::PREFIX.into();
     let range_end = leases::PREFIX_END.into();
     let range = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
-        let answer = line.ask(record, CLIENT, ClientRequest::Range(range.clone())).await;
+        let answer = connection.ask(record, CLIENT, ClientRequest::Range(range.clone())).await;
         if let Some(ClientOutcome::Done(ClientResponse::Range(response))) = &answer
             && response.count == 0
         {
@@ -66,12 +66,15 @@ async fn wait_for_leases(line: &mut Line, record: &Record) -> Result<(), String>
 }
 
 /// Reads all keys. Returns the revision.
-async fn read_everything(line: &mut Line, record: &Record) -> Result<i64, String> {
+async fn read_everything(
+    connection: &mut ClientConnection,
+    record: &Record,
+) -> Result<i64, String> {
     let all = Bytes::from_static(&[0]);
     let range = RangeRequest { key: all.clone(), range_end: all, ..RangeRequest::default() };
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
-        match line.ask(record, CLIENT, ClientRequest::Range(range.clone())).await {
+        match connection.ask(record, CLIENT, ClientRequest::Range(range.clone())).await {
             Some(ClientOutcome::Done(response)) => return Ok(response.revision()),
             answer if Instant::now() >= deadline => {
                 return Err(format!("no last read: {answer:?}"));

@@ -23,7 +23,7 @@ use urd_tools::grpc::unary::framed;
 use urd_verify::checkers::history::revision_of;
 use urd_verify::checkers::watching::WatchRecord;
 
-use crate::line::{Line, Task, WATCH};
+use crate::connection::{ClientConnection, Task, WATCH};
 use crate::record::Record;
 use crate::{bulk, large_values};
 
@@ -64,7 +64,7 @@ pub(crate) fn start(endpoints: &[Endpoint], record: &Arc<Record>, mut rng: Rng) 
         },
     ];
     let watcher = |(nth, plan)| Watcher {
-        line: Line::new(endpoints, nth),
+        connection: ClientConnection::new(endpoints, nth),
         record: Arc::clone(record),
         rng: rng.fork(),
         watches_everything: nth == 0,
@@ -76,7 +76,7 @@ pub(crate) fn start(endpoints: &[Endpoint], record: &Arc<Record>, mut rng: Rng) 
 }
 
 struct Watcher {
-    line: Line,
+    connection: ClientConnection,
     record: Arc<Record>,
     rng: Rng,
     watches_everything: bool,
@@ -89,7 +89,7 @@ struct Watcher {
 impl Watcher {
     async fn run(mut self) {
         while !self.record.watches_are_over() {
-            if !self.line.connect().await {
+            if !self.connection.connect().await {
                 continue;
             }
             let mut stream = self.plan.clone();
@@ -99,13 +99,13 @@ impl Watcher {
             }
             self.record_stream(&mut stream).await;
             self.record.watch(stream);
-            self.line.leave();
+            self.connection.leave();
         }
     }
 
     /// Uses one stream until it ends.
     async fn record_stream(&mut self, watch: &mut WatchRecord) {
-        let Some(stream) = self.line.open(WATCH) else { return };
+        let Some(stream) = self.connection.open(WATCH) else { return };
         send(&stream, RequestUnion::CreateRequest(create_request(watch)));
         let until = Instant::now() + Duration::from_secs(self.rng.u64(STREAM_SECONDS));
         let mut last_message = Instant::now();

@@ -14,7 +14,7 @@ use crate::checkers::history::{ClientOperation, ClientOutcome, ClientRequest, Ev
 use crate::checkers::model::StoreModel;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Taste {
+pub(super) struct HistoryShape {
     pub(super) operations: usize,
     pub(super) clients: u32,
     pub(super) keys: u32,
@@ -25,19 +25,19 @@ pub(super) struct Taste {
 }
 
 /// Few enough operations for the search.
-pub(super) const SMALL: Taste =
-    Taste { operations: 24, clients: 4, keys: 3, unanswered: 10, all_kinds: false };
-pub(super) const LARGE: Taste =
-    Taste { operations: 1_500, clients: 8, keys: 12, unanswered: 5, all_kinds: true };
+pub(super) const SMALL: HistoryShape =
+    HistoryShape { operations: 24, clients: 4, keys: 3, unanswered: 10, all_kinds: false };
+pub(super) const LARGE: HistoryShape =
+    HistoryShape { operations: 1_500, clients: 8, keys: 12, unanswered: 5, all_kinds: true };
 
-pub(super) fn history(rng: &mut Rng, taste: Taste) -> (Vec<ClientOperation>, EventTimeline) {
-    let mut maker = Maker { model: StoreModel::with_leases(), made: 0, leases: 0, taste };
+pub(super) fn history(rng: &mut Rng, shape: HistoryShape) -> (Vec<ClientOperation>, EventTimeline) {
+    let mut maker = Maker { model: StoreModel::with_leases(), made: 0, leases: 0, shape };
     let mut timeline = EventTimeline::default();
     // When each client may start its next request.
-    let mut free = vec![0_u64; taste.clients as usize];
+    let mut free = vec![0_u64; shape.clients as usize];
     let mut operations = Vec::new();
     let mut points: Vec<(u64, usize)> = Vec::new();
-    for nth in 0..taste.operations {
+    for nth in 0..shape.operations {
         let client = rng.usize(..free.len());
         let begun = free[client] + rng.u64(1..40);
         let point = begun + rng.u64(1..50);
@@ -54,7 +54,7 @@ pub(super) fn history(rng: &mut Rng, taste: Taste) -> (Vec<ClientOperation>, Eve
     for (_, nth) in points {
         let operation = &mut operations[nth];
         operation.request = maker.request(rng);
-        let lost = rng.u32(..100) < taste.unanswered;
+        let lost = rng.u32(..100) < shape.unanswered;
         if lost && rng.bool() {
             // The request is lost and never runs.
             operation.ended = None;
@@ -74,7 +74,7 @@ pub(super) fn history(rng: &mut Rng, taste: Taste) -> (Vec<ClientOperation>, Eve
             operation.ended = None;
             operation.answer = ClientOutcome::Unknown;
         }
-        if taste.all_kinds && rng.u32(..40) == 0 && maker.leases > 0 {
+        if shape.all_kinds && rng.u32(..40) == 0 && maker.leases > 0 {
             let events = maker.model.expire(rng.i64(1..=maker.leases));
             if !events.is_empty() {
                 timeline.push(maker.model.revision(), events).unwrap();
@@ -89,7 +89,7 @@ struct Maker {
     /// Number of values so far. Each is put once.
     made: u64,
     leases: i64,
-    taste: Taste,
+    shape: HistoryShape,
 }
 
 pub(super) fn key(nth: u32) -> Bytes {
@@ -98,11 +98,11 @@ pub(super) fn key(nth: u32) -> Bytes {
 
 impl Maker {
     fn key(&self, rng: &mut Rng) -> Bytes {
-        key(rng.u32(..self.taste.keys))
+        key(rng.u32(..self.shape.keys))
     }
 
     fn range(&self, rng: &mut Rng) -> (Bytes, Bytes) {
-        let end = if self.taste.all_kinds && rng.u32(..3) == 0 {
+        let end = if self.shape.all_kinds && rng.u32(..3) == 0 {
             if rng.bool() { Bytes::from_static(&[0]) } else { self.key(rng) }
         } else {
             Bytes::new()
@@ -111,7 +111,7 @@ impl Maker {
     }
 
     fn request(&mut self, rng: &mut Rng) -> ClientRequest {
-        let kinds = if self.taste.all_kinds { 16 } else { 13 };
+        let kinds = if self.shape.all_kinds { 16 } else { 13 };
         match rng.u32(..kinds) {
             0..=3 => ClientRequest::Put(self.put(rng)),
             4..=7 => ClientRequest::Range(self.read(rng)),
@@ -137,7 +137,7 @@ impl Maker {
             prev_kv: rng.bool(),
             ..PutRequest::default()
         };
-        if self.taste.all_kinds && rng.u32(..3) == 0 {
+        if self.shape.all_kinds && rng.u32(..3) == 0 {
             put.lease = rng.i64(0..=self.leases);
             put.ignore_lease = put.lease == 0;
         }
@@ -147,7 +147,7 @@ impl Maker {
     fn read(&self, rng: &mut Rng) -> RangeRequest {
         let (key, range_end) = self.range(rng);
         let mut range = RangeRequest { key, range_end, ..RangeRequest::default() };
-        if self.taste.all_kinds {
+        if self.shape.all_kinds {
             range.revision =
                 if rng.u32(..5) == 0 { self.model.revision() - rng.i64(0..9) } else { 0 };
             range.limit = rng.i64(0..4);
@@ -178,9 +178,9 @@ impl Maker {
             DeleteRangeRequest { key: key.clone(), range_end: Bytes::new(), prev_kv: true };
         let delete = op(Op::RequestDeleteRange(delete));
         let mut success = vec![get.clone(), put];
-        if self.taste.all_kinds && rng.u32(..3) == 0 {
+        if self.shape.all_kinds && rng.u32(..3) == 0 {
             // Another key in the same revision, and one in a nested transaction.
-            let mut others = (0..self.taste.keys).map(super::generator::key).filter(|k| *k != key);
+            let mut others = (0..self.shape.keys).map(super::generator::key).filter(|k| *k != key);
             let (Some(one), Some(other)) = (others.next(), others.next()) else {
                 unreachable!("large histories have many keys")
             };
@@ -198,7 +198,7 @@ impl Maker {
     }
 
     fn compare(&self, rng: &mut Rng, key: &Bytes) -> Compare {
-        let (target, union) = match rng.u32(..if self.taste.all_kinds { 5 } else { 2 }) {
+        let (target, union) = match rng.u32(..if self.shape.all_kinds { 5 } else { 2 }) {
             0 => (CompareTarget::Version, TargetUnion::Version(rng.i64(0..3))),
             1 => {
                 let value = Bytes::from(format!("v{}", self.made.saturating_sub(rng.u64(..6))));

@@ -75,7 +75,7 @@ impl Case {
             };
             let later = case.timeline.since(revision + 1).flat_map(|(_, events)| events);
             let is_last = !later.into_iter().any(|event| key_of(event) == put.key);
-            if is_last { Some((put.key.clone(), revision)) } else { None }
+            is_last.then(|| (put.key.clone(), revision))
         });
         picked.map(|(nth, (key, revision))| (nth, key, revision))
     }
@@ -146,7 +146,7 @@ fn stale_reads_are_found() {
                 let old = case.model.execute_at(revision - 1, &read.request).ok()?;
                 let held =
                     matches!(&old.response, ClientResponse::Range(old) if !old.kvs.is_empty());
-                if before && held { Some(old.response) } else { None }
+                (before && held).then_some(old.response)
             })
         });
         let Some((nth, old)) = picked else { return false };

@@ -17,7 +17,7 @@ fn early_ends_are_found() {
     let timeline = EventTimeline::new([(2, put), (3, end)]).unwrap();
     let record =
         LeaseRecord { id: 7, renewals: vec![(SECOND, 5), (3 * SECOND, 5)], revoked: false };
-    let at = |seen: u64| move |revision| if revision == 3 { Some(seen) } else { None };
+    let at = |seen: u64| move |revision| (revision == 3).then_some(seen);
     check(std::slice::from_ref(&record), &timeline, at(8 * SECOND)).unwrap();
     let violation =
         check(std::slice::from_ref(&record), &timeline, at(8 * SECOND - 1)).unwrap_err();

@@ -80,7 +80,7 @@ fn valid_watches_pass() {
                 start_revision,
                 prev_kv: rng.bool(),
                 filters: filters[..rng.usize(..2)].to_vec(),
-                resumed_from: if rng.bool() { Some(start_revision - 1) } else { None },
+                resumed_from: rng.bool().then_some(start_revision - 1),
                 ..WatchRecord::default()
             },
             &mut rng,

@@ -30,7 +30,7 @@ use urd_store::command::Command;
 use self::request::RequestParts;
 use self::responses::{Head, ResponseParser, ResponsePiece};
 use self::step::{InputStep, STEPS_MAX, encode, state, steps, who};
-use super::node::RaftlessMember;
+use super::raftless_member::RaftlessMember;
 use super::target::FuzzTarget;
 use super::{FuzzOutcome, mutate};
 

@@ -59,7 +59,7 @@ pub(in crate::simulator) fn change(auth: &Auth, rng: &mut Rng) -> OperatorCall {
         7 => OperatorCall::new(Method::AuthRoleAdd, &AuthRoleAddRequest::default()),
         _ => {
             let inverted = Permission { key: "k3".into(), range_end: "k1".into(), perm_type: 0 };
-            let perm = if rng.bool() { Some(inverted) } else { None };
+            let perm = rng.bool().then_some(inverted);
             let request = AuthRoleGrantPermissionRequest { name: ROLES[0].to_owned(), perm };
             OperatorCall::new(Method::AuthRoleGrantPermission, &request)
         }

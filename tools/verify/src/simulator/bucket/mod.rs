@@ -49,7 +49,7 @@ impl PlantedBug for Canary {
     type Violation = Violation;
 
     fn run(self, seed: u64, is_planted: bool) -> Result<(), Violation> {
-        let canary = if is_planted { Some(self) } else { None };
+        let canary = is_planted.then_some(self);
         run(seed, canary).map(drop)
     }
 

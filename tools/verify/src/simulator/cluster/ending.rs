@@ -111,13 +111,13 @@ impl SimulatedCluster {
         let time = if self.settings.pre_vote { RECOVERY } else { RECOVERY_WITHOUT_PRE_VOTE };
         let end = self.now + time;
         let mut step = 10 * self.settings.tick;
-        let before = self.happened;
+        let before = self.events_run;
         while self.now < end {
             self.run_until(self.now + step)?;
-            if self.is_well() {
+            if self.is_healthy() {
                 return Ok(());
             }
-            let events = self.happened - before;
+            let events = self.events_run - before;
             if events > EVENTS * (time / RECOVERY) {
                 return Err(ClusterChecker::Recovery.violation(format!(
                     "the cluster does not come to rest, {events} events and on: {}",
@@ -135,7 +135,7 @@ impl SimulatedCluster {
 
     /// Whether there is a leader, and all members run, vote, have applied the same entries and have
     /// sound files.
-    fn is_well(&self) -> bool {
+    fn is_healthy(&self) -> bool {
         let processes = || self.members.values().filter_map(|it| it.process.as_ref());
         let Some(leader) = processes().find(|process| process.leads()) else { return false };
         let known = leader.view.members();
@@ -157,7 +157,7 @@ impl SimulatedCluster {
     pub(super) fn describe(&self) -> String {
         let mut texts = Vec::new();
         for (id, member) in &self.members {
-            let text = match (&member.process, &member.hurt) {
+            let text = match (&member.process, &member.unrecoverable) {
                 (Some(process), _) => format!(
                     "{id} {} in term {}, applied {}, committed {}, last {}, {} jobs, members {:?}",
                     match process.driver().node().leader() {
@@ -259,15 +259,19 @@ impl SimulatedCluster {
             revisions: self.truth.newest(),
             v2_changes: self.truth.v2_answered.len() as u64,
             events_watched,
-            faults: self.counts.clone(),
+            faults: self.fault_counts.clone(),
             sites: self.sites.counts(),
             paths: PathCoverage::take(),
-            space: [self.clients.refused_for_space, self.operator.alarms, self.operator.made],
+            space: [
+                self.clients.refused_for_space,
+                self.operator.alarms,
+                self.operator.times_freed,
+            ],
             messages: [lost, doubled, late],
             members: MemberCounts {
                 starts: self.starts,
-                states_taken: self.states_taken,
-                changes_of_members: self.admin.requests,
+                snapshots_installed: self.snapshots_installed,
+                membership_changes: self.admin.requests,
                 moved: 0,
             },
             access: self.judge.counts(),

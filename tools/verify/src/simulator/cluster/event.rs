@@ -11,7 +11,7 @@ pub(super) enum ScheduledEvent {
     /// A heartbeat interval of a member has passed.
     Tick {
         member: u64,
-        life: u64,
+        incarnation: u64,
     },
     /// A message arrives, perhaps with a snapshot. Its sender runs `program`.
     Message {
@@ -43,17 +43,17 @@ pub(super) enum ScheduledEvent {
     /// A job of a member takes its next step.
     Disk {
         member: u64,
-        life: u64,
+        incarnation: u64,
         job: u64,
     },
     /// The repair of a member takes its next step.
     Repair {
         member: u64,
-        life: u64,
+        incarnation: u64,
     },
     Pass {
         member: u64,
-        life: u64,
+        incarnation: u64,
     },
     Start {
         member: u64,
@@ -61,7 +61,7 @@ pub(super) enum ScheduledEvent {
     /// A process restarts, because a read has met damage.
     Restart {
         member: u64,
-        life: u64,
+        incarnation: u64,
     },
     /// A client sends its next request.
     Ask {
@@ -81,7 +81,7 @@ pub(super) enum ScheduledEvent {
     /// A disk works again.
     Mend {
         member: u64,
-        life: u64,
+        incarnation: u64,
     },
     /// A member led when its disk stalled. Another one must lead now.
     LeadAgain {

@@ -12,7 +12,7 @@ impl SimulatedCluster {
             let is_cut =
                 self.network.is_cut(id, peer, self.now) || self.network.is_cut(peer, id, self.now);
             let program = self.program(peer);
-            if is_cut || self.hangs_until(peer).is_some() || !program.talks_to(self.program(id)) {
+            if is_cut || self.paused_until(peer).is_some() || !program.talks_to(self.program(id)) {
                 continue;
             }
             let condition = self.process(peer).and_then(|process| process.condition());

@@ -31,7 +31,7 @@ impl SimulatedCluster {
         }
         let id = running[self.rng.usize(..running.len())];
         if self.inject(fault, id, &running) {
-            *self.counts.entry(fault).or_default() += 1;
+            *self.fault_counts.entry(fault).or_default() += 1;
         }
         // Some faults need a pass of the process.
         self.work(id)
@@ -180,7 +180,7 @@ impl SimulatedCluster {
         let Some(member) = self.members.get_mut(&id) else { return };
         member.is_disk_bad = true;
         let disk = &member.disk;
-        let life = member.life;
+        let incarnation = member.incarnation;
         match fault {
             Fault::Full => {
                 disk.set_copy_on_write(more == 0);
@@ -191,13 +191,13 @@ impl SimulatedCluster {
                 if more == 0 { DiskFault::Short } else { DiskFault::Fail },
             ),
         }
-        self.at(until, ScheduledEvent::Mend { member: id, life });
+        self.at(until, ScheduledEvent::Mend { member: id, incarnation });
     }
 
     /// A full disk has space again, and a disk reports writes correctly from now on.
-    pub(super) fn mend(&mut self, id: u64, life: u64) {
+    pub(super) fn mend(&mut self, id: u64, incarnation: u64) {
         if let Some(member) = self.members.get_mut(&id)
-            && member.life == life
+            && member.incarnation == incarnation
         {
             member.disk.set_capacity(u64::MAX);
             member.disk.set_lying(false);
@@ -211,8 +211,8 @@ impl SimulatedCluster {
         let Some(member) = self.members.get_mut(&id) else { return false };
         member.has_lied = true;
         member.disk.set_lying(true);
-        let life = member.life;
-        self.at(until, ScheduledEvent::Mend { member: id, life });
+        let incarnation = member.incarnation;
+        self.at(until, ScheduledEvent::Mend { member: id, incarnation });
         true
     }
 
@@ -226,7 +226,8 @@ impl SimulatedCluster {
 
     /// Whether the cluster still has all data if this member loses some.
     pub(super) fn may_lose(&self, id: u64) -> bool {
-        let may_be_hurt = |it: &SimulatedMember| it.hurt.is_some() || it.is_damaged() || it.is_gone;
+        let may_be_hurt =
+            |it: &SimulatedMember| it.unrecoverable.is_some() || it.is_damaged() || it.is_gone;
         let is_hurt = |id: &u64| self.members.get(id).is_none_or(may_be_hurt);
         let views =
             || self.members.values().filter_map(|it| it.process.as_ref()).map(|it| &it.view);

@@ -10,7 +10,7 @@ use super::SimulatedCluster;
 use super::operator_progress::OperatorStep;
 
 /// If there is still no space after this many checks, the operator starts over.
-const LOOKS_MAX: u32 = 100;
+const CHECKS_MAX: u32 = 100;
 
 impl SimulatedCluster {
     /// Looks for alarms, and takes the next step.
@@ -18,7 +18,7 @@ impl SimulatedCluster {
         let Some(alarms) = self.alarms() else { return };
         if alarms.is_empty() {
             if self.operator.step != OperatorStep::Idle {
-                self.operator.made += 1;
+                self.operator.times_freed += 1;
             }
             self.operator.step = OperatorStep::Idle;
             return;
@@ -44,9 +44,9 @@ impl SimulatedCluster {
                 self.tidy();
                 self.operator.step = OperatorStep::Waiting(0);
             }
-            OperatorStep::Waiting(LOOKS_MAX) => self.operator.step = OperatorStep::Idle,
-            OperatorStep::Waiting(looks) => {
-                self.operator.step = OperatorStep::Waiting(looks + 1);
+            OperatorStep::Waiting(CHECKS_MAX) => self.operator.step = OperatorStep::Idle,
+            OperatorStep::Waiting(checks) => {
+                self.operator.step = OperatorStep::Waiting(checks + 1);
                 if self.has_space() && !self.settings.space.auto_disarm {
                     self.disarm(&alarms);
                 }

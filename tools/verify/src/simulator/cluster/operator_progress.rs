@@ -22,7 +22,7 @@ pub(super) struct Operator {
     /// Alarms that members have raised themselves.
     pub(super) alarms: u64,
     /// How often all alarms were disarmed.
-    pub(super) made: u64,
+    pub(super) times_freed: u64,
 }
 
 impl Operator {

@@ -68,7 +68,7 @@ impl SimulatedCluster {
         if waiting.is_empty() {
             return;
         }
-        *self.counts.entry(Fault::NoSoundCopy).or_default() += 1;
+        *self.fault_counts.entry(Fault::NoSoundCopy).or_default() += 1;
         for id in waiting {
             self.lose(id, Loss::Kill);
             let Some(member) = self.members.get_mut(&id) else { continue };
@@ -80,7 +80,7 @@ impl SimulatedCluster {
 
     pub(super) fn begin_repair(&mut self, id: u64) -> Result<(), ClusterViolation> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
-        member.life += 1;
+        member.incarnation += 1;
         if member.damage.flip.is_none() && !self.is_calm && self.rng.u32(0..3) == 0 {
             member.disk.crash_at(member.disk.operations() + self.rng.u64(0..80));
         }
@@ -99,14 +99,19 @@ impl SimulatedCluster {
         let first = Index((id <= self.settings.members).into());
         member.damage.repair =
             Some(Repairing::new(mailbox, options, self.settings.scale.engine, first));
-        let life = member.life;
-        self.poll_repair(id, life)
+        let incarnation = member.incarnation;
+        self.poll_repair(id, incarnation)
     }
 
-    pub(super) fn poll_repair(&mut self, id: u64, life: u64) -> Result<(), ClusterViolation> {
+    pub(super) fn poll_repair(
+        &mut self,
+        id: u64,
+        incarnation: u64,
+    ) -> Result<(), ClusterViolation> {
         let others = self.members.values().filter(|it| it.id != id && !it.is_gone);
         let peers = others.map(|member| MemberId(member.id)).collect();
-        let Some(member) = self.members.get_mut(&id).filter(|it| it.life == life) else {
+        let Some(member) = self.members.get_mut(&id).filter(|it| it.incarnation == incarnation)
+        else {
             return Ok(());
         };
         let Some(Repairing { future, mailbox }) = &mut member.damage.repair else { return Ok(()) };
@@ -124,13 +129,13 @@ impl SimulatedCluster {
                 } else {
                     self.rng.u64(1..=self.settings.disk_delay)
                 };
-                self.after(delay, ScheduledEvent::Repair { member: id, life });
+                self.after(delay, ScheduledEvent::Repair { member: id, incarnation });
             }
             Poll::Ready(Ok(())) => {
                 member.damage.end();
                 // The snapshot may have any cluster version.
                 member.is_raised = true;
-                *self.counts.entry(Fault::Repaired).or_default() += 1;
+                *self.fault_counts.entry(Fault::Repaired).or_default() += 1;
                 self.after(1, ScheduledEvent::Start { member: id });
             }
             // Damage to a format's number and to its checksums looks like a newer format. The

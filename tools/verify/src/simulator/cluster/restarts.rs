@@ -59,15 +59,15 @@ impl SimulatedCluster {
 
     /// Checks that a process finds damage only if there is some. After a failed read, it goes on
     /// for a moment and then restarts.
-    pub(super) fn look_at_reads(&mut self, id: u64) -> Result<(), ClusterViolation> {
+    pub(super) fn handle_found_damage(&mut self, id: u64) -> Result<(), ClusterViolation> {
         let Some(member) = self.members.get(&id) else { return Ok(()) };
         let Some(process) = &member.process else { return Ok(()) };
         let Some(found) = process.restarter.found() else { return Ok(()) };
         self.expect_damage(id, &found)?;
         if process.restarter.take_failed_read() {
-            let life = member.life;
+            let incarnation = member.incarnation;
             let delay = self.rng.u64(1..5 * MILLISECOND);
-            self.after(delay, ScheduledEvent::Restart { member: id, life });
+            self.after(delay, ScheduledEvent::Restart { member: id, incarnation });
         }
         Ok(())
     }
@@ -109,7 +109,7 @@ impl SimulatedCluster {
     pub(super) fn restart_for_repair(&mut self, id: u64) {
         let restarter = self.members.get(&id).and_then(|it| it.damage.restarter.as_ref());
         let failures = restarter.and_then(|it| it.facts().next_failures());
-        *self.counts.entry(Fault::RestartForRepair).or_default() += 1;
+        *self.fault_counts.entry(Fault::RestartForRepair).or_default() += 1;
         self.lose(id, Loss::Kill);
         if let Some(member) = self.members.get_mut(&id) {
             member.damage.failures = failures.unwrap_or(0);

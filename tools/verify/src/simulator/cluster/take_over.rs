@@ -35,7 +35,7 @@ struct StandbyRun {
     cluster: SimulatedCluster,
     source: Rc<RefCell<SourceCluster>>,
     /// For each member, the last process that has got a follower.
-    lives: BTreeMap<u64, u64>,
+    incarnations: BTreeMap<u64, u64>,
     rng: Rng,
 }
 
@@ -53,7 +53,7 @@ impl SimulatedCluster {
         let mut cluster = Self::new(standby_settings(&self.settings, &mut rng));
         cluster.source = Some(Rc::clone(&source));
         cluster.members.values_mut().for_each(|member| member.is_raised = true);
-        let mut run = StandbyRun { cluster, source, lives: BTreeMap::new(), rng };
+        let mut run = StandbyRun { cluster, source, incarnations: BTreeMap::new(), rng };
         run.run().map_err(|ClusterViolation { checker, text }| {
             checker.violation(format!("the standby, at {} us: {text}", run.cluster.now))
         })
@@ -113,7 +113,8 @@ impl StandbyRun {
     fn tick(&mut self) -> Result<(), ClusterViolation> {
         for member in self.cluster.members.values() {
             if let Some(process) = &member.process
-                && self.lives.insert(member.id, member.life) != Some(member.life)
+                && self.incarnations.insert(member.id, member.incarnation)
+                    != Some(member.incarnation)
             {
                 Follower::spawn(process.shards.first(), &self.source, self.rng.fork());
             }
@@ -137,12 +138,9 @@ impl StandbyRun {
                 self.cluster.calm();
             }
             if self.cluster.now > begun + GOAL_MAX {
-                let migration_record =
+                let record =
                     self.cluster.newest_view().and_then(|view| view.migration_record().copied());
-                let text = format!(
-                    "it does not {goal}: {migration_record:?}; {}",
-                    self.cluster.describe()
-                );
+                let text = format!("it does not {goal}: {record:?}; {}", self.cluster.describe());
                 return Err(ClusterChecker::Recovery.violation(text));
             }
             self.tick()?;

@@ -31,6 +31,7 @@ pub enum Bug {
     /// Members compare no cards, and one installs a snapshot of another history.
     InstallAnySnapshot,
     /// Members compare no marks, and one follows a leader that has forked from an old copy.
+    #[value(name = "ignore-marks")]
     IgnoreNonces,
     /// Members record no disks, so an empty disk votes under a former id.
     ForgetDisks,

@@ -104,9 +104,8 @@ fn lose_disk(site: &mut DisasterSite, machine: usize) {
         let is_voter =
             |view: &View| other.id().is_some_and(|id| view.members().conf().0.contains(&id.0));
         let views = site.machines.iter().filter_map(|machine| Some(&machine.process()?.view));
-        let founded =
-            |id| site.manifest.bootstrap_peers.iter().any(|bootstrap_peer| bootstrap_peer.id == id);
-        other.id().is_some_and(|id| founded(id.0))
+        let is_bootstrap_peer = |id| site.manifest.bootstrap_peers.iter().any(|peer| peer.id == id);
+        other.id().is_some_and(|id| is_bootstrap_peer(id.0))
             || views.max_by_key(|view| view.applied()).is_some_and(is_voter)
     };
     let whole = (0..count).filter(|other| *other != machine).filter(is_whole).count();

@@ -13,7 +13,7 @@ use crate::simulator::world::{Effects, SentSnapshot};
 /// The identity that a machine's member presents, without the parts that the planted bug ignores.
 pub(super) fn handshake_identity(machine: &Machine, bug: Option<Bug>) -> Option<HandshakeIdentity> {
     let nonces = machine.process().map(|process| TermNonces::of(&process.published()));
-    let handshake_identity = machine
+    let identity = machine
         .directory
         .record
         .as_ref()?
@@ -21,12 +21,10 @@ pub(super) fn handshake_identity(machine: &Machine, bug: Option<Bug>) -> Option<
     Some(match bug {
         Some(Bug::FollowAnyLeader | Bug::InstallAnySnapshot) => HandshakeIdentity::default(),
         Some(Bug::ForgetDisks) => {
-            HandshakeIdentity { log: handshake_identity.log, ..HandshakeIdentity::default() }
+            HandshakeIdentity { log: identity.log, ..HandshakeIdentity::default() }
         }
-        Some(Bug::IgnoreNonces) => {
-            HandshakeIdentity { nonces: TermNonces::default(), ..handshake_identity }
-        }
-        Some(Bug::TrustSilence) | None => handshake_identity,
+        Some(Bug::IgnoreNonces) => HandshakeIdentity { nonces: TermNonces::default(), ..identity },
+        Some(Bug::TrustSilence) | None => identity,
     })
 }
 
@@ -84,8 +82,7 @@ fn connect(site: &mut DisasterSite, transit: &Transit) -> Option<usize> {
     let Transit { from, sender, .. } = *transit;
     let to = *site.links.machines.get(&transit.to)?;
     // A connection ends with the directory that has made it.
-    let disk =
-        |handshake_identity: &HandshakeIdentity| handshake_identity.disks.get(&sender).copied();
+    let disk = |identity: &HandshakeIdentity| identity.disks.get(&sender).copied();
     let present = handshake_identity(&site.machines[from], site.bug)?;
     if site.links.is_cut(from, to, site.now) || disk(&present) != disk(&transit.handshake_identity)
     {
@@ -97,9 +94,10 @@ fn connect(site: &mut DisasterSite, transit: &Transit) -> Option<usize> {
     let own_identity = handshake_identity(receiver, site.bug)?;
     let compared = own_identity.check(own, sender, &transit.handshake_identity);
     let is_removed = view.members().is_removed(sender) && !view.members().is_learner(own);
-    let is_known = match view.members().is_empty() {
-        true => receiver.directory.membership.as_ref()?.members.iter().any(|it| it.id == sender.0),
-        false => view.members().get(sender).is_some(),
+    let is_known = if view.members().is_empty() {
+        receiver.directory.membership.as_ref()?.members.iter().any(|it| it.id == sender.0)
+    } else {
+        view.members().get(sender).is_some()
     };
     if is_removed && matches!(compared, Ok(()) | Err(IdentityMismatch::Disk { .. })) {
         let is_same = site.machines[from].id() == Some(sender)

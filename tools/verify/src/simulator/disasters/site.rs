@@ -125,12 +125,12 @@ pub(super) struct CommonFlags {
 impl CommonFlags {
     pub(super) fn identity(&self, machine: usize) -> MemberIdentity {
         let ids: Vec<MemberId> =
-            self.bootstrap_peers.iter().map(|bootstrap_peer| MemberId(bootstrap_peer.id)).collect();
+            self.bootstrap_peers.iter().map(|peer| MemberId(peer.id)).collect();
         MemberIdentity { member: ids[machine], cluster: cluster_id(&ids) }
     }
 
     pub(super) fn machine_at(&self, urls: &[String]) -> Option<usize> {
-        self.bootstrap_peers.iter().position(|bootstrap_peer| bootstrap_peer.peer_urls == urls)
+        self.bootstrap_peers.iter().position(|peer| peer.peer_urls == urls)
     }
 }
 

@@ -30,7 +30,7 @@ use super::super::contents::{self, SOUND};
 use super::source::{BUMP, SourceCluster, SourceStage, ttl};
 use crate::host::SteppedHost;
 
-const UNDER_WAY_MAX: usize = 4;
+const IN_FLIGHT_MAX: usize = 4;
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A proposal has failed, or the member no longer leads.
@@ -40,7 +40,7 @@ pub(in crate::simulator) struct Follower {
     shard: Rc<Shard<SteppedHost>>,
     source: Rc<RefCell<SourceCluster>>,
     /// Each receives whether its step was applied.
-    under_way: VecDeque<oneshot::Receiver<bool>>,
+    in_flight: VecDeque<oneshot::Receiver<bool>>,
     /// Upper bound of the changes in one step, in bytes.
     step_bytes: usize,
     rng: Rng,
@@ -56,14 +56,14 @@ impl Follower {
         let mut follower = Self {
             shard: Rc::clone(shard),
             source: Rc::clone(source),
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             step_bytes: rng.usize(200..3000),
             rng,
         };
         shard.spawn(async move {
             loop {
                 if follower.leads() && follower.work().await.is_err() {
-                    follower.under_way.clear();
+                    follower.in_flight.clear();
                 }
                 follower.shard.sleep(PAUSE).await;
             }
@@ -90,30 +90,28 @@ impl Follower {
         if view.members().version() < SUPPORTED_VERSIONS.highest {
             return Ok(());
         }
-        let Some(migration_record) = view.migration_record().copied() else {
+        let Some(record) = view.migration_record().copied() else {
             if view.revision() == Revision(1) {
                 return self.propose_all([Step::Begin(Begin { cluster_id: 1 })]).await;
             }
             return self.release_leases(&view).await;
         };
         let stage = self.source.borrow().stage;
-        if migration_record.phase() == Phase::Copying {
+        if record.phase() == Phase::Copying {
             return self.copy_snapshot().await;
         }
         if stage == SourceStage::Lost {
-            let failover = StandbyFailover {
-                revision: migration_record.revision,
-                raised: migration_record.revision + BUMP,
-            };
+            let failover =
+                StandbyFailover { revision: record.revision, raised: record.revision + BUMP };
             return self.take_over(End::Failover(failover)).await;
         }
-        if migration_record.revision < self.source.borrow().compacted {
+        if record.revision < self.source.borrow().compacted {
             self.clear().await?;
             return self.copy_snapshot().await;
         }
-        self.copy_news(migration_record.revision).await?;
+        self.copy_news(record.revision).await?;
         if stage == SourceStage::Stopped {
-            self.switch(migration_record).await?;
+            self.switch(record).await?;
         }
         Ok(())
     }
@@ -166,16 +164,16 @@ impl Follower {
         self.propose_all([Step::Leases(Leases { set, gone })]).await
     }
 
-    /// The next step of a switch. `migration_record` is the progress before the last comparison
+    /// The next step of a switch. `record` is the progress before the last comparison
     /// with the stopped source.
-    async fn switch(&mut self, migration_record: MigrationRecord) -> Result<(), Interrupted> {
+    async fn switch(&mut self, record: MigrationRecord) -> Result<(), Interrupted> {
         let set_phase = |phase: Phase| Step::SetPhase(SetPhase { phase: phase.into() });
         let revision = self.source.borrow().revision;
-        let step = match migration_record.phase() {
+        let step = match record.phase() {
             Phase::Following => set_phase(Phase::Switching),
             // The switch fails, and the operator tries again.
             _ if self.rng.u32(0..4) == 0 => set_phase(Phase::Following),
-            _ if !migration_record.is_settled => Step::Settled(Settled {}),
+            _ if !record.is_settled => Step::Settled(Settled {}),
             _ => return self.take_over(End::Finish(Finish { revision, holds_leases: true })).await,
         };
         self.propose_all([step]).await
@@ -258,7 +256,7 @@ impl Follower {
             if !self.leads() {
                 return Err(Interrupted);
             }
-            self.wait_for_outcomes(UNDER_WAY_MAX - 1).await?;
+            self.wait_for_outcomes(IN_FLIGHT_MAX - 1).await?;
             if let Step::Changes(request) = &mut step {
                 request.changes.iter_mut().for_each(Change::compress);
             }
@@ -268,15 +266,15 @@ impl Follower {
                 sender.send(outcome.is_ok()).ok();
             });
             self.shard.propose(CommandKind::Migration, &message, reply);
-            self.under_way.push_back(receiver);
+            self.in_flight.push_back(receiver);
         }
         self.wait_for_outcomes(0).await
     }
 
     /// Waits until only `left` proposals are under way.
     async fn wait_for_outcomes(&mut self, left: usize) -> Result<(), Interrupted> {
-        while self.under_way.len() > left
-            && let Some(oldest) = self.under_way.pop_front()
+        while self.in_flight.len() > left
+            && let Some(oldest) = self.in_flight.pop_front()
         {
             if oldest.await != Ok(true) {
                 return Err(Interrupted);

@@ -156,7 +156,7 @@ impl SourceCluster {
     /// standby's own.
     fn check_view(&mut self, member: u64, view: &View) -> Result<(), String> {
         let copied = match view.migration_record() {
-            Some(migration_record) if migration_record.phase() == Phase::Copying => return Ok(()),
+            Some(record) if record.phase() == Phase::Copying => return Ok(()),
             Some(_) => view.revision().0,
             None if view.revision() == Revision(1) => return Ok(()),
             None => self.taken_over_at(view),

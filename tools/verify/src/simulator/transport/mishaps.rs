@@ -32,7 +32,7 @@ const MISHAPS: &[Mishap] = &[
 pub(super) fn play(site: &mut NetworkSite) -> Checked {
     let size = [1, 2, 3, 3, 3, 3, 4, 5][site.rng.usize(..8)];
     site.note("clusters", (size, site.network.settings));
-    operator::found_cluster(site, size)?;
+    operator::bootstrap_cluster(site, size)?;
     expect_progress(site)?;
     for _ in 0..site.rng.u32(2..6) {
         let Some(machine) = site.rng.choice(site.members()) else { break };

@@ -56,7 +56,7 @@ impl PlantedBug for NetworkBug {
     type Violation = NetworkViolation;
 
     fn run(self, seed: u64, is_planted: bool) -> Result<(), NetworkViolation> {
-        mishaps::play(&mut NetworkSite::new(seed, if is_planted { Some(self) } else { None }))
+        mishaps::play(&mut NetworkSite::new(seed, is_planted.then_some(self)))
     }
 
     fn is_found_by(self, violation: &NetworkViolation) -> bool {

@@ -27,7 +27,7 @@ const ATTEMPT: Duration = Duration::from_secs(7);
 const RETRY: Duration = Duration::from_secs(1);
 const MEMBERS_MAX: usize = 6;
 
-pub(super) fn found_cluster(site: &mut NetworkSite, size: usize) -> Checked {
+pub(super) fn bootstrap_cluster(site: &mut NetworkSite, size: usize) -> Checked {
     let log = LogId { origin: Origin(1), timeline: Timeline(1), assigned_by_upgrade: false };
     let mut members = Vec::new();
     for _ in 0..size {

@@ -78,9 +78,10 @@ impl SimulatedServer {
             own,
             driver.members().recorded(),
         );
-        let peers = match driver.members().is_empty() {
-            true => member_list::peers(membership.members.iter(), own),
-            false => member_list::peers(driver.members().iter(), own),
+        let peers = if driver.members().is_empty() {
+            member_list::peers(membership.members.iter(), own)
+        } else {
+            member_list::peers(driver.members().iter(), own)
         };
         let start = ProcessStart {
             id: own.0,

@@ -262,17 +262,15 @@ impl DirectoryRecords for MemberService {
     fn meet(
         &self,
         peer: MemberId,
-        handshake_identity: &HandshakeIdentity,
+        peer_identity: &HandshakeIdentity,
         is_at_recorded_address: bool,
     ) {
         let own_identity = self.handshake_identity();
-        if self.bug != Some(NetworkBug::IgnoreRecovery)
-            || own_identity.log == handshake_identity.log
-        {
+        if self.bug != Some(NetworkBug::IgnoreRecovery) || own_identity.log == peer_identity.log {
             self.record.borrow_mut().encounters.meet(
                 &own_identity,
                 peer,
-                handshake_identity,
+                peer_identity,
                 is_at_recorded_address,
             );
         }
@@ -281,9 +279,9 @@ impl DirectoryRecords for MemberService {
     fn record_peer_disk(
         self: Rc<Self>,
         peer: MemberId,
-        handshake_identity: &HandshakeIdentity,
+        peer_identity: &HandshakeIdentity,
     ) -> DirectoryRecorded {
-        self.record.borrow_mut().record_peer_disk(peer, handshake_identity);
+        self.record.borrow_mut().record_peer_disk(peer, peer_identity);
         self.conflicts.borrow_mut().remove(&peer);
         Box::pin(ready(Ok(())))
     }

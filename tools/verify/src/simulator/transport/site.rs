@@ -221,9 +221,10 @@ impl NetworkSite {
         drop(backlog);
         directory.record = Some(server.service.record.borrow().clone());
         drop(server);
-        directory.disk = match loses_power {
-            true => directory.disk.after_crash(Survival::Sectors, self.rng.u64(..)),
-            false => directory.disk.after_kill(self.rng.u64(..)),
+        directory.disk = if loses_power {
+            directory.disk.after_crash(Survival::Sectors, self.rng.u64(..))
+        } else {
+            directory.disk.after_kill(self.rng.u64(..))
         };
     }
 

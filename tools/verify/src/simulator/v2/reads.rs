@@ -56,7 +56,7 @@ impl V2Read {
             path: paths[rng.usize(..paths.len())],
             is_recursive: rng.bool(),
             is_quorum: !waits && rng.bool(),
-            since: if waits { Some(since) } else { None },
+            since: waits.then_some(since),
         }
     }
 
@@ -99,7 +99,7 @@ pub(in crate::simulator) struct V2Model {
     /// `--v2-history`.
     history: u64,
     /// The index of a newly bootstrapped cluster. There are no events up to it.
-    founded: u64,
+    bootstrap_index: u64,
 }
 
 impl V2Model {
@@ -113,7 +113,7 @@ impl V2Model {
         .map_err(|damage| damage.to_string())?
         .map_err(|error| error.to_string())?;
         // etcd makes two changes for each member, and one for the version.
-        Ok(Self { events, history, founded: 2 * settings.members + 1 })
+        Ok(Self { events, history, bootstrap_index: 2 * settings.members + 1 })
     }
 
     pub(in crate::simulator) fn check(&self, answered: &AnsweredV2Read) -> Result<(), String> {
@@ -121,13 +121,15 @@ impl V2Model {
         let first_kept = self.events.first().map_or(1, |(event, _)| event.index);
         let expected = match read.since {
             None => self.get(read, *index),
-            Some(since) if *index > self.founded && since < oldest(*index, self.history) => {
+            Some(since)
+                if *index > self.bootstrap_index && since < oldest(*index, self.history) =>
+            {
                 let oldest = oldest(*index, self.history);
                 let cause = format!("the requested history has been cleared [{oldest}/{since}]");
                 json!({"errorCode": INDEX_CLEARED, "cause": cause, "index": index})
             }
             // The events were cleared later.
-            Some(since) if since.max(self.founded + 1) < first_kept => return Ok(()),
+            Some(since) if since.max(self.bootstrap_index + 1) < first_kept => return Ok(()),
             Some(since) => match self.first_event(read, since, *index) {
                 // A later event may have come after the client's patience.
                 Some(event) if event.index <= *index || !body.is_null() => event_json(event),
@@ -220,7 +222,7 @@ fn ancestors(path: &str) -> impl Iterator<Item = &str> {
 /// The rest of `path`, from a slash on, if it is below `directory`.
 fn below<'a>(directory: &str, path: &'a str) -> Option<&'a str> {
     let rest = path.strip_prefix(directory.trim_end_matches('/'))?;
-    if rest.starts_with('/') && rest != "/" { Some(rest) } else { None }
+    (rest.starts_with('/') && rest != "/").then_some(rest)
 }
 
 /// A node with `levels` of the nodes below it, without hidden ones.

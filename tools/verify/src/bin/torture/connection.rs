@@ -40,15 +40,19 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// Pause between attempts to connect.
 const PAUSE: Duration = Duration::from_millis(50);
 
-pub(crate) struct Line {
+pub(crate) struct ClientConnection {
     endpoints: Vec<Endpoint>,
     place: usize,
     channel: Option<Channel>,
 }
 
-impl Line {
-    pub(crate) fn new(endpoints: &[Endpoint], place: usize) -> Line {
-        Line { endpoints: endpoints.to_vec(), place: place % endpoints.len(), channel: None }
+impl ClientConnection {
+    pub(crate) fn new(endpoints: &[Endpoint], place: usize) -> ClientConnection {
+        ClientConnection {
+            endpoints: endpoints.to_vec(),
+            place: place % endpoints.len(),
+            channel: None,
+        }
     }
 
     /// Connects to the next member that responds. The connection moves on if that member stops.

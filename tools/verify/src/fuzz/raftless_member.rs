@@ -156,5 +156,5 @@ fn published(store: &Store) -> Published {
 /// Leases with odd ids exist.
 fn ttl(request: LeaseRequest) -> LeaseResponse {
     let (LeaseRequest::Renew(LeaseId(id)) | LeaseRequest::Remaining(LeaseId(id))) = request;
-    Ok(if id % 2 == 1 { Some(7) } else { None })
+    Ok((id % 2 == 1).then_some(7))
 }
