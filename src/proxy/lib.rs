@@ -102,8 +102,7 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
             options.check().and_then(|gateway| gateway.run().map_err(|error| error.to_string()))
         }
         Command::GrpcProxy(GrpcProxy::Start(options)) => {
-            // `idle` has the flags of etcd's proxy that have no effect here.
-            for warning in options.idle.warnings() {
+            for warning in options.ignored.warnings() {
                 tracing::warn!("{warning}");
             }
             options.check().and_then(|proxy| proxy.run().map_err(|error| error.to_string()))

@@ -85,11 +85,12 @@ impl DiscoveryOptions {
             tracing::info!(domain, endpoints = ?accepted, "discovered cluster from SRV");
             return Ok(accepted);
         }
-        Err(match found.servers.is_empty() {
-            true => format!("--discovery-srv {domain}: {}", found.reasons()),
-            false => format!(
+        Err(if found.servers.is_empty() {
+            format!("--discovery-srv {domain}: {}", found.reasons())
+        } else {
+            format!(
                 "--discovery-srv {domain}: no member there uses TLS; --insecure-discovery accepts them"
-            ),
+            )
         })
     }
 }
@@ -131,7 +132,7 @@ pub struct GrpcOptions {
     #[command(flatten)]
     connections: ConnectionOptions,
     #[command(flatten)]
-    pub(super) idle: IdleOptions,
+    pub(super) ignored: IgnoredOptions,
 }
 
 /// How the proxy connects to the cluster.
@@ -225,7 +226,7 @@ struct ConnectionOptions {
 /// Flags of etcd that have no effect.
 #[derive(Args)]
 #[command(next_help_heading = "Flags of etcd that have no effect (the proxy logs a warning)")]
-pub(super) struct IdleOptions {
+pub(super) struct IgnoredOptions {
     /// Ignored: the proxy pings the cluster after 6 s of silence.
     #[arg(long, value_name = "DURATION")]
     dial_keepalive_time: Option<String>,
@@ -246,7 +247,7 @@ pub(super) struct IdleOptions {
     experimental_enable_grpc_logging: Option<String>,
 }
 
-impl IdleOptions {
+impl IgnoredOptions {
     /// A warning for each flag that this proxy ignores, if its value would have an effect in etcd's
     /// proxy.
     pub(super) fn warnings(&self) -> Vec<String> {
@@ -291,14 +292,11 @@ impl GrpcOptions {
                 is_encrypted: url.is_encrypted(),
             });
         }
-        let self_signed = if self.tls.auto_tls && !tls.has_certificate() {
-            Some(SelfSignedCertificate {
+        let self_signed =
+            (self.tls.auto_tls && !tls.has_certificate()).then(|| SelfSignedCertificate {
                 directory: self.tls.data_dir.join("fixtures").join("proxy"),
                 validity_years: self.tls.self_signed_cert_validity,
-            })
-        } else {
-            None
-        };
+            });
         Ok(GrpcProxy {
             listeners,
             tls,
@@ -367,9 +365,10 @@ impl ClusterOptions {
         let endpoints: Vec<Url> = endpoints
             .iter()
             .map(|endpoint| {
-                let url = match has_scheme(endpoint) {
-                    true => endpoint.clone(),
-                    false => format!("{scheme}://{endpoint}"),
+                let url = if has_scheme(endpoint) {
+                    endpoint.clone()
+                } else {
+                    format!("{scheme}://{endpoint}")
                 };
                 Url::parse(&url).map_err(|error| format!("--endpoints: {error}"))
             })
@@ -416,9 +415,10 @@ impl TlsOptions {
         let cipher_suites: Vec<CipherSuite> = suites
             .map(|name| {
                 let suite = CipherSuite::parse(name)?;
-                match suite.is_supported() {
-                    true => Ok(suite),
-                    false => Err(format!("Urd does not support {name}")),
+                if suite.is_supported() {
+                    Ok(suite)
+                } else {
+                    Err(format!("Urd does not support {name}"))
                 }
             })
             .collect::<Result<_, _>>()

@@ -23,7 +23,7 @@ impl Origins {
         }
         let origin = request_headers.get(header::ORIGIN)?;
         let is_allowed = self.allowed.iter().any(|known| known.as_bytes() == origin.as_bytes());
-        if is_allowed { Some(origin.clone()) } else { None }
+        is_allowed.then(|| origin.clone())
     }
 
     /// The CORS header fields of the response. Empty if the request's origin is not allowed.

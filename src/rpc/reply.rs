@@ -25,7 +25,7 @@ pub struct Proven {
     pub caller: Caller,
     /// Whether the credentials name an auth revision (`caller.revision`), and so become invalid
     /// when users or roles change.
-    pub is_at_revision: bool,
+    pub is_tied_to_auth_revision: bool,
 }
 
 /// Progress of a gRPC call before its response, which is reported to the audit log and to traces.
@@ -86,10 +86,10 @@ pub trait Reply: Respond {
     /// wait.
     fn congested(&self) -> bool;
     /// The user for a read's permission check. Its auth revision is the one that its credentials
-    /// name (`is_at_revision`), or else `current_revision`. `None` without authentication.
+    /// name, or else `current_revision`. `None` without authentication.
     fn caller_for_read(&self, current_revision: u64) -> Option<Caller> {
-        let Proven { caller, is_at_revision } = self.authenticated_user()?;
-        let revision = if *is_at_revision { caller.revision } else { current_revision };
+        let Proven { caller, is_tied_to_auth_revision } = self.authenticated_user()?;
+        let revision = if *is_tied_to_auth_revision { caller.revision } else { current_revision };
         Some(Caller { revision, ..caller.clone() })
     }
 }

@@ -52,10 +52,7 @@ pub enum KeyError {
         expected: &'static str,
     },
     #[error("--auth-token: sign-method={algorithm} needs {needed}")]
-    Missing {
-        algorithm: &'static str,
-        needed: &'static str,
-    },
+    Missing { algorithm: &'static str, needed: &'static str },
     #[error(
         "--auth-token: pub-key {} does not belong to priv-key {}",
         public.display(),

@@ -194,7 +194,7 @@ mod tests {
             shard.insert(Arc::clone(&token), start);
         }
         let user = |shard: usize, seconds| {
-            let hash = |user: &str| if user == "alice" { Some(&HASH) } else { None };
+            let hash = |user: &str| (user == "alice").then_some(&HASH);
             shards[shard].use_token(b"abc.7", at(seconds), hash)
         };
         assert_eq!(user(0, 9).as_deref(), Some("alice"));

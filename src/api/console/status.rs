@@ -37,9 +37,10 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
         .unwrap_or_default();
     // `why_reads_blocked` makes a linearizable read, which needs a leader. The console reports a
     // missing leader separately.
-    let migration_obstacle = match node.is_leaderless() {
-        true => migration::why_incomplete(&**node),
-        false => migration::why_reads_blocked(node).await,
+    let migration_obstacle = if node.is_leaderless() {
+        migration::why_incomplete(&**node)
+    } else {
+        migration::why_reads_blocked(node).await
     };
     let serving = node.published().serving;
     let status = json!({

@@ -21,8 +21,8 @@ use crate::required_auth;
 use crate::v3::migration;
 
 /// How long a shard may stall before the member is no longer ready, and no longer alive.
-const STOP_WHILE_READY_MAX: Duration = Duration::from_secs(2);
-const STOP_WHILE_ALIVE_MAX: Duration = Duration::from_secs(60);
+const STALL_WHILE_READY_MAX: Duration = Duration::from_secs(2);
+const STALL_WHILE_ALIVE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
@@ -76,10 +76,10 @@ impl Check {
             Self::NonLearner if node.is_learner() && !roles.learner_serves_clients => {
                 Err("not supported for learner".to_owned())
             }
-            Self::Responsive if node.upkeep().longest_stop() > STOP_WHILE_ALIVE_MAX => {
+            Self::Responsive if node.upkeep().longest_stop() > STALL_WHILE_ALIVE_MAX => {
                 fail(SHARD_STALLED)
             }
-            Self::LinearizableRead if node.upkeep().longest_stop() > STOP_WHILE_READY_MAX => {
+            Self::LinearizableRead if node.upkeep().longest_stop() > STALL_WHILE_READY_MAX => {
                 fail(SHARD_STALLED)
             }
             Self::DiskSpace | Self::NonLearner | Self::Responsive => Ok(()),
@@ -190,7 +190,7 @@ impl HealthQuery<'_> {
     fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.0.split('&').filter_map(move |pair| {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            if key == name { Some(value) } else { None }
+            (key == name).then_some(value)
         })
     }
 
@@ -211,9 +211,10 @@ pub(super) async fn health<N: LogAccess + MaintenanceAccess>(
     let reason = fault.unwrap_or_default();
     // The JSON is formatted by hand, so that its fields have the same order as in etcd.
     let body = format!("{{\"health\":\"{healthy}\",\"reason\":{}}}", serde_json::json!(reason));
-    match healthy {
-        true => with_type(StatusCode::OK, TEXT, body),
-        false => text(StatusCode::SERVICE_UNAVAILABLE, body + "\n"),
+    if healthy {
+        with_type(StatusCode::OK, TEXT, body)
+    } else {
+        text(StatusCode::SERVICE_UNAVAILABLE, body + "\n")
     }
 }
 

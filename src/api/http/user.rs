@@ -40,7 +40,7 @@ pub(crate) async fn identify<N: LogAccess>(
         let user = published.view.auth().user(&name).filter(|user| !user.has_no_password());
         let Some(user) = user else { return Ok(None) };
         let is_match = v3::auth::password_matches(node, user, &Redacted(password.into())).await?;
-        return Ok(if is_match { Some(http_user(user)) } else { None });
+        return Ok(is_match.then(|| http_user(user)));
     }
     // Ignore the client certificate of a request with `Origin`: a browser presents it for the
     // scripts and forms of any site.

@@ -1,7 +1,7 @@
 //! Migration from a running etcd: copies its data and every later change. [`mod@urd_client`] has
 //! the connection.
 
-pub mod follow;
+pub mod replicator;
 mod state;
 pub mod watchers;
 

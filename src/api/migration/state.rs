@@ -74,7 +74,7 @@ impl Migration {
     /// that no client can write to the empty cluster before the migration begins.
     #[must_use]
     pub fn new(client: Option<Client>) -> Migration {
-        let phase = if client.is_some() { Some(Phase::Copying) } else { None };
+        let phase = client.is_some().then_some(Phase::Copying);
         let progress =
             watch::Sender::new(MigrationProgress { phase, ..MigrationProgress::default() });
         Migration { is_on: phase.is_some().into(), progress, client, ..Migration::default() }
@@ -98,7 +98,7 @@ impl Migration {
         let bytes_before = self.forwarded_bytes.fetch_add(bytes, Relaxed);
         let forwarded = ForwardedRequest { forwarded_bytes: &self.forwarded_bytes, bytes };
         // If the request is refused, dropping `forwarded` takes its bytes back.
-        if bytes_before < FORWARDED_BYTES_MAX { Some(forwarded) } else { None }
+        (bytes_before < FORWARDED_BYTES_MAX).then_some(forwarded)
     }
 
     /// Whether this member has had a complete copy at any time since startup, and so can check key
@@ -127,7 +127,7 @@ impl Migration {
     /// leader has one.
     pub fn recent_failure(&self) -> Option<String> {
         let (time, text) = self.failure.borrow().clone()?;
-        if time.elapsed() < FAILURE_AGE_MAX { Some(text) } else { None }
+        (time.elapsed() < FAILURE_AGE_MAX).then_some(text)
     }
 
     pub fn progress(&self) -> MigrationProgress {
@@ -165,7 +165,7 @@ impl Migration {
         // After the migration, the hold on etcd's leases still names that cluster, which is asked
         // when they expire.
         let cluster_id = migration_record
-            .map(|migration_record| migration_record.cluster_id)
+            .map(|record| record.cluster_id)
             .or(view.lease_hold().map(|hold| hold.cluster_id));
         if let (Some(cluster_id), Some(client)) = (cluster_id, &self.client)
             && self.source_cluster_id.swap(cluster_id, Relaxed) != cluster_id
@@ -179,16 +179,13 @@ impl Migration {
             None if self.client.is_some() && is_empty(view) => Some(Phase::Copying),
             None => None,
         };
-        let is_settled =
-            migration_record.is_some_and(|migration_record| migration_record.is_settled);
+        let is_settled = migration_record.is_some_and(|record| record.is_settled);
         let new_progress = MigrationProgress { phase, revision: view.revision(), is_settled };
         if matches!(phase, Some(Phase::Following | Phase::Switching)) {
             self.has_copied_data.store(true, Relaxed);
         }
         // etcd's users are copied before its keys, so a complete copy includes them.
-        if self.has_copied_data()
-            || migration_record.is_some_and(|migration_record| migration_record.has_users)
-        {
+        if self.has_copied_data() || migration_record.is_some_and(|record| record.has_users) {
             self.has_users.store(true, Release);
         }
         if phase == Some(Phase::Aborted) {

@@ -23,9 +23,8 @@ use self::format::{Function, Label, Line, Location, Mapping, Profile, Sample, Va
 
 mod format;
 
-/// Samples per second of CPU time.
-const FREQUENCY: i32 = 100;
-const PERIOD_NANOSECONDS: i64 = 1_000_000_000 / FREQUENCY as i64;
+const SAMPLES_PER_CPU_SECOND: i32 = 100;
+const PERIOD_NANOSECONDS: i64 = 1_000_000_000 / SAMPLES_PER_CPU_SECOND as i64;
 
 /// Id of the only memory mapping in a pprof profile. Shared libraries are treated as part of the
 /// binary.
@@ -74,8 +73,10 @@ pub async fn record(duration: Duration) -> Result<Vec<u8>, ProfileError> {
 fn record_blocking(wait: impl FnOnce() -> bool) -> Result<Vec<u8>, ProfileError> {
     // Skip samples in libgcc and the vDSO, whose stacks cannot be unwound safely in a signal
     // handler.
-    let profiler =
-        ProfilerGuardBuilder::default().frequency(FREQUENCY).blocklist(&["libgcc", "vdso"]).build();
+    let profiler = ProfilerGuardBuilder::default()
+        .frequency(SAMPLES_PER_CPU_SECOND)
+        .blocklist(&["libgcc", "vdso"])
+        .build();
     let profiler = profiler.map_err(|error| ProfileError::Start(error.to_string()))?;
     if !wait() {
         return Ok(Vec::new());
@@ -211,19 +212,19 @@ impl Tables {
                 line: symbol.lineno().map_or(0, i64::from),
             });
         });
-        let resolved = match lines.is_empty() {
-            _ if is_handler => Resolved::Handler,
-            true => Resolved::Unknown,
-            false => {
-                let id = self.location_table.len() as u64 + 1;
-                self.location_table.push(Location {
-                    id,
-                    mapping_id: MAPPING_ID,
-                    address: address as u64,
-                    line: lines,
-                });
-                Resolved::Location(id)
-            }
+        let resolved = if is_handler {
+            Resolved::Handler
+        } else if lines.is_empty() {
+            Resolved::Unknown
+        } else {
+            let id = self.location_table.len() as u64 + 1;
+            self.location_table.push(Location {
+                id,
+                mapping_id: MAPPING_ID,
+                address: address as u64,
+                line: lines,
+            });
+            Resolved::Location(id)
         };
         self.resolved_by_address.insert(address, resolved);
         resolved

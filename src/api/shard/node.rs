@@ -170,9 +170,10 @@ impl<H: ShardHost> LogAccess for Shard<H> {
         // During a migration etcd takes the writes, so a read of keys must wait for etcd's newest
         // revision, too.
         let must_await_etcd = reads_keys && self.state.migration.is_on();
-        match must_await_etcd {
-            true => self.reads_awaiting_etcd.borrow_mut().push(read),
-            false => self.batches.borrow_mut().add_read(read),
+        if must_await_etcd {
+            self.reads_awaiting_etcd.borrow_mut().push(read);
+        } else {
+            self.batches.borrow_mut().add_read(read);
         }
         self.send_signal.set();
     }

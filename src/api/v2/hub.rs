@@ -207,7 +207,7 @@ impl V2WatchHub {
     fn watches_of(&self, event: &FoundEvent<'_>) -> Vec<usize> {
         let path = event.key();
         let parent_dirs = path.match_indices('/').skip(1).filter_map(|(end, _)| path.get(..end));
-        let root = if path == "/" { None } else { Some("/") };
+        let root = (path != "/").then_some("/");
         let ids_at = |path: &str| self.by_path.get(path).into_iter().flatten();
         let mut watch_ids: Vec<usize> =
             root.into_iter().chain(parent_dirs).chain([path]).flat_map(ids_at).copied().collect();

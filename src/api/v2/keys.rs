@@ -196,9 +196,10 @@ async fn write<N: LogAccess>(
         status if status == Rejected::UserNameEmpty.into() => denial_error(Denied::NotRoot),
         status => internal_error(status),
     })??;
-    let body = match parameters.no_value_on_success && !action.deletes() {
-        true => json::action_only(&applied_event),
-        false => json::event(&applied_event),
+    let body = if parameters.no_value_on_success && !action.deletes() {
+        json::action_only(&applied_event)
+    } else {
+        json::event(&applied_event)
     };
     Ok(event_response(&node.published(), &applied_event, body))
 }

@@ -179,9 +179,12 @@ fn peer_urls(request: &Request<Bytes>) -> Result<Vec<String>, V2Refusal> {
 fn parse_peer_urls_field(body: &[u8]) -> Result<Vec<String>, String> {
     use serde_json::Value;
     urd_rpc::body::check_json_value_count(body)?;
-    let body: Value = serde_json::from_slice(body).map_err(|error| match error.is_eof() {
-        true => "unexpected end of JSON input".to_owned(),
-        false => format!("the body is not valid JSON: {error}"),
+    let body: Value = serde_json::from_slice(body).map_err(|error| {
+        if error.is_eof() {
+            "unexpected end of JSON input".to_owned()
+        } else {
+            format!("the body is not valid JSON: {error}")
+        }
     })?;
     let fields = match body {
         Value::Object(fields) => fields,

@@ -175,10 +175,10 @@ impl<N: Tasks + WatchAccess> BodyPieces for V2WatchBody<N> {
         let event = self.poll_event(context);
         // Check access after reading the event, so that a client gets no event from after the loss
         // of its permission.
-        match self.admission.permits_access(&self.node.state().limits, &self.node.published().view)
-        {
-            true => event,
-            false => self.end_body(),
+        if self.admission.permits_access(&self.node.state().limits, &self.node.published().view) {
+            event
+        } else {
+            self.end_body()
         }
     }
 }

@@ -162,7 +162,7 @@ fn serve_if_sufficient<N: ApiNode>(
     let user = caller
         .clone()
         .unwrap_or_default()
-        .map(|caller| Proven { caller, is_at_revision: is_tied_to_auth_revision });
+        .map(|caller| Proven { caller, is_tied_to_auth_revision });
     let method = call.method;
     let client = Rc::clone(&call.credentials.client);
     call.reply = ReplyWithUser { node: Rc::clone(node), method, client, user }.wrap(call.reply);

@@ -131,14 +131,10 @@ impl<N: ApiNode> QueueAgent<N> {
         let pipe = Rc::new(RefCell::new(Pipe::default()));
         let reply = Box::new(ResponseWriter {
             pipe: Rc::clone(&pipe),
-            user: caller.map(|caller| Proven { caller, is_at_revision: true }),
+            user: caller.map(|caller| Proven { caller, is_tied_to_auth_revision: true }),
             connection: self.credentials.client.connection,
             // A streaming method reads its request from the stream, not from `Call::message`.
-            request: if method.streams_requests() {
-                Some(std::mem::take(&mut message))
-            } else {
-                None
-            },
+            request: method.streams_requests().then(|| std::mem::take(&mut message)),
             partial_message: BytesMut::new(),
             announced_bytes: 0,
         });

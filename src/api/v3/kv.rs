@@ -325,7 +325,7 @@ fn continue_range_in_turn<N: Tasks>(
             return finish_range(&*node, &published, &request, tail, encoded, reply);
         }
         let has_memory = node.state().turns.memory().pressure() == MemoryPressure::Low;
-        let partial_scan = if has_memory { Some((scan, encoded)) } else { None };
+        let partial_scan = has_memory.then_some((scan, encoded));
         read_in_parts(&node, &published, request, partial_scan, reply);
     });
 }

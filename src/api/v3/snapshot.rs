@@ -43,10 +43,7 @@ pub(super) fn snapshot<N: MaintenanceAccess>(node: &Rc<N>, message: &Bytes, repl
     let view = node.published().view.clone();
     // Refuse a snapshot while a migration copies etcd's data. The copy may have restarted since
     // this call was admitted.
-    if view
-        .migration_record()
-        .is_some_and(|migration_record| migration_record.phase() == Phase::Copying)
-    {
+    if view.migration_record().is_some_and(|record| record.phase() == Phase::Copying) {
         let text = "etcdserver: not everything is copied yet from the cluster that is followed";
         return reply.fail(Status::new(Code::Unavailable, text));
     }

@@ -13,7 +13,7 @@ use urd_runtime as runtime;
 
 use super::lease::keep_alive;
 use super::proxy::{Proxy, encode_for_client};
-use super::{pages, passing, registration, watch as watching};
+use super::{pages, registration, server_streams, watch as watching};
 
 impl Proxy {
     /// Answers `MemberList`. As in etcd's proxy, it lists proxies instead of members, so that
@@ -77,13 +77,9 @@ impl Service for Proxy {
             Streaming::Both if method.is_reflection() => {
                 runtime::spawn_local(reflection::serve(reply.stream(), proxy.wait_for_shutdown()))
             }
-            Streaming::Answers | Streaming::Both => runtime::spawn_local(passing::forward_stream(
-                proxy,
-                method,
-                metadata,
-                message,
-                reply.stream(),
-            )),
+            Streaming::Answers | Streaming::Both => runtime::spawn_local(
+                server_streams::forward_stream(proxy, method, metadata, message, reply.stream()),
+            ),
         }
         .detach();
     }

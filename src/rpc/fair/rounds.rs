@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     fn share(user: &str, connection: u64) -> Share {
-        let user = if user.is_empty() { None } else { Some(user.into()) };
+        let user = (!user.is_empty()).then(|| user.into());
         Share { user, connection }
     }
 

@@ -162,7 +162,7 @@ impl JsonWriter {
             json.push(b'"');
             self.bytes_field_end = None;
         }
-        if ends_field || used_bytes > 0 { Some(used_bytes) } else { None }
+        (ends_field || used_bytes > 0).then_some(used_bytes)
     }
 }
 

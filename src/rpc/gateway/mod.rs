@@ -71,7 +71,7 @@ pub fn streams_requests(path: &str) -> bool {
 fn strip_version_prefix(path: &str) -> Option<&str> {
     let relative = PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))?;
     let is_clean = !path.contains("//") && !path.contains("/.");
-    if is_clean { Some(relative) } else { None }
+    is_clean.then_some(relative)
 }
 
 fn find_route(path: &str) -> Option<&'static GatewayRoute> {

@@ -19,7 +19,7 @@ use urd_start::data_dir::MIGRATED;
 use urd_store::migration::Phase;
 use urd_store::{Checked, View};
 
-use crate::tasks::follower;
+use crate::tasks::replicator;
 
 /// Checks whether the member's data permit a migration, and starts or continues it.
 ///
@@ -32,8 +32,8 @@ pub fn begin(shard: &Rc<ServerShard>, view: &View, state_dir: &Path) -> Result<(
     if let Some(client) = migration.client()
         && (migration.is_on() || view.lease_hold().is_some())
     {
-        let following = follower::run(Rc::clone(shard), client.clone(), state_dir.to_owned());
-        runtime::spawn_local(following).detach();
+        let replication = replicator::run(Rc::clone(shard), client.clone(), state_dir.to_owned());
+        runtime::spawn_local(replication).detach();
         runtime::spawn_local(v3::migration::guard(Rc::clone(shard))).detach();
     }
     Ok(())

@@ -2,11 +2,11 @@
 
 pub mod archiving;
 mod auto_compaction;
-mod follower;
 pub mod hashes;
 pub mod member_reports;
 pub mod migration;
 pub mod publish;
+mod replicator;
 mod response_log;
 pub mod root_password;
 mod sampling;

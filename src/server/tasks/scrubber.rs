@@ -299,10 +299,10 @@ impl Scrubber {
                 has_warned = true;
                 tracing::warn!(
                     "this member goes on with the damage: {}",
-                    match is_alone {
-                        true => "no other one has its data. Try to take a backup before it stops",
-                        false =>
-                            "the others have no majority without it, or repair their files first",
+                    if is_alone {
+                        "no other one has its data. Try to take a backup before it stops"
+                    } else {
+                        "the others have no majority without it, or repair their files first"
                     }
                 );
             }

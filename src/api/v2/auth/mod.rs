@@ -123,9 +123,10 @@ async fn serve_enable<N: LogAccess>(node: &Rc<N>, method: &Method) -> V2Result {
                 // If the v2 API has so far required a v3 user with the role `root`, create v2's
                 // guest role without permissions. etcd's default guest role would open all v2 keys
                 // to unauthenticated clients.
-                let guest = match guard::requires_v3_root(&node.state().limits, &view) {
-                    true => V2Role::guest_without_permissions(),
-                    false => V2Role::guest(),
+                let guest = if guard::requires_v3_root(&node.state().limits, &view) {
+                    V2Role::guest_without_permissions()
+                } else {
+                    V2Role::guest()
                 };
                 // Another request may have created the guest role meanwhile, which is no error.
                 records::create(node, records::ROLES, GUEST, &guest.to_json()).await?;
@@ -208,9 +209,10 @@ fn user_json_with_roles(view: &View, user: &V2User) -> Checked<(String, Option<S
         }
     }
     let name = json::quoted(&user.name);
-    let text = match roles.is_empty() {
-        true => format!(r#"{{"user":{name}}}"#),
-        false => format!(r#"{{"user":{name},"roles":[{}]}}"#, roles.join(",")),
+    let text = if roles.is_empty() {
+        format!(r#"{{"user":{name}}}"#)
+    } else {
+        format!(r#"{{"user":{name},"roles":[{}]}}"#, roles.join(","))
     };
     Ok((text, missing_role))
 }

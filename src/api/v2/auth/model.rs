@@ -192,9 +192,7 @@ impl KeyPatterns {
 }
 
 fn name_set(names: &Names) -> BTreeSet<String> {
-    let mut set = BTreeSet::new();
-    set.extend(names.iter().flatten().cloned());
-    set
+    names.iter().flatten().cloned().collect()
 }
 
 /// Granting a pattern twice is a conflict. `access_kind` is for the error message.

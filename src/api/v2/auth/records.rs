@@ -21,7 +21,7 @@ pub(super) const ANY_INDEX: u64 = 0;
 /// The v2 path at which a user or role is stored. `None` if the name is invalid.
 fn record_path(directory: &str, name: &str) -> Option<String> {
     let is_name = !["", ".", ".."].contains(&name) && !name.contains('/');
-    if is_name { Some(format!("{directory}/{name}")) } else { None }
+    is_name.then(|| format!("{directory}/{name}"))
 }
 
 /// The node at `path` in the tree of users and roles, with a directory's direct children. `None` if

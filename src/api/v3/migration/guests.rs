@@ -19,7 +19,7 @@ use urd_store::migration::Phase;
 
 use super::super::access;
 use super::common::within_request_timeout;
-use super::passing::is_for_etcd;
+use super::forwarding::is_for_etcd;
 use crate::node::{ApiNode, Serve, with_timeout};
 use crate::v3::requests::decode;
 

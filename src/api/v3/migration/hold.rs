@@ -116,9 +116,10 @@ pub(super) async fn find_leases_alive_at_etcd<N: LeaderAccess>(
 /// renew them.
 pub(super) async fn release<N: LogAccess>(node: &Rc<N>) -> Result<i64, Status> {
     if node.published().view.lease_hold().is_none() {
-        return Err(precondition_error(match node.state().migration.is_on() {
-            true => "the migration is not finished: see `urdctl migrate status`",
-            false => "no migration is under way, and no leases of etcd are held",
+        return Err(precondition_error(if node.state().migration.is_on() {
+            "the migration is not finished: see `urdctl migrate status`"
+        } else {
+            "no migration is under way, and no leases of etcd are held"
         }));
     }
     let held_count = count_held_leases(&**node).await?;

@@ -17,12 +17,12 @@
 mod admission;
 mod alarms;
 mod common;
+mod forwarding;
 mod guard;
 mod guests;
 pub(super) mod hold;
-mod lost;
-mod passing;
 pub(super) mod renewal;
+mod source_lost;
 mod status;
 mod switch;
 
@@ -41,10 +41,10 @@ pub(super) use self::admission::admit;
 pub(crate) use self::admission::awaits_etcd_users;
 pub(crate) use self::common::why_incomplete;
 use self::common::{NO_CLIENT, within_ask_timeout};
+pub use self::forwarding::catch_up;
+pub(super) use self::forwarding::{forward_call, is_for_etcd};
 pub use self::guard::guard;
 pub(super) use self::guests::admit_anonymous;
-pub use self::passing::catch_up;
-pub(super) use self::passing::{forward_call, is_for_etcd};
 use super::answers::respond_in_task;
 use super::requests::decode;
 use crate::node::{ApiNode, LeaderAccess, LogAccess, MaintenanceAccess, StateAccess};
@@ -109,9 +109,10 @@ async fn finish<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
     request: urdpb::FinishRequest,
 ) -> Result<Encoded, Status> {
-    let response = match request.source_lost {
-        true => lost::finish(node, request).await?,
-        false => switch::finish(node, request.dry_run).await?,
+    let response = if request.source_lost {
+        source_lost::finish(node, request).await?
+    } else {
+        switch::finish(node, request.dry_run).await?
     };
     let held_leases = hold::count_held_leases(&**node).await?;
     let header = Some(node.header(&node.published()));

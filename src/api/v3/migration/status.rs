@@ -25,8 +25,7 @@ pub(super) async fn status<N: LeaderAccess>(node: &N) -> Result<StatusResponse, 
     }
     let Some(client) = migration.client() else {
         let held_leases = hold::count_held_leases(node).await?;
-        let remains =
-            if holds_leases { Some(Remains { held_leases, ..Remains::default() }) } else { None };
+        let remains = holds_leases.then(|| Remains { held_leases, ..Remains::default() });
         return Ok(StatusResponse { remains, problem: NO_CLIENT.to_owned(), ..local_status(node) });
     };
     let remains = async {
@@ -57,9 +56,7 @@ pub(super) fn local_status<N: StateAccess>(node: &N) -> StatusResponse {
     let view = &node.published().view;
     // During a migration, report the last copied revision. Unlike the store's revision, it goes
     // back if the copy starts over.
-    let revision = view
-        .migration_record()
-        .map_or(view.revision().0, |migration_record| migration_record.revision);
+    let revision = view.migration_record().map_or(view.revision().0, |record| record.revision);
     StatusResponse {
         header: Some(node.header(&node.published())),
         phase: phase.into(),

@@ -246,12 +246,7 @@ pub(super) async fn undo_switch<N: LogAccess>(
     attempt_ids: &[u64],
 ) -> Result<UndoOutcome, Status> {
     while let Err(status) = set_phase(node, Phase::Following).await {
-        match node
-            .published()
-            .view
-            .migration_record()
-            .map(|migration_record| migration_record.phase())
-        {
+        match node.published().view.migration_record().map(|record| record.phase()) {
             None => return Ok(UndoOutcome::MigrationEnded),
             Some(Phase::Aborted) => break,
             Some(_) => tracing::warn!(reason = %status.message, "cannot end the switch yet"),

@@ -13,8 +13,8 @@ use hashbrown::HashTable;
 use slab::Slab;
 
 use super::events::Events;
-use super::few::Few;
 use super::range::{EventOptions, WatchedRange, WatchedRangeEnd};
+use super::small_set::SmallSet;
 
 /// A stream's id in the hub, and a watch id in that stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,7 +29,7 @@ pub(super) struct WatcherGroup {
     pub(super) options: EventOptions,
     /// Number of the group's watchers, synced or not.
     watcher_count: u32,
-    pub(super) synced: Few<WatcherId>,
+    pub(super) synced: SmallSet<WatcherId>,
     /// The events that the current scan of new revisions has collected for the group's synced
     /// watchers.
     pub(super) events: Option<Box<Events>>,
@@ -54,7 +54,7 @@ pub(super) struct WatcherGroups {
     slab: Slab<WatcherGroup>,
     hasher: RandomState,
     by_key: HashTable<KeyEntry>,
-    by_prefix: BTreeMap<Arc<[u8]>, Few<u32>>,
+    by_prefix: BTreeMap<Arc<[u8]>, SmallSet<u32>>,
     by_other_range: BTreeMap<(WatchedRange, EventOptions), u32>,
 }
 
@@ -140,7 +140,7 @@ impl WatcherGroups {
             range: range.clone(),
             options,
             watcher_count: 0,
-            synced: Few::None,
+            synced: SmallSet::None,
             events: None,
         };
         let slot = self.slab.insert(group);

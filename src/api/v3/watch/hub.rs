@@ -123,9 +123,9 @@ impl WatchHub {
     /// The limits for encoding and queuing events, which are lower under memory pressure.
     pub(super) fn sizes(&self) -> WatchSizes {
         if self.memory.pressure() == MemoryPressure::Low {
-            WatchSizes::PLENTY
+            WatchSizes::NORMAL
         } else {
-            WatchSizes::SHORT
+            WatchSizes::UNDER_PRESSURE
         }
     }
 
@@ -402,7 +402,7 @@ impl WatchHub {
         let Some(watcher) = stream.watchers.get_mut(&watcher_id.id) else { return };
         match watcher.next_revision.cmp(&self.next_revision) {
             Ordering::Less => {
-                watcher.state = WatcherState::Behind;
+                watcher.state = WatcherState::Lagging;
                 stream.lagging_ids.insert(watcher_id.id);
             }
             Ordering::Equal => {
@@ -420,7 +420,7 @@ impl WatchHub {
     /// Sets the next revision of a watcher that has started, and registers it anew as lagging or
     /// synced.
     pub(super) fn set_next_revision(&mut self, watcher_id: WatcherId, next_revision: Revision) {
-        self.remove_from_lagging_synced_or_waiting(watcher_id);
+        self.unclassify_watcher(watcher_id);
         if let Some(watcher) = self.streams[watcher_id.stream].watchers.get_mut(&watcher_id.id) {
             watcher.next_revision = next_revision;
             // Only watchers whose start revision the hub has reached get here. They may get
@@ -430,11 +430,11 @@ impl WatchHub {
         self.classify_watcher(watcher_id);
     }
 
-    fn remove_from_lagging_synced_or_waiting(&mut self, watcher_id: WatcherId) {
+    fn unclassify_watcher(&mut self, watcher_id: WatcherId) {
         let stream = &mut self.streams[watcher_id.stream];
         let Some(watcher) = stream.watchers.get(&watcher_id.id) else { return };
         match watcher.state {
-            WatcherState::Behind => {
+            WatcherState::Lagging => {
                 stream.lagging_ids.remove(&watcher_id.id);
             }
             WatcherState::Waiting => {
@@ -449,7 +449,7 @@ impl WatchHub {
 
     /// Removes a watcher. False if there is none.
     pub(super) fn remove(&mut self, watcher_id: WatcherId) -> bool {
-        self.remove_from_lagging_synced_or_waiting(watcher_id);
+        self.unclassify_watcher(watcher_id);
         let Some(watcher) = self.streams[watcher_id.stream].watchers.remove(&watcher_id.id) else {
             return false;
         };

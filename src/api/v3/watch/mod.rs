@@ -6,13 +6,13 @@
 mod catch_up;
 mod deliver;
 mod events;
-mod few;
 mod groups;
 pub mod hub;
 mod large;
 mod outbox;
 mod range;
 mod sizes;
+mod small_set;
 mod stream;
 #[cfg(test)]
 mod tests;

@@ -20,13 +20,13 @@ pub(super) struct WatchSizes {
 }
 
 impl WatchSizes {
-    pub(super) const PLENTY: Self = Self {
+    pub(super) const NORMAL: Self = Self {
         scan_bytes: 256 << 10,
         synced_bytes: 4 << 20,
         lagging_bytes: 512 << 10,
         outbox_bytes: OUTBOX_BYTES_MAX,
     };
-    pub(super) const SHORT: Self = Self {
+    pub(super) const UNDER_PRESSURE: Self = Self {
         scan_bytes: 32 << 10,
         synced_bytes: 64 << 10,
         lagging_bytes: 64 << 10,
@@ -36,4 +36,4 @@ impl WatchSizes {
 
 /// Bytes of events after which the scan of a single revision pauses for other work. Each scanned
 /// change adds a fixed cost.
-pub(super) const STEP_BYTES: usize = 4 * WatchSizes::PLENTY.scan_bytes;
+pub(super) const STEP_BYTES: usize = 4 * WatchSizes::NORMAL.scan_bytes;

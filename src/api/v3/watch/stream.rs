@@ -10,8 +10,7 @@ use urd_store::auth::Auth;
 
 use super::outbox::Outbox;
 
-/// Bounds `HubStream::reserved_ids`.
-const RETIRED_MAX: usize = 4096;
+const RESERVED_IDS_MAX: usize = 4096;
 
 /// The user that a watch was created for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +36,7 @@ pub(super) enum WatcherState {
     /// from the history.
     Synced,
     /// The watcher catches up from the history.
-    Behind,
+    Lagging,
     /// The watcher begins at a future revision, and gets no events until the shard has read up to
     /// it.
     Waiting,
@@ -111,7 +110,7 @@ impl HubStream {
 
     pub(super) fn reserve_ended_id(&mut self, id: i64) {
         self.reserved_ids.insert(id);
-        if self.reserved_ids.len() > RETIRED_MAX {
+        if self.reserved_ids.len() > RESERVED_IDS_MAX {
             self.reserved_ids.pop_first();
         }
     }

@@ -716,7 +716,7 @@ fn many_watchers_get_an_event_in_several_steps() {
             assert_eq!(short(&own), expected, "watcher {id} of stream {stream}");
         }
         let progress = received.iter().position(|it| it.watch_id == -1);
-        let expected = if stream == &last { Some(received.len() - 1) } else { None };
+        let expected = (stream == &last).then(|| received.len() - 1);
         assert_eq!(progress, expected, "after all events");
     }
     assert_eq!(short(&world.receive(late)), ["+k@3=2"]);

@@ -155,7 +155,7 @@ impl Feed {
         Feed {
             topic,
             state: FeedState::Opening,
-            first_revision: if start > FROM_NOW { Some(start) } else { None },
+            first_revision: (start > FROM_NOW).then_some(start),
             next_revision: start,
             was_created_at_cluster: false,
             // Set by the cluster's confirmation.

@@ -233,10 +233,12 @@ async fn run_upstream_once(
         }
         let Raw(message) = tokio::select! {
             biased;
-            is_needed = wait_for_request(proxy, upstream_key) => match is_needed {
-                true => continue,
-                false => return Ok(()),
-            },
+            is_needed = wait_for_request(proxy, upstream_key) => {
+                if !is_needed {
+                    return Ok(());
+                }
+                continue;
+            }
             // A stream that the cluster ends with `OK` has broken too. The caller opens a new one.
             response = responses.next() => response.ok_or(Status::OK)??,
         };

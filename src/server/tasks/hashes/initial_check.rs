@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::{LocalBoxFuture, join_all};
+use futures_util::future::join_all;
 use urd_api::node::{StateAccess, linearizable};
 use urd_base::ids::{Index, MemberId, Revision};
 use urd_peer::PeerTransport;
@@ -74,19 +74,17 @@ impl StorePosition {
 ///
 /// # Errors
 /// This member's data differ from those of other members.
-pub fn run<'a>(
-    shard: &'a Rc<ServerShard>,
-    comparer: &'a Comparer,
+pub async fn run(
+    shard: &Rc<ServerShard>,
+    comparer: &Comparer,
     startup_view: View,
-) -> LocalBoxFuture<'a, Result<(), RunError>> {
-    Box::pin(async {
-        match compare_until_conclusive(shard, comparer, startup_view).await {
-            Some(tally) => judge(comparer.own_id, tally),
-            // There is nothing to compare: this is the only member, or a migration from etcd still
-            // changes the data.
-            None => Ok(()),
-        }
-    })
+) -> Result<(), RunError> {
+    match compare_until_conclusive(shard, comparer, startup_view).await {
+        Some(tally) => judge(comparer.own_id, tally),
+        // There is nothing to compare: this is the only member, or a migration from etcd still
+        // changes the data.
+        None => Ok(()),
+    }
 }
 
 /// Repeats the comparison with the peers until a majority or all members have taken part, or the

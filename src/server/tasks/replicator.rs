@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
-use urd_api::migration::follow::{self, MigratingMember};
+use urd_api::migration::replicator::{self, MigratingMember};
 use urd_api::node::{LogAccess, Tasks};
 use urd_base::limits::REQUEST_BYTES_MAX;
 use urd_base::race::after;
@@ -101,7 +101,7 @@ pub async fn run(shard: Rc<ServerShard>, client: Client, snapshot_dir: PathBuf) 
         urd_runtime::set_affinity(&cpus).ok();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         match runtime {
-            Ok(runtime) => runtime.block_on(follow::run(member_access, client, snapshot_dir)),
+            Ok(runtime) => runtime.block_on(replicator::run(member_access, client, snapshot_dir)),
             Err(error) => tracing::error!(%error, "cannot follow etcd: start a runtime"),
         }
     });

@@ -10,9 +10,9 @@ use urd_base::ids::{Index, Revision};
 use urd_base::version::Feature;
 use urd_store::migration::{Source, Step};
 
-use super::{Follower, Interruption, MigratingMember, Position};
+use super::{Interruption, MigratingMember, Position, Replicator};
 
-impl<M: MigratingMember> Follower<M> {
+impl<M: MigratingMember> Replicator<M> {
     /// Also records the index in the source's log up to which all changes are copied. Fails if the
     /// source lacks changes that were already copied.
     pub(super) async fn check_and_record_source_history(&self) -> Result<(), Interruption> {

@@ -23,7 +23,7 @@ use urd_store::migration::{
 use urd_store::watch::{CHANGE_COST_BYTES, for_each_change};
 
 use super::entries::{ChangeEntries, lease_steps};
-use super::{Follower, Interruption, MigratingMember, Proposals};
+use super::{Interruption, MigratingMember, Proposals, Replicator};
 
 const DOWNLOAD_FILE: &str = "etcd-snapshot.part";
 /// Approximate number of copied changes that one raft entry deletes when the copy starts again.
@@ -44,7 +44,7 @@ impl Drop for Temporary {
     }
 }
 
-impl<M: MigratingMember> Follower<M> {
+impl<M: MigratingMember> Replicator<M> {
     /// Removes the downloaded snapshot that a killed process may have left.
     pub(super) fn remove_leftover(&self) {
         drop(Temporary(self.directory.join(DOWNLOAD_FILE)));

@@ -21,7 +21,7 @@ use urd_store::migration::{Change, Changes, MigrationRecord, Phase, Step};
 
 use super::entries::ChangeEntries;
 use super::{
-    Follower, Interruption, LEADER_CHECK_INTERVAL, MigratingMember, NEWEST, Proposals,
+    Interruption, LEADER_CHECK_INTERVAL, MigratingMember, NEWEST, Proposals, Replicator,
     UntilInterrupted,
 };
 
@@ -31,7 +31,7 @@ const ALL_KEYS: &[u8] = &[0];
 /// them.
 const COLLECTED_BYTES_MAX: usize = 1 << 20;
 
-impl<M: MigratingMember> Follower<M> {
+impl<M: MigratingMember> Replicator<M> {
     pub(super) async fn copy_changes(&self) -> UntilInterrupted {
         let copied_revision = Revision(self.progress_while_following()?.revision);
         self.check_and_record_source_history().await?;
@@ -278,44 +278,44 @@ mod tests {
         WatchResponse { header, events, ..WatchResponse::default() }
     }
 
-    fn places(gathering: &mut ChangeCollector) -> Vec<(i64, u32)> {
-        let changes = gathering.take_entries().flat_map(|entry| entry.changes);
+    fn places(collector: &mut ChangeCollector) -> Vec<(i64, u32)> {
+        let changes = collector.take_entries().flat_map(|entry| entry.changes);
         changes.map(|change| (change.revision, change.sub)).collect()
     }
 
     #[test]
     fn changes_are_counted_within_their_revision() {
-        let mut gathering = ChangeCollector::new(Revision(4));
-        gathering.add_response(response(7, &[])).unwrap();
-        assert!(!gathering.has_whole_revisions());
-        gathering.add_response(response(7, &[5, 5, 6])).unwrap();
-        assert!(gathering.has_whole_revisions() && gathering.may_lack_changes);
-        assert_eq!(places(&mut gathering), [(5, 0), (5, 1), (6, 0)]);
-        assert!(gathering.may_lack_changes, "revision 7 was made before it is reported");
-        gathering.add_response(response(7, &[7])).unwrap();
-        assert_eq!(places(&mut gathering), [(7, 0)]);
-        assert!(!gathering.may_lack_changes);
-        gathering.add_response(response(8, &[8, 8])).unwrap();
-        gathering.add_response(response(9, &[9])).unwrap();
-        assert!(!gathering.may_lack_changes, "the watch keeps up");
-        gathering.add_response(response(11, &[10, 11])).unwrap();
-        assert!(gathering.may_lack_changes, "two revisions at once come from etcd's database");
+        let mut collector = ChangeCollector::new(Revision(4));
+        collector.add_response(response(7, &[])).unwrap();
+        assert!(!collector.has_whole_revisions());
+        collector.add_response(response(7, &[5, 5, 6])).unwrap();
+        assert!(collector.has_whole_revisions() && collector.may_lack_changes);
+        assert_eq!(places(&mut collector), [(5, 0), (5, 1), (6, 0)]);
+        assert!(collector.may_lack_changes, "revision 7 was made before it is reported");
+        collector.add_response(response(7, &[7])).unwrap();
+        assert_eq!(places(&mut collector), [(7, 0)]);
+        assert!(!collector.may_lack_changes);
+        collector.add_response(response(8, &[8, 8])).unwrap();
+        collector.add_response(response(9, &[9])).unwrap();
+        assert!(!collector.may_lack_changes, "the watch keeps up");
+        collector.add_response(response(11, &[10, 11])).unwrap();
+        assert!(collector.may_lack_changes, "two revisions at once come from etcd's database");
     }
 
     #[test]
     fn a_revision_in_fragments_is_proposed_as_one() {
-        let mut gathering = ChangeCollector::new(Revision(4));
-        gathering.add_response(WatchResponse { fragment: true, ..response(5, &[5, 5]) }).unwrap();
-        assert!(!gathering.has_whole_revisions());
-        gathering.add_response(response(5, &[5])).unwrap();
-        assert!(gathering.has_whole_revisions());
-        assert_eq!(places(&mut gathering), [(5, 0), (5, 1), (5, 2)]);
+        let mut collector = ChangeCollector::new(Revision(4));
+        collector.add_response(WatchResponse { fragment: true, ..response(5, &[5, 5]) }).unwrap();
+        assert!(!collector.has_whole_revisions());
+        collector.add_response(response(5, &[5])).unwrap();
+        assert!(collector.has_whole_revisions());
+        assert_eq!(places(&mut collector), [(5, 0), (5, 1), (5, 2)]);
     }
 
     #[test]
     fn a_skipped_revision_was_compacted() {
-        let mut gathering = ChangeCollector::new(Revision(4));
-        let missing = gathering.add_response(response(7, &[5, 7]));
+        let mut collector = ChangeCollector::new(Revision(4));
+        let missing = collector.add_response(response(7, &[5, 7]));
         assert!(matches!(missing, Err(Interruption::Compacted)));
         let refused = WatchResponse { compact_revision: 9, canceled: true, ..response(9, &[]) };
         assert!(matches!(

@@ -13,7 +13,7 @@ use urd_base::ids::LeaseId;
 use urd_base::throttle::Throttle;
 use urd_store::migration::{Release, Step};
 
-use super::{Follower, Interruption, LEADER_CHECK_INTERVAL, MigratingMember, NEWEST};
+use super::{Interruption, LEADER_CHECK_INTERVAL, MigratingMember, NEWEST, Replicator};
 use crate::migration::watchers;
 
 const EXPIRY_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -26,7 +26,7 @@ const LEASES_PER_ENTRY: usize = 1024;
 const WATCHER_COUNT_INTERVAL: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-impl<M: MigratingMember> Follower<M> {
+impl<M: MigratingMember> Replicator<M> {
     /// Runs until the hold ends or the member stops. Only the leader acts.
     pub(super) async fn release_leases(&self) {
         let is_holding = || self.member.view().lease_hold().is_some() && !self.member.is_stopping();

@@ -18,11 +18,11 @@
 //! If the source is Urd, `history` stops the copying when the source's data no longer continue what
 //! was copied. After the switch, `hold` releases the leases that have expired at etcd.
 
+mod compare;
 mod copy;
 mod entries;
 mod history;
 mod hold;
-mod rest;
 mod watch;
 
 use std::cell::Cell;
@@ -128,7 +128,7 @@ enum Interruption {
 /// expired at etcd. Returns early if the member stops. etcd's snapshot is downloaded to a temporary
 /// file in `directory`.
 pub async fn run(member: impl MigratingMember, client: Client, directory: PathBuf) {
-    let follower = Follower {
+    let replicator = Replicator {
         member,
         client,
         directory,
@@ -137,20 +137,20 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
         next_lease_to_check: Cell::new(LeaseId(i64::MIN)),
         uncopied_position: Cell::new(None),
     };
-    follower.remove_leftover();
+    replicator.remove_leftover();
     let mut pause = PAUSE_MIN;
     let mut failures = 0_u32;
-    while !follower.member.is_stopping() {
-        if is_finished(&follower.member.view()) {
+    while !replicator.member.is_stopping() {
+        if is_finished(&replicator.member.view()) {
             tracing::info!("the migration is finished: this cluster accepts writes");
-            return follower.release_leases().await;
+            return replicator.release_leases().await;
         }
-        if !follower.member.leads() {
+        if !replicator.member.leads() {
             tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
             continue;
         }
         let begun = tokio::time::Instant::now();
-        match follower.run_phase().await {
+        match replicator.run_phase().await {
             Ok(()) | Err(Interruption::NotLeading | Interruption::PhaseChanged) => {}
             Err(Interruption::MigrationAborted) => return,
             Err(interruption) => {
@@ -161,7 +161,7 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
                     failures = 0;
                 }
                 failures += 1;
-                follower.member.record_failure(interruption.to_string());
+                replicator.member.record_failure(interruption.to_string());
                 match failures {
                     1 => tracing::warn!(%interruption, "cannot follow etcd; trying again"),
                     _ => tracing::debug!(%interruption, failures, "cannot follow etcd"),
@@ -180,7 +180,7 @@ fn is_finished(view: &View) -> bool {
     view.migration_record().is_none() && !is_empty(view)
 }
 
-struct Follower<M> {
+struct Replicator<M> {
     member: M,
     client: Client,
     directory: PathBuf,
@@ -206,7 +206,7 @@ struct Position {
 
 type UntilInterrupted = Result<std::convert::Infallible, Interruption>;
 
-impl<M: MigratingMember> Follower<M> {
+impl<M: MigratingMember> Replicator<M> {
     fn fail_if_damaged<T>(&self, read: Checked<T>) -> Result<T, Interruption> {
         read.inspect_err(|damage| self.member.report_damage(damage)).map_err(Interruption::Damaged)
     }
@@ -214,8 +214,7 @@ impl<M: MigratingMember> Follower<M> {
     /// After `Ok`, call again for the next phase.
     async fn run_phase(&self) -> Result<(), Interruption> {
         let view = self.member.view();
-        let Some(phase) = view.migration_record().map(|migration_record| migration_record.phase())
-        else {
+        let Some(phase) = view.migration_record().map(|record| record.phase()) else {
             return if is_finished(&view) { Ok(()) } else { self.begin_migration(&view).await };
         };
         // A view pins memory and files, and this cluster may follow its source for an unlimited

@@ -25,7 +25,7 @@ use urd_store::migration::{MigratedCompaction, MigratedLease, Phase, Settled, St
 use urd_store::{Checked, View};
 
 use super::entries::lease_steps;
-use super::{Follower, Interruption, MigratingMember, UntilInterrupted};
+use super::{Interruption, MigratingMember, Replicator, UntilInterrupted};
 
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the leader checks, between two comparisons, whether a switch waits for the last one.
@@ -44,7 +44,7 @@ const TTLS_COMPARED: usize = 64;
 /// The last comparison checks more, because no later one can correct a TTL.
 const TTLS_COMPARED_LAST: usize = 512;
 
-impl<M: MigratingMember> Follower<M> {
+impl<M: MigratingMember> Replicator<M> {
     /// The last comparison runs after etcd's writes are stopped. It proposes `Settled`, for which
     /// the switch waits.
     pub(super) async fn copy_compactions_leases_and_users(&self) -> UntilInterrupted {
@@ -104,9 +104,7 @@ impl<M: MigratingMember> Follower<M> {
     /// The number of the latest switch attempt. `None` once it has settled.
     fn unsettled_switch(&self) -> Option<u32> {
         let view = self.member.view();
-        view.migration_record()
-            .filter(|migration_record| !migration_record.is_settled)
-            .map(|migration_record| migration_record.switches)
+        view.migration_record().filter(|record| !record.is_settled).map(|record| record.switches)
     }
 
     /// Compacts this cluster at etcd's compacted revision, unless that is after `copied_revision`.
@@ -126,9 +124,10 @@ impl<M: MigratingMember> Follower<M> {
         }
         while unreadable.next() < readable {
             let middle = Revision(unreadable.0 + (readable.0 - unreadable.0) / 2);
-            match self.is_readable(middle).await? {
-                true => readable = middle,
-                false => unreadable = middle,
+            if self.is_readable(middle).await? {
+                readable = middle;
+            } else {
+                unreadable = middle;
             }
         }
         self.propose_all([Step::Compaction(MigratedCompaction { revision: readable.0 })]).await

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
 
 #[derive(Debug, Default)]
-pub(super) enum Few<T> {
+pub(super) enum SmallSet<T> {
     #[default]
     None,
     One(T),
     Many(BTreeSet<T>),
 }
 
-impl<T: Copy + Ord> Few<T> {
+impl<T: Copy + Ord> SmallSet<T> {
     pub(super) fn is_empty(&self) -> bool {
         matches!(self, Self::None)
     }
@@ -19,11 +19,7 @@ impl<T: Copy + Ord> Few<T> {
     pub(super) fn insert(&mut self, value: T) {
         match self {
             Self::None => *self = Self::One(value),
-            Self::One(first) => {
-                let mut values = BTreeSet::new();
-                values.extend([*first, value]);
-                *self = Self::Many(values);
-            }
+            Self::One(first) => *self = Self::Many(BTreeSet::from([*first, value])),
             Self::Many(values) => drop(values.insert(value)),
         }
     }
@@ -74,24 +70,24 @@ mod tests {
     #[test]
     fn has_the_values_of_a_set() {
         let mut rng = fastrand::Rng::with_seed(7);
-        let mut few = Few::default();
+        let mut small = SmallSet::default();
         let mut all = BTreeSet::new();
         for _ in 0..3000 {
             let value = rng.u8(..4);
             if rng.bool() {
-                few.insert(value);
+                small.insert(value);
                 all.insert(value);
             } else {
-                few.remove(value);
+                small.remove(value);
                 all.remove(&value);
             }
             assert_eq!(
-                (few.to_vec(), few.is_empty()),
+                (small.to_vec(), small.is_empty()),
                 (all.iter().copied().collect(), all.is_empty())
             );
             let mut found = Vec::new();
-            few.append_after(None, 0, &mut found);
-            few.append_after(Some(value), 2, &mut found);
+            small.append_after(None, 0, &mut found);
+            small.append_after(Some(value), 2, &mut found);
             assert!(found.iter().eq(all.range(value + 1..).take(2)));
         }
     }
