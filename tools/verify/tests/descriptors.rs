@@ -1,8 +1,9 @@
 //! Compares the wire messages with those of another client.
 //!
-//! The etcd-client crate has etcd 3.7's `.proto` files. This test compiles them, and writes every message, field,
-//! oneof, enum value and method as a *fact*: a name and its form on the wire. Both sides must have the same facts.
-//! gRPC's health protocol is not in those files, so its facts are written here.
+//! The etcd-client crate has etcd 3.7's `.proto` files. This test compiles them, and writes every
+//! message, field, oneof, enum value and method as a *fact*: a name and its form on the wire. Both
+//! sides must have the same facts. gRPC's health protocol is not in those files, so its facts are
+//! written here.
 //!
 //! Comments, file names, options and reserved numbers are not on the wire and not compared.
 
@@ -40,6 +41,7 @@ const REFERENCE_FILES: [&str; 5] = [
 type Facts = BTreeMap<String, String>;
 
 #[test]
+#[cfg_attr(not(feature = "etcd-client"), ignore = "needs protoc and `--features etcd-client`")]
 fn wire_equals_that_of_the_client() {
     let mut ours = facts(&our_pool(), |package| PACKAGES.contains(&package));
     for field in OWN_FIELDS {
@@ -66,6 +68,7 @@ fn wire_equals_that_of_the_client() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "etcd-client"), ignore = "needs protoc and `--features etcd-client`")]
 fn no_package_is_left_out() {
     let mut packages = PACKAGES.to_vec();
     assert_eq!(packages_of(&reference_pool(), &OPTION_PACKAGES), packages);
@@ -189,7 +192,8 @@ fn message_facts(message: &MessageDescriptor, facts: &mut Facts) {
 fn enum_facts(r#enum: &EnumDescriptor, facts: &mut Facts) {
     facts.insert(r#enum.full_name().to_owned(), "enum".to_owned());
     for value in r#enum.values() {
-        // Protobuf scopes a value beside its enum. With the enum's name before it, equal names do not collide here.
+        // Protobuf scopes a value beside its enum. With the enum's name before it, equal names do
+        // not collide here.
         let name = format!("{}.{}", r#enum.full_name(), value.name());
         facts.insert(name, value.number().to_string());
     }
@@ -258,7 +262,13 @@ fn package_root(name: &str) -> PathBuf {
     let host = output(Command::new("rustc").args(["--print", "host-tuple"]));
     let metadata = output(
         Command::new(env!("CARGO"))
-            .args(["metadata", "--format-version=1", "--locked", "--filter-platform"])
+            .args([
+                "metadata",
+                "--format-version=1",
+                "--locked",
+                "--all-features",
+                "--filter-platform",
+            ])
             .arg(host.trim())
             .current_dir(env!("CARGO_MANIFEST_DIR")),
     );

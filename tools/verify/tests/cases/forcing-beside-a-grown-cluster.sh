@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# A member founds a cluster alone, and is killed when it has three members, of which only its log knows. Two more join meanwhile.
+# A member bootstraps a cluster alone, and is killed when it has three members, of which only its log knows. Two more join meanwhile.
 # --force-new-cluster must find the majority of the five, although the member's flags name none of them.
 . "$(dirname "$0")/preamble.sh"
 peer_url() { echo "http://127.0.0.1:$((P + 10 * $1))"; }

@@ -2,6 +2,7 @@
 #
 # A case repeats the steps of a user. It exits with 0 if the server did right, 1 if it did not, and 77 if this machine
 # cannot run it; the last line of its output is the reason. A case whose preparation fails has failed.
+# Add a new case to the list in ../suite/cases.rs, which makes it a test.
 # Ports are fixed, so each case needs a network of its own:
 #
 #   URD=target/debug/urd unshare --net tools/verify/tests/cases/NAME.sh

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# With --auto-rejoin: a cluster waits for all founders; a member rejoins right after the first start, a second time while all
+# With --auto-rejoin: a cluster waits for all bootstrap peers; a member rejoins right after the first start, a second time while all
 # others are down, and under kills; and a learner comes back as a learner.
 . "$(dirname "$0")/preamble.sh"
 flags=(--auto-rejoin --heartbeat-interval 50 --election-timeout 500)
@@ -7,7 +7,7 @@ has_voters() { [ "$(at 0 member list 2>/dev/null | grep -c 'started, m.*false$')
 id_of() { at 0 member list | grep ", $1," | cut -d , -f 1; }
 
 start_members 01 "${flags[@]}"
-eventually logs 0 'needs all members.*m2 at .* is missing' || wrong "the log does not name the missing founder"
+eventually logs 0 'needs all members.*m2 at .* is missing' || wrong "the log does not name the missing bootstrap peer"
 are_ready 0 && wrong "two of three form a cluster"
 start_members 2 "${flags[@]}"
 eventually are_ready 0 1 2 || wrong "no cluster: $(last_words "$T/m2.log")"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Members that were restored from one backup form a cluster with a new timeline, also with an empty founder. A member of an earlier
+# Members that were restored from one backup form a cluster with a new timeline, also with an empty bootstrap peer. A member of an earlier
 # restore of that backup stays apart, and members of different backups wait.
 . "$(dirname "$0")/preamble.sh"
 restore() {

@@ -8,7 +8,7 @@ has_conflicts() { [ "$(metric "$1" urd_history_conflicts)" = "urd_history_confli
 start_members 012
 eventually at 0 put old 1 >/dev/null 2>&1 || wrong "no cluster: $(last_words "$T/m0.log")"
 old=$(metric 0 urd_history)
-eventually are_ready 1 && [ "$(metric 1 urd_history)" = "$old" ] || wrong "the founders have different histories"
+eventually are_ready 1 && [ "$(metric 1 urd_history)" = "$old" ] || wrong "the bootstrap peers have different histories"
 end_members TERM 0
 end_members KILL 1 2
 rm -r "$T"/m[12]

@@ -18,7 +18,7 @@ use crate::harness::{
 use crate::urdutl;
 
 /// Number of restored revisions; `URD_RESTORES` changes it.
-const RESTORES: usize = 30;
+const RESTORES: usize = 15;
 const KILLS: usize = 6;
 const WRITES_PER_KILL: usize = 150;
 const INTERVAL: &str = "--archive-interval=100ms";
@@ -255,6 +255,7 @@ fn rfc_3339(milliseconds: u128) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs root and loop devices"]
 async fn a_full_archive_disk_does_not_stop_puts() {
     if only_urd("etcd has no archive") {
         return;

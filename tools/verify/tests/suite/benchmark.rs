@@ -1,6 +1,7 @@
 //! The load generator: every workload runs shortly on the subject and on etcd.
 //!
-//! The tests compare the report's counts with the server's revisions and keys. They do not check speeds.
+//! The tests compare the report's counts with the server's revisions and keys. They do not check
+//! speeds.
 
 mod kubernetes;
 mod reports;
@@ -16,7 +17,7 @@ use urd_proto::etcdserverpb as pb;
 use urd_tools::process::Child;
 
 use crate::harness::grpc::{get_request, prefix_request, put_request};
-use crate::harness::{Client, Launch, Program, Server, built, only_urd};
+use crate::harness::{Client, Launch, Program, Server, built, only_urd, test_both_servers};
 
 /// Limit of a run, which takes less than a second on an idle machine.
 const RUN_TIMEOUT: Duration = Duration::from_secs(120);
@@ -108,16 +109,12 @@ impl Report {
     }
 }
 
-/// Runs a test on both servers, one after the other.
-fn on_both(mut test: impl AsyncFnMut(&Server, &mut Client)) {
-    let runtime = tokio::runtime::Runtime::new().expect("make a runtime");
-    for program in [Program::Subject, Program::Etcd] {
-        let server = Server::start_fresh(program);
-        runtime.block_on(async {
-            let mut client = Client::connect(&server.endpoint()).await;
-            test(&server, &mut client).await;
-        });
-    }
+fn with_server(program: Program, test: impl AsyncFnOnce(&Server, &mut Client)) {
+    let server = Server::start_fresh(program);
+    tokio::runtime::Runtime::new().expect("make a runtime").block_on(async {
+        let mut client = Client::connect(&server.endpoint()).await;
+        test(&server, &mut client).await;
+    });
 }
 
 async fn revision(client: &mut Client) -> u64 {
@@ -153,9 +150,8 @@ async fn serves_leases(client: &mut Client) -> bool {
     }
 }
 
-#[test]
-fn the_number_of_transactions_is_that_of_the_flag() {
-    on_both(async |server, client| {
+fn the_number_of_transactions_is_that_of_the_flag(program: Program) {
+    with_server(program, async |server, client| {
         let line = "--conns=3 --clients=8 --threads=2 txn-put --total=200 --txn-ops=3 --key-space-size=100";
         let report = report(server, line);
         assert_eq!((report.requests(), report.counter("puts")), (200, 600));
@@ -170,9 +166,8 @@ fn the_number_of_transactions_is_that_of_the_flag() {
     });
 }
 
-#[test]
-fn each_optimistic_transaction_succeeds_once() {
-    on_both(async |server, client| {
+fn each_optimistic_transaction_succeeds_once(program: Program) {
+    with_server(program, async |server, client| {
         let mut expected = 1;
         for (isolation, may_retry) in [("c", false), ("r", true), ("s", true), ("ss", true)] {
             let line = format!(
@@ -198,9 +193,8 @@ async fn put_pairs(client: &mut Client, pairs: u64) {
     client.put(put_request("page0", b"behind")).await.expect("put");
 }
 
-#[test]
-fn pages_have_all_keys() {
-    on_both(async |server, client| {
+fn pages_have_all_keys(program: Program) {
+    with_server(program, async |server, client| {
         put_pairs(client, 95).await;
         let line =
             "--conns=2 --clients=3 --threads=2 range page/ page0 --total=7 --paginate --limit=10";
@@ -226,6 +220,7 @@ async fn range_streams_have_all_keys() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn missing_range_stream_is_reported() {
     let server = Server::start_fresh(Program::Etcd);
     let run = run(&server, "range a z --total=3 --stream");
@@ -233,9 +228,8 @@ fn missing_range_stream_is_reported() {
     assert!(run.stdout.contains("[3]\tthe server has no RangeStream"), "{}", run.stdout);
 }
 
-#[test]
-fn watchers_get_every_event_once() {
-    on_both(async |server, client| {
+fn watchers_get_every_event_once(program: Program) {
+    with_server(program, async |server, client| {
         // Each watcher has its own key, and puts take turns over the keys.
         let one_each = "--conns=3 --clients=4 --threads=2 watch --put-total=120 --streams=4 \
                         --watch-per-stream=10 --watched-key-total=40 --prevkv --progress-notify";
@@ -265,9 +259,8 @@ fn watchers_get_every_event_once() {
     });
 }
 
-#[test]
-fn each_put_waits_for_its_events() {
-    on_both(async |server, _| {
+fn each_put_waits_for_its_events(program: Program) {
+    with_server(program, async |server, _| {
         let line = "--conns=2 --threads=2 watch-latency --put-total=20 --put-rate=0 --streams=3 \
                     --watchers-per-stream=4";
         let report = report(server, line);
@@ -282,9 +275,8 @@ fn each_put_waits_for_its_events() {
     });
 }
 
-#[test]
-fn late_watchers_catch_up() {
-    on_both(async |server, client| {
+fn late_watchers_catch_up(program: Program) {
+    with_server(program, async |server, client| {
         let line =
             "--conns=2 --threads=2 --clients=4 watch-get --watchers=50 --streams=3 --events=6";
         // The second run must not see the events of the first.
@@ -299,9 +291,8 @@ fn late_watchers_catch_up() {
     });
 }
 
-#[test]
-fn leases_are_kept_alive() {
-    on_both(async |server, client| {
+fn leases_are_kept_alive(program: Program) {
+    with_server(program, async |server, client| {
         let line = "--conns=2 --clients=5 --threads=2 lease-keepalive --total=200 --leases=12";
         if !serves_leases(client).await {
             let run = run(server, line);
@@ -323,9 +314,8 @@ fn leases_are_kept_alive() {
     });
 }
 
-#[test]
-fn puts_run_alone_and_then_beside_lists() {
-    on_both(async |server, client| {
+fn puts_run_alone_and_then_beside_lists(program: Program) {
+    with_server(program, async |server, client| {
         let pid = server.pid();
         let line = format!(
             "fairness --half=2s --rate=10 --listers=2 --keys=70 --val-size=100 --server-pid={pid}"
@@ -339,9 +329,8 @@ fn puts_run_alone_and_then_beside_lists() {
     });
 }
 
-#[test]
-fn the_gateway_workload_sends_json() {
-    on_both(async |server, client| {
+fn the_gateway_workload_sends_json(program: Program) {
+    with_server(program, async |server, client| {
         let before = revision(client).await;
         let puts =
             report(server, "--conns=3 --clients=3 gateway put --total=60 --key-space-size=7");
@@ -352,9 +341,8 @@ fn the_gateway_workload_sends_json() {
     });
 }
 
-#[test]
-fn counts_of_the_kubernetes_mix_are_consistent() {
-    on_both(async |server, client| {
+fn counts_of_the_kubernetes_mix_are_consistent(program: Program) {
+    with_server(program, async |server, client| {
         let with_leases = serves_leases(client).await;
         let line = format!(
             "--conns=3 --clients=8 --threads=2 kubernetes --total=500 --objects=120 --page=50 \
@@ -416,7 +404,8 @@ fn invalid_command_lines_end_with_2() {
     }
 }
 
-/// Every byte for a watcher is 1 MB for a million of them. Here, connections and buffers add some 70 bytes to each.
+/// Every byte for a watcher is 1 MB for a million of them. Here, connections and buffers add some
+/// 70 bytes to each.
 #[test]
 fn watchers_cost_few_bytes() {
     if only_urd("etcd needs several times as many") {
@@ -436,3 +425,16 @@ fn watchers_cost_few_bytes() {
         assert!(bytes < bytes_max, "{bytes} bytes for each watcher of {keys} keys");
     }
 }
+
+test_both_servers!(
+    the_number_of_transactions_is_that_of_the_flag,
+    each_optimistic_transaction_succeeds_once,
+    pages_have_all_keys,
+    watchers_get_every_event_once,
+    each_put_waits_for_its_events,
+    late_watchers_catch_up,
+    leases_are_kept_alive,
+    puts_run_alone_and_then_beside_lists,
+    the_gateway_workload_sends_json,
+    counts_of_the_kubernetes_mix_are_consistent
+);

@@ -1,91 +1,240 @@
-//! Steps of earlier error reports. Each case is a shell script in `tools/verify/tests/cases`; `preamble.sh` there has
-//! the rules. With `URD_CASE=TEXT`, only the cases with that text in their names run.
+//! Scenarios that repeat a user's steps as shell scripts. The scripts are in
+//! `tools/verify/tests/cases`, where `preamble.sh` explains how to write one.
 //!
-//! Every case has its own network namespace, so that all can use etcd's ports, and its own line in the output.
+//! Each script is a test: `lost-majority.sh` runs with
+//! `cargo test --test suite lost_majority -- --ignored`. It has its own network namespace, so that
+//! all cases can use etcd's ports.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Mutex;
 
-use crate::harness::ignore::{has_namespaces, ignore, report};
-use crate::harness::{Program, etcdctl_path, is_built, only_urd};
+use crate::harness::{Program, etcdctl_path, has_namespaces, ignore, only_urd};
 
-/// Cases that run at the same time. Most of the time they wait.
-const AT_ONCE: usize = 4;
-const TIMEOUT: &str = "240";
+/// Seconds after which a case counts as hanging.
+const TIMEOUT: &str = "480";
 /// Exit code of a case that cannot run on this machine. Errors of bash and grep have the code 2.
 const UNTRIED: i32 = 77;
-/// The variable that names the server of the third release.
-const THIRD_RELEASE: &str = "URD_THIRD_RELEASE";
 
-#[test]
-fn steps_of_users_work() {
-    if only_urd("some cases need more than etcd 3.4") || !has_namespaces() {
-        return;
-    }
-    etcdctl_path();
-    let cases = Mutex::new(cases());
-    let next = || cases.lock().expect("no panic holds it").pop();
-    let failed = Mutex::new(Vec::new());
-    std::thread::scope(|scope| {
-        for _ in 0..AT_ONCE {
-            scope.spawn(|| {
-                let names = std::iter::from_fn(next).filter_map(|case| run_as_test(&case).err());
-                names.for_each(|name| failed.lock().expect("no panic holds it").push(name));
-            });
-        }
-    });
-    let failed = failed.into_inner().expect("no panic holds it");
-    assert!(failed.is_empty(), "failed: {}", failed.join(", "));
+/// Defines a module for each topic, with a test for each of its cases.
+macro_rules! cases {
+    ($($topic:ident { $($case:ident,)+ })+) => {
+        /// The topic and name of every case.
+        pub(crate) const ALL: &[(&str, &str)] = &[$($((stringify!($topic), stringify!($case)),)+)+];
+
+        $(mod $topic {
+            $(#[test]
+            #[ignore = "needs root and the programs that ./test.sh installs"]
+            fn $case() {
+                super::run(stringify!($case));
+            })+
+        })+
+    };
 }
 
-fn cases() -> Vec<PathBuf> {
+cases! {
+    api {
+        gateway_takes_null,
+        large_answer_to_go_client,
+        leases_without_checkpoints,
+        reflection,
+        transactions_nest_as_in_etcd,
+    }
+    archive {
+        archive_directory_holds_histories,
+        archive_without_a_file,
+        bucket_holds_histories,
+        bucket_stays_restorable,
+        bucket,
+        compacted_mistake,
+        empty_member_beside_its_archive,
+    }
+    auth {
+        root_password_at_the_first_start,
+        root_password_in_a_cluster,
+    }
+    carrier {
+        carrier_alone,
+        carrier,
+    }
+    config {
+        configuration_file_of_older_sample,
+        flags_that_etcd_ignores,
+        max_request_bytes_of_32_mib,
+        restart_with_other_first_flags,
+        variables_that_kubernetes_sets,
+        version_for_scripts,
+    }
+    data_directory {
+        cluster_of_an_earlier_release,
+        copy_of_a_running_member,
+        file_of_another_user,
+        member_is_the_whole_state,
+        move_survives_kills,
+        snap_and_wal_are_the_member,
+        socket_in_the_data_directory,
+    }
+    disk {
+        checkpoints_that_hang,
+        device_that_reads_nothing,
+        each_file_system_is_frozen,
+        member_with_a_frozen_disk,
+        member_with_a_stalled_device,
+        new_member_beside_a_full_volume,
+        reserved_space_is_refused,
+        volume_full_of_own_data,
+    }
+    limits {
+        clients_leave_descriptors,
+        costly_transactions,
+        each_request_is_bounded,
+    }
+    long {
+        bucket_during_an_upgrade,
+    }
+    membership {
+        arbiter_and_serving_learner,
+        different_numbers_of_shards,
+        leader_that_is_gone,
+        members_with_equal_flags,
+        new_member_in_a_snapshot,
+        removed_member_ends_well,
+        restarted_member_catches_up,
+        two_of_three_members,
+    }
+    monitoring {
+        console_without_a_majority,
+        log_levels,
+        metrics_address_takes_no_writes,
+        metrics_that_alerts_need,
+        probes_during_a_start,
+    }
+    network {
+        any_address_and_keepalive,
+        bootstrap_behind_nat,
+        firewall_drops_new_connections,
+        members_connect_from_their_address,
+        peers_behind_a_forward_proxy,
+        peers_behind_http_proxies,
+    }
+    packaging {
+        helm_chart,
+        release,
+    }
+    proxy {
+        proxy_follows_the_members,
+    }
+    recovery {
+        copy_from_before_the_growth,
+        copy_has_the_only_write,
+        drill_beside_a_sole_member,
+        force_new_cluster_without_data,
+        forcing_beside_a_grown_cluster,
+        former_members_return,
+        lost_disk_loses_no_write,
+        lost_majority,
+        majority_on_older_copies,
+        member_moves_or_is_cloned,
+        mistaken_recovery_is_undone,
+        outvoted_member,
+        rejoin_in_every_state,
+        survivor_of_a_wiped_majority,
+    }
+    repair {
+        initial_corrupt_check,
+        lost_end_of_the_log,
+        repair_without_space,
+        scrub_finds_other_keys,
+        scrub_of_a_cluster,
+    }
+    restore {
+        first_start_restores,
+        history_in_a_snapshot,
+        history_of_a_standby,
+        restore_beside_its_former_cluster,
+        restores_form_one_timeline,
+    }
+    system {
+        container_without_io_uring,
+        locked_memory_of_64_kib,
+        repeated_sigterm,
+        small_machine,
+        sys_is_missing_or_shows_a_partition,
+        systemd_type_notify,
+    }
+    takeover {
+        data_directory_of_etcd,
+        joining_etcd,
+        takeover_member_by_member,
+        takeover_of_a_restore,
+        takeover_of_one_member,
+        takeover_under_kills,
+        takeover_within_the_quota,
+    }
+    tls {
+        certificate_shapes,
+        certificates_of_s3_servers,
+        expired_certificate,
+        trusted_certificates,
+    }
+    tools {
+        advice_of_revert,
+        closed_pipes,
+        etcdutl_and_etcdctl_by_name,
+        urdctl_leaves_a_paused_member,
+        values_that_shells_and_files_bring,
+        watch_resumes_after_its_progress,
+    }
+    v2 {
+        v2_at_a_lagging_member,
+        v2_needs_root,
+        v2_refresh_and_wait,
+    }
+}
+
+#[test]
+fn every_script_is_listed_once() {
+    let found: Vec<String> = scripts().map(|script| test_name(&script)).collect();
+    for name in &found {
+        let count = ALL.iter().filter(|(_, case)| case == name).count();
+        assert_eq!(count, 1, "list {name} once in {}", file!());
+    }
+    for (_, case) in ALL {
+        let count = found.iter().filter(|name| name == case).count();
+        assert_eq!(count, 1, "{case} needs one script in tests/cases");
+    }
+}
+
+fn scripts() -> impl Iterator<Item = PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cases");
     let entries = std::fs::read_dir(folder).expect("the folder of the cases");
     let paths = entries.map(|entry| entry.expect("a file of the repository").path());
-    let wanted = std::env::var("URD_CASE").unwrap_or_default();
-    let is_wanted = |path: &PathBuf| !path.ends_with("preamble.sh") && name(path).contains(&wanted);
-    let mut cases: Vec<PathBuf> = paths.filter(is_wanted).collect();
-    // Cases are taken from the end. Those that need the third release come last, since it may still be being built.
-    cases.sort_by_key(|case| !needs_third_release(case));
-    assert!(!cases.is_empty(), "no case has {wanted:?} in its name");
-    cases
+    paths.filter(|path| path.extension() == Some("sh".as_ref()) && !path.ends_with("preamble.sh"))
 }
 
-fn needs_third_release(case: &Path) -> bool {
-    std::fs::read_to_string(case).expect("a file of the repository").contains(THIRD_RELEASE)
-}
-
-fn name(case: &Path) -> String {
-    format!("cases::{}", case.file_stem().unwrap_or_default().display())
-}
-
-/// Runs a case as Rust's harness runs a test: in a thread with its name. The error is that name.
-fn run_as_test(case: &Path) -> Result<(), String> {
-    let name = name(case);
-    let case = case.to_owned();
-    let thread = std::thread::Builder::new().name(name.clone()).spawn(move || run(&case));
-    let outcome = thread.expect("start a thread").join();
-    outcome.inspect_err(|_| report(&name, "FAILED")).map_err(|_| name)
+fn test_name(script: &Path) -> String {
+    script.file_stem().unwrap_or_default().to_string_lossy().to_lowercase().replace('-', "_")
 }
 
 /// Runs a case. Panics with its output if it fails.
-fn run(case: &Path) {
-    if needs_third_release(case) && !is_built(Program::ThirdRelease) {
+fn run(name: &str) {
+    if only_urd("some cases need more than etcd 3.4") || !has_namespaces() {
         return;
     }
+    // Fails with installation advice if etcdctl is missing.
+    etcdctl_path();
+    let case = scripts().find(|script| test_name(script) == name).expect("the case has a script");
     let output = Command::new("unshare")
         .args(["--net", "timeout", TIMEOUT, "bash"])
         .arg(case)
         .env("URD", Program::Subject.path())
-        .env(THIRD_RELEASE, Program::ThirdRelease.path())
+        .env("URD_THIRD_RELEASE", Program::ThirdRelease.path())
         .envs(std::env::var_os("URD_TEST_IO").map(|io| ("ETCD_IO", io)))
         .output()
         .expect("run unshare (util-linux)");
     let printed = [output.stderr, output.stdout].concat();
     let printed = String::from_utf8_lossy(&printed);
     match output.status.code() {
-        Some(0) => report(&name(case), "ok"),
+        Some(0) => {}
         Some(UNTRIED) => ignore(printed.lines().last().unwrap_or_default()),
         _ => panic!("{}: {printed}", output.status),
     }

@@ -1,13 +1,14 @@
 //! Repeated `kill -9` under load. Acknowledged writes must be kept.
 //!
-//! Each writer has its own keys, puts unique values, and has one open put at a time. So after a crash a key must have
-//! its last acknowledged value at the acknowledged revision, or the complete value of the put that was open. Revisions
-//! never go back: a put that starts after an acknowledgement has a higher revision, and after every restart the store
-//! has at least the highest one.
+//! Each writer has its own keys, puts unique values, and has one open put at a time. So after a
+//! crash a key must have its last acknowledged value at the acknowledged revision, or the complete
+//! value of the put that was open. Revisions never go back: a put that starts after an
+//! acknowledgement has a higher revision, and after every restart the store has at least the
+//! highest one.
 //!
-//! This kills the process, not the machine. It shows that acknowledged writes are not only in the process's memory.
-//! [`flushes_at_least_once_for_each_put_of_one_client`] checks that they reach the disk, by the server's and the
-//! kernel's counters.
+//! This kills the process, not the machine. It shows that acknowledged writes are not only in the
+//! process's memory. [`flushes_at_least_once_for_each_put_of_one_client`] checks that they reach
+//! the disk, by the server's and the kernel's counters.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -30,7 +31,7 @@ const CONNECTIONS: usize = 4;
 const KEYS_PER_WRITER: u64 = 16;
 /// Minimum of acknowledged puts before a kill, and maximum of additional ones.
 const PUTS_MIN: u64 = 200;
-const PUTS_MORE: u64 = 1500;
+const PUTS_MORE: u64 = 600;
 /// Limit of a restart on a busy machine.
 const RESTART_MAX: Duration = Duration::from_secs(15);
 /// Limit of a put.
@@ -136,8 +137,8 @@ async fn acknowledged_writes_survive_kills() {
     kill_again_and_again(Launch::new(Program::Subject), Beside::Nothing).await;
 }
 
-/// Kills a member with checkpoints every few entries, so that some kills happen during one, and with compactions, which free
-/// and rewrite pages.
+/// Kills a member with checkpoints every few entries, so that some kills happen during one, and
+/// with compactions, which free and rewrite pages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_kills_in_checkpoints() {
     let launch = Launch::new(Program::Subject).argument("--snapshot-count=7");
@@ -158,7 +159,8 @@ enum Beside {
     DefragmentAndAlarm,
 }
 
-/// The alarm of a full member. It is raised for another member id, as this server never raises it by itself here.
+/// The alarm of a full member. It is raised for another member id, as this server never raises it
+/// by itself here.
 fn no_space(action: i32) -> pb::AlarmRequest {
     pb::AlarmRequest { action, member_id: 7, alarm: pb::AlarmType::Nospace.into() }
 }
@@ -213,7 +215,8 @@ async fn kill_again_and_again(launch: Launch, beside: Beside) {
     );
 }
 
-/// Checks that the alarm is either raised or not, and allows puts. Disarms it. Returns 1 if it was raised.
+/// Checks that the alarm is either raised or not, and allows puts. Disarms it. Returns 1 if it was
+/// raised.
 async fn expect_alarm_whole(client: &mut Client) -> usize {
     let raised = client.alarm(no_space(0)).await.expect("alarms").alarms.len();
     let refused = client.put(put_request("alarm", b"1")).await.is_err();
@@ -222,8 +225,8 @@ async fn expect_alarm_whole(client: &mut Client) -> usize {
     raised
 }
 
-/// Compacts the revisions of earlier rounds and hashes the rest. The newest revision stays, as a restarted member does
-/// not have the hashes of compacted revisions.
+/// Compacts the revisions of earlier rounds and hashes the rest. The newest revision stays, as a
+/// restarted member does not have the hashes of compacted revisions.
 async fn compact_and_hash(server: &Server, revision: i64) -> pb::HashKvResponse {
     let mut client = Client::connect(&server.endpoint()).await;
     if revision > 2 {

@@ -1,10 +1,13 @@
-//! The commands of `README.md` and of the pages under `docs` run as they are printed, and print what the page says.
+//! The commands of `README.md` and of the pages under `docs` run as they are printed, and print
+//! what the page says.
 //!
-//! The code blocks of a page run in order, in one shell. It has a new directory and new namespaces: all ports are free, the
-//! addresses of the examples exist, and every process ends with the shell. Commands come from `sh` blocks, and from the lines of
-//! `console` blocks that begin with `$`. The lines after such a command are its output, in which `...` matches anything.
+//! The code blocks of a page run in order, in one shell. It has a new directory and new namespaces:
+//! all ports are free, the addresses of the examples exist, and every process ends with the shell.
+//! Commands come from `sh` blocks, and from the lines of `console` blocks that begin with `$`. The
+//! lines after such a command are its output, in which `...` matches anything.
 //!
-//! Comments in a page's source, which readers do not see, add commands or concern the block that follows:
+//! Comments in a page's source, which readers do not see, add commands or concern the block that
+//! follows:
 //!
 //! | comment | effect |
 //! |---|---|
@@ -12,9 +15,10 @@
 //! | `<!-- background -->` | does not wait for the block's end |
 //! | `<!-- not run: REASON -->` | does not run the block |
 //!
-//! Each row of `docs/recovery.md` names its tests in `<!-- test: NAME... -->`, as the suite's output names them.
+//! Each row of `docs/recovery.md` names its tests in `<!-- test: NAME... -->`, as the suite's
+//! output names them.
 //!
-//! Nothing is built: `target/release` and `target/quick` have the programs that were built with this test.
+//! `cargo` is a stub, and `target/release` has the programs that were built for this test.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -35,8 +39,9 @@ for folder in /var/lib /var/log; do mkdir -p .$folder && mount --bind .$folder $
 mkdir target && ln -s "$programs" target/release
 cargo() {
     case "$*" in
-    "build --profile quick --no-default-features -p urd -p urdctl") ln -s release target/quick ;;
-    "build --release --workspace --bins") ;;
+    "run --release") "$programs/urd" ;;
+    "run -q --release --bin "*" -- "*) "$programs/$5" "${@:7}" ;;
+    "build --release" | "build --release --workspace --bins") ;;
     "build --release -p "*) [ -x "$programs/$4" ] ;;
     *) echo "this test has no substitute for: cargo $*"; return 1 ;;
     esac
@@ -131,7 +136,8 @@ fn conversations(block: &Block<'_>) -> Vec<Conversation> {
     found
 }
 
-/// The script of a page, and what its commands are to print into the files that have their line as a name.
+/// The script of a page, and what its commands are to print into the files that have their line as
+/// a name.
 fn script(blocks: &[Block<'_>]) -> (String, Vec<Conversation>) {
     let mut script = PRELUDE.to_owned();
     let mut expected = Vec::new();
@@ -255,18 +261,19 @@ fn links_lead_somewhere() {
     }
 }
 
-/// Whether the suite has a test such as `cluster::failures::NAME`, or a shell case `cases::NAME`.
+/// Whether the suite has a test such as `cluster::failures::NAME`, or a shell case
+/// `cases::TOPIC::NAME`.
 fn is_test(name: &str) -> bool {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
     let Some((module, function)) = name.rsplit_once("::") else { return false };
-    if module == "cases" {
-        return tests.join(format!("cases/{function}.sh")).is_file();
+    if let Some(topic) = module.strip_prefix("cases::") {
+        return crate::cases::ALL.contains(&(topic, function));
     }
     let module = tests.join("suite").join(module.replace("::", "/"));
     let source = fs::read_to_string(module.with_extension("rs"))
         .or_else(|_| fs::read_to_string(module.join("mod.rs")))
         .unwrap_or_default();
-    let lines: Vec<&str> = source.lines().collect();
+    let lines: Vec<&str> = source.lines().filter(|line| !line.starts_with("#[ignore")).collect();
     lines.windows(2).any(|pair| {
         let has_attribute = pair[0] == "#[test]" || pair[0].starts_with("#[tokio::test");
         has_attribute && pair[1].contains(&format!("fn {function}("))
@@ -291,6 +298,7 @@ fn each_disaster_names_its_tests() {
 }
 
 #[test]
+#[ignore = "needs namespaces, etcd, etcdctl, curl and the other programs that the docs use"]
 fn commands_run_as_printed() {
     let probe = in_namespaces().arg("true").output().expect("run unshare (util-linux)");
     if !probe.status.success() {

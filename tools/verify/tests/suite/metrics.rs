@@ -1,5 +1,5 @@
-//! `/metrics`: the metrics that etcd's dashboards and alerts read must exist, with etcd's names, types, labels and
-//! meaning.
+//! `/metrics`: the metrics that etcd's dashboards and alerts read must exist, with etcd's names,
+//! types, labels and meaning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -96,7 +96,8 @@ fn wait_for_page(what: &str, endpoint: &str, condition: impl Fn(&Page) -> bool) 
     wait_for(what, READY_TIMEOUT, || Some(Page::of(endpoint)).filter(&condition))
 }
 
-/// A metric in an expression of etcd's mixin: name, type, required labels, and the labels that select a series.
+/// A metric in an expression of etcd's mixin: name, type, required labels, and the labels that
+/// select a series.
 type Read =
     (&'static str, &'static str, &'static [&'static str], &'static [(&'static str, &'static str)]);
 
@@ -163,7 +164,8 @@ async fn etcds_alerts_and_dashboards_find_their_metrics() {
     for member in cluster.names() {
         cluster.client(&member).await.put(put_request("key", b"value")).await.expect("put");
     }
-    // Traffic between members is counted once a second, and a follower applies a put after the leader.
+    // Traffic between members is counted once a second, and a follower applies a put after the
+    // leader.
     let rtt = "etcd_network_peer_round_trip_time_seconds_count";
     let page = wait_for_page("a round trip and both puts", &endpoint, |page| {
         page.sum(rtt, &[]) > 0.0 && page.sum("etcd_mvcc_put_total", &[]) >= 2.0
@@ -286,8 +288,8 @@ async fn counts_have_the_meaning_of_etcds() {
     tokio::time::timeout(READY_TIMEOUT, ended).await.expect("the watcher's end is counted");
 }
 
-/// Prefixes of names that Urd does not have: metrics of Go, of Go's HTTP handler, of etcd's proxy, and of parts that
-/// Urd does not have.
+/// Prefixes of names that Urd does not have: metrics of Go, of Go's HTTP handler, of etcd's proxy,
+/// and of parts that Urd does not have.
 const LEFT_OUT: &[&str] = &[
     "go_",
     "promhttp_",
@@ -319,6 +321,7 @@ const LEFT_OUT: &[&str] = &[
 ];
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn all_metrics_of_etcd_exist() {
     let mut pages = Vec::new();
     for program in [Program::Etcd, Program::Subject] {
@@ -391,7 +394,8 @@ async fn each_put_spends_its_time_in_stages() {
         for name in stages {
             assert!(passed("count", name) >= f64::from(PUTS), "{name}: {}", passed("count", name));
         }
-        // These stages are parts of the time that the client has waited. The last one may end later.
+        // These stages are parts of the time that the client has waited. The last one may end
+        // later.
         let sum: f64 = stages.iter().take(4).map(|name| passed("sum", name)).sum();
         assert!(sum > 0.0 && sum <= took, "{sum} seconds in stages, of {took}");
         assert!(passed("sum", "log") > 0.0);
@@ -408,8 +412,8 @@ fn metrics_in(text: &str) -> BTreeSet<&str> {
     names.map(|name| ends.iter().find_map(|end| name.strip_suffix(end)).unwrap_or(name)).collect()
 }
 
-/// Checks that a cluster serves each metric in the files of `packaging/monitoring`. Those of the archive exist only with
-/// `--archive-dir`.
+/// Checks that a cluster serves each metric in the files of `packaging/monitoring`. Those of the
+/// archive exist only with `--archive-dir`.
 fn find_metrics_of_files(page: &Page) {
     let directory =
         std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../packaging/monitoring");
@@ -426,6 +430,7 @@ fn find_metrics_of_files(page: &Page) {
 
 /// What the expressions of etcd's mixin read, after the same requests to etcd and to the subject.
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn etcds_alerts_and_dashboards_read_the_values_of_etcd() {
     let mut pages = Vec::new();
     for program in [Program::Etcd, Program::Subject] {
@@ -482,7 +487,8 @@ async fn etcds_alerts_and_dashboards_read_the_values_of_etcd() {
         assert!(value("etcd_disk_backend_commit_duration_seconds_count") > 0.0);
         assert!(value("process_resident_memory_bytes") > 1e6);
     }
-    // Not with etcd: it reads the two sizes at different times, and a commit in between makes them disagree.
+    // Not with etcd: it reads the two sizes at different times, and a commit in between makes them
+    // disagree.
     if !subject_is_etcd() {
         let in_use = subject.sum("etcd_mvcc_db_total_size_in_use_in_bytes", &[]);
         let all = subject.sum("etcd_mvcc_db_total_size_in_bytes", &[]);

@@ -1,4 +1,5 @@
-//! Both proxies: clients must get the same responses as from a member, and the cluster must have less load.
+//! Both proxies: clients must get the same responses as from a member, and the cluster must have
+//! less load.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -111,6 +112,7 @@ fn create(start_revision: i64) -> pb::WatchRequest {
 }
 
 #[test]
+#[ignore = "needs etcd and etcdctl"]
 fn etcdctl_prints_the_same_through_both_proxies() {
     // The gateway forwards bytes, so a part of the script is enough.
     let gateway = (Program::Etcd, 20);
@@ -233,8 +235,8 @@ async fn clients_of_a_namespace_see_only_its_keys() {
     assert!(page.body.contains("etcd_server_has_leader 1"), "{}", page.body);
 }
 
-/// Adds the users `root`, `app`, who may read the prefix `a`, and `other`, who may read nothing. Enables
-/// authentication.
+/// Adds the users `root`, `app`, who may read the prefix `a`, and `other`, who may read nothing.
+/// Enables authentication.
 async fn add_users(client: &mut Client) {
     let path = "/etcdserverpb.Auth/UserAdd";
     for name in ["root", "app", "other"] {
@@ -287,6 +289,7 @@ async fn only_clients_of_the_same_user_share_watches() {
 }
 
 #[test]
+#[ignore = "needs root and ip"]
 fn members_are_found_by_dns() {
     let test = concat!(module_path!(), "::members_are_found_by_dns");
     with_names(test, |names| {

@@ -45,8 +45,8 @@ fn range_at(revision: i64) -> pb::RangeRequest {
     pb::RangeRequest { key: key.into(), range_end: end.into(), revision, ..Default::default() }
 }
 
-/// Writes versions, deletions, a compaction, transactions, leases, users and roles to an etcd. Returns the compacted
-/// revision.
+/// Writes versions, deletions, a compaction, transactions, leases, users and roles to an etcd.
+/// Returns the compacted revision.
 async fn fill(server: &Server) -> i64 {
     let mut client = Client::connect(&server.endpoint()).await;
     for nth in 0..200 {
@@ -153,6 +153,7 @@ async fn backed_up(directory: &Path) -> (Server, PathBuf, i64) {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd and etcdctl"]
 async fn a_cluster_is_restored_from_a_backup_of_etcd() {
     let directory = scratch_directory();
     let (etcd, file, compacted) = backed_up(directory.path()).await;
@@ -219,6 +220,7 @@ fn refusal(file: &Path, data: &Path, arguments: &[&str]) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd and etcdctl"]
 async fn incomplete_backups_are_refused() {
     let directory = scratch_directory();
     let (etcd, file, _) = backed_up(directory.path()).await;
@@ -265,6 +267,7 @@ async fn incomplete_backups_are_refused() {
 }
 
 #[tokio::test]
+#[ignore = "needs root, loop devices, etcd and etcdctl"]
 async fn a_restore_to_a_full_disk_leaves_no_files() {
     let directory = scratch_directory();
     let Some(disk) = small_disk(directory.path(), 64 << 20) else { return };
@@ -275,6 +278,7 @@ async fn a_restore_to_a_full_disk_leaves_no_files() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd and etcdctl"]
 async fn a_restore_can_increase_the_revision() {
     let directory = scratch_directory();
     let (_etcd, file, _) = backed_up(directory.path()).await;

@@ -4,14 +4,15 @@ use std::ffi::OsStr;
 use std::process::Command;
 
 use crate::harness::{
-    Program, READY_TIMEOUT, has_loop_devices, has_namespaces, is_built, only_urd, try_wait_for,
-    try_wait_until,
+    Program, READY_TIMEOUT, has_loop_devices, has_namespaces, has_program, is_built, only_urd,
+    try_wait_for, try_wait_until,
 };
 
-/// Whether `torture` can run here. If not, reports the test as ignored. As root it makes namespaces, without root it needs none.
+/// Whether `torture` can run here. If not, skips the test. It only creates namespaces as root.
 fn is_possible() -> bool {
+    let can_cut_links = || has_namespaces() && has_program("ip") && has_program("nft");
     !only_urd("it starts members with flags of Urd's")
-        && (!rustix::process::geteuid().is_root() || has_namespaces())
+        && (!rustix::process::geteuid().is_root() || can_cut_links())
 }
 
 /// Runs `torture` to its end, which must be a success, and returns its output.
@@ -35,6 +36,7 @@ fn torture(arguments: &[&OsStr]) -> String {
 }
 
 #[test]
+#[ignore = "needs root, loop devices, ip and nft"]
 fn a_short_run_finds_no_error() {
     if is_possible() && has_loop_devices() {
         let output = torture(&["--seconds".as_ref(), "15".as_ref()]);
@@ -46,14 +48,6 @@ fn a_short_run_finds_no_error() {
 fn damaged_members_become_whole_without_a_command() {
     if is_possible() {
         torture(&["--damage".as_ref(), "4".as_ref()]);
-    }
-}
-
-/// `torture` also fails if more requests failed than the changes of the leader explain.
-#[test]
-fn members_of_the_first_release_are_replaced_and_go_back_under_load() {
-    if is_possible() && is_built(Program::FirstRelease) {
-        torture(&["--upgrade-from".as_ref(), Program::FirstRelease.path().as_ref()]);
     }
 }
 
@@ -118,4 +112,17 @@ fn processes() -> impl Iterator<Item = (u32, String)> {
         let line = std::fs::read(process.path().join("cmdline")).ok()?;
         Some((parent, String::from_utf8_lossy(&line).into_owned()))
     })
+}
+
+mod long {
+    use super::*;
+
+    /// `torture` also fails if more requests failed than the changes of the leader explain.
+    #[test]
+    #[ignore = "needs the first release (tools/released.sh first)"]
+    fn members_of_the_first_release_are_replaced_and_go_back_under_load() {
+        if is_possible() && is_built(Program::FirstRelease) {
+            torture(&["--upgrade-from".as_ref(), Program::FirstRelease.path().as_ref()]);
+        }
+    }
 }

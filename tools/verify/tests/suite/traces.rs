@@ -1,4 +1,5 @@
-//! Traces: a collector gets the spans of sampled calls, with etcd's names. An absent one costs nothing but spans.
+//! Traces: a collector gets the spans of sampled calls, with etcd's names. An absent one costs
+//! nothing but spans.
 
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
@@ -155,7 +156,8 @@ fn stop(mut server: Server) {
     assert!(server.wait_exit(READY_TIMEOUT).success());
 }
 
-/// On several threads, so that the client closes its connection while the test waits for the server's end.
+/// On several threads, so that the client closes its connection while the test waits for the
+/// server's end.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_collector_gets_the_spans_of_sampled_calls() {
     if only_urd("etcd 3.4 has no traces") {

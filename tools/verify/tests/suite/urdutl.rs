@@ -1,5 +1,5 @@
-//! `urdutl` with the directories of real servers. Its output must agree with the server, it must find damage, and it
-//! must change nothing.
+//! `urdutl` with the directories of real servers. Its output must agree with the server, it must
+//! find damage, and it must change nothing.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -65,8 +65,8 @@ fn complains(arguments: &[&str], data: &Path, code: i32, words: &[&str]) {
     }
 }
 
-/// Checks that the data of a killed server are valid and have the server's hash. An incomplete last write is only a
-/// warning.
+/// Checks that the data of a killed server are valid and have the server's hash. An incomplete last
+/// write is only a warning.
 pub(crate) fn assert_sound(data: &Path, hash: &pb::HashKvResponse) {
     let check = urdutl(&["check"], data);
     assert_eq!(check.code, Some(0), "{}{}", check.stdout, check.stderr);
@@ -111,7 +111,8 @@ struct Filled {
     hash: pb::HashKvResponse,
 }
 
-/// A killed server with checkpoints and later entries: versions, deletions, a long value, a transaction, a compaction.
+/// A killed server with checkpoints and later entries: versions, deletions, a long value, a
+/// transaction, a compaction.
 async fn filled() -> Filled {
     let server = Launch::new(Program::Subject).argument("--snapshot-count=40").on_disk().start();
     let mut client = Client::connect(&server.endpoint()).await;

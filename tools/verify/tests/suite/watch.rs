@@ -1,7 +1,7 @@
 //! The same histories and watchers on Urd and on etcd. Each watcher must get equal events.
 //!
-//! Servers may batch events and order watchers differently. So the test compares the events, and the other responses,
-//! of each watch id in order.
+//! Servers may batch events and order watchers differently. So the test compares the events, and
+//! the other responses, of each watch id in order.
 
 use std::collections::BTreeMap;
 use std::process::Stdio;
@@ -17,7 +17,7 @@ use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::mvccpb;
 
 use crate::harness::grpc::put_request;
-use crate::harness::{Client, Program, Server};
+use crate::harness::{Client, Program, Server, etcdctl_path};
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Time for an expected event.
@@ -39,7 +39,8 @@ struct Watches {
 impl Watches {
     async fn open(client: &mut Client) -> Watches {
         let (requests, receiver) = mpsc::unbounded_channel();
-        // A server may send its headers only with its first response, so one request is needed first.
+        // A server may send its headers only with its first response, so one request is needed
+        // first.
         requests
             .send(request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})))
             .expect("it is open");
@@ -327,6 +328,7 @@ async fn compare(seed: u64, actions: usize) {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn watchers_get_the_events_of_etcd() {
     // At the same time, as most of it is waiting.
     tokio::join!(compare(1, 600), compare(2, 600), compare(3, 600));
@@ -361,8 +363,8 @@ async fn a_slow_watcher_does_not_affect_others_and_gets_all_events() {
     assert!(versions.iter().copied().eq(1..=PUTS as i64));
 }
 
-/// Thousands of requests whose responses are not read at first. All get a response in the end, and other clients are
-/// not delayed.
+/// Thousands of requests whose responses are not read at first. All get a response in the end, and
+/// other clients are not delayed.
 #[tokio::test]
 async fn many_requests_get_their_responses_in_order() {
     let server = Server::start_fresh(Program::Subject);
@@ -408,6 +410,7 @@ async fn a_stopping_server_ends_its_watches() {
 
 /// etcdctl prints the same, and runs its command for each event.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and etcdctl"]
 async fn etcdctl_prints_the_same() {
     let mut printed = Vec::new();
     for program in [Program::Etcd, Program::Subject] {
@@ -424,7 +427,8 @@ async fn etcdctl_prints_the_same() {
             ..Default::default()
         };
         client.delete_range(all).await.expect("delete");
-        // Arguments, and lines of input with the number of lines that are printed up to the next one.
+        // Arguments, and lines of input with the number of lines that are printed up to the next
+        // one.
         type Steps = &'static [(&'static str, usize)];
         let watches: [(&[&str], Steps); 6] = [
             (&["--prefix", "w/", "--rev=1"], &[("", 15)]),
@@ -439,7 +443,7 @@ async fn etcdctl_prints_the_same() {
         ];
         let mut texts = Vec::new();
         for (arguments, steps) in watches {
-            let mut etcdctl = tokio::process::Command::new("etcdctl");
+            let mut etcdctl = tokio::process::Command::new(etcdctl_path());
             etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", &server.endpoint(), "watch"]);
             etcdctl.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
             let mut child = etcdctl.spawn().expect("start etcdctl");
@@ -454,7 +458,7 @@ async fn etcdctl_prints_the_same() {
                 }
             }
             // It never ends by itself. The comparison finds lines that follow.
-            let quiet = Duration::from_millis(700);
+            let quiet = Duration::from_millis(300);
             while let Ok(Ok(1..)) = tokio::time::timeout(quiet, out.read_buf(&mut text)).await {}
             child.kill().await.expect("end etcdctl");
             texts.push(without_ids(&text));

@@ -1,14 +1,16 @@
-//! Random requests by random users to etcd and to the subject. Responses, errors and events must be equal.
+//! Random requests by random users to etcd and to the subject. Responses, errors and events must be
+//! equal.
 //!
-//! Root changes users and roles all the time. Other users try to, and are refused. The requests for keys and leases are
-//! those of the other [differential test](crate::differential), with the same few keys, so permissions cover parts of
-//! their ranges.
+//! Root changes users and roles all the time. Other users try to, and are refused. The requests for
+//! keys and leases are those of the other [differential test](crate::differential), with the same
+//! few keys, so permissions cover parts of their ranges.
 //!
-//! A watch is compared as long as its user could create it. After that etcd continues it, and Urd must cancel it with
-//! the error that etcd returns for a new watch.
+//! A watch is compared as long as its user could create it. After that etcd continues it, and Urd
+//! must cancel it with the error that etcd returns for a new watch.
 //!
-//! `URD_SEED=7` runs one seed, `URD_STEPS=100000` makes it long. `URD_TEST_ETCD` names the etcd to compare with.
-//! Version 3.7.1 is the reference. 3.4 checks less, so some requests are omitted with it: see [`is_checked_alike`].
+//! `URD_SEED=7` runs one seed, `URD_STEPS=100000` makes it long. `URD_TEST_ETCD` names the etcd to
+//! compare with. Version 3.7.1 is the reference. 3.4 checks less, so some requests are omitted with
+//! it: see [`is_checked_alike`].
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -34,6 +36,7 @@ const WATCHES_MAX: usize = 6;
 const PATIENCE: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn users_get_the_responses_and_errors_of_etcd() {
     let (seeds, steps) = seeds_and_steps(&SEEDS, STEPS);
     for seed in seeds {
@@ -258,7 +261,8 @@ impl Run {
         if matches!((request, answer), (Management::Disable(_), Ok(_))) {
             self.manage_both("root", Management::Enable(pb::AuthEnableRequest {})).await.ok();
             self.log_in("root").await;
-            // All tokens have expired, so their users could not create these watches now. The watches continue.
+            // All tokens have expired, so their users could not create these watches now. The
+            // watches continue.
             self.watches.clear();
         }
         self.end_watches().await;
@@ -344,7 +348,7 @@ impl Run {
         assert!(
             etcd == subject,
             "seed {}, request {}: the answers differ.\n\n{user}: {request:#?}\n\netcd: {etcd:#?}\n\n\
-             subject: {subject:#?}\n\nTo repeat: URD_SEED={} cargo test --workspace --test suite auth::differential",
+             subject: {subject:#?}\n\nTo repeat: URD_SEED={} cargo test --test suite auth::differential -- --ignored",
             self.seed,
             self.step,
             self.seed
@@ -352,8 +356,8 @@ impl Run {
     }
 }
 
-/// Whether a range is empty because its end is not after its start. In etcd the permission for such a range depends on
-/// the order of grants.
+/// Whether a range is empty because its end is not after its start. In etcd the permission for such
+/// a range depends on the order of grants.
 fn is_empty(key: &[u8], range_end: &[u8]) -> bool {
     !range_end.is_empty() && range_end != b"\0" && key >= range_end
 }
@@ -378,8 +382,8 @@ fn has_empty_range_within(txn: &pb::TxnRequest) -> bool {
         })
 }
 
-/// Whether etcd 3.4 checks the permissions for a request as 3.7.1 does. It ignores the keys of leases, `prev_kv`, and
-/// nested transactions, and has other texts for maintenance.
+/// Whether etcd 3.4 checks the permissions for a request as 3.7.1 does. It ignores the keys of
+/// leases, `prev_kv`, and nested transactions, and has other texts for maintenance.
 fn is_checked_alike(operation: &GeneratedRequest) -> bool {
     match operation {
         GeneratedRequest::Range(_) | GeneratedRequest::DeleteRange(_) => true,

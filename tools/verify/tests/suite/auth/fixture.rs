@@ -32,7 +32,7 @@ pub(super) fn launch(program: Program) -> Launch {
     Launch::new(program).argument("--bcrypt-cost=4")
 }
 
-/// Whether a server is an etcd 3.4, which checks less. Then reports the test as ignored.
+/// Whether a server is an etcd 3.4, which checks less. Then skips the test.
 pub(super) async fn is_old(client: &mut Client) -> bool {
     let version = client.status(pb::StatusRequest {}).await.expect("status").version;
     let is_old = version.starts_with("3.4.");
@@ -42,8 +42,8 @@ pub(super) async fn is_old(client: &mut Client) -> bool {
     is_old
 }
 
-/// Starts the subject with users, roles, keys and leases, and enables authentication. Returns root's connection, or
-/// `None` if the subject [`is_old`].
+/// Starts the subject with users, roles, keys and leases, and enables authentication. Returns
+/// root's connection, or `None` if the subject [`is_old`].
 pub(super) async fn start() -> Option<(Server, Client)> {
     let server = launch(Program::Subject).start();
     let mut client = Client::connect(&server.endpoint()).await;

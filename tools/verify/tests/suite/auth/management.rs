@@ -56,8 +56,9 @@ calls! {
 }
 
 impl Management {
-    /// Whether etcd 3.4 responds differently from 3.7. It accepts invalid ranges, lists no permissions of root, has no
-    /// `AuthStatus`, and refuses old tokens after authentication was disabled.
+    /// Whether etcd 3.4 responds differently from 3.7. It accepts invalid ranges, lists no
+    /// permissions of root, has no `AuthStatus`, and refuses old tokens after authentication was
+    /// disabled.
     pub(super) fn differs_in_3_4(&self) -> bool {
         let request = match self {
             Self::RoleGrantPermission(request) => request,
@@ -84,7 +85,8 @@ fn mask(header: &mut Option<pb::ResponseHeader>) {
 pub(super) const USERS: [&str; 5] = ["root", "amy", "bob", "cay", "dan"];
 const ROLES: [&str; 5] = ["root", "r1", "r2", "r3", "r4"];
 
-/// Ranges for roles: keys, prefixes, neighbouring ranges, ranges to the last key, and some that are refused.
+/// Ranges for roles: keys, prefixes, neighbouring ranges, ranges to the last key, and some that are
+/// refused.
 const RANGES: [(&[u8], &[u8]); 16] = [
     (b"a", b""),
     (b"b/1", b""),

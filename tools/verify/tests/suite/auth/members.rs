@@ -1,5 +1,5 @@
-//! Users, roles and tokens in a cluster: equal on all members, kept across restarts, and part of a new member's
-//! snapshot.
+//! Users, roles and tokens in a cluster: equal on all members, kept across restarts, and part of a
+//! new member's snapshot.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! Recorded responses of etcd, as text: a heading at the start of a line, with its responses indented below.
+//! Recorded responses of etcd, as text: a heading at the start of a line, with its responses
+//! indented below.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -16,8 +17,8 @@ impl ResponseRecord {
         self.0.push((heading, answers));
     }
 
-    /// Compares the record with a file beside these tests, or writes the file if `URD_TEST_RECORD` is set. Responses
-    /// without a recording fail the test.
+    /// Compares the record with a file beside these tests, or writes the file if `URD_TEST_RECORD`
+    /// is set. Responses without a recording fail the test.
     pub(super) fn check(&self, file: &str, about: &str) {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/auth/record").join(file);
         if std::env::var_os("URD_TEST_RECORD").is_some() {

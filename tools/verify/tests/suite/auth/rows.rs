@@ -7,7 +7,7 @@ use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_rpc::Method;
 use urd_rpc::method::Streaming;
 
-use super::{rows_of_queues, rows_of_root as of_root};
+use super::{rows_of_locks, rows_of_root as of_root};
 use crate::harness::grpc::{Raw, get_request, put_request};
 
 /// A request that all users send.
@@ -92,8 +92,8 @@ fn of(method: Method) -> Vec<DescribedRequest> {
         | Method::Proclaim
         | Method::Leader
         | Method::Observe
-        | Method::Resign => rows_of_queues::of(method),
-        // etcd does not have these methods. `migrate::access` tests them.
+        | Method::Resign => rows_of_locks::of(method),
+        // etcd does not have these methods. `migration::access` tests them.
         Method::MigrationStatus
         | Method::MigrationFinish
         | Method::MigrationAbort

@@ -1,6 +1,7 @@
 //! The requests of the table for members, maintenance, users and roles.
 //!
-//! Most use names that do not exist, so root's request fails after the permission check and changes nothing.
+//! Most use names that do not exist, so root's request fails after the permission check and changes
+//! nothing.
 
 use urd_proto::authpb::permission::Type;
 use urd_proto::etcdserverpb as pb;

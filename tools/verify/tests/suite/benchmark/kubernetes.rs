@@ -1,5 +1,5 @@
-//! The `kubernetes` workload while members are killed. The load generator checks that its caches miss no event and that
-//! no acknowledged write is lost.
+//! The `kubernetes` workload while members are killed. The load generator checks that its caches
+//! miss no event and that no acknowledged write is lost.
 
 use rustix::process::Signal;
 use urd_proto::etcdserverpb as pb;
@@ -7,8 +7,8 @@ use urd_proto::etcdserverpb as pb;
 use super::{RUN_TIMEOUT, Report, Running, revision};
 use crate::harness::{Client, Cluster, Program, Server, only_urd, put_request, scratch_directory};
 
-/// The command line for this number of objects. The load takes 9 s, and longer on a busy machine: it must still run when the
-/// last member is killed.
+/// The command line for this number of objects. The load takes 9 s, and longer on a busy machine:
+/// it must still run when the last member is killed.
 fn line(objects: u64) -> String {
     format!(
         "--output=json --conns=3 --clients=16 --threads=2 --survive-failover kubernetes --rate=500 --total=4500 \

@@ -2,12 +2,11 @@
 
 use std::fs;
 
-use super::{on_both, run};
-use crate::harness::{Program, Server};
+use super::{run, with_server};
+use crate::harness::{Program, Server, test_both_servers};
 
-#[test]
-fn every_workload_has_a_page() {
-    on_both(async |server, _| {
+fn every_workload_has_a_page(program: Program) {
+    with_server(program, async |server, _| {
         let page = server.directory().join("page.html");
         for line in [
             "--conns=2 --clients=4 --threads=2 put --total=50",
@@ -57,3 +56,5 @@ fn failed_runs_have_a_page_and_wrong_files_none() {
         assert!(run.stderr.contains(complaint), "{line}: {}", run.stderr);
     }
 }
+
+test_both_servers!(every_workload_has_a_page);

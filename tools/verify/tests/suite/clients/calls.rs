@@ -86,7 +86,8 @@ async fn a_watch_continues_after_the_end_of_its_requests() {
     }
 }
 
-/// This happens when a Kubernetes API server closes its watches, or when all calls of a client time out.
+/// This happens when a Kubernetes API server closes its watches, or when all calls of a client time
+/// out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_of_cancelled_calls_do_not_affect_others() {
     const CALLS: usize = 12_000;

@@ -1,4 +1,5 @@
-//! Debian's etcdctl. Go's gRPC measures the bandwidth with a ping for each round trip in which data arrives.
+//! Debian's etcdctl. Go's gRPC measures the bandwidth with a ping for each round trip in which data
+//! arrives.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -20,6 +21,7 @@ fn etcdctl(server: &Server, arguments: &[&str]) -> Command {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcdctl"]
 async fn reads_a_range_of_30_mib() {
     let server = Server::start_fresh(Program::Subject);
     let mut client = Client::connect(&server.endpoint()).await;
@@ -43,6 +45,7 @@ async fn reads_a_range_of_30_mib() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcdctl"]
 async fn catches_up_with_100_000_events() {
     const TRANSACTIONS: usize = 1000;
     const PUTS: usize = 100;

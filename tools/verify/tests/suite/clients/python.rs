@@ -1,4 +1,5 @@
-//! Debian's Python clients, which use HTTP and JSON. Each script in this directory describes its test.
+//! Debian's Python clients, which use HTTP and JSON. Each script in this directory describes its
+//! test.
 
 use std::path::Path;
 use std::process::Command;
@@ -33,16 +34,19 @@ fn run(script: &str, arguments: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs python3-etcd3gw"]
 fn etcd3gw_keeps_an_application_s_state() {
     run("use_etcd3gw.py", &[]);
 }
 
 #[test]
+#[ignore = "needs patroni"]
 fn patroni_elects_over_the_gateway() {
     run("elect_with_patroni.py", &["etcd3"]);
 }
 
 #[test]
+#[ignore = "needs patroni"]
 fn patroni_elects_over_the_v2_api() {
     run("elect_with_patroni.py", &["etcd"]);
 }

@@ -1,4 +1,5 @@
-//! etcd's downgrade: its responses, and the members' status while it is enabled. The values are those of etcd 3.7.1.
+//! etcd's downgrade: its responses, and the members' status while it is enabled. The values are
+//! those of etcd 3.7.1.
 
 use std::time::Duration;
 

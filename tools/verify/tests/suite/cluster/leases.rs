@@ -43,7 +43,8 @@ async fn keep_alive_for(cluster: &Cluster, by: &str, time: Duration) {
     }
 }
 
-/// When the former leader is resumed, all leases have expired by its clock. It must not revoke them.
+/// When the former leader is resumed, all leases have expired by its clock. It must not revoke
+/// them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_paused_leader_revokes_no_renewed_lease() {
     let mut cluster = Cluster::start(Program::Subject, 3, &[]);

@@ -1,8 +1,8 @@
 //! Writers and readers that check linearizability.
 //!
-//! Each writer has a key and increases its number through all members. An acknowledged number is the lowest that any
-//! later linearizable read may return. A failed write may be applied at any later time. So each write is a transaction
-//! that never decreases the number.
+//! Each writer has a key and increases its number through all members. An acknowledged number is
+//! the lowest that any later linearizable read may return. A failed write may be applied at any
+//! later time. So each write is a transaction that never decreases the number.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -18,8 +18,8 @@ use urd_proto::etcdserverpb::request_op::Request;
 use crate::harness::{Client, Cluster, get_request, put_request};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pause between two requests of a client while the test waits for progress, and for [`DENSE_FOR`] after that. Faults follow
-/// such a wait, so they meet the dense load.
+/// Pause between two requests of a client while the test waits for progress, and for [`DENSE_FOR`]
+/// after that. Faults follow such a wait, so they meet the dense load.
 const DENSE_PAUSE: Duration = Duration::from_millis(5);
 const DENSE_FOR: Duration = Duration::from_millis(300);
 /// The pause at other times. A dense load takes most of a small machine.

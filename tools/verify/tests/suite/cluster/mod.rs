@@ -1,15 +1,15 @@
-//! Clusters whose members and links fail. A [`Load`](load::Load) writes and reads all the time through all members, and
-//! checks that acknowledged writes are kept and that reads are current.
+//! Clusters whose members and links fail. A [`Load`](load::Load) writes and reads all the time
+//! through all members, and checks that acknowledged writes are kept and that reads are current.
 
 mod catch_up;
-mod damage;
 mod downgrade;
-mod encrypted;
 mod failures;
 mod leases;
 mod load;
-mod members;
+mod membership;
 mod partitions;
+mod peer_tls;
+mod repair;
 mod services;
 mod starts;
 mod upgrade;

@@ -17,6 +17,7 @@ fn run(body: impl Future<Output = ()>) {
 }
 
 #[test]
+#[ignore = "needs root, ip and nft"]
 fn an_isolated_leader_serves_no_stale_reads() {
     let test = concat!(module_path!(), "::an_isolated_leader_serves_no_stale_reads");
     in_network(test, 3, |network| {
@@ -60,7 +61,8 @@ fn an_isolated_leader_serves_no_stale_reads() {
     });
 }
 
-/// Checks that a member without a majority serves the old value to a serializable read and to a watch.
+/// Checks that a member without a majority serves the old value to a serializable read and to a
+/// watch.
 async fn assert_serves_its_own_data(client: &mut Client) {
     let request = pb::RangeRequest { serializable: true, ..get_request("key") };
     let found = client.range(request).await.expect("a serializable read").kvs.remove(0);
@@ -78,6 +80,7 @@ async fn assert_serves_its_own_data(client: &mut Client) {
 }
 
 #[test]
+#[ignore = "needs root, ip and nft"]
 fn links_cut_in_one_direction_lose_no_write() {
     let test = concat!(module_path!(), "::links_cut_in_one_direction_lose_no_write");
     in_network(test, 3, |network| {
@@ -104,6 +107,7 @@ fn links_cut_in_one_direction_lose_no_write() {
 }
 
 #[test]
+#[ignore = "needs root, ip and nft"]
 fn a_follower_that_is_cut_from_the_leader_gets_another_one() {
     if only_urd("etcd's leader stays") {
         return;

@@ -86,6 +86,7 @@ fn etcdctl(cluster: &Cluster, arguments: &[&str]) -> (bool, String) {
 
 /// Only ids, numbers, times and ports may differ from the output with etcd.
 #[tokio::test]
+#[ignore = "needs etcd and etcdctl"]
 async fn etcdctl_prints_a_cluster_as_with_etcd() {
     let mut printed = Vec::new();
     for program in [Program::Subject, Program::Etcd] {

@@ -1,5 +1,7 @@
-//! Two versions of the program in one cluster: an earlier release, and the one under test. Members that go back to the first
-//! release are tested in [`torture`](crate::torture).
+//! Two versions of the program in one cluster: an earlier release, and the one under test. Members
+//! that go back to the first release are tested in [`torture`](crate::torture).
+
+mod long;
 
 use urd_base::version::SUPPORTED_VERSIONS;
 use urd_proto::etcdserverpb as pb;
@@ -16,7 +18,8 @@ use crate::urdutl;
 
 /// Number of writers, and of readers.
 const WRITERS: usize = 4;
-/// For the first release's leader. Together they are more than it keeps in memory for lagging members.
+/// For the first release's leader. Together they are more than it keeps in memory for lagging
+/// members.
 const LARGE: Puts = Puts { count: 72, value_bytes: 1 << 20 };
 /// For a leader with [`FEW_ENTRIES`].
 const SMALL: Puts = Puts { count: MANY_PUTS, value_bytes: 1 << 10 };
@@ -33,8 +36,9 @@ struct Puts {
     value_bytes: usize,
 }
 
-/// Stops a member, which transfers the leadership if it has it, and starts another program on its data. At most two
-/// requests per client may fail: one when its connection ends, one when the leader changes.
+/// Stops a member, which transfers the leadership if it has it, and starts another program on its
+/// data. At most two requests per client may fail: one when its connection ends, one when the
+/// leader changes.
 async fn exchange(cluster: &mut Cluster, load: &Load, name: &str, program: Program) {
     load.wait_for_progress(50).await;
     let before = load.failures();
@@ -77,78 +81,8 @@ async fn send_snapshot(cluster: &mut Cluster, leader: &str, name: &str, puts: Pu
     });
 }
 
-/// A value that is worth compressing.
-fn text() -> Vec<u8> {
-    (0..3000).flat_map(|number: u32| format!("{} ", number * number).into_bytes()).collect()
-}
-
-async fn put_text(cluster: &Cluster, name: &str, key: &str) {
-    cluster.client(name).await.put(put_request(key, &text())).await.expect("put");
-}
-
-/// All members return the texts as they were put.
-async fn check_texts(cluster: &Cluster) {
-    for name in cluster.names() {
-        for key in ["text/earlier", "text/later"] {
-            let request = pb::RangeRequest { key: key.into(), ..Default::default() };
-            let found = cluster.client(&name).await.range(request).await.expect("a range");
-            assert_eq!(found.kvs[0].value, text(), "{key} of {name}");
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_of_the_first_release_are_upgraded_one_by_one() {
-    if only_urd("it upgrades Urd") || !is_built(Program::FirstRelease) {
-        return;
-    }
-    let mut cluster = Cluster::start(Program::FirstRelease, 3, &[FEW_ENTRIES, STEADY_LEADER]);
-    let load = Load::start(&cluster, WRITERS);
-    let [one, two, three] = cluster.names().try_into().expect("three members");
-
-    // Each of the two sends the other a snapshot.
-    exchange(&mut cluster, &load, &one, Program::Subject).await;
-    send_snapshot(&mut cluster, &two, &one, LARGE).await;
-    send_snapshot(&mut cluster, &one, &two, SMALL).await;
-    assert_eq!(cluster.version(&one), Some(2));
-    put_text(&cluster, &one, "text/earlier").await;
-
-    for name in [&two, &three] {
-        exchange(&mut cluster, &load, name, Program::Subject).await;
-    }
-    let newest = u64::from(SUPPORTED_VERSIONS.highest.0);
-    cluster.wait_for_version(newest);
-
-    // The members compress it, since all can read it.
-    put_text(&cluster, &two, "text/later").await;
-    check_texts(&cluster).await;
-
-    // From now on members refuse the first release and report the reason. Its data stay intact.
-    cluster.stop(&two);
-    let status = urdutl::json(&["status", "-w", "json"], &cluster.data(&two));
-    assert_eq!(status["cluster_version"], newest, "{status}");
-    cluster.set_program(&two, Program::FirstRelease);
-    cluster.launch(&two);
-    let stranger = cluster.make_stranger(&one);
-    cluster.set_program(&stranger, Program::FirstRelease);
-    cluster.launch(&stranger);
-    cluster.wait_exit(&stranger);
-    let text = format!(
-        "the cluster has version {newest}, and the connecting program understands version 2"
-    );
-    assert!(cluster.log(&stranger).contains(&text), "{}", cluster.log(&stranger));
-    load.wait_for_progress(100).await;
-    assert!(!cluster.is_healthy(&two));
-    cluster.forget(&stranger);
-    cluster.kill(&two);
-    cluster.set_program(&two, Program::Subject);
-    cluster.restart(&two);
-    load.wait_for_progress(50).await;
-    check_texts(&cluster).await;
-    load.check(&cluster).await;
-}
-
-/// The values that the ranges of a transaction have returned, in their order, and the previous values of its deletions.
+/// The values that the ranges of a transaction have returned, in their order, and the previous
+/// values of its deletions.
 fn values(response: &pb::TxnResponse) -> Vec<String> {
     let texts = |pairs: &[urd_proto::mvccpb::KeyValue]| {
         let values = pairs.iter().map(|pair| String::from_utf8_lossy(&pair.value));
@@ -164,18 +98,8 @@ fn values(response: &pb::TxnResponse) -> Vec<String> {
     found.collect()
 }
 
-/// A put inside so many transactions inside a transaction.
-fn nested(depth: usize) -> pb::TxnRequest {
-    let around = |request| {
-        let success = vec![pb::RequestOp { request: Some(request) }];
-        pb::TxnRequest { success, ..Default::default() }
-    };
-    let innermost = around(Request::RequestPut(put_request("nested", b"")));
-    (0..depth).fold(innermost, |inner, _| around(Request::RequestTxn(inner)))
-}
-
-/// Sends leases and a nested transaction through each member. Whichever release responds, the results are the same, and all
-/// members have the same data.
+/// Sends leases and a nested transaction through each member. Whichever release responds, the
+/// results are the same, and all members have the same data.
 async fn write_through_all(cluster: &Cluster, round: &str) {
     for name in cluster.names() {
         let mut client = cluster.client(&name).await;
@@ -201,46 +125,6 @@ async fn write_through_all(cluster: &Cluster, round: &str) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_of_the_second_release_are_upgraded_one_by_one() {
-    if only_urd("it upgrades Urd") || !is_built(Program::SecondRelease) {
-        return;
-    }
-    let mut cluster = Cluster::start(Program::SecondRelease, 3, &[FEW_ENTRIES, STEADY_LEADER]);
-    cluster.wait_for_version(SECOND_RELEASE_VERSION);
-    let load = Load::start(&cluster, WRITERS);
-    let [one, two, three] = cluster.names().try_into().expect("three members");
-    put_text(&cluster, &one, "text/earlier").await;
-
-    // Each of the two leads, and sends the other a snapshot.
-    exchange(&mut cluster, &load, &one, Program::Subject).await;
-    send_snapshot(&mut cluster, &two, &one, SMALL).await;
-    write_through_all(&cluster, "older leader").await;
-    send_snapshot(&mut cluster, &one, &two, SMALL).await;
-    write_through_all(&cluster, "newer leader").await;
-    put_text(&cluster, &one, "text/later").await;
-    // The second release cannot decode an entry with a deeper transaction.
-    let mut client = cluster.client(&one).await;
-    client.txn(nested(urd_proto::txn::PROST_REJECTED_DEPTH - 2)).await.expect("a transaction");
-    let refusal =
-        client.txn(nested(urd_proto::txn::PROST_REJECTED_DEPTH)).await.expect_err("too deep");
-    assert!(refusal.message().contains("need cluster version 10"), "{refusal}");
-
-    // While one member has the second release, the others can go back to it.
-    exchange(&mut cluster, &load, &two, Program::Subject).await;
-    exchange(&mut cluster, &load, &one, Program::SecondRelease).await;
-    assert_eq!(cluster.version(&two), Some(SECOND_RELEASE_VERSION));
-    check_texts(&cluster).await;
-
-    for name in [&one, &three] {
-        exchange(&mut cluster, &load, name, Program::Subject).await;
-    }
-    cluster.wait_for_version(u64::from(SUPPORTED_VERSIONS.highest.0));
-    write_through_all(&cluster, "upgraded").await;
-    check_texts(&cluster).await;
-    load.check(&cluster).await;
-}
-
 /// The line of a member's metrics with its origin and its timeline.
 fn history(cluster: &Cluster, name: &str) -> Option<String> {
     let page = http::get(&cluster.endpoint(name), "/metrics").ok()?.body;
@@ -258,50 +142,7 @@ fn lose_disk(cluster: &mut Cluster, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_of_the_third_release_are_upgraded_one_by_one() {
-    if only_urd("it upgrades Urd") || !is_built(Program::ThirdRelease) {
-        return;
-    }
-    let flags = [FEW_ENTRIES, STEADY_LEADER, "--auto-rejoin"];
-    let mut cluster = Cluster::start(Program::ThirdRelease, 3, &flags);
-    cluster.wait_for_version(THIRD_RELEASE_VERSION);
-    let load = Load::start(&cluster, WRITERS);
-    let [one, two, three] = cluster.names().try_into().expect("three members");
-
-    // Each of the two leads, sends the other a snapshot, and replaces a member of the other release.
-    exchange(&mut cluster, &load, &one, Program::Subject).await;
-    send_snapshot(&mut cluster, &two, &one, SMALL).await;
-    write_through_all(&cluster, "older leader").await;
-    lose_disk(&mut cluster, &one);
-    send_snapshot(&mut cluster, &one, &two, SMALL).await;
-    write_through_all(&cluster, "newer leader").await;
-    lose_disk(&mut cluster, &three);
-    assert_eq!(history(&cluster, &one), None);
-
-    // While one member has the third release, the others can go back to it.
-    exchange(&mut cluster, &load, &two, Program::Subject).await;
-    exchange(&mut cluster, &load, &one, Program::ThirdRelease).await;
-    assert_eq!(cluster.version(&two), Some(THIRD_RELEASE_VERSION));
-
-    // A copy from before the upgrade has no record of its disk, and is the same disk.
-    cluster.stop(&two);
-    for name in ["disk", "disk.copy"] {
-        let path = cluster.data(&two).join("member/snap/urd").join(name);
-        std::fs::remove_file(path).expect("remove the record");
-    }
-    cluster.restart(&two);
-
-    for name in [&one, &three] {
-        exchange(&mut cluster, &load, name, Program::Subject).await;
-    }
-    cluster.wait_for_version(u64::from(SUPPORTED_VERSIONS.highest.0));
-    let given = |name: &String| wait_for("a history", SETTLE_TIMEOUT, || history(&cluster, name));
-    assert_eq!([given(&two), given(&three)], [given(&one), given(&one)]);
-    write_through_all(&cluster, "upgraded").await;
-    load.check(&cluster).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the last release (tools/released.sh last)"]
 async fn members_of_the_last_release_are_upgraded_one_by_one() {
     if only_urd("it upgrades Urd") || !is_built(Program::LastRelease) {
         return;
@@ -312,7 +153,8 @@ async fn members_of_the_last_release_are_upgraded_one_by_one() {
     let [one, two, three] = cluster.names().try_into().expect("three members");
     let original = wait_for("a history", SETTLE_TIMEOUT, || history(&cluster, &one));
 
-    // Each of the two leads, sends the other a snapshot, and replaces a member of the other release.
+    // Each of the two leads, sends the other a snapshot, and replaces a member of the other
+    // release.
     exchange(&mut cluster, &load, &one, Program::Subject).await;
     send_snapshot(&mut cluster, &two, &one, SMALL).await;
     write_through_all(&cluster, "older leader").await;
@@ -338,7 +180,8 @@ async fn members_of_the_last_release_are_upgraded_one_by_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founder_of_the_last_release_may_start_before_or_after_the_cluster_forms() {
+#[ignore = "needs the last release (tools/released.sh last)"]
+async fn a_bootstrap_peer_of_the_last_release_may_start_before_or_after_the_cluster_forms() {
     if only_urd("it mixes releases") || !is_built(Program::LastRelease) {
         return;
     }
@@ -356,32 +199,7 @@ async fn a_founder_of_the_last_release_may_start_before_or_after_the_cluster_for
         cluster.wait_until_healthy(&two);
         cluster.launch(late);
         cluster.wait_until_healthy(late);
-        write_through_all(&cluster, "founded").await;
+        write_through_all(&cluster, "bootstrapped").await;
         assert_eq!(cluster.version(&two), Some(LAST_RELEASE_VERSION));
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_cluster_has_a_founder_of_the_third_release() {
-    if only_urd("it mixes releases") || !is_built(Program::ThirdRelease) {
-        return;
-    }
-    let mut cluster = Cluster::start(Program::Subject, 3, &[]);
-    let names = cluster.names();
-    for name in &names {
-        cluster.kill(name);
-        std::fs::remove_dir_all(cluster.data(name)).expect("remove the data directory");
-    }
-    cluster.set_program(&names[0], Program::ThirdRelease);
-    let before = cluster.log(&names[0]).len();
-    cluster.launch(&names[0]);
-    let runs = || cluster.log(&names[0])[before..].contains("opened checkpoint and log");
-    wait_until("the older founder", SETTLE_TIMEOUT, runs);
-    for name in &names[1..] {
-        cluster.launch(name);
-    }
-    for name in &names {
-        cluster.wait_until_healthy(name);
-    }
-    cluster.wait_for_version(THIRD_RELEASE_VERSION);
 }

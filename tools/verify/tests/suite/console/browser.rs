@@ -43,7 +43,8 @@ pub(super) struct Browser {
     _profile: TempDir,
 }
 
-/// The browser's file: `URD_TEST_CHROMIUM`, or `chromium` on `PATH`. If there is none, reports the test as ignored.
+/// The browser's file: `URD_TEST_CHROMIUM`, or `chromium` on `PATH`. If there is none, skips the
+/// test.
 pub(super) fn installed() -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let on_path = || {
@@ -220,7 +221,8 @@ fn evaluation(expression: &str) -> Value {
     json!({"expression": expression, "awaitPromise": true, "returnByValue": true})
 }
 
-/// Makes the handshake of a websocket. Nobody else listens at the browser's port, so its key is not checked.
+/// Makes the handshake of a websocket. Nobody else listens at the browser's port, so its key is not
+/// checked.
 fn connect(endpoint: &str, path: &str) -> WebSocket<TcpStream> {
     let mut stream = TcpStream::connect(endpoint).expect("connect to chromium");
     stream.set_read_timeout(Some(PAGE_TIMEOUT)).expect("a timeout above zero is valid");

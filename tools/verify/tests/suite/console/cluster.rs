@@ -21,6 +21,7 @@ fn urdctl(endpoint: &str, command: &str) {
 }
 
 #[test]
+#[ignore = "needs chromium"]
 fn the_overview_shows_upkeep_and_a_lost_majority() {
     if only_urd("etcd has no console") {
         return;

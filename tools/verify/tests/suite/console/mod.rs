@@ -1,6 +1,4 @@
 //! The console: its routes and rights, and the page in headless Chromium.
-//!
-//! With `--ignored`, the test `pictures` writes the pictures of `docs/console.md`.
 
 mod browser;
 mod cluster;
@@ -47,7 +45,8 @@ fn put_all(endpoint: &str, pairs: &[(String, String)]) {
     call(endpoint, "kv/txn", "", &json!({"success": operations}));
 }
 
-/// Creates `root` and `alice`, who may read `/app/`, and enables authentication. The passwords are `secret`.
+/// Creates `root` and `alice`, who may read `/app/`, and enables authentication. The passwords are
+/// `secret`.
 fn enable_authentication(endpoint: &str) {
     let call = |method: &str, request: Value| call(endpoint, method, "", &request);
     for user in ["root", "alice"] {

@@ -1,4 +1,5 @@
-//! Kubernetes' objects on the page: their fields, their differences, and values that are damaged or hostile.
+//! Kubernetes' objects on the page: their fields, their differences, and values that are damaged or
+//! hostile.
 
 use prost::encoding::encode_varint;
 use serde_json::json;

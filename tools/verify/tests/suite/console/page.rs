@@ -1,4 +1,5 @@
-//! The page in headless Chromium. One browser and one member serve all steps, since both take long to start.
+//! The page in headless Chromium. One browser and one member serve all steps, since both take long
+//! to start.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -13,6 +14,7 @@ use crate::harness::{only_urd, wait_for};
 pub(super) const HOSTILE: &str = "<img src=x onerror=\"window.broken = true\">";
 
 #[test]
+#[ignore = "needs chromium"]
 fn people_can_use_the_console() {
     if only_urd("etcd has no console") {
         return;

@@ -1,5 +1,5 @@
-//! Writes the pictures of `docs/console.md`, if it is run with `--ignored`: three members with the keys of a Kubernetes
-//! cluster, under load.
+//! Takes the pictures of `docs/console.md`: three members with the keys of a Kubernetes cluster,
+//! under load. They are only written to `docs/images` if `URD_UPDATE_PICTURES` is set.
 
 use std::path::Path;
 use std::process::Command;
@@ -24,10 +24,16 @@ const LOAD: Duration = Duration::from_secs(75);
 /// Larger pictures would make the repository heavy.
 const PICTURE_BYTES_MAX: usize = 100_000;
 
-#[test]
-#[ignore = "it writes the pictures of the documentation"]
-fn pictures() {
-    let program = installed().expect("the pictures need chromium");
+mod long {
+    #[test]
+    #[ignore = "needs chromium, and takes minutes"]
+    fn pictures() {
+        super::take_pictures();
+    }
+}
+
+fn take_pictures() {
+    let Some(program) = installed() else { return };
     let cluster = Cluster::start(Program::Subject, 3, &["--enable-console"]);
     let endpoints = cluster.endpoints();
     let endpoint = endpoints.first().expect("there are three");
@@ -92,6 +98,9 @@ fn save(browser: &Browser, name: &str) {
     browser.value("new Promise((resolve) => setTimeout(resolve, 500))");
     let picture = browser.picture();
     assert!(picture.len() < PICTURE_BYTES_MAX, "{name} has {} bytes", picture.len());
+    if std::env::var_os("URD_UPDATE_PICTURES").is_none() {
+        return;
+    }
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/images");
     std::fs::create_dir_all(&directory).expect("create docs/images");
     std::fs::write(directory.join(format!("console-{name}.webp")), picture)

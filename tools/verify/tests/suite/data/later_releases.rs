@@ -1,13 +1,16 @@
 //! Files of the releases `09a1923` (0.1.0), `a52e3c81` (0.2.0) and `29d89920` (0.3.0).
 //!
-//! `COMMIT.tar.zst` has the directory of a member that was `stopped` by SIGTERM, its `archive` and its `snapshot.db`, and the
-//! directory of a member that was `killed` around a compaction. They have users and roles, compressed values, long and binary
-//! keys, leases, a compacted history and v2 keys. The last two also have a member that has `taken` over from etcd 3.4.
-//! `29d89920` has a cluster of three as well. It needs fixed ports, so the case `cluster-of-an-earlier-release.sh` starts it.
+//! `COMMIT.tar.zst` has the directory of a member that was `stopped` by SIGTERM, its `archive` and
+//! its `snapshot.db`, and the directory of a member that was `killed` around a compaction. They
+//! have users and roles, compressed values, long and binary keys, leases, a compacted history and
+//! v2 keys. The last two also have a member that has `taken` over from etcd 3.4. `29d89920` has a
+//! cluster of three as well. It needs fixed ports, so the case `cluster-of-an-earlier-release.sh`
+//! starts it.
 //!
-//! The files in `COMMIT` have that release's responses. `URD_TEST_RECORD=1` writes them, with that release in `URD_BIN`.
-//! The two restores of `a52e3c81` were recorded with 0.3.0; that of the snapshot equals the release's responses for `stopped`.
-//! The responses for `29d89920` were recorded with its next commit, which only raises the version numbers.
+//! The files in `COMMIT` have that release's responses. `URD_TEST_RECORD=1` writes them, with that
+//! release in `URD_BIN`. The two restores of `a52e3c81` were recorded with 0.3.0; that of the
+//! snapshot equals the release's responses for `stopped`. The responses for `29d89920` were
+//! recorded with its next commit, which only raises the version numbers.
 
 use std::fmt::{self, Write as _};
 use std::path::Path;
@@ -94,8 +97,9 @@ fn restore(directory: &Path, arguments: &str) {
     run(urdutl.arg(format!("--initial-cluster={NAME}={PEER_URL}"))).expect("restore");
 }
 
-/// Unpacks the release's `file`, and starts a member on the data directory `name`, which is that file or which `prepare` makes
-/// beside it. The member must respond as the release did, also after a put and a restart.
+/// Unpacks the release's `file`, and starts a member on the data directory `name`, which is that
+/// file or which `prepare` makes beside it. The member must respond as the release did, also after
+/// a put and a restart.
 async fn opens_whole(release: &str, file: &str, name: &str, prepare: impl FnOnce(&Path)) {
     if only_urd("the files are Urd's") {
         return;

@@ -1,16 +1,17 @@
 //! Data directories of the first release. [`later_releases`] has the files of the others.
 //!
-//! `first-release.tar.zst` has the directories of two members, each in a cluster with a learner that was never started.
-//! `stopped` was ended by SIGTERM while the NOSPACE alarm was raised. `killed` was ended by SIGKILL while sixteen
-//! clients wrote. Both have keys with a history that was compacted at revision 20, keys that are empty, large or
-//! binary, transactions, leases of some hundred years, and v2 nodes, users and roles. `stopped.txt` and `killed.txt`
-//! have the first release's responses for them.
+//! `first-release.tar.zst` has the directories of two members, each in a cluster with a learner
+//! that was never started. `stopped` was ended by SIGTERM while the NOSPACE alarm was raised.
+//! `killed` was ended by SIGKILL while sixteen clients wrote. Both have keys with a history that
+//! was compacted at revision 20, keys that are empty, large or binary, transactions, leases of some
+//! hundred years, and v2 nodes, users and roles. `stopped.txt` and `killed.txt` have the first
+//! release's responses for them.
 
 mod later_releases;
 
 use std::fmt::Write as _;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -82,13 +83,18 @@ async fn opens_whole(member: &str, expected: &str) {
 /// Unpacks one file or directory of an archive in this folder.
 fn unpack(archive: &str, name: &str, directory: &Path) {
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/data").join(archive);
+    let archive = std::fs::File::open(archive).expect("open the archive");
     let mut tar = Command::new("tar");
-    tar.args(["--zstd", "-xf"]).arg(archive).arg("-C").arg(directory).arg(name);
-    assert!(tar.status().expect("run tar").success(), "tar needs zstd (apt-get install -y zstd)");
+    // With `--ignore-zeros`, tar reads its input to the end instead of closing the pipe early.
+    tar.args(["--ignore-zeros", "-xf", "-", "-C"]).arg(directory).arg(name);
+    let mut tar = tar.stdin(Stdio::piped()).spawn().expect("run tar");
+    let copied = zstd::stream::copy_decode(archive, tar.stdin.take().expect("it is piped"));
+    assert!(tar.wait().expect("wait for tar").success(), "tar cannot unpack {name}: {copied:?}");
+    copied.expect("decompress the archive");
 }
 
-/// The directory's learner does not run, so the cluster version stays that of the first release. Its program would not know of
-/// learners that promote themselves.
+/// The directory's learner does not run, so the cluster version stays that of the first release.
+/// Its program would not know of learners that promote themselves.
 async fn expect_no_auto_promotion(client: &mut Client) {
     let request = pb::MemberAddRequest {
         peer_urls: vec!["http://127.0.0.1:45109".to_owned()],
@@ -144,7 +150,8 @@ fn all(revision: i64) -> pb::RangeRequest {
     pb::RangeRequest { key: zero(), range_end: zero(), revision, ..Default::default() }
 }
 
-/// Checksums of all keys at these revisions, and the hash of the store, which is at revision `newest`.
+/// Checksums of all keys at these revisions, and the hash of the store, which is at revision
+/// `newest`.
 async fn history(
     client: &mut Client,
     revisions: impl IntoIterator<Item = i64>,

@@ -1,8 +1,8 @@
 //! Converts responses so that equal behaviour gives equal bytes.
 //!
-//! Headers lose the ids and the term. With a sort target other than the key, pairs with equal targets may have any
-//! order: etcd uses Go's unstable sort. They are sorted by key here. If a limit cuts such a group, any of its pairs may
-//! be returned, and only their number is compared.
+//! Headers lose the ids and the term. With a sort target other than the key, pairs with equal
+//! targets may have any order: etcd uses Go's unstable sort. They are sorted by key here. If a
+//! limit cuts such a group, any of its pairs may be returned, and only their number is compared.
 
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -13,8 +13,9 @@ use urd_proto::mvccpb::KeyValue;
 use super::generator::GeneratedRequest;
 use super::{ComparableResponse, Message};
 
-/// etcd's errors for a transaction whose operations do not fit the store. 3.4 checks all puts before all ranges, 3.7
-/// checks the operations in order. So with more than one error they return different ones.
+/// etcd's errors for a transaction whose operations do not fit the store. 3.4 checks all puts
+/// before all ranges, 3.7 checks the operations in order. So with more than one error they return
+/// different ones.
 const FAULTS: &[&str] = &[
     "etcdserver: key not found",
     "etcdserver: requested lease not found",
@@ -49,7 +50,8 @@ pub(crate) fn answer(
         (Message::LeaseTimeToLive(response), _) => {
             header(&mut response.header);
             response.keys.sort();
-            // The servers may respond in different seconds. In etcd, a restart resets the remaining time of leases.
+            // The servers may respond in different seconds. In etcd, a restart resets the remaining
+            // time of leases.
             response.ttl = response.ttl.min(0);
         }
         (Message::LeaseLeases(response), _) => {

@@ -1,7 +1,8 @@
 //! Random requests from a seed, with every field of every KV request, on few keys.
 //!
-//! The generator reads revisions from the responses, so that most requested revisions exist, some are compacted and
-//! some are in the future. `mod.rs` lists what it never produces, with the reasons.
+//! The generator reads revisions from the responses, so that most requested revisions exist, some
+//! are compacted and some are in the future. `mod.rs` lists what it never produces, with the
+//! reasons.
 
 use bytes::Bytes;
 use fastrand::Rng;
@@ -54,7 +55,8 @@ const KEYS: &[&[u8]] = &[
     b"\xff\xff",
 ];
 
-/// Chosen by the client, so that both servers have the same. Few, so that they are often granted and revoked.
+/// Chosen by the client, so that both servers have the same. Few, so that they are often granted
+/// and revoked.
 const LEASES: &[i64] = &[1, 2, 3, 4, i64::MAX, -1, i64::MIN];
 /// Seconds. No lease expires during a seed.
 const TTL: i64 = 100_000;
@@ -181,7 +183,8 @@ impl Generator {
             Flavour::Sweeping => self.range_end_narrow(&key),
             Flavour::Ignoring => {
                 let end = self.range_end_narrow(&key);
-                // etcd does not check inverted and endless ranges for keys that are both put and deleted.
+                // etcd does not check inverted and endless ranges for keys that are both put and
+                // deleted.
                 if end.is_empty() || end > key { end } else { Bytes::new() }
             }
         };
@@ -312,7 +315,8 @@ impl Generator {
         }
     }
 
-    /// Zero half the time. Else mostly an existing revision, sometimes a compacted, future or negative one.
+    /// Zero half the time. Else mostly an existing revision, sometimes a compacted, future or
+    /// negative one.
     fn revision_to_read(&mut self) -> i64 {
         match self.rng.u32(0..20) {
             0..=11 => 0,

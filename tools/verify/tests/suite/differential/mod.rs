@@ -1,8 +1,9 @@
 //! Random requests to etcd and to the subject, with whole responses compared.
 //!
-//! Both servers start empty and get the same requests, one at a time. A response is a message or a gRPC error (code and
-//! text). Only the ids and the term in headers may differ. Hashes of the key space are compared at intervals and at the
-//! end. In the middle both servers are killed and restarted, and must still have all acknowledged data.
+//! Both servers start empty and get the same requests, one at a time. A response is a message or a
+//! gRPC error (code and text). Only the ids and the term in headers may differ. Hashes of the key
+//! space are compared at intervals and at the end. In the middle both servers are killed and
+//! restarted, and must still have all acknowledged data.
 //!
 //! `URD_SEED=7` runs one seed, `URD_STEPS=100000` makes it long. A failure prints how to repeat it.
 //!
@@ -71,6 +72,7 @@ pub(crate) fn seeds_and_steps(seeds: &[u64], steps: usize) -> (Vec<u64>, usize) 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn random_requests_get_equal_responses() {
     let (seeds, steps) = seeds_and_steps(SEEDS, STEPS);
     for seed in seeds {
@@ -251,7 +253,7 @@ impl Run {
         self.subject.server.assert_running("after the request that differs");
         panic!(
             "seed {}, request {step}: the answers differ.\n\nrequest: {operation:#?}\n\netcd: {etcd:#?}\n\n\
-             subject: {subject:#?}\n\nTo repeat: URD_SEED={} cargo test -p urd-verify --test suite differential",
+             subject: {subject:#?}\n\nTo repeat: URD_SEED={} cargo test --test suite random_requests_get_equal -- --ignored",
             self.seed, self.seed
         );
     }

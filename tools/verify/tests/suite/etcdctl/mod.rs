@@ -1,9 +1,9 @@
-//! Runs every line of `etcdctl.script` with etcdctl against etcd and the subject, and compares the outputs.
-//! `auth.script` does the same for users, roles and permissions.
+//! Runs every line of `etcdctl.script` with etcdctl against etcd and the subject, and compares the
+//! outputs. `auth.script` does the same for users, roles and permissions.
 //!
-//! Both servers start empty and get the same commands. Only ids, sizes, ports, raft terms and indexes, version numbers
-//! and times may differ (`normalise.rs` lists them). `URD_TEST_SHOW=1` with `--nocapture` prints the output with etcd,
-//! for new lines of the script.
+//! Both servers start empty and get the same commands. Only ids, sizes, ports, raft terms and
+//! indexes, version numbers and times may differ (`normalise.rs` lists them). `URD_TEST_SHOW=1`
+//! with `--nocapture` prints the output with etcd, for new lines of the script.
 
 pub(crate) mod normalise;
 pub(crate) mod script;
@@ -22,17 +22,20 @@ const COMMANDS_MIN: usize = 120;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
+#[ignore = "needs etcd and etcdctl"]
 fn etcdctl_prints_the_same_with_etcd_and_the_subject() {
     let commands = compare("etcdctl.script", include_str!("etcdctl.script"), &[]);
     assert!(commands >= COMMANDS_MIN, "only {commands} commands in the script");
 }
 
 #[test]
+#[ignore = "needs etcd and etcdctl"]
 fn etcdctl_manages_users_and_roles_as_with_etcd() {
     compare("auth.script", include_str!("auth.script"), &["--bcrypt-cost=4"]);
 }
 
-/// Runs each line of a script against both servers, started with further arguments. Returns the number of commands.
+/// Runs each line of a script against both servers, started with further arguments. Returns the
+/// number of commands.
 fn compare(name: &str, script: &str, arguments: &[&str]) -> usize {
     let start = |program| {
         let launch = Launch::new(program);
@@ -50,7 +53,8 @@ fn compare(name: &str, script: &str, arguments: &[&str]) -> usize {
     compared
 }
 
-/// Runs the first `steps_max` lines of a script that are not about members against etcd and the subject.
+/// Runs the first `steps_max` lines of a script that are not about members against etcd and the
+/// subject.
 pub(crate) fn compare_at(
     name: &str,
     script: &str,

@@ -19,7 +19,8 @@ use urd_proto::etcdserverpb as pb;
 
 use super::script::ScriptLine;
 
-/// Keys of JSON objects and of `-w fields` lines (in lower case, without `_`) whose values may differ.
+/// Keys of JSON objects and of `-w fields` lines (in lower case, without `_`) whose values may
+/// differ.
 const KEYS: &[&str] = &[
     "clusterid",
     "memberid",

@@ -1,4 +1,5 @@
-//! The format of `etcdctl.script`, which the file itself describes. An invalid line fails the test with its number.
+//! The format of `etcdctl.script`, which the file itself describes. An invalid line fails the test
+//! with its number.
 
 use std::ffi::{OsStr, OsString};
 use std::iter::Peekable;

@@ -1,7 +1,7 @@
 //! Random requests to the JSON gateways of etcd and the subject.
 //!
-//! [`crate::differential`] has the generator and the rules for comparisons. Reads are also sent to the subject over
-//! gRPC: the gateway must return that response as JSON.
+//! [`crate::differential`] has the generator and the rules for comparisons. Reads are also sent to
+//! the subject over gRPC: the gateway must return that response as JSON.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -17,6 +17,7 @@ const SEED: u64 = 23;
 const STEPS: usize = 600;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn random_requests_get_etcds_json() {
     let etcd = Server::start_fresh(Program::Etcd);
     let subject = Server::start_fresh(Program::Subject);
@@ -48,7 +49,8 @@ async fn random_requests_get_etcds_json() {
     assert!(equal_texts > STEPS / 2, "{equal_texts} of {STEPS} texts are equal");
 }
 
-/// Sends a request as JSON. Returns the response and its text. `None` if a number in the request has no name in JSON.
+/// Sends a request as JSON. Returns the response and its text. `None` if a number in the request
+/// has no name in JSON.
 fn send(endpoint: &str, operation: &GeneratedRequest) -> Option<(ComparableResponse, String)> {
     match operation {
         GeneratedRequest::Range(request) => one(endpoint, "kv/range", request, Message::Range),

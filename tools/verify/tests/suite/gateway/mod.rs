@@ -1,13 +1,12 @@
 //! The JSON gateway, compared with etcd's and with responses over gRPC.
 //!
-//! | module | question |
-//! |---|---|
-//! | [`differential`] | do random requests get the JSON of etcd, and of the response over gRPC? |
-//! | [`transcript`] | does each route respond as in etcd, also with errors? |
-//! | [`streams`] | do watches and keepalives work, also over TLS and websockets, and end with their clients? |
+//! - [`differential`]: do random requests get the JSON of etcd, and of the response over gRPC?
+//! - [`transcript`]: does each route respond as in etcd, also with errors?
+//! - [`streams`]: do watches and keepalives work, also over TLS and websockets, and end with their
+//!   clients?
 //!
-//! Bodies are compared as text, with ids and terms masked. etcd 3.4 and 3.7 write errors differently, and Urd writes
-//! the fields of both. So only the fields that etcd has are compared.
+//! Bodies are compared as text, with ids and terms masked. etcd 3.4 and 3.7 write errors
+//! differently, and Urd writes the fields of both. So only the fields that etcd has are compared.
 
 mod differential;
 mod streams;

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
 use super::{ANSWER_TIMEOUT, mask, post};
-use crate::harness::{Program, Server, only_urd, wait_until};
+use crate::harness::{Program, Server, only_urd, test_both_servers, wait_until};
 
 /// A request with a chunked body that stays open.
 struct Conversation {
@@ -72,25 +72,21 @@ fn put(revision: u32, version: u32) -> String {
     line(&format!(r#"{},"events":[{{"kv":{kv}}}]"#, header(revision)))
 }
 
-#[test]
-fn a_watch_continues_after_the_end_of_its_body() {
-    for program in [Program::Etcd, Program::Subject] {
-        let server = Server::start_fresh(program);
-        let endpoint = server.endpoint();
-        let mut watch = Conversation::open(&endpoint, "/v3/watch");
-        watch.send(
-            r#"{"create_request":{"key":"YQ=="}}{"create_request":{"key":"Yg==","watch_id":7}}"#,
-        );
-        watch.end();
-        assert_eq!(watch.head(), "HTTP/1.1 200 OK");
-        let created = line(&format!(r#"{},"created":true"#, header(1)));
-        assert_eq!(watch.next(), created, "{program:?}");
-        let created = line(&format!(r#"{},"watch_id":"7","created":true"#, header(1)));
-        assert_eq!(watch.next(), created, "{program:?}");
-        for (revision, version) in [(2, 1), (3, 2)] {
-            post(&endpoint, "/v3/kv/put", r#"{"key":"YQ==","value":"MQ=="}"#);
-            assert_eq!(watch.next(), put(revision, version), "{program:?}");
-        }
+fn a_watch_continues_after_the_end_of_its_body(program: Program) {
+    let server = Server::start_fresh(program);
+    let endpoint = server.endpoint();
+    let mut watch = Conversation::open(&endpoint, "/v3/watch");
+    watch
+        .send(r#"{"create_request":{"key":"YQ=="}}{"create_request":{"key":"Yg==","watch_id":7}}"#);
+    watch.end();
+    assert_eq!(watch.head(), "HTTP/1.1 200 OK");
+    let created = line(&format!(r#"{},"created":true"#, header(1)));
+    assert_eq!(watch.next(), created, "{program:?}");
+    let created = line(&format!(r#"{},"watch_id":"7","created":true"#, header(1)));
+    assert_eq!(watch.next(), created, "{program:?}");
+    for (revision, version) in [(2, 1), (3, 2)] {
+        post(&endpoint, "/v3/kv/put", r#"{"key":"YQ==","value":"MQ=="}"#);
+        assert_eq!(watch.next(), put(revision, version), "{program:?}");
     }
 }
 
@@ -114,24 +110,21 @@ fn a_watch_accepts_requests_during_its_response() {
     assert_eq!(watch.next(), line(&format!(r#"{},"watch_id":"7","canceled":true"#, header(2))));
 }
 
-#[test]
-fn an_observer_gets_the_leader() {
-    for program in [Program::Etcd, Program::Subject] {
-        let server = Server::start_fresh(program);
-        let endpoint = server.endpoint();
-        post(&endpoint, "/v3/lease/grant", r#"{"TTL":"5000","ID":"77"}"#);
-        let mut observer = Conversation::open(&endpoint, "/v3/election/observe");
-        observer.send(r#"{"name":"ZQ=="}"#);
-        observer.end();
-        post(&endpoint, "/v3/election/campaign", r#"{"name":"ZQ==","lease":"77","value":"dg=="}"#);
-        assert_eq!(observer.head(), "HTTP/1.1 200 OK");
-        let line = observer.next();
-        let kv = r#""kv":{"key":"ZS80ZA==","create_revision":"2","mod_revision":"2","version":"1","value":"dg==","lease":"77"}"#;
-        assert!(
-            line.starts_with("{\"result\":{\"header\":") && line.contains(kv),
-            "{program:?}: {line}"
-        );
-    }
+fn an_observer_gets_the_leader(program: Program) {
+    let server = Server::start_fresh(program);
+    let endpoint = server.endpoint();
+    post(&endpoint, "/v3/lease/grant", r#"{"TTL":"5000","ID":"77"}"#);
+    let mut observer = Conversation::open(&endpoint, "/v3/election/observe");
+    observer.send(r#"{"name":"ZQ=="}"#);
+    observer.end();
+    post(&endpoint, "/v3/election/campaign", r#"{"name":"ZQ==","lease":"77","value":"dg=="}"#);
+    assert_eq!(observer.head(), "HTTP/1.1 200 OK");
+    let line = observer.next();
+    let kv = r#""kv":{"key":"ZS80ZA==","create_revision":"2","mod_revision":"2","version":"1","value":"dg==","lease":"77"}"#;
+    assert!(
+        line.starts_with("{\"result\":{\"header\":") && line.contains(kv),
+        "{program:?}: {line}"
+    );
 }
 
 #[test]
@@ -148,3 +141,5 @@ fn a_watch_ends_with_its_client() {
     drop(watch);
     wait_until("the watcher to be gone", ANSWER_TIMEOUT, || watchers() == 0.0);
 }
+
+test_both_servers!(a_watch_continues_after_the_end_of_its_body, an_observer_gets_the_leader);

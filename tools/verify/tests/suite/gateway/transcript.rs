@@ -1,7 +1,7 @@
 //! One request to each route, and common errors.
 
 use super::{compare, mask, post};
-use crate::harness::{Program, Server, http, only_urd};
+use crate::harness::{Program, Server, http, only_urd, test_both_servers};
 
 /// Requests whose responses are equal in etcd 3.4 and 3.7, in this order.
 const REQUESTS: &[(&str, &str)] = &[
@@ -67,6 +67,7 @@ const REQUESTS: &[(&str, &str)] = &[
 ];
 
 #[test]
+#[ignore = "needs etcd"]
 fn every_route_responds_as_in_etcd() {
     let etcd = Server::start_fresh(Program::Etcd);
     let subject = Server::start_fresh(Program::Subject);
@@ -82,8 +83,10 @@ fn every_route_responds_as_in_etcd() {
     }
 }
 
-/// Locks and elections. Later requests about an election send the leader key of the response to `campaign`.
+/// Locks and elections. Later requests about an election send the leader key of the response to
+/// `campaign`.
 #[test]
+#[ignore = "needs etcd"]
 fn locks_and_elections_respond_as_in_etcd() {
     let etcd = Server::start_fresh(Program::Etcd);
     let subject = Server::start_fresh(Program::Subject);
@@ -108,7 +111,8 @@ fn locks_and_elections_respond_as_in_etcd() {
     ask("/v3/election/proclaim", r#"{"value":"dw=="}"#);
 }
 
-/// Requests with other responses in etcd 3.4. The texts are those of 3.7.1, with the field `error` of 3.4.
+/// Requests with other responses in etcd 3.4. The texts are those of 3.7.1, with the field `error`
+/// of 3.4.
 #[test]
 fn responses_of_newer_versions() {
     if only_urd("errors have the fields of all versions") {
@@ -142,12 +146,11 @@ fn responses_of_newer_versions() {
     assert_eq!((answer.status, answer.body), (501, error(12, "Method Not Allowed")));
 }
 
-#[test]
-fn a_disabled_gateway_has_no_paths() {
-    for program in [Program::Etcd, Program::Subject] {
-        let server =
-            crate::harness::Launch::new(program).argument("--enable-grpc-gateway=false").start();
-        let answer = post(&server.endpoint(), "/v3/kv/range", "{}");
-        assert_eq!((answer.status, &answer.body[..]), (404, "404 page not found\n"), "{program:?}");
-    }
+fn a_disabled_gateway_has_no_paths(program: Program) {
+    let server =
+        crate::harness::Launch::new(program).argument("--enable-grpc-gateway=false").start();
+    let answer = post(&server.endpoint(), "/v3/kv/range", "{}");
+    assert_eq!((answer.status, &answer.body[..]), (404, "404 page not found\n"), "{program:?}");
 }
+
+test_both_servers!(a_disabled_gateway_has_no_paths);

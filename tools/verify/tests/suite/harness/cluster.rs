@@ -1,8 +1,9 @@
 //! Several members of one cluster, each a process, identified by name.
 //!
-//! They are infra1, infra2 and so on, on loopback ports, or each in a namespace of a [`Network`] whose links can be
-//! cut. Dropping the cluster ends the processes and removes their directories, as with a single
-//! [`Server`](super::Server). If the test panics, the ends of all logs are printed.
+//! They are infra1, infra2 and so on, on loopback ports, or each in a namespace of a [`Network`]
+//! whose links can be cut. Dropping the cluster ends the processes and removes their directories,
+//! as with a single [`Server`](super::Server). If the test panics, the ends of all logs are
+//! printed.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -23,11 +24,14 @@ use super::{
 
 /// Time for a cluster to find a leader, or for members to catch up, on a busy CI machine.
 pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// A flag with which Urd's leader keeps few entries in memory. A member that was down for [`MANY_PUTS`] needs a snapshot.
+/// A flag with which Urd's leader keeps few entries in memory. A member that was down for
+/// [`MANY_PUTS`] needs a snapshot.
 pub(crate) const FEW_ENTRIES: &str = "--snapshot-catchup-entries=100";
-/// For tests that an election would disturb. On a busy machine, a leader may be silent for longer than the defaults allow.
+/// For tests that an election would disturb. On a busy machine, a leader may be silent for longer
+/// than the defaults allow.
 pub(crate) const STEADY_LEADER: &str = "--election-timeout=5000";
-/// For tests that need a steady leader, but also wait for multiples of the election timeout. Only the current Urd has this flag.
+/// For tests that need a steady leader, but also wait for multiples of the election timeout. Only
+/// the current Urd has this flag.
 pub(crate) const NO_EARLY_ELECTIONS: &str = "--leader-silence-timeout=1s";
 /// More puts than [`FEW_ENTRIES`], one after the other.
 pub(crate) const MANY_PUTS: usize = 150;
@@ -63,7 +67,8 @@ impl Cluster {
         Self::start_in(directory_on_disk(), Program::Subject, 3, None, arguments, &|_| {})
     }
 
-    /// Starts a cluster, and calls `prepare` for each member before its start, which may fill its data directory.
+    /// Starts a cluster, and calls `prepare` for each member before its start, which may fill its
+    /// data directory.
     pub(crate) fn start_prepared(
         program: Program,
         members: usize,
@@ -119,7 +124,8 @@ impl Cluster {
         for name in cluster.names() {
             cluster.wait_until_healthy(&name);
         }
-        // The version rises only while all members run. A test that kills one at once would go on without the newer features.
+        // The version rises only while all members run. A test that kills one at once would go on
+        // without the newer features.
         if program == Program::Subject && !subject_is_etcd() {
             cluster.wait_for_version(SUPPORTED_VERSIONS.highest.0.into());
         }
@@ -236,7 +242,8 @@ impl Cluster {
         member.name.clone()
     }
 
-    /// Sends a linearizable get of `key` to a paused member. The member receives it when it is resumed.
+    /// Sends a linearizable get of `key` to a paused member. The member receives it when it is
+    /// resumed.
     pub(crate) fn read_of_paused(
         &self,
         name: &str,
@@ -335,7 +342,8 @@ impl Cluster {
         }
     }
 
-    /// Transfers the leadership to a member. A transfer ends after one election timeout, so it may need several.
+    /// Transfers the leadership to a member. A transfer ends after one election timeout, so it may
+    /// need several.
     pub(crate) async fn hand_over(&self, to: &str) {
         let header = self.status(to).await.and_then(|status| status.header);
         let request = pb::MoveLeaderRequest { target_id: header.expect("it answers").member_id };
@@ -361,8 +369,8 @@ impl Cluster {
         self.names().into_iter().find(|name| name != member).expect("there is more than one member")
     }
 
-    /// Adds a member through `by`, starts it without data and waits until it is healthy. Promotes a learner as soon as
-    /// that is allowed.
+    /// Adds a member through `by`, starts it without data and waits until it is healthy. Promotes a
+    /// learner as soon as that is allowed.
     pub(crate) async fn add(&mut self, by: &str, learner: bool) -> String {
         let (name, id) = self.join(by, learner, false).await;
         if learner {
@@ -374,7 +382,8 @@ impl Cluster {
         name
     }
 
-    /// Adds a learner through `by`, and starts it without data. With `is_marked` it is one that promotes itself.
+    /// Adds a learner through `by`, and starts it without data. With `is_marked` it is one that
+    /// promotes itself.
     pub(crate) async fn add_learner_without_promotion(&mut self, by: &str, is_marked: bool) {
         self.join(by, true, is_marked).await;
     }

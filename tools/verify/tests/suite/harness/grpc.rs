@@ -1,5 +1,5 @@
-//! A gRPC client that sends messages as they are and returns responses as they are, without retries. It uses tonic,
-//! which is not part of Urd, so the tests see what other clients see.
+//! A gRPC client that sends messages as they are and returns responses as they are, without
+//! retries. It uses tonic, which is not part of Urd, so the tests see what other clients see.
 
 use std::time::Duration;
 

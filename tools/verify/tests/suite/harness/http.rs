@@ -1,5 +1,5 @@
-//! HTTP/1.1 requests. [`get`] uses the tools' client. The others use a plain socket: they send a request as it is given, keep
-//! all bytes after a response's head, and show where chunks end.
+//! HTTP/1.1 requests. [`get`] uses the tools' client. The others use a plain socket: they send a
+//! request as it is given, keep all bytes after a response's head, and show where chunks end.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;

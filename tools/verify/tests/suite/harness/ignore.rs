@@ -1,32 +1,26 @@
-//! Reports a test that cannot run on this machine.
+//! Skips a test that was asked to run, but cannot run on this machine.
 //!
-//! Rust's test harness cannot ignore a test that has begun, and prints "ok" for it. So the test prints the harness's line for an
-//! ignored test itself. `test.sh` drops the "ok" that follows, and corrects the counts.
+//! A test that needs root or another program is marked `#[ignore]`. `./test.sh` runs those tests on
+//! every machine, so they also check their needs at run time. Rust's test harness cannot ignore a
+//! test that has started, and counts a skipped test as passed.
 
 use std::io::Write;
 
-/// Names of the tests that may be ignored with `CI=true`.
-const MAY_BE_IGNORED: &str = include_str!("../../../../../.ci/ignored");
-
-/// Reports the running test as ignored. The caller returns afterwards. Panics with `CI=true`, unless `.ci/ignored` has it.
+/// Prints that the running test is skipped, after which the caller returns. Panics with `CI=true`,
+/// because CI must run every test.
 ///
-/// Call it for what the machine lacks, before any preparation. A test whose preparation fails has failed.
+/// Call it only for what the machine lacks. A test whose setup fails has failed.
 pub(crate) fn ignore(reason: &str) {
     let thread = std::thread::current();
     let test = thread.name().expect("the thread of a test has the test's name");
     let is_ci = std::env::var_os("CI").is_some_and(|value| value == "true");
-    let is_allowed = !is_ci || MAY_BE_IGNORED.lines().any(|line| line == test);
-    assert!(is_allowed, "{test} must run with CI=true, but {reason}");
-    report(test, &format!("ignored, {}", reason.trim().replace('\n', "; ")));
-}
-
-/// Prints a test's result in the form of Rust's test harness. Unlike `eprintln!`, this is not captured.
-pub(crate) fn report(test: &str, result: &str) {
-    let line = format!("test {test} ... {result}\n");
+    assert!(!is_ci, "{test} must run with CI=true, but {reason}");
+    let line = format!("skipped {test}: {}\n", reason.trim().replace('\n', "; "));
+    // The test harness would capture `eprintln!`.
     std::io::stderr().write_all(line.as_bytes()).expect("write to standard error");
 }
 
-/// Whether this process may make network and mount namespaces. If not, reports the test as ignored.
+/// Whether this process may make network and mount namespaces. If not, skips the test.
 pub(crate) fn has_namespaces() -> bool {
     // A container may forbid this to root, too.
     let probe = std::process::Command::new("unshare").args(["--net", "--mount", "true"]).output();
@@ -37,7 +31,7 @@ pub(crate) fn has_namespaces() -> bool {
     is_allowed
 }
 
-/// Whether this process may mount a file as a disk. If not, reports the test as ignored.
+/// Whether this process may mount a file as a disk. If not, skips the test.
 pub(crate) fn has_loop_devices() -> bool {
     let control = || std::fs::File::options().write(true).open("/dev/loop-control");
     let report = |error: &std::io::Error| ignore(&format!("it needs loop devices: {error}"));

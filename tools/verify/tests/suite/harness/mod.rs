@@ -1,18 +1,15 @@
 //! Servers for tests, on free ports and in their own directories.
 //!
-//! [`Server`] is a single member, [`Cluster`] has several. Dropping them ends the processes and removes the
-//! directories. If a test panics, the ends of the logs are printed.
-//!
-//! If a program is missing, the test fails with the command that installs it. A test that needs more than this machine or this
-//! user has, such as root, is reported as [ignored](mod@ignore).
+//! [`Server`] is a single member, [`Cluster`] has several. Dropping them ends the processes and
+//! removes the directories. If a test panics, the ends of the logs are printed.
 
+mod build;
 mod cluster;
 pub(crate) mod grpc;
 pub(crate) mod http;
 pub(crate) mod ignore;
 pub(crate) mod names;
 mod network;
-
 pub(crate) mod process;
 mod server;
 
@@ -22,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use urd_tools::lab::disk::LoopDisk;
 
+pub(crate) use build::built;
 pub(crate) use cluster::{
     Cluster, FEW_ENTRIES, MANY_PUTS, NO_EARLY_ELECTIONS, SETTLE_TIMEOUT, STEADY_LEADER,
 };
@@ -31,7 +29,8 @@ pub(crate) use network::{Network, in_network};
 pub(crate) use server::{Launch, Server, SettingsForm, directory_on_disk, scratch_directory};
 pub(crate) use urd_tools::ports;
 
-/// Time from the start of a server to its first response, perhaps with a snapshot before, on a cold, busy CI machine.
+/// Time from the start of a server to its first response, perhaps with a snapshot before, on a
+/// cold, busy CI machine.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Lines of a log that a failed test prints.
@@ -46,9 +45,11 @@ pub(crate) enum Program {
     Etcd,
     /// The first release of Urd. Check [`is_built`] before use.
     FirstRelease,
-    /// The second release of Urd, which is the last one with the B+tree. Check [`is_built`] before use.
+    /// The second release of Urd, which is the last one with the B+tree. Check [`is_built`] before
+    /// use.
     SecondRelease,
-    /// The third release of Urd (0.2.0), which is the last one without histories. Check [`is_built`] before use.
+    /// The third release of Urd (0.2.0), which is the last one without histories. Check
+    /// [`is_built`] before use.
     ThirdRelease,
     /// The newest release of Urd. Check [`is_built`] before use.
     LastRelease,
@@ -81,13 +82,35 @@ impl Program {
     }
 }
 
-/// Whether the subject is etcd (`URD_TEST_SUBJECT` names it). Then tests of Urd's own guarantees do not apply.
+/// Turns functions that take a [`Program`] into the tests `on_urd::NAME` and `on_etcd::NAME`.
+macro_rules! test_both_servers {
+    ($($name:ident),+ $(,)?) => {
+        mod on_urd {
+            $(#[test]
+            fn $name() {
+                super::$name($crate::harness::Program::Subject);
+            })+
+        }
+
+        mod on_etcd {
+            $(#[test]
+            #[ignore = "needs etcd"]
+            fn $name() {
+                super::$name($crate::harness::Program::Etcd);
+            })+
+        }
+    };
+}
+pub(crate) use test_both_servers;
+
+/// Whether the subject is etcd (`URD_TEST_SUBJECT` names it). Then tests of Urd's own guarantees do
+/// not apply.
 pub(crate) fn subject_is_etcd() -> bool {
     let name = Program::Subject.path();
     name.file_name().is_some_and(|name| name.to_string_lossy().starts_with("etcd"))
 }
 
-/// Whether the subject is etcd. Then reports the test as ignored.
+/// Whether the subject is etcd. Then skips the test.
 pub(crate) fn only_urd(reason: &str) -> bool {
     let is_etcd = subject_is_etcd();
     if is_etcd {
@@ -96,14 +119,9 @@ pub(crate) fn only_urd(reason: &str) -> bool {
     is_etcd
 }
 
-/// Whether `tools/released.sh` has built a release. If not, reports the test as ignored.
+/// Whether `tools/released.sh` has built a release. If not, skips the test.
 pub(crate) fn is_built(release: Program) -> bool {
     let path = release.path();
-    // `test.sh` builds the releases beside the tests. The script holds this lock meanwhile.
-    let folder = path.parent().expect("the folder of the release");
-    if let Ok(lock) = std::fs::File::open(folder.with_extension("lock")) {
-        lock.lock_shared().expect("wait for tools/released.sh");
-    }
     let is_there = path.is_file();
     if !is_there {
         ignore(&format!("it needs {}, which tools/released.sh builds", path.display()));
@@ -111,21 +129,23 @@ pub(crate) fn is_built(release: Program) -> bool {
     is_there
 }
 
-/// The folder with the releases: `URD_RELEASED`, or where `tools/released.sh` puts them in cargo's target directory.
+/// The folder with the releases: `URD_RELEASED`, or where `tools/released.sh` puts them in cargo's
+/// target directory.
 fn releases() -> PathBuf {
     let built = || Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("released");
     std::env::var_os("URD_RELEASED").map_or_else(built, PathBuf::from)
 }
 
-/// A value that takes its full length in the log and on the disk. Members compress others once the cluster version allows it,
-/// which is some seconds after their start.
+/// A value that takes its full length in the log and on the disk. Members compress others once the
+/// cluster version allows it, which is some seconds after their start.
 pub(crate) fn incompressible(bytes: usize) -> Vec<u8> {
     let mut value = vec![0; bytes];
     fastrand::Rng::with_seed(0).fill(&mut value);
     value
 }
 
-/// Mounts a disk of `bytes` in `directory`. `None`, and the test is reported as ignored, if this user or kernel may not.
+/// Mounts a disk of `bytes` in `directory`. `None`, and the test is skipped, if this user or kernel
+/// may not.
 pub(crate) fn small_disk(directory: &Path, bytes: u64) -> Option<LoopDisk> {
     if !has_loop_devices() {
         return None;
@@ -141,12 +161,8 @@ pub(crate) fn etcdctl_path() -> PathBuf {
     }
 }
 
-/// The file of a program that was built with this test.
-pub(crate) fn built(program: &str) -> PathBuf {
-    urd_tools::server::built(program).unwrap_or_else(|error| panic!("{error}"))
-}
-
-/// The files of a member's store whose names end with `ending`, the oldest first, with their lengths.
+/// The files of a member's store whose names end with `ending`, the oldest first, with their
+/// lengths.
 pub(crate) fn store_files(data: &std::path::Path, ending: &str) -> Vec<(PathBuf, u64)> {
     let entries =
         std::fs::read_dir(data.join("member/snap/urd/tree")).into_iter().flatten().flatten();
@@ -163,6 +179,15 @@ pub(crate) fn store_bytes(data: &std::path::Path) -> u64 {
     store_files(data, "").iter().map(|(_, bytes)| bytes).sum()
 }
 
+/// Whether a program is on `PATH`. If not, skips the test.
+pub(crate) fn has_program(program: &str) -> bool {
+    let is_there = urd_tools::server::find(Path::new(program)).is_some();
+    if !is_there {
+        ignore(&format!("it needs {program}"));
+    }
+    is_there
+}
+
 fn installed(program: &str, package: &str) -> PathBuf {
     urd_tools::server::find(Path::new(program)).unwrap_or_else(|| {
         panic!(
@@ -172,11 +197,15 @@ fn installed(program: &str, package: &str) -> PathBuf {
     })
 }
 
-/// Runs this program again within `outer`, with only the test at `path` (`module_path!()` and its name).
+/// Runs this program again within `outer`, with only the test at `path` (`module_path!()` and its
+/// name).
 fn run_again(outer: &mut Command, path: &str) {
     let (_, test) = path.split_once("::").expect("module_path!() begins with the crate");
     let own = std::env::current_exe().expect("the test's own path is readable");
-    outer.arg(own).args(["--exact", test, "--nocapture"]);
+    // The inner run has no network, so build here. `URD_BIN` keeps it from building again.
+    build::build_once();
+    outer.env("URD_BIN", Program::Subject.path());
+    outer.arg(own).args(["--exact", test, "--include-ignored", "--nocapture"]);
     let output = outer.output().unwrap_or_else(|error| panic!("run {outer:?}: {error}"));
     let stdout = String::from_utf8_lossy(&output.stdout);
     println!("{stdout}");
@@ -197,10 +226,11 @@ pub(crate) fn wait_until(what: &str, timeout: Duration, condition: impl FnMut() 
 
 /// Polls until the condition holds. Returns `false` after `timeout`.
 pub(crate) fn try_wait_until(timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
-    try_wait_for(timeout, || if condition() { Some(()) } else { None }).is_some()
+    try_wait_for(timeout, || condition().then_some(())).is_some()
 }
 
-/// Waits until `log` returns a text with `words`. A server writes its log in the background, so a line may come after a response.
+/// Waits until `log` returns a text with `words`. A server writes its log in the background, so a
+/// line may come after a response.
 pub(crate) fn assert_logged(words: &str, log: impl Fn() -> String) {
     let is_logged = try_wait_until(READY_TIMEOUT, || log().contains(words));
     assert!(is_logged, "{words:?} is not in the log:\n{}", log());
@@ -220,7 +250,8 @@ pub(crate) fn try_wait_for<T>(timeout: Duration, mut poll: impl FnMut() -> Optio
     }
 }
 
-/// The pause between two polls of a wait that has `begun` then. It grows, so that long waits leave the CPUs to other tests.
+/// The pause between two polls of a wait that has `begun` then. It grows, so that long waits leave
+/// the CPUs to other tests.
 fn poll_interval(begun: Instant) -> Duration {
     (begun.elapsed() / 8).clamp(Duration::from_millis(5), Duration::from_millis(200))
 }

@@ -1,10 +1,10 @@
 //! Tests with their own host names and DNS records.
 //!
-//! The test program runs again with only the calling test, in new network and mount namespaces. They have an empty
-//! loopback device, and other files in the place of `/etc/resolv.conf`, `/etc/hosts` and the system's certificates. A
-//! small name server listens at 127.0.0.1.
+//! The test program runs again with only the calling test, in new network and mount namespaces.
+//! They have an empty loopback device, and other files in the place of `/etc/resolv.conf`,
+//! `/etc/hosts` and the system's certificates. A small name server listens at 127.0.0.1.
 //!
-//! Without root the test prints that and does nothing.
+//! Without root the test is skipped.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -103,7 +103,8 @@ fn answer(question: &[u8], records: &BTreeMap<String, Vec<NameRecord>>) -> Optio
     Some(answer.finish())
 }
 
-/// Runs `body` with its own names. `test` is the path of the calling test (`module_path!()` and its name).
+/// Runs `body` with its own names. `test` is the path of the calling test (`module_path!()` and its
+/// name).
 pub(crate) fn with_names(test: &str, body: impl FnOnce(Names)) {
     if let Some(directory) = std::env::var_os(VARIABLE) {
         let names = Names { directory: directory.into(), records: Arc::default() };

@@ -1,8 +1,9 @@
 //! Tests in networks whose links can be cut ([`urd_tools::lab::network`]).
 //!
-//! [`in_network`] creates the namespaces and runs the test program again in the hub with only the calling test.
+//! [`in_network`] creates the namespaces and runs the test program again in the hub with only the
+//! calling test.
 //!
-//! Without root the test is ignored.
+//! Without root the test is skipped.
 
 use std::process::Command;
 
@@ -50,8 +51,8 @@ impl Network {
     }
 }
 
-/// Runs `body` in a network with `members` namespaces. `test` is the path of the calling test (`module_path!()` and its
-/// name).
+/// Runs `body` in a network with `members` namespaces. `test` is the path of the calling test
+/// (`module_path!()` and its name).
 pub(crate) fn in_network(test: &str, members: usize, body: impl FnOnce(Network)) {
     if let Ok(prefix) = std::env::var(PREFIX_VARIABLE) {
         return body(Network(network::Network::new(&prefix, members)));

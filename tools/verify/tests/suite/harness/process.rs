@@ -1,9 +1,9 @@
-//! The kernel's statistics of a server's process.
+//! Resource usage and limits of processes.
 
 use std::path::Path;
 use std::time::Duration;
 
-use rustix::process::Pid;
+use rustix::process::{Pid, Resource, Rlimit, getrlimit, setrlimit};
 use urd_tools::process::proc_number;
 
 use super::wait_for;
@@ -55,4 +55,14 @@ pub(crate) fn is_tmpfs(directory: &Path) -> bool {
 
 pub(crate) fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
+}
+
+/// Raises this process's limit of open files, which the servers inherit.
+pub(crate) fn allow_many_files() {
+    let limit = getrlimit(Resource::Nofile);
+    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
+    setrlimit(Resource::Nofile, raised)
+        .expect("raise the soft limit of open files to the hard one");
+    let files = limit.maximum.unwrap_or(u64::MAX);
+    assert!(files > 4000, "this test opens many connections; `ulimit -Hn` allows {files} files");
 }

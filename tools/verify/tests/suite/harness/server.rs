@@ -101,20 +101,22 @@ impl Launch {
         self
     }
 
-    /// Advertises this peer URL, from which the ids of the member and of its cluster are computed. No process listens
-    /// there.
+    /// Advertises this peer URL, from which the ids of the member and of its cluster are computed.
+    /// No process listens there.
     pub(crate) fn advertised_peer_url(mut self, url: &str) -> Self {
         self.advertised_peer_url = Some(url.to_owned());
         self
     }
 
-    /// The flag that sets the address at which the harness checks the server's health; `--listen-client-urls` by default.
+    /// The flag that sets the address at which the harness checks the server's health;
+    /// `--listen-client-urls` by default.
     pub(crate) fn client_flag(mut self, name: &'static str) -> Self {
         self.client_flag = name;
         self
     }
 
-    /// Starts the server through another command, such as `prlimit`. The server's path and arguments follow `words`.
+    /// Starts the server through another command, such as `prlimit`. The server's path and
+    /// arguments follow `words`.
     pub(crate) fn through(mut self, words: &[&str]) -> Self {
         self.wrapper_command = words.iter().map(|word| (*word).to_owned()).collect();
         self
@@ -151,7 +153,8 @@ impl Launch {
         command
     }
 
-    /// Runs the program with only its own arguments until it ends: for starts that must fail, and for `--version`.
+    /// Runs the program with only its own arguments until it ends: for starts that must fail, and
+    /// for `--version`.
     pub(crate) fn run(self) -> EndedProgram {
         let directory = scratch_directory();
         let out = directory.path().join("stdout");
@@ -294,7 +297,7 @@ impl Server {
                 true => super::http::get(&endpoint, "/livez").is_ok_and(|it| it.status == 200),
                 false => server::health(&endpoint).is_ok(),
             };
-            if is_up { Some(Ok(())) } else { None }
+            is_up.then_some(Ok(()))
         });
         let Some(ended) = ended else {
             NEVER_READY.store(true, Ordering::SeqCst);
@@ -352,7 +355,8 @@ impl Drop for Server {
     }
 }
 
-/// A directory for a test that does not depend on its file system. It is in `URD_TEST_MEMORY`, if that names a directory.
+/// A directory for a test that does not depend on its file system. It is in `URD_TEST_MEMORY`, if
+/// that names a directory.
 pub(crate) fn scratch_directory() -> TempDir {
     let memory = std::env::var_os("URD_TEST_MEMORY").filter(|path| !path.is_empty());
     memory.map_or_else(directory_on_disk, |path| directory_in(path.as_ref()))

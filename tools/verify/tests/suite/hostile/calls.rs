@@ -1,4 +1,5 @@
-//! Calls that break gRPC's rules or must be refused. Each gets a status, and the connection stays open.
+//! Calls that break gRPC's rules or must be refused. Each gets a status, and the connection stays
+//! open.
 
 use std::time::Duration;
 
@@ -299,8 +300,8 @@ async fn cancelled_calls_leave_the_connection_usable() {
     caller.assert_usable("50 cancelled calls").await;
 }
 
-/// A transaction nested thousands of times: a few bytes per level on the wire, a stack frame per level in a recursive
-/// decoder.
+/// A transaction nested thousands of times: a few bytes per level on the wire, a stack frame per
+/// level in a recursive decoder.
 #[tokio::test]
 async fn deeply_nested_transactions_are_refused() {
     let mut caller = Caller::start().await;

@@ -26,8 +26,8 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 /// Why these tests do not run with etcd 3.4.
 const OLD_LIBRARY: &str = "its HTTP/2 library of 2018 works through most floods";
 
-/// Sends `flood(number)` for each number until the server closes the connection, which it must do soon. A server that is too
-/// slow to read more than its limit allows may leave it open.
+/// Sends `flood(number)` for each number until the server closes the connection, which it must do
+/// soon. A server that is too slow to read more than its limit allows may leave it open.
 fn flood_until_closed(connection: &mut Connection, name: &str, flood: impl Fn(u32) -> Vec<u8>) {
     // Reads the server's responses, so that it never waits for this client.
     connection.drain();
@@ -132,7 +132,8 @@ async fn continuations() {
     .await;
 }
 
-/// One entry of the header table, referenced thousands of times: small on the wire, large when decoded.
+/// One entry of the header table, referenced thousands of times: small on the wire, large when
+/// decoded.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn header_bombs() {
     attack("header bombs", |endpoint| {

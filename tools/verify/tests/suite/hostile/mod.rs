@@ -1,20 +1,21 @@
-//! Hostile clients. Other clients must still get responses, and the server's memory must stay limited.
+//! Hostile clients. Other clients must still get responses, and the server's memory must stay
+//! limited.
 //!
-//! Each test attacks its own server while a [`Bystander`] works on it. An attack is a function over blocking sockets,
-//! which checks what the attacker itself must see (closed, reset, refused). This module checks what the others must
-//! see.
+//! Each test attacks its own server while a [`Bystander`] works on it. An attack is a function over
+//! blocking sockets, which checks what the attacker itself must see (closed, reset, refused). This
+//! module checks what the others must see.
 //!
 //! | module | the attacker |
 //! |---|---|
-//! | [`bytes`] | sends no HTTP/2, or breaks its framing |
+//! | [`framing`] | sends no HTTP/2, or breaks its framing |
 //! | [`floods`] | sends too many resets, pings, settings, empty frames or headers |
 //! | [`calls`] | makes invalid gRPC calls, or requests that must be refused |
-//! | [`crowds`] | opens thousands of connections, or does not read |
+//! | [`many_connections`] | opens thousands of connections, or does not read |
 
-mod bytes;
 pub(crate) mod calls;
-mod crowds;
 mod floods;
+mod framing;
+mod many_connections;
 pub(crate) mod wire;
 
 use std::sync::Arc;
@@ -26,7 +27,8 @@ use tokio::task::JoinHandle;
 use crate::harness::grpc::{get_request, put_request};
 use crate::harness::{Client, Program, Server, process};
 
-/// Time after which the other client counts as blocked. The benchmark `fairness` measures its delays.
+/// Time after which the other client counts as blocked. The benchmark `fairness` measures its
+/// delays.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// Limit of an attacked server's resident memory.
 const RESIDENT_MAX: u64 = 1 << 30;
@@ -88,8 +90,8 @@ impl Bystander {
     }
 }
 
-/// Runs an attack on a new server while a bystander works, and checks both. Connections that the attack returns stay open until
-/// the bystander has made one more round.
+/// Runs an attack on a new server while a bystander works, and checks both. Connections that the
+/// attack returns stay open until the bystander has made one more round.
 async fn attack<T: Send + 'static>(name: &str, attack: impl FnOnce(&str) -> T + Send + 'static) {
     attack_server(name, Server::start_fresh(Program::Subject), attack).await;
 }

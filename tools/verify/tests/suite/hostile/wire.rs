@@ -115,7 +115,8 @@ impl Connection {
         connection
     }
 
-    /// Returns false if the peer has closed the connection. Panics after a timeout if the peer only stops reading.
+    /// Returns false if the peer has closed the connection. Panics after a timeout if the peer only
+    /// stops reading.
     pub(crate) fn send(&mut self, bytes: &[u8]) -> bool {
         match self.stream.write_all(bytes) {
             Ok(()) => true,

@@ -1,12 +1,12 @@
-//! The data of a killed etcd, imported to Urd with `urdutl import` and exported back with `urdutl export`.
+//! The data of a killed etcd, imported to Urd with `urdutl import` and exported back with
+//! `urdutl export`.
 //!
-//! etcd is Debian's 3.4 with the v2 API, or the one of `URD_TEST_ETCD`. It writes `.snap` files often and is killed
-//! soon after the last writes. So all three places have data: database, `.snap` file and log.
+//! etcd is Debian's 3.4 with the v2 API, or the one of `URD_TEST_ETCD`. It writes `.snap` files
+//! often and is killed soon after the last writes. So all three places have data: database, `.snap`
+//! file and log.
 //!
-//! | module | content |
-//! |---|---|
-//! | [`state`] | the responses of a server about all its data |
-//! | [`refusals`] | damaged, running and other directories are refused without leaving files |
+//! - [`state`]: the responses of a server about all its data
+//! - [`refusals`]: damaged, running and other directories are refused without leaving files
 
 mod refusals;
 mod state;
@@ -132,6 +132,7 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
+#[ignore = "needs etcd and etcdctl"]
 fn all_data_are_imported_and_exported_back() {
     if only_urd("it has Urd's directories") {
         return;
@@ -167,6 +168,7 @@ fn all_data_are_imported_and_exported_back() {
 
 /// Its members are only in the log, and count in v2's index.
 #[test]
+#[ignore = "needs etcd"]
 fn a_new_etcd_without_snap_file_is_imported() {
     if only_urd("it has Urd's directories") {
         return;
@@ -191,6 +193,7 @@ fn a_new_etcd_without_snap_file_is_imported() {
 
 /// Its last writes are only in the log, which does not show that they are committed.
 #[test]
+#[ignore = "needs etcd and etcdctl"]
 fn a_member_of_three_can_start_a_new_cluster() {
     if only_urd("it has Urd's directories") {
         return;

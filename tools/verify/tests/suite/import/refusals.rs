@@ -36,6 +36,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
+#[ignore = "needs etcd and etcdctl"]
 fn invalid_directories_are_not_imported() {
     if only_urd("it has Urd's directories") {
         return;

@@ -1,8 +1,8 @@
 //! Leases: expiry, crashes and stops, large numbers, and invalid input.
 
-mod crowd;
-mod input;
-mod life;
+mod expiry;
+mod mass_expiry;
+mod unusual_requests;
 
 use std::time::Duration;
 
@@ -68,8 +68,8 @@ type KeepAlives = (
     tonic::Streaming<pb::LeaseKeepAliveResponse>,
 );
 
-/// Opens a stream of keepalives. It begins with an unknown lease, as a server may send its headers only with its first
-/// response.
+/// Opens a stream of keepalives. It begins with an unknown lease, as a server may send its headers
+/// only with its first response.
 async fn keep_alives(client: &mut Client) -> KeepAlives {
     let (requests, receiver) = mpsc::unbounded_channel();
     requests.send(pb::LeaseKeepAliveRequest { id: 0 }).expect("it is open");

@@ -20,7 +20,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Whether this user and kernel have what a machine needs. If not, reports the test as ignored.
+    /// Whether this user and kernel have what a machine needs. If not, skips the test.
     pub(crate) fn is_possible() -> bool {
         let known = fs::read_to_string("/proc/filesystems").expect("list the file systems");
         if !known.split_whitespace().any(|name| name == "cgroup2") {
@@ -30,7 +30,8 @@ impl Machine {
         has_namespaces()
     }
 
-    /// Boots the machine, which has this directory as `/files`. Check [`Machine::is_possible`] before.
+    /// Boots the machine, which has this directory as `/files`. Check [`Machine::is_possible`]
+    /// before.
     pub(crate) fn boot(files: &Path) -> Machine {
         let directory = directory_on_disk();
         fs::write(directory.path().join("boot.sh"), BOOT).expect("write the script");

@@ -1,6 +1,8 @@
-//! The Debian packages are installed, upgraded and removed on a machine with dpkg and systemd ([`machine`]).
+//! The Debian packages are installed, upgraded and removed on a machine with dpkg and systemd
+//! ([`machine`]).
 //!
-//! The shell cases `release.sh` and `helm-chart.sh` test the rest of `packaging`. The second one uses `pod.py` of this folder.
+//! The shell cases `release.sh` and `helm-chart.sh` test the rest of `packaging`. The second one
+//! uses `pod.py` of this folder.
 
 mod machine;
 
@@ -54,6 +56,7 @@ _urdctl urdctl pu urdctl
 echo "${COMPREPLY[@]}"'"#;
 
 #[test]
+#[ignore = "needs root, systemd and Debian's etcd"]
 fn packages_keep_data_and_service() {
     if only_urd("it has other packages") || !Machine::is_possible() {
         return;
@@ -97,7 +100,8 @@ fn packages_keep_data_and_service() {
     machine.run("test -d /var/lib/urd/data/member/wal");
 }
 
-/// Makes versions 1 to 3 of a package whose script enables and starts its service as that of Debian's etcd does.
+/// Makes versions 1 to 3 of a package whose script enables and starts its service as that of
+/// Debian's etcd does.
 const PROBE: &str = r#"cd /files && mkdir -p probe/DEBIAN probe/lib/systemd/system probe/etc/init.d
 printf '[Service]\nExecStart=sleep 1000\n[Install]\nWantedBy=multi-user.target\n' > probe/lib/systemd/system/probe.service
 printf '### BEGIN INIT INFO\n# Default-Start: 2\n# Default-Stop: 0\n### END INIT INFO\n' > probe/etc/init.d/probe
@@ -112,6 +116,7 @@ rm -rf /var/lib/apt/lists/* /etc/apt/sources.list* && : > /var/lib/dpkg/status"#
 
 /// `test.sh` installs packages with services, on machines that may run the same services.
 #[test]
+#[ignore = "needs root, systemd and Debian's etcd"]
 fn the_installation_of_test_packages_touches_no_service() {
     if !Machine::is_possible() {
         return;

@@ -12,7 +12,8 @@ use crate::harness::{Client, get_request, put_request};
 /// Seconds. No lease expires during a test.
 const TTL: i64 = 100_000;
 
-/// Writes deletions, compacted revisions, leases, users, unusual keys and values, and transactions with many changes.
+/// Writes deletions, compacted revisions, leases, users, unusual keys and values, and transactions
+/// with many changes.
 pub(super) async fn fill(client: &mut Client) {
     for id in [7, i64::MAX, 1] {
         client.lease_grant(pb::LeaseGrantRequest { ttl: TTL + id % 10, id }).await.expect("grant");
@@ -67,8 +68,8 @@ impl Contents {
     pub(super) async fn read(client: &mut Client, revision: i64) -> Contents {
         let range = client.range(get_request("a")).await.expect("a range");
         let newest = range.header.expect("a header").revision;
-        // A server may keep the hash that a revision had before its compaction. The hash of the newest revision is
-        // always computed.
+        // A server may keep the hash that a revision had before its compaction. The hash of the
+        // newest revision is always computed.
         let asked = if revision == newest { 0 } else { revision };
         let request = pb::HashKvRequest { revision: asked };
         let mut hash = client.hash_kv(request).await.expect("a hash");

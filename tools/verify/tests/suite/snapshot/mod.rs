@@ -1,7 +1,7 @@
 //! Etcds that are restored from snapshots of Urd must have all data.
 //!
-//! Debian's `etcdctl` and `etcd` restore and serve them, or with `URD_TEST_ETCD` that etcd and the `etcdctl` and
-//! `etcdutl` in its directory.
+//! Debian's `etcdctl` and `etcd` restore and serve them, or with `URD_TEST_ETCD` that etcd and the
+//! `etcdctl` and `etcdutl` in its directory.
 
 mod contents;
 
@@ -65,6 +65,7 @@ fn restore(file: &Path, directory: &Path) -> Server {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and etcdctl"]
 async fn a_restored_etcd_has_all_data() {
     let urd = Server::start_fresh(Program::Subject);
     let mut client = Client::connect(&urd.endpoint()).await;
@@ -103,6 +104,7 @@ async fn a_restored_etcd_has_all_data() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd and etcdctl"]
 async fn each_state_of_a_compaction_can_be_restored() {
     let urd = Server::start_fresh(Program::Subject);
     let mut client = Client::connect(&urd.endpoint()).await;
@@ -123,8 +125,8 @@ async fn each_state_of_a_compaction_can_be_restored() {
     let expected = Contents::read(&mut client, revision).await;
     let found = Contents::read(&mut restored, revision).await;
     found.assert_same_data(&expected);
-    // While there is no key, old versions of etcd include a deletion at the compacted revision in the hash, and newer
-    // ones do not.
+    // While there is no key, old versions of etcd include a deletion at the compacted revision in
+    // the hash, and newer ones do not.
     let status = restored.status(pb::StatusRequest {}).await.expect("a status");
     if !status.version.starts_with("3.4.") {
         found.assert_equal(&expected);
@@ -135,6 +137,7 @@ async fn each_state_of_a_compaction_can_be_restored() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd and etcdctl"]
 async fn an_empty_member_has_a_snapshot() {
     let urd = Server::start_fresh(Program::Subject);
     let file = urd.directory().join("snapshot.db");
@@ -146,7 +149,8 @@ async fn an_empty_member_has_a_snapshot() {
     assert_eq!(put.header.expect("a header").revision, 2);
 }
 
-/// The messages have etcd's form: the sizes of the blobs add up to the announced one, and the hash comes last.
+/// The messages have etcd's form: the sizes of the blobs add up to the announced one, and the hash
+/// comes last.
 #[tokio::test]
 async fn messages_have_the_remaining_size() {
     let urd = Server::start_fresh(Program::Subject);

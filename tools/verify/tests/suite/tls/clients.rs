@@ -1,11 +1,11 @@
 //! TLS with etcdctl and the `etcd-client` crate.
 
-use etcd_client::{Certificate as Pem, Client, ConnectOptions, Identity, TlsOptions};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 
-use super::fixture::{Certificate, CertificateFiles, Secured};
+use super::fixture::{CertificateFiles, Secured};
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn etcdctl_connects_without_a_client_certificate() {
     let files = CertificateFiles::new();
     let secured = Secured::start(&files, &[]);
@@ -22,6 +22,7 @@ fn etcdctl_connects_without_a_client_certificate() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn a_server_can_require_certificates_of_its_ca() {
     let files = CertificateFiles::new();
     let secured = Secured::start_for_certificates(&files, &[]);
@@ -33,6 +34,7 @@ fn a_server_can_require_certificates_of_its_ca() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn etcdctl_saves_a_snapshot_for_root_only() {
     let files = CertificateFiles::new();
     let secured = Secured::start(&files, &[]);
@@ -49,6 +51,7 @@ fn etcdctl_saves_a_snapshot_for_root_only() {
 
 /// The common name of a client's certificate is its user, unless it authenticates as another one.
 #[test]
+#[ignore = "needs etcdctl"]
 fn a_certificate_authenticates_its_user() {
     let files = CertificateFiles::new();
     let secured = Secured::start_for_certificates(&files, &[]);
@@ -82,6 +85,7 @@ fn signed_tokens(files: &CertificateFiles) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn etcdctl_takes_signed_tokens() {
     let files = CertificateFiles::new();
     let secured = Secured::start(&files, &signed_tokens(&files));
@@ -91,40 +95,58 @@ fn etcdctl_takes_signed_tokens() {
     assert!(refusal.contains("permission denied"), "{refusal}");
 }
 
-fn options(files: &CertificateFiles, certificate: Option<&Certificate>) -> ConnectOptions {
-    let read = |path| std::fs::read(path).expect("read a file of ours");
-    let mut tls =
-        TlsOptions::new().domain_name("localhost").ca_certificate(Pem::from_pem(read(files.ca())));
-    if let Some(Certificate { certificate, key, .. }) = certificate {
-        tls = tls.identity(Identity::from_pem(read(certificate.clone()), read(key.clone())));
-    }
-    ConnectOptions::new().with_tls(tls)
+#[cfg(not(feature = "etcd-client"))]
+#[test]
+#[ignore = "needs protoc and `--features etcd-client`"]
+fn rust() {
+    crate::harness::ignore("it needs `--features etcd-client`");
 }
 
-#[tokio::test]
-async fn the_rust_crate_connects_with_certificate_password_and_signed_token() {
-    let files = CertificateFiles::new();
-    let secured = Secured::start_for_certificates(&files, &signed_tokens(&files));
-    let amy = files.issue("amy");
-    let url = format!("https://{}", secured.endpoint);
-    // In TLS 1.3 the server refuses a client after the client's part of the handshake, so `connect` may succeed.
-    if let Ok(mut client) = Client::connect([&url], Some(options(&files, None))).await {
-        client.get("a/1", None).await.expect_err("a client without a certificate");
-    }
-    let mut client =
-        Client::connect([&url], Some(options(&files, Some(&amy)))).await.expect("connect");
-    client.put("a/1", "value", None).await.expect("put");
-    client.put("z", "value", None).await.expect("put");
-    secured.enable_authentication(&files, Some(&amy));
-    let get = client.get("a/1", None).await.expect("a key of the certificate's user");
-    assert_eq!(get.kvs()[0].value(), b"value");
-    let error = client.get("z", None).await.expect_err("another key");
-    assert!(error.to_string().contains("permission denied"), "{error}");
+#[cfg(feature = "etcd-client")]
+mod rust {
+    use etcd_client::{Certificate as Pem, Client, ConnectOptions, Identity, TlsOptions};
 
-    let as_root = options(&files, Some(&amy)).with_user("root", "pw");
-    let mut client = Client::connect([&url], Some(as_root)).await.expect("log in as root");
-    let get = client.get("z", None).await.expect("every key is root's");
-    assert_eq!(get.kvs()[0].value(), b"value");
-    let wrong = options(&files, Some(&amy)).with_user("root", "wrong");
-    assert!(Client::connect([&url], Some(wrong)).await.is_err());
+    use super::signed_tokens;
+    use crate::tls::fixture::{Certificate, CertificateFiles, Secured};
+
+    fn options(files: &CertificateFiles, certificate: Option<&Certificate>) -> ConnectOptions {
+        let read = |path| std::fs::read(path).expect("read a file of ours");
+        let mut tls = TlsOptions::new()
+            .domain_name("localhost")
+            .ca_certificate(Pem::from_pem(read(files.ca())));
+        if let Some(Certificate { certificate, key, .. }) = certificate {
+            tls = tls.identity(Identity::from_pem(read(certificate.clone()), read(key.clone())));
+        }
+        ConnectOptions::new().with_tls(tls)
+    }
+
+    #[tokio::test]
+    #[ignore = "needs etcdctl"]
+    async fn connects_with_certificate_password_and_signed_token() {
+        let files = CertificateFiles::new();
+        let secured = Secured::start_for_certificates(&files, &signed_tokens(&files));
+        let amy = files.issue("amy");
+        let url = format!("https://{}", secured.endpoint);
+        // In TLS 1.3 the server refuses a client after the client's part of the handshake, so
+        // `connect` may succeed.
+        if let Ok(mut client) = Client::connect([&url], Some(options(&files, None))).await {
+            client.get("a/1", None).await.expect_err("a client without a certificate");
+        }
+        let mut client =
+            Client::connect([&url], Some(options(&files, Some(&amy)))).await.expect("connect");
+        client.put("a/1", "value", None).await.expect("put");
+        client.put("z", "value", None).await.expect("put");
+        secured.enable_authentication(&files, Some(&amy));
+        let get = client.get("a/1", None).await.expect("a key of the certificate's user");
+        assert_eq!(get.kvs()[0].value(), b"value");
+        let error = client.get("z", None).await.expect_err("another key");
+        assert!(error.to_string().contains("permission denied"), "{error}");
+
+        let as_root = options(&files, Some(&amy)).with_user("root", "pw");
+        let mut client = Client::connect([&url], Some(as_root)).await.expect("log in as root");
+        let get = client.get("z", None).await.expect("every key is root's");
+        assert_eq!(get.kvs()[0].value(), b"value");
+        let wrong = options(&files, Some(&amy)).with_user("root", "wrong");
+        assert!(Client::connect([&url], Some(wrong)).await.is_err());
+    }
 }

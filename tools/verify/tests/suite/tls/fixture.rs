@@ -168,7 +168,8 @@ impl Secured {
         );
     }
 
-    /// Adds the users root and amy, who may read and write the prefix `a/`, and enables authentication.
+    /// Adds the users root and amy, who may read and write the prefix `a/`, and enables
+    /// authentication.
     pub(super) fn enable_authentication(
         &self,
         files: &CertificateFiles,

@@ -85,8 +85,8 @@ fn the_leader_is_found_while_a_member_is_down() {
     assert!(printed.stderr().contains(&format!("{dead} is unreachable")), "{}", printed.stderr());
 }
 
-/// Forwards connections to a server. Cuts one after the request that contains `word`: the server gets the request, and
-/// the client gets no response.
+/// Forwards connections to a server. Cuts one after the request that contains `word`: the server
+/// gets the request, and the client gets no response.
 fn proxy_that_breaks_behind(word: &'static str, server: &str) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("bind");
     let address = listener.local_addr().expect("an address").to_string();

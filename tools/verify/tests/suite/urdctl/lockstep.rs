@@ -1,11 +1,12 @@
-//! Runs each line of `etcdctl.script` and `lockstep.script` with etcdctl and urdctl, each with its own server of the
-//! same kind. Standard output and exit code must be equal.
+//! Runs each line of `etcdctl.script` and `lockstep.script` with etcdctl and urdctl, each with its
+//! own server of the same kind. Standard output and exit code must be equal.
 //!
-//! Both servers advertise the same peer URL, so the ids of cluster and member are equal. Ids of leases become their
-//! names. Client ports, times, and the size and raft index of `endpoint status` may differ.
+//! Both servers advertise the same peer URL, so the ids of cluster and member are equal. Ids of
+//! leases become their names. Client ports, times, and the size and raft index of `endpoint status`
+//! may differ.
 //!
-//! Debian's etcdctl is 3.4, and urdctl follows 3.7. [`as_3_7_prints_it`] converts the output of 3.4 where the two
-//! differ.
+//! Debian's etcdctl is 3.4, and urdctl follows 3.7. [`as_3_7_prints_it`] converts the output of 3.4
+//! where the two differ.
 
 use super::{Ctl, Printed};
 use crate::etcdctl::normalise::{OutputContext, granted};
@@ -18,21 +19,25 @@ const COMMANDS_MIN: usize = 130;
 const PEER_URL: &str = "http://127.0.0.1:1";
 
 #[test]
+#[ignore = "needs etcd and etcdctl"]
 fn prints_the_same_as_etcdctl_against_etcd() {
     compare(Program::Etcd, include_str!("../etcdctl/etcdctl.script"));
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn prints_the_same_as_etcdctl_against_the_subject() {
     compare(Program::Subject, include_str!("../etcdctl/etcdctl.script"));
 }
 
 #[test]
+#[ignore = "needs etcd and etcdctl"]
 fn prints_the_same_of_watches_and_users_against_etcd() {
     compare(Program::Etcd, include_str!("lockstep.script"));
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn prints_the_same_of_watches_and_users_against_the_subject() {
     compare(Program::Subject, include_str!("lockstep.script"));
 }
@@ -56,8 +61,8 @@ impl Side {
         let mut command =
             self.ctl.command(&[("ETCDCTL_API", "3"), ("ETCDCTL_ENDPOINTS", &endpoint)]);
         command.args(step.arguments());
-        // etcdctl 3.7 waits two seconds before it deletes a range, unless a flag prevents that. 3.4 does not wait and
-        // does not have the flag.
+        // etcdctl 3.7 waits two seconds before it deletes a range, unless a flag prevents that. 3.4
+        // does not wait and does not have the flag.
         let is_range =
             step.has("del") && step.words.iter().filter(|word| !word.starts_with(b"-")).count() > 2;
         if self.ctl == Ctl::Urdctl && is_range {
@@ -226,7 +231,8 @@ fn without_new_members(line: &str) -> String {
     value.to_string()
 }
 
-/// Sets the remaining time of `lease timetolive` to 0 and sorts its keys, which etcd returns in the order of a map.
+/// Sets the remaining time of `lease timetolive` to 0 and sorts its keys, which etcd returns in the
+/// order of a map.
 fn steady(bytes: &[u8]) -> Vec<u8> {
     let mut text = String::from_utf8_lossy(bytes).into_owned();
     for mark in ["remaining(", "\"ttl\":", "\"TTL\" : "] {
@@ -270,6 +276,7 @@ fn is_skipped(step: &ScriptLine) -> bool {
 
 /// The id of a new member depends on the time. It becomes `NEW`.
 #[test]
+#[ignore = "needs etcd and etcdctl"]
 fn changes_of_the_membership_are_printed_the_same() {
     for program in [Program::Etcd, Program::Subject] {
         let changes = |ctl: Ctl| {

@@ -1,24 +1,23 @@
 //! `urdctl`, compared with etcdctl, and during failures.
 //!
-//! | module | content |
-//! |---|---|
-//! | [`lockstep`] | output and exit codes of all commands, compared with etcdctl |
-//! | [`flags`] | flags, environment, help, errors |
-//! | [`failover`] | unreachable endpoints, dead members |
-//! | [`running`] | commands that run until interrupted: watch, lock, elect, lease keep-alive, make-mirror |
-//! | [`mistakes`] | history, revert |
-//! | [`files`] | snapshot save, check |
-//! | [`secure`] | TLS and logins, also of `benchmark` and `localcluster` |
-//! | [`users`] | users and roles, compared with etcdctl 3.7 |
-//! | [`v2`] | the v2 command line, compared with etcdctl |
+//! - [`lockstep`]: output and exit codes of all commands, compared with etcdctl
+//! - [`flags`]: flags, environment, help, errors
+//! - [`failover`]: unreachable endpoints, dead members
+//! - [`streaming`]: commands that run until interrupted: watch, lock, elect, lease keep-alive,
+//!   make-mirror
+//! - [`history_and_revert`]: history, revert
+//! - [`snapshot_and_check`]: snapshot save, check
+//! - [`tls_and_login`]: TLS and logins, also of `benchmark` and `localcluster`
+//! - [`users`]: users and roles, compared with etcdctl 3.7
+//! - [`v2`]: the v2 command line, compared with etcdctl
 
 mod failover;
-mod files;
 mod flags;
+mod history_and_revert;
 mod lockstep;
-mod mistakes;
-mod running;
-mod secure;
+mod snapshot_and_check;
+mod streaming;
+mod tls_and_login;
 mod users;
 mod v2;
 

@@ -1,7 +1,9 @@
-//! Users, roles and authentication. `users.transcript` has the output of etcdctl 3.7.1 with etcd 3.7.1.
+//! Users, roles and authentication. `users.transcript` has the output of etcdctl 3.7.1 with etcd
+//! 3.7.1.
 //!
-//! The transcript has a line `$ ARGUMENTS` for each command, then its output with its error, then `= CODE` unless that
-//! is 0. The raft term is `N`. urdctl's errors may be longer than etcdctl's, but must begin with the same text.
+//! The transcript has a line `$ ARGUMENTS` for each command, then its output with its error, then
+//! `= CODE` unless that is 0. The raft term is `N`. urdctl's errors may be longer than etcdctl's,
+//! but must begin with the same text.
 
 use super::{Ctl, Printed};
 use crate::harness::{Launch, Program};

@@ -1,5 +1,5 @@
-//! The v2 command line: the same lines with etcdctl 3.4 and with urdctl, each with its own etcd, and commands that wait
-//! for changes.
+//! The v2 command line: the same lines with etcdctl 3.4 and with urdctl, each with its own etcd,
+//! and commands that wait for changes.
 
 use std::time::Duration;
 
@@ -54,11 +54,13 @@ fn comparable(server: &Server, printed: &Printed) -> (Option<i32>, String) {
 }
 
 #[test]
+#[ignore = "needs etcd and etcdctl"]
 fn prints_the_same_as_etcdctl_against_etcd() {
     compare(Program::Etcd);
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn prints_the_same_as_etcdctl_against_the_subject() {
     compare(Program::Subject);
 }
@@ -97,6 +99,7 @@ fn compare(program: Program) {
 }
 
 #[test]
+#[ignore = "needs etcd and etcdctl"]
 fn errors_have_etcdctls_words() {
     let server = etcd();
     for arguments in [
@@ -114,6 +117,7 @@ fn errors_have_etcdctls_words() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn keys_expire_after_their_ttl() {
     let server = etcd();
     assert_eq!(
@@ -128,6 +132,7 @@ fn keys_expire_after_their_ttl() {
 }
 
 #[test]
+#[ignore = "needs etcd and etcdctl"]
 fn watches_print_the_events_of_etcdctl() {
     let beside_etcdctl = etcd();
     let beside_urdctl = etcd();
@@ -157,6 +162,7 @@ fn watches_print_the_events_of_etcdctl() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn exec_watch_runs_a_program_for_each_change() {
     let server = etcd();
     let words = [
@@ -179,6 +185,7 @@ fn exec_watch_runs_a_program_for_each_change() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn tries_the_next_endpoint() {
     let server = etcd();
     let dead = format!("127.0.0.1:{}", crate::harness::ports::free());
@@ -202,7 +209,8 @@ fn tries_the_next_endpoint() {
     }
 }
 
-/// `--total-timeout` begins with the client. A missing CA file fails its creation, so an earlier prompt shows the order.
+/// `--total-timeout` begins with the client. A missing CA file fails its creation, so an earlier
+/// prompt shows the order.
 #[test]
 fn a_new_password_is_read_before_the_timeout_begins() {
     let scratch = crate::harness::scratch_directory();

@@ -215,11 +215,13 @@ fn compare(pair: &Pair) {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn users_and_roles_have_the_same_effect() {
     compare(&Pair::start(&["--bcrypt-cost=4"]));
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn users_and_roles_have_the_same_effect_through_followers() {
     compare(&Pair::start_at_followers().await);
 }

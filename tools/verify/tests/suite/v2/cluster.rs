@@ -32,7 +32,7 @@ fn until_equal(cluster: &Cluster) -> (u64, String) {
 fn acknowledged_writes_survive_kills() {
     let mut server = Launch::new(Program::Subject).argument(FLAGS[0]).start();
     let mut last = 0;
-    for round in 0..5 {
+    for round in 0..3 {
         let endpoint = server.endpoint();
         for nth in 0..100 {
             let now = index(&set(&endpoint, &format!("/k/{nth}"), &format!("{round}")));

@@ -1,8 +1,8 @@
 //! Random requests with equal responses.
 //!
-//! `URD_V2_SEED` repeats the requests of a seed, `URD_V2_REQUESTS` sets their number. There are few keys, values and
-//! indexes, so that compares sometimes succeed and directories are filled and removed. Some parameters contradict each
-//! other or are invalid.
+//! `URD_V2_SEED` repeats the requests of a seed, `URD_V2_REQUESTS` sets their number. There are few
+//! keys, values and indexes, so that compares sometimes succeed and directories are filled and
+//! removed. Some parameters contradict each other or are invalid.
 //!
 //! After each long poll there is a write that ends it, unless its event was in the history already.
 
@@ -23,11 +23,13 @@ const FLAGS: [&str; 8] = ["true", "false", "true", "1", "F", "x", "", "TRUE"];
 const HISTORY: u64 = 1000;
 
 #[test]
+#[ignore = "needs etcd"]
 fn random_v2_requests_get_equal_responses() {
     run(&Pair::start(&[]), REQUESTS);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn random_v2_requests_get_equal_responses_through_followers() {
     let pair = Pair::start_at_followers().await;
     tokio::task::spawn_blocking(move || run(&pair, REQUESTS_AT_FOLLOWERS)).await.expect("no panic");
@@ -60,7 +62,8 @@ fn run(pair: &Pair, requests: usize) {
     );
 }
 
-/// The events of a stream up to the last. etcd sends a removal twice: for the node, and for the path of the event.
+/// The events of a stream up to the last. etcd sends a removal twice: for the node, and for the
+/// path of the event.
 fn events_of(poll: &mut Poll) -> Vec<String> {
     let mut events: Vec<String> = Vec::new();
     while !events.last().is_some_and(|event| event.contains("\"value\":\"the last\"")) {

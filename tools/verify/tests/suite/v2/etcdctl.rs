@@ -161,11 +161,13 @@ fn printed(output: &Output) -> (Option<i32>, String, String) {
 }
 
 #[test]
+#[ignore = "needs etcd and etcdctl"]
 fn it_prints_the_same() {
     compare(COMMANDS);
 }
 
 #[test]
+#[ignore = "needs etcd and etcdctl"]
 fn it_prints_the_same_of_users_and_roles() {
     compare(AUTH_COMMANDS);
 }
@@ -184,6 +186,7 @@ fn compare(commands: &str) {
 }
 
 #[test]
+#[ignore = "needs etcd and etcdctl"]
 fn a_key_expires_after_its_ttl() {
     let pair = Pair::start(&[]);
     for endpoint in [&pair.etcd, &pair.subject] {
@@ -237,6 +240,7 @@ fn lines(endpoint: &str, words: &[&str], count: usize, events: impl Fn()) -> Vec
 }
 
 #[test]
+#[ignore = "needs etcd and etcdctl"]
 fn watches_print_events() {
     let pair = Pair::start(&[]);
     for endpoint in [&pair.etcd, &pair.subject] {
@@ -263,6 +267,7 @@ fn watches_print_events() {
 }
 
 #[test]
+#[ignore = "needs etcd and etcdctl"]
 fn a_watch_waits_for_a_missing_key() {
     let pair = Pair::start(&[]);
     for endpoint in [&pair.etcd, &pair.subject] {

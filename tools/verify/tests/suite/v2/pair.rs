@@ -1,8 +1,8 @@
 //! Sends each request to the subject and to etcd, and compares the responses.
 //!
-//! Extra writes bring both to the same index first, so that bodies can be compared as text. Times, ids and raft's
-//! numbers are masked. Times to live are compared to the nearest thousand seconds, so tests use long ones. If etcd
-//! lists a directory without an order, the order is ignored.
+//! Extra writes bring both to the same index first, so that bodies can be compared as text. Times,
+//! ids and raft's numbers are masked. Times to live are compared to the nearest thousand seconds,
+//! so tests use long ones. If etcd lists a directory without an order, the order is ignored.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! The permissions of each kind of user for each route of the v2 API, compared with etcd 3.4.
 //!
-//! The v3 API has its own users and roles. They are enabled here too, which changes nothing for keys, and forbids
-//! changes of the members, as no user here is one of the v3 API.
+//! The v3 API has its own users and roles. They are enabled here too, which changes nothing for
+//! keys, and forbids changes of the members, as no user here is one of the v3 API.
 
 use super::pair::{Pair, PairRequest};
 use crate::auth::fixture::{add_role, add_user, do_it, give_role};
@@ -18,7 +18,8 @@ const CALLERS: [(&str, Option<&str>); 6] = [
     ("root", Some("Basic cm9vdDp2Mg==")),
 ];
 
-/// Requests that change nothing, or only for the last user. They are few, as each checks a password.
+/// Requests that change nothing, or only for the last user. They are few, as each checks a
+/// password.
 const ROUTES: &str = r#"
     GET /v2/keys
     GET /v2/keys/a/1
@@ -85,6 +86,7 @@ async fn enable_the_newer(endpoint: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn each_route_allows_and_refuses_the_users_that_etcd_does() {
     let pair = tokio::task::spawn_blocking(|| Pair::start(&["--bcrypt-cost=4"])).await;
     let pair = pair.expect("two servers");

@@ -27,6 +27,7 @@ fn play(pair: &Pair, requests: &[(PairRequest, u16)]) {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn keys_are_set_read_compared_and_removed() {
     let pair = Pair::start(&[]);
     play(
@@ -68,6 +69,7 @@ fn keys_are_set_read_compared_and_removed() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn directories_are_made_listed_and_removed() {
     let pair = Pair::start(&[]);
     play(
@@ -113,6 +115,7 @@ fn directories_are_made_listed_and_removed() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn invalid_requests_get_equal_errors() {
     let pair = Pair::start(&[]);
     play(
@@ -164,6 +167,7 @@ fn invalid_requests_get_equal_errors() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn the_flag_determines_the_allowed_origins() {
     let pair = Pair::start(&["--cors=http://a.example:80,http://b.example:8080"]);
     play(
@@ -179,8 +183,10 @@ fn the_flag_determines_the_allowed_origins() {
     );
 }
 
-/// Ids and URLs differ, so the test compares the rest with etcd's response, and these with the expected values.
+/// Ids and URLs differ, so the test compares the rest with etcd's response, and these with the
+/// expected values.
 #[test]
+#[ignore = "needs etcd"]
 fn members_are_listed_and_changed() {
     let pair = Pair::start(&[]);
     let json = |method, path: &str, body: &str| PairRequest {
@@ -232,8 +238,8 @@ fn members_are_listed_and_changed() {
         let update = json("PUT", &format!("/v2/members/{id}"), &two);
         let mut updated = update.send(endpoint);
         if updated.status == 500 && *endpoint == pair.etcd {
-            // etcd ignores a change that arrives while it still applies the previous one, and then the request times
-            // out.
+            // etcd ignores a change that arrives while it still applies the previous one, and then
+            // the request times out.
             updated = update.send(endpoint);
         }
         assert_eq!((updated.status, updated.body.as_str()), (204, ""));
@@ -243,6 +249,7 @@ fn members_are_listed_and_changed() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn statistics_have_the_same_names() {
     let pair = Pair::start(&[]);
     play(
@@ -279,6 +286,7 @@ fn statistics_have_the_same_names() {
 
 /// Without the flag its paths are unknown.
 #[test]
+#[ignore = "needs etcd"]
 fn the_v2_api_can_be_disabled() {
     use crate::harness::{Launch, Program};
     let servers = [Program::Etcd, Program::Subject]
