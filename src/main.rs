@@ -21,7 +21,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     if proxy::is_subcommand(&arguments) {
-        end_on_panic();
+        abort_on_panic();
         return proxy::run(&arguments);
     }
     if manual::is_subcommand(&arguments) {
@@ -72,7 +72,7 @@ fn run(config: &Config, warnings: &[String], carrier: Option<Carrier>) -> ExitCo
     for warning in warnings {
         tracing::warn!("{warning}");
     }
-    end_on_panic();
+    abort_on_panic();
     let ended = match carrier {
         Some(carrier) => carrier.run(&serve),
         None => urd_start::run(config, &serve)
@@ -90,7 +90,7 @@ fn run(config: &Config, warnings: &[String], carrier: Option<Carrier>) -> ExitCo
 
 /// Aborts the process on a panic in any thread, in every build profile. A panic means that an
 /// invariant is broken, so the other threads must stop too.
-fn end_on_panic() {
+fn abort_on_panic() {
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         default(panic);

@@ -139,10 +139,12 @@ fn read_registry(settings: &FlagValues, endpoints: &[String]) -> Result<Registry
     let is_encrypted =
         tls != Default::default() || !settings.read(INSECURE_TRANSPORT_FLAG, values::boolean)?;
     let endpoints = endpoints.iter().map(|endpoint| {
-        let added_scheme = match has_scheme(endpoint) {
-            true => "",
-            false if is_encrypted => "https://",
-            false => "http://",
+        let added_scheme = if has_scheme(endpoint) {
+            ""
+        } else if is_encrypted {
+            "https://"
+        } else {
+            "http://"
         };
         Url::parse(&format!("{added_scheme}{}", endpoint.trim_end_matches('/')))
             .map_err(|reason| ConfigFailure::Invalid(format!("--{ENDPOINTS_FLAG}: {reason}")))

@@ -3,7 +3,7 @@
 
 mod compatibility;
 mod file;
-mod leftovers;
+mod obsolete_settings;
 mod samples;
 mod table;
 mod tls;

@@ -61,8 +61,7 @@ pub fn spawn_local<T: 'static>(future: impl Future<Output = T> + 'static) -> Tas
     spawn_boxed(Box::pin(future))
 }
 
-/// Takes a boxed future, so that the executors' task code is instantiated once per output type
-/// rather than three times per future.
+/// Boxing keeps a single copy of the executors' task code per output type.
 fn spawn_boxed<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> Task<T> {
     // Only an executor on io_uring sets `WAKERS`.
     if WAKERS.with_borrow(Option::is_none) {
@@ -82,9 +81,10 @@ fn spawn_on_epoll<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> TaskK
     }
     let remaining_polls = poll_fn(move |context| {
         relay.tokio_waker.get_or_init(|| context.waker().clone());
-        match relay.is_woken.swap(false, AcqRel) {
-            true => Pin::new(&mut future).poll(&mut Context::from_waker(&waker)),
-            false => Poll::Pending,
+        if relay.is_woken.swap(false, AcqRel) {
+            Pin::new(&mut future).poll(&mut Context::from_waker(&waker))
+        } else {
+            Poll::Pending
         }
     });
     TaskKind::Epoll(AbortOnDrop(Some(tokio::task::spawn_local(remaining_polls))))

@@ -16,7 +16,7 @@ use rustix::process::{getpriority_process, setpriority_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tokio::sync::oneshot;
 use urd_base::mutex::Mutex;
-use urd_base::thread::{self, BoxedOutput};
+use urd_base::thread;
 
 /// Added to the nice value of a background thread. On a CPU that it shares with a busy shard, it
 /// gets a quarter of the time.
@@ -97,18 +97,15 @@ impl Pool {
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
-        // Hide the output's type, so that the channel which carries it is compiled once.
-        let (work, downcast) = thread::erase(work);
-        let output = self.enqueue(work);
-        async move { downcast(output.await.expect("invariant: work that panics ends the process")) }
-    }
-
-    fn enqueue(&self, work: thread::BoxedWork) -> oneshot::Receiver<BoxedOutput> {
         let (sender, receiver) = oneshot::channel();
-        let work: Work = Box::new(move || {
+        self.enqueue(Box::new(move || {
             // The caller may have stopped waiting.
             sender.send(work()).ok();
-        });
+        }));
+        async move { receiver.await.expect("invariant: work that panics ends the process") }
+    }
+
+    fn enqueue(&self, work: Work) {
         if self.started_threads.get() < self.threads_max && !self.shared.has_idle_thread() {
             self.start_thread();
         }
@@ -118,7 +115,6 @@ impl Pool {
         } else {
             work();
         }
-        receiver
     }
 
     /// A failure is only logged, because the work can run on the existing threads or on the

@@ -18,7 +18,7 @@ pub struct ConsoleData {
 
 impl ConsoleData {
     pub fn new(is_enabled: bool, shards: usize) -> Self {
-        let busiest = if is_enabled { Some(Arc::new(Busiest::new(shards))) } else { None };
+        let busiest = is_enabled.then(|| Arc::new(Busiest::new(shards)));
         Self { busiest, member_reports: MemberReports::default(), samples: LoadSamples::default() }
     }
 }

@@ -20,9 +20,9 @@ use urd_store::HashKv;
 use urd_system::clock::unix_nanoseconds;
 use urd_system::logging;
 
-use crate::answers::Answers;
 use crate::mesh::ToLog;
 use crate::mesh::uplink::Uplink;
+use crate::response_latency::ResponseLatency;
 use crate::shared::MemberShared;
 use crate::slices;
 
@@ -35,7 +35,7 @@ pub struct ServerHost {
     pub id: usize,
     pub shared: Arc<MemberShared>,
     uplink: Uplink,
-    answers: Answers,
+    response_latency: ResponseLatency,
     ranges_since_metrics_update: Cell<u64>,
     /// The thread for work that takes much CPU time.
     compute_pool: Pool,
@@ -53,7 +53,7 @@ impl ServerHost {
         Self {
             id,
             uplink,
-            answers: Answers::default(),
+            response_latency: ResponseLatency::default(),
             ranges_since_metrics_update: Cell::new(0),
             compute_pool: Pool::in_background("urd-compute", 1, shared.shards.cpus.clone()),
             read_pool: Rc::new(Pool::new("urd-read", READ_THREADS, shared.shards.cpus.clone())),
@@ -66,8 +66,8 @@ impl ServerHost {
         self.shared.metrics.set_watch_counts(self.id, state.watchers.borrow().watched());
     }
 
-    pub(crate) async fn measure_answers(&self) {
-        self.answers.measure(&self.shared.metrics).await;
+    pub(crate) async fn measure_response_latency(&self) {
+        self.response_latency.measure(&self.shared.metrics).await;
     }
 }
 
@@ -110,7 +110,7 @@ impl ShardHost for ServerHost {
         read: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static {
         let may_wait_for_disk = self.shared.publication.reads_may_block();
-        let pool = if may_wait_for_disk { Some(Rc::clone(&self.read_pool)) } else { None };
+        let pool = may_wait_for_disk.then(|| Rc::clone(&self.read_pool));
         async move {
             match pool {
                 Some(pool) => pool.run(read).await,
@@ -153,7 +153,7 @@ impl HostUpkeep for ServerHost {
     }
 
     fn record_responses(&self, published: Instant, responses: usize) {
-        self.answers.push(published, responses);
+        self.response_latency.push(published, responses);
     }
 
     fn longest_stop(&self) -> Duration {

@@ -11,7 +11,6 @@
 //! nor the peers.
 
 pub mod access;
-mod answers;
 pub mod compaction_hashes;
 pub mod console;
 pub mod frontend;
@@ -19,6 +18,7 @@ mod host;
 pub mod mesh;
 pub mod observers;
 mod placement;
+mod response_latency;
 mod service;
 mod shared;
 mod slices;

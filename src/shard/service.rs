@@ -41,7 +41,7 @@ pub fn start_shard(shard: &Rc<ServerShard>) {
     shard.start();
     shard.spawn(slices::grant_turns(Rc::clone(shard)));
     let task_shard = Rc::clone(shard);
-    shard.spawn(async move { task_shard.host().measure_answers().await });
+    shard.spawn(async move { task_shard.host().measure_response_latency().await });
 }
 
 fn new_shard_state(shard_id: usize, shared: &MemberShared) -> ShardState {

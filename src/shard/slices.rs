@@ -103,10 +103,12 @@ impl Pace {
         let is_cpu_contended =
             total_cpu_wait.saturating_sub(self.total_cpu_wait) > elapsed / CPU_WAIT_DIVISOR;
         let has_writes = committed > self.committed;
-        self.pause = match is_cpu_contended && has_writes {
-            true => (2 * self.pause).clamp(PAUSE_CONTENDED_MIN, PAUSE_MAX),
-            false if self.pause <= PAUSE_CONTENDED_MIN => PAUSE_MIN,
-            false => self.pause / 2,
+        self.pause = if is_cpu_contended && has_writes {
+            (2 * self.pause).clamp(PAUSE_CONTENDED_MIN, PAUSE_MAX)
+        } else if self.pause <= PAUSE_CONTENDED_MIN {
+            PAUSE_MIN
+        } else {
+            self.pause / 2
         };
         self.adapted_at = now;
         self.total_cpu_wait = total_cpu_wait;

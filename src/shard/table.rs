@@ -39,6 +39,6 @@ impl ShardTable {
     /// It shares the last CPU.
     pub fn probe_shard(&self) -> Option<usize> {
         let id = self.cpus.len();
-        if id < self.count() { Some(id) } else { None }
+        (id < self.count()).then_some(id)
     }
 }

@@ -94,7 +94,7 @@ impl IdentityClaim {
                 bootstrap_peers: identity.initial_members.clone(),
                 ..session::newcomer_plan(config, NewcomerRole::BootstrapPeer)
             };
-            let (_, record_with_log_id) = join_or_found(config, plan, restored, start)?;
+            let (_, record_with_log_id) = join_or_bootstrap(config, plan, restored, start)?;
             directory_identity = Some(record_with_log_id);
         }
         let has_checkpoint = std::fs::metadata(config.engine_dir().join(CHECKPOINT_FILE))
@@ -140,17 +140,17 @@ impl IdentityClaim {
         if was_wiped && !config.auto_rejoin {
             return Err(RunError::Wiped);
         }
-        let may_found_cluster = config.initial_cluster_state == ClusterState::New && !was_wiped;
+        let may_bootstrap = config.initial_cluster_state == ClusterState::New && !was_wiped;
         let plan = session::newcomer_plan(
             config,
-            if may_found_cluster { NewcomerRole::BootstrapPeer } else { NewcomerRole::Joiner },
+            if may_bootstrap { NewcomerRole::BootstrapPeer } else { NewcomerRole::Joiner },
         );
         let directory_identity = DirectoryIdentity::of_first_start(
             directory_identity,
             disk_file::random_directory_id(&config.state_dir())?,
         );
         let (admitted, directory_identity) =
-            match join_or_found(config, plan, directory_identity, start) {
+            match join_or_bootstrap(config, plan, directory_identity, start) {
                 Err(RunError::NothingToJoin { .. }) if was_wiped => return Err(RunError::Wiped),
                 admitted => admitted?,
             };
@@ -176,7 +176,7 @@ impl IdentityClaim {
 }
 
 /// The caller must store the returned directory identity.
-fn join_or_found(
+fn join_or_bootstrap(
     config: &Config,
     plan: NewcomerPlan,
     record: DirectoryIdentity,

@@ -2,10 +2,8 @@
 //! before any shard exists.
 
 use std::cell::OnceCell;
-use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 
-use urd_base::mutex::Mutex;
 use urd_system::executor;
 use urd_system::service_manager::ServiceManager;
 use urd_system::stop::{POLL_INTERVAL, Stop};
@@ -39,21 +37,23 @@ impl StartContext<'_> {
         step: impl FnOnce() -> F + Send + 'static,
         report: impl Fn(),
     ) -> Result<T, RunError> {
-        // The channel carries nothing. It closes when the step ends.
-        let outcome = Arc::new(Mutex::new(None));
-        let thread_outcome = Arc::clone(&outcome);
-        let (end_sender, end_receiver) = mpsc::channel::<()>();
+        let (sender, receiver) = mpsc::channel();
         let body = move || async move {
-            let result = step().await;
-            *thread_outcome.lock() = Some(result);
-            drop(end_sender);
+            // Sending fails only if the executor has been abandoned.
+            sender.send(step().await).ok();
         };
         let thread = executor::spawn(name, self.cpus[0], body)?;
-        while end_receiver.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-            self.stop.check()?;
-            report();
-        }
+        let result = loop {
+            match receiver.recv_timeout(POLL_INTERVAL) {
+                Ok(result) => break result,
+                Err(RecvTimeoutError::Disconnected) => break Err(RunError::Stopped),
+                Err(RecvTimeoutError::Timeout) => {
+                    self.stop.check()?;
+                    report();
+                }
+            }
+        };
         executor::join(thread)?;
-        outcome.lock().take().unwrap_or(Err(RunError::Stopped))
+        result
     }
 }

@@ -307,7 +307,7 @@ fn create_member(
     if let Some(record) = &claim.directory_identity {
         disk_file::write(&config.state_dir(), record)?;
     }
-    let first_identity = if claim.is_first_start { Some(&claim.identity) } else { None };
+    let first_identity = claim.is_first_start.then_some(&claim.identity);
     contents::create(config, data_dir, first_identity)
 }
 

@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 use signal_hook::iterator::Signals;
-use urd_base::thread::{BoxedOutput, BoxedWork};
 
 use super::error::SystemError;
 
@@ -151,15 +150,6 @@ impl Stop {
         timeout: Duration,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<Option<T>, SystemError> {
-        let (work, unbox_result) = urd_base::thread::erase(work);
-        Ok(self.run_boxed_until_stopped(timeout, work)?.map(unbox_result))
-    }
-
-    fn run_boxed_until_stopped(
-        &self,
-        timeout: Duration,
-        work: BoxedWork,
-    ) -> Result<Option<BoxedOutput>, SystemError> {
         let (sender, receiver) = mpsc::channel();
         let started_at = Instant::now();
         let run_and_send = move || {

@@ -166,8 +166,7 @@ fn add_txn(fields: &mut JsonFields, request: &pb::TxnRequest, response: &[u8]) -
         return false;
     }
     // Protobuf omits `succeeded` if it is false.
-    let succeeded =
-        if response.is_empty() { None } else { Some(varint_field_2(response) == Some(1)) };
+    let succeeded = (!response.is_empty()).then(|| varint_field_2(response) == Some(1));
     let mut writes = String::new();
     if succeeded != Some(false) {
         add_writes(&mut writes, &request.success);

@@ -67,16 +67,11 @@ impl Tracer {
     /// configured rate.
     fn sample(&self, call: &Call) -> Option<SpanContext> {
         if let Some(parent) = call.parent {
-            if !parent.is_sampled {
-                return None;
-            }
-            return Some(SpanContext { trace: parent.trace, parent: Some(parent.span) });
+            let context = SpanContext { trace: parent.trace, parent: Some(parent.span) };
+            return parent.is_sampled.then_some(context);
         }
         let trace = fastrand::u128(1..).to_be_bytes();
-        if !is_sampled(trace, self.sampling_threshold) {
-            return None;
-        }
-        Some(SpanContext { trace, parent: None })
+        is_sampled(trace, self.sampling_threshold).then_some(SpanContext { trace, parent: None })
     }
 
     /// Sends the queued spans, and blocks for at most `export::FLUSH_TIMEOUT`.

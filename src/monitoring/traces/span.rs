@@ -125,7 +125,7 @@ impl CallSpan {
             start: self.unix_nanos(self.started.monotonic),
             end: self.unix_nanos(end),
             attributes,
-            status: if is_server_error(status.code) { Some(failure) } else { None },
+            status: is_server_error(status.code).then_some(failure),
         }
     }
 

@@ -120,13 +120,10 @@ impl Inbound {
         let has_buffer = ring.buffers().is_some_and(ReceiveBuffers::has_free);
         // SAFETY: `self` keeps the socket open. The entries name no memory but the ring's buffers.
         let queue = |entry| unsafe { ring.queue(entry, self.clone(), Urgency::Later) };
-        match wants_multishot && has_buffer {
-            true => {
-                Source::Multishot(queue(opcode::RecvMulti::new(socket, BUFFER_GROUP_ID).build()))
-            }
-            false => {
-                Source::Polling(queue(opcode::PollAdd::new(socket, libc::POLLIN as u32).build()))
-            }
+        if wants_multishot && has_buffer {
+            Source::Multishot(queue(opcode::RecvMulti::new(socket, BUFFER_GROUP_ID).build()))
+        } else {
+            Source::Polling(queue(opcode::PollAdd::new(socket, libc::POLLIN as u32).build()))
         }
     }
 

@@ -266,9 +266,10 @@ impl Ring {
                 continue;
             }
             let key = completion.user_data() as usize;
-            let owner = match cqueue::more(completion.flags()) {
-                true => Rc::clone(&self.request_owners.borrow()[key]),
-                false => self.request_owners.borrow_mut().remove(key),
+            let owner = if cqueue::more(completion.flags()) {
+                Rc::clone(&self.request_owners.borrow()[key])
+            } else {
+                self.request_owners.borrow_mut().remove(key)
             };
             let result = usize::try_from(completion.result());
             let result = result.map_err(|_| Errno::from_raw_os_error(-completion.result()));

@@ -97,11 +97,10 @@ impl LogExecutor {
         let comparer = self.comparer(&transport, hasher);
         spawn::periodic_corruption_checks(&local_shard, &self.prepared, &comparer, &inbox);
         // The initial corruption check is skipped at a first start, which has no data to compare.
-        let has_passed_initial_check = Rc::new(Cell::new(
-            !self.prepared.config.initial_corrupt_check || self.prepared.claim.is_first_start,
-        ));
-        let startup_view =
-            if has_passed_initial_check.get() { None } else { Some(driver.publish()) };
+        let needs_initial_check =
+            self.prepared.config.initial_corrupt_check && !self.prepared.claim.is_first_start;
+        let has_passed_initial_check = Rc::new(Cell::new(!needs_initial_check));
+        let startup_view = needs_initial_check.then(|| driver.publish());
         let initial_check =
             run_initial_check(&local_shard, &comparer, startup_view, &has_passed_initial_check);
         if shared.limits.console {
@@ -298,9 +297,10 @@ impl LogExecutor {
         let config = &self.prepared.config;
         // The leader waits before raising the cluster version, as it does before a membership
         // change. A new cluster need not wait, because no member can roll back to an older release.
-        let upgrade_after = match self.prepared.claim.begins_cluster() {
-            true => Duration::ZERO,
-            false => limits::HEALTH_INTERVAL,
+        let upgrade_after = if self.prepared.claim.begins_cluster() {
+            Duration::ZERO
+        } else {
+            limits::HEALTH_INTERVAL
         };
         let heap_bytes = limits::checkpoint_heap_bytes(self.shared.memory.limit());
         MemberSettings {

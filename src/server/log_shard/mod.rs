@@ -45,13 +45,13 @@ async fn run_clock(inbox: Rc<Inbox>, interval: Duration) {
 
 /// The bookkeeping done on each tick: metrics, the durable segment ends for the scrubber, and the
 /// age of a pending log write for systemd's watchdog.
-struct TickMetrics {
+struct TickBookkeeping {
     interval: Duration,
     last_tick_at: Instant,
     peer_metrics_updated_at: Instant,
 }
 
-impl TickMetrics {
+impl TickBookkeeping {
     fn new(interval: Duration) -> Self {
         Self { interval, last_tick_at: Instant::now(), peer_metrics_updated_at: Instant::now() }
     }
@@ -103,7 +103,7 @@ async fn run(
     let inbox = Rc::clone(&member.world().inbox);
     runtime::spawn_local(run_clock(Rc::clone(&inbox), tick_interval)).detach();
     let mut deadline = None;
-    let mut tick_metrics = TickMetrics::new(tick_interval);
+    let mut bookkeeping = TickBookkeeping::new(tick_interval);
     let mut events = VecDeque::new();
     let mut reported_state = member.serving_state();
     let mut is_draining = false;
@@ -121,7 +121,7 @@ async fn run(
         let has_ticked = inbox.has_ticked.take();
         if has_ticked {
             member.tick();
-            tick_metrics.update(&member);
+            bookkeeping.update(&member);
         }
         let next_pass = member.pass()?;
         log_end_recorder.update(member.driver().writer().log().durable_end(), has_ticked);

@@ -60,7 +60,7 @@ impl OpenedData {
         for warning in &recovered.warnings {
             tracing::warn!("{warning}");
         }
-        let checkpoint = if has_checkpoint { Some(store.applied().0) } else { None };
+        let checkpoint = has_checkpoint.then(|| store.applied().0);
         tracing::info!(
             checkpoint,
             first = log.first_index(),

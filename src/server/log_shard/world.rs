@@ -205,10 +205,10 @@ impl World for ServerWorld {
         }
         // Resend the handshake identity when it changes, because peers use it to detect diverged
         // logs.
-        let on_identity = |it: LastPublished| {
+        let handshake_parts = |it: LastPublished| {
             (it.recorded, it.logged_nonce, it.members_generation, it.is_superseded)
         };
-        if on_identity(current) != on_identity(previous) {
+        if handshake_parts(current) != handshake_parts(previous) {
             self.transport.show_identity();
         }
         if current.is_v2_open && !previous.is_v2_open {

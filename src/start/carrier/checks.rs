@@ -77,11 +77,10 @@ pub(super) fn space_for_etcd(config: &Config, bytes_in_use: u64) -> TakeoverChec
     // Twice the data, because etcd's pages are not full. Rounded up so that the message rarely
     // changes.
     let needed_bytes = (2 * bytes_in_use + ETCD_LOG_BYTES).next_multiple_of(100 * MEGABYTE);
-    let outcome = match free_bytes(&config.data_dir) >= needed_bytes {
-        true => Ok("enough for etcd's files".to_owned()),
-        false => {
-            Err(format!("etcd's files need about {} MB: free some space", needed_bytes / MEGABYTE))
-        }
+    let outcome = if free_bytes(&config.data_dir) >= needed_bytes {
+        Ok("enough for etcd's files".to_owned())
+    } else {
+        Err(format!("etcd's files need about {} MB: free some space", needed_bytes / MEGABYTE))
     };
     TakeoverCheck::new("space", outcome)
 }

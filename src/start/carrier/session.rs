@@ -132,7 +132,7 @@ impl CarrierSession {
             if recently_renewed_lease.is_none() && !report.is_prepared {
                 // The response has the lease's TTL.
                 let is_alive = block_on(self.client.keep_alive(lease_id.0))? > 0;
-                self.lease = if is_alive { Some((lease_id, Instant::now())) } else { None };
+                self.lease = is_alive.then(|| (lease_id, Instant::now()));
             }
             return Ok(());
         }

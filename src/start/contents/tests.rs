@@ -85,7 +85,7 @@ impl Site {
         let mut data_dir = DataDir::open(&config.data_dir)?;
         prepare(&config, &mut data_dir)?;
         let is_first = data_dir.stored_identity()?.is_none();
-        let fresh = if is_first { Some(StoredIdentity::new(3, 4, Vec::new())) } else { None };
+        let fresh = is_first.then(|| StoredIdentity::new(3, 4, Vec::new()));
         create(&config, &mut data_dir, fresh.as_ref())?;
         // The opening of the log and of the store.
         for file in [config.log_dir().join(SEGMENT), config.engine_dir().join(CHECKPOINT_FILE)] {

@@ -33,7 +33,7 @@ pub struct StoredIdentity {
 
 /// The contents of `identity.json` in format 1.
 #[derive(Deserialize)]
-struct Alone {
+struct SingleMemberIdentity {
     cluster_id: u64,
     member_id: u64,
     voters: Vec<u64>,
@@ -107,7 +107,7 @@ pub(super) fn parse(path: &Path, bytes: &[u8]) -> Result<StoredIdentity, DataDir
     }
     // The oldest format has only the ids of the voters, without names and URLs.
     let identity = if format == Some(u64::from(FORMAT_SINGLE_MEMBER)) {
-        let Alone { cluster_id, member_id, voters } =
+        let SingleMemberIdentity { cluster_id, member_id, voters } =
             serde_json::from_value(value).map_err(unreadable)?;
         let nameless_member = |id| InitialMember { id, name: String::new(), peer_urls: Vec::new() };
         StoredIdentity::new(

@@ -53,7 +53,7 @@ impl Record {
         };
         let file_id = if format == 1 { None } else { Some(next_hex_field()?) };
         let record = Self { end, file_id };
-        if record.encode() == text { Some(record) } else { None }
+        (record.encode() == text).then_some(record)
     }
 }
 

@@ -38,12 +38,10 @@ impl Certificates {
             tls::watch(&identity, purpose);
             Ok::<_, RunError>(identity)
         };
-        let client = if config.has_encrypted_clients() {
+        let client = config.has_encrypted_clients().then(|| {
             let urls = [&config.listen_client_urls[..], &config.listen_client_http_urls[..]];
-            Some(load_identity("client", &tls_flags.client, tls_flags.client_auto, &urls))
-        } else {
-            None
-        };
+            load_identity("client", &tls_flags.client, tls_flags.client_auto, &urls)
+        });
         let server_domain = match &config.discovery {
             // As in etcd, peers' certificates must name the `--discovery-srv` domain at the
             // member's first start. At later starts they may name the peer's host instead.

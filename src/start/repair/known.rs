@@ -35,7 +35,7 @@ impl KnownMembers {
         let text = fs::read_to_string(state_dir.join(MEMBERS)).ok()?;
         let known: Self = serde_json::from_str(text.lines().next()?).ok()?;
         // Encoding it again verifies the checksum in the second line.
-        if known.encode() == text { Some(known) } else { None }
+        (known.encode() == text).then_some(known)
     }
 
     fn encode(&self) -> String {

@@ -27,7 +27,7 @@ use urd_wal::Offline;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
 use super::files::TakeOverPaths;
-use super::unused::RaftEnd;
+use super::raft_end::RaftEnd;
 use crate::admission::disk_file;
 use crate::bootstrap;
 use crate::data_dir::{DataDir, DataDirError, StoredIdentity, etcd_paths, has_member, replace};
@@ -269,7 +269,7 @@ mod tests {
     use crate::data_dir::store_identity;
 
     #[test]
-    fn a_new_cluster_without_a_checkpoint_has_its_founded_version() {
+    fn a_new_cluster_without_a_checkpoint_has_its_bootstrap_version() {
         let directory = tempfile::tempdir().unwrap();
         let config = Config { data_dir: directory.path().to_owned(), ..Config::default() };
         fs::create_dir_all(config.engine_dir()).unwrap();

@@ -54,7 +54,7 @@ pub(super) mod ahead;
 pub mod back;
 pub(super) mod error;
 mod files;
-mod unused;
+mod raft_end;
 
 use std::io;
 use std::path::Path;
@@ -81,7 +81,7 @@ use urd_system::stop::Stop;
 use self::ahead::LiveConversion;
 pub use self::error::TakeoverError;
 use self::files::TakeOverPaths;
-use self::unused::RaftEnd;
+use self::raft_end::RaftEnd;
 use crate::admission::disk_file;
 use crate::data_dir::{DataDirError, etcd_paths, free_bytes, has_log, log_owner};
 use crate::error::RunError;

@@ -190,9 +190,10 @@ fn rotated_name_affixes(path: &Path) -> (String, String) {
 }
 
 fn time_for_names(time: SystemTime, is_local_time: bool) -> NaiveDateTime {
-    match is_local_time {
-        true => DateTime::<Local>::from(time).naive_local(),
-        false => DateTime::<Utc>::from(time).naive_utc(),
+    if is_local_time {
+        DateTime::<Local>::from(time).naive_local()
+    } else {
+        DateTime::<Utc>::from(time).naive_utc()
     }
 }
 

@@ -111,9 +111,10 @@ fn old_files_are_compressed_and_removed() {
         for name in file_names(directory.path()) {
             let bytes = fs::read(directory.path().join(&name)).unwrap();
             let mut text = String::new();
-            match name.ends_with(".gz") {
-                true => drop(GzDecoder::new(&bytes[..]).read_to_string(&mut text).unwrap()),
-                false => text = String::from_utf8(bytes).unwrap(),
+            if name.ends_with(".gz") {
+                GzDecoder::new(&bytes[..]).read_to_string(&mut text).unwrap();
+            } else {
+                text = String::from_utf8(bytes).unwrap();
             }
             if !others.contains(&&*name) {
                 files.insert(name, text);

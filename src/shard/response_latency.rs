@@ -9,13 +9,13 @@ use urd_monitoring::metrics::Metrics;
 
 /// Entries whose responses wait in the send buffers of connections.
 #[derive(Default)]
-pub(crate) struct Answers {
+pub(crate) struct ResponseLatency {
     /// For each entry, when it was published and how many of its responses this shard sends.
     entries: RefCell<Vec<(Instant, usize)>>,
     entry_added: Signal,
 }
 
-impl Answers {
+impl ResponseLatency {
     /// Call this once an entry's `responses` are in the send buffers.
     pub(crate) fn push(&self, published: Instant, responses: usize) {
         self.entries.borrow_mut().push((published, responses));
