@@ -43,7 +43,7 @@ macro_rules! random_id {
             /// Reads the id from a format in which 0 means "none".
             #[must_use]
             pub fn unless_zero(number: u64) -> Option<Self> {
-                if number == 0 { None } else { Some(Self(number)) }
+                (number != 0).then_some(Self(number))
             }
         }
 
@@ -148,10 +148,7 @@ impl ClusterHistory {
                 revision: Revision(reader.u64()?.cast_signed()),
             });
         }
-        if !reader.unread.is_empty() {
-            return None;
-        }
-        Some(Self { origin, timeline, branches })
+        reader.unread.is_empty().then_some(Self { origin, timeline, branches })
     }
 }
 

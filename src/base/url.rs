@@ -216,7 +216,7 @@ fn split_host_port(authority: &str) -> Option<(&str, &str)> {
         return Some((host, port.strip_prefix(':')?));
     }
     let (host, port) = authority.split_once(':')?;
-    if port.contains(':') { None } else { Some((host, port)) }
+    (!port.contains(':')).then_some((host, port))
 }
 
 #[cfg(test)]

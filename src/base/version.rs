@@ -190,16 +190,17 @@ impl VersionRange {
     pub fn common(self, other: Self) -> Option<Version> {
         let lowest = self.lowest.max(other.lowest);
         let highest = self.highest.min(other.highest);
-        if lowest <= highest { Some(highest) } else { None }
+        (lowest <= highest).then_some(highest)
     }
 }
 
 /// Writes "version 2" or "versions 2 to 3".
 impl fmt::Display for VersionRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.lowest == self.highest {
-            true => write!(f, "version {}", self.highest),
-            false => write!(f, "versions {} to {}", self.lowest, self.highest),
+        if self.lowest == self.highest {
+            write!(f, "version {}", self.highest)
+        } else {
+            write!(f, "versions {} to {}", self.lowest, self.highest)
         }
     }
 }

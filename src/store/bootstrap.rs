@@ -125,7 +125,7 @@ impl Store {
     /// Records the log id on which the bootstrap peers have agreed, and raises the cluster version
     /// to `BOOTSTRAP_VERSION`. Restored data keeps its branches.
     pub fn record_bootstrap(&mut self, log: LogId) -> Checked<()> {
-        assert!(self.members().log().is_none(), "invariant: a log is founded once");
+        assert!(self.members().log().is_none(), "invariant: a log is bootstrapped once");
         let branches = self.members().history().map(|it| it.branches.clone()).unwrap_or_default();
         let history = ClusterHistory { origin: log.origin, timeline: log.timeline, branches };
         let version = self.members().version().max(BOOTSTRAP_VERSION);

@@ -115,11 +115,13 @@ fn survives_compaction(view: &View, change: &HistoryChange<'_>) -> Checked<bool>
     // Up to the compacted revision, a put survives if it is its key's newest change there, and a
     // tombstone only at that revision itself. Once the removal has finished, all remaining changes
     // are survivors.
-    Ok(match change.is_live {
-        _ if revision > compacted || view.finished_compaction() == compacted => true,
-        true => is_newest_at(view.snapshot(), change, compacted)?,
-        false => revision == compacted,
-    })
+    if revision > compacted || view.finished_compaction() == compacted {
+        Ok(true)
+    } else if change.is_live {
+        is_newest_at(view.snapshot(), change, compacted)
+    } else {
+        Ok(revision == compacted)
+    }
 }
 
 /// Calls `visit` for `change_count` consecutive changes from `first` on. Compacted changes are

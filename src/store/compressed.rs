@@ -59,7 +59,7 @@ pub fn txn(request: &TxnRequest) -> Option<TxnRequest> {
         any_compressed |= value.is_some();
         put.value = value.unwrap_or_else(|| mark_as_plain(&put.value));
     });
-    if any_compressed { Some(request) } else { None }
+    any_compressed.then_some(request)
 }
 
 /// `None` if compression saves too little, or the value exceeds the request's remaining budget.
@@ -69,10 +69,7 @@ fn compress_and_mark(value: &[u8], budget_bytes: &mut usize) -> Option<Bytes> {
     }
     *budget_bytes -= value.len();
     let mut marked = vec![ValueForm::Zstd as u8];
-    if !compress(value, &mut marked) {
-        return None;
-    }
-    Some(marked.into())
+    compress(value, &mut marked).then(|| marked.into())
 }
 
 /// Appends the compressed value to `out`. False if the value is to stay plain: it is short, or

@@ -68,10 +68,7 @@ fn new_compressor(
 /// length exceeds `REQUEST_BYTES_MAX`.
 pub(super) fn value_len(frame: &[u8]) -> Option<usize> {
     let bytes = usize::try_from(get_frame_content_size(frame).ok()??).ok()?;
-    if bytes > limits::REQUEST_BYTES_MAX {
-        return None;
-    }
-    Some(bytes)
+    (bytes <= limits::REQUEST_BYTES_MAX).then_some(bytes)
 }
 
 /// Whether `bytes` is exactly one zstd frame with a valid uncompressed length. Does not decompress

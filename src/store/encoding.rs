@@ -44,10 +44,12 @@ pub(super) enum KeyValueShape {
 
 impl KeyValueShape {
     pub(super) fn of(request: &RangeRequest) -> Self {
-        match request.keys_only {
-            false => Self::Whole,
-            true if request.sort_target == SortTarget::Value as i32 => Self::WithoutValue,
-            true => Self::WithoutValueAndLease,
+        if !request.keys_only {
+            Self::Whole
+        } else if request.sort_target == SortTarget::Value as i32 {
+            Self::WithoutValue
+        } else {
+            Self::WithoutValueAndLease
         }
     }
 

@@ -39,16 +39,18 @@ fn command_work_max(command: &Command) -> usize {
 
 /// `ignore_value` copies a stored value of any length.
 fn put_work_max(request: &PutRequest) -> usize {
-    match request.ignore_value {
-        true => UNBOUNDED_WORK,
-        false => OPERATION_COST + request.key.len() + request.value.len(),
+    if request.ignore_value {
+        UNBOUNDED_WORK
+    } else {
+        OPERATION_COST + request.key.len() + request.value.len()
     }
 }
 
 fn deletion_work_max(request: &DeleteRangeRequest) -> usize {
-    match request.range_end.is_empty() {
-        true => OPERATION_COST + DELETED_KEY_COST + request.key.len(),
-        false => UNBOUNDED_WORK,
+    if request.range_end.is_empty() {
+        OPERATION_COST + DELETED_KEY_COST + request.key.len()
+    } else {
+        UNBOUNDED_WORK
     }
 }
 
@@ -69,8 +71,9 @@ fn txn_work_max(request: &TxnRequest) -> usize {
 
 /// `<` and `>` on values read a stored value of any length.
 fn compare_work_max(compare: &Compare) -> usize {
-    match compares_value_order(compare) || !compare.range_end.is_empty() {
-        true => UNBOUNDED_WORK,
-        false => OPERATION_COST + COMPARED_KEY_COST + value_operand(compare).len(),
+    if compares_value_order(compare) || !compare.range_end.is_empty() {
+        UNBOUNDED_WORK
+    } else {
+        OPERATION_COST + COMPARED_KEY_COST + value_operand(compare).len()
     }
 }

@@ -212,7 +212,7 @@ impl HashScan {
             reference = self.revision;
             Ok(ControlFlow::Break(()))
         })?;
-        Ok(if progress == WalkProgress::Done { Some(reference) } else { None })
+        Ok((progress == WalkProgress::Done).then_some(reference))
     }
 
     /// Hashes changes until `budget_bytes` are spent. Returns whether the hash is complete.

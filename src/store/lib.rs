@@ -7,7 +7,7 @@
 //! - [`command`]: the bytes of an entry. [`validate`]: checks of a request before it is proposed.
 //! - `store`: owns all parts, and lends them to the modules below. `bootstrap`: its changes outside
 //!   of entries. `state`: the data that it keeps decoded.
-//! - `application`: applies an entry, in slices of `work` if it is long. `apply`: applies one of
+//! - `entry`: applies an entry, in slices of `work` if it is long. `apply`: applies one of
 //!   its requests. `estimate`: how long it may be. `outcome`: its results. `failure`: keeps them
 //!   apart from damage.
 //! - `keys`, `record`, `meta`: the records in the engine. `table_scan`: reads one table of them.
@@ -61,7 +61,6 @@ pub mod validate;
 pub mod watch;
 
 mod alarm;
-mod application;
 mod apply;
 mod bootstrap;
 mod changes;
@@ -74,6 +73,7 @@ mod count;
 mod dictionary;
 mod draft;
 mod encoding;
+mod entry;
 mod estimate;
 mod failure;
 mod fault;

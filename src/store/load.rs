@@ -230,7 +230,7 @@ impl Loader {
                 orphans.changes.insert(newest.expect("invariant: an attached key is live").id);
             }
         }
-        Ok(if orphans.changes.len() > self.orphans.changes.len() { Some(orphans) } else { None })
+        Ok((orphans.changes.len() > self.orphans.changes.len()).then_some(orphans))
     }
 
     /// Adds `tables`, and opens the store at `position`. `tables` must have every lease to which a

@@ -76,7 +76,7 @@ impl StoreMeta {
             compacted: Revision(i64::from_be_bytes(compacted)),
             finished_compaction: Revision(i64::from_be_bytes(finished_compaction)),
         };
-        if meta.has_valid_revisions() { Some(meta) } else { None }
+        meta.has_valid_revisions().then_some(meta)
     }
 
     /// The revision that a request for `revision` reads; 0 or less means the newest.

@@ -59,9 +59,10 @@ impl ResponseBuilder {
     /// The response to an applied request: a [`ResponseDraft`] if key-values must still be read for
     /// it, or else the final response.
     pub(super) fn into_response(self, response: Operation) -> CommandResponse {
-        match self.reads.is_empty() {
-            true => final_response(response),
-            false => CommandResponse::Draft(Box::new(self.into_draft(response))),
+        if self.reads.is_empty() {
+            final_response(response)
+        } else {
+            CommandResponse::Draft(Box::new(self.into_draft(response)))
         }
     }
 }

@@ -168,9 +168,10 @@ impl Scan {
                 create_min: Revision(request.min_create_revision),
                 create_max: Revision(request.max_create_revision),
             },
-            order: match needs_sort {
-                true => Order::Sorted(Box::new(Sorted::new(target, order))),
-                false => Order::ByKey,
+            order: if needs_sort {
+                Order::Sorted(Box::new(Sorted::new(target, order)))
+            } else {
+                Order::ByKey
             },
             limit,
             matches_max: match limit {
@@ -289,9 +290,10 @@ impl Scan {
                     Order::ByKey => cost_bytes = sink.push(&live, *shape)?,
                 }
             }
-            match has_enough && !counter.needs_all_keys() {
-                true => Ok(ControlFlow::Break(())),
-                false => Ok(ControlFlow::Continue(cost_bytes)),
+            if has_enough && !counter.needs_all_keys() {
+                Ok(ControlFlow::Break(()))
+            } else {
+                Ok(ControlFlow::Continue(cost_bytes))
             }
         })
     }

@@ -65,8 +65,6 @@ impl StoreState {
     /// incomplete copy it could remove a tombstone while an older version of the key stays, and the
     /// deleted key would reappear.
     pub(super) fn is_copying(&self) -> bool {
-        self.migration_record
-            .as_ref()
-            .is_some_and(|migration_record| migration_record.phase() == Phase::Copying)
+        self.migration_record.as_ref().is_some_and(|migration| migration.phase() == Phase::Copying)
     }
 }

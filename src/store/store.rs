@@ -10,12 +10,12 @@ use urd_engine::{
     EngineStatistics, JobKind, JobResult, JobStatistics,
 };
 
-use super::application::EntryProgress;
 use super::apply::{Applier, RequestProgress};
 use super::auth::{self, Auth};
 use super::check::check;
 use super::command::Batch;
 use super::compactions::Compactions;
+use super::entry::EntryProgress;
 use super::failure::separate_damage;
 use super::fault::StoreFault;
 use super::keys::{META_KEY, V2_NUMBERS_KEY};
@@ -282,10 +282,7 @@ impl Store {
         let StoreMeta { compacted, finished_compaction, .. } = self.state.meta;
         let has_all_changes = !self.state.is_copying()
             && self.migration_record().is_none_or(|it| it.revision >= compacted.0);
-        if finished_compaction == compacted || !has_all_changes {
-            return None;
-        }
-        Some(compacted)
+        (finished_compaction != compacted && has_all_changes).then_some(compacted)
     }
 
     /// The engine's next background job among the `allowed` ones, such as a checkpoint or a

@@ -2,8 +2,8 @@
 
 mod auth;
 mod batches;
-mod checks;
 mod compressed;
+mod consistency_check;
 mod damage;
 mod encodings;
 mod generator;
@@ -15,7 +15,7 @@ mod model;
 mod oracle;
 mod scripts;
 mod slices;
-mod trees;
+mod tree_conversion;
 mod validation;
 mod versions;
 

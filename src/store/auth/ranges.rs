@@ -75,7 +75,7 @@ impl PermittedRanges {
     pub(super) fn end_of_range_with(&self, key: &[u8]) -> Option<&RangeEnd> {
         let ranges_starting_up_to_key = self.0.partition_point(|(start, _)| &start[..] <= key);
         let (_, end) = self.0.get(ranges_starting_up_to_key.checked_sub(1)?)?;
-        if end.first_key_after().is_none_or(|end| key < end) { Some(end) } else { None }
+        end.first_key_after().is_none_or(|end| key < end).then_some(end)
     }
 
     /// Whether all keys of a request's range are permitted.

@@ -444,10 +444,7 @@ impl fmt::Debug for Auth {
 /// defaults, which need no record.
 pub(crate) fn status_record(is_enabled: bool, revision: u64) -> Option<Vec<u8>> {
     let auth = Auth { is_enabled, revision: revision.max(FIRST_REVISION), ..Auth::default() };
-    if auth == Auth::default() {
-        return None;
-    }
-    Some(auth.encode_status())
+    (auth != Auth::default()).then(|| auth.encode_status())
 }
 
 /// Whether a record of the tables `auth`, `user` and `role` is valid.

@@ -73,46 +73,40 @@ impl Migrator<'_> {
         unwritten: &mut UnwrittenChanges,
     ) -> Result<(), RequestFailure> {
         let step = request.step.as_ref().ok_or(Rejected::MigrationMismatch)?;
-        let mut migration_record = match (step, self.migration_record()) {
+        let mut migration = match (step, self.migration_record()) {
             // `Release` comes after the migration has ended, when there is no record.
             (Step::Release(request), _) => return self.release_leases(request),
             (Step::Begin(request), _) => self.begin_or_resume(*request)?,
-            (_, Some(migration_record)) if migration_record.phase() != Phase::Aborted => {
-                *migration_record
-            }
+            (_, Some(migration)) if migration.phase() != Phase::Aborted => *migration,
             _ => return Err(Rejected::NotMigrating.into()),
         };
         match step {
             Step::Begin(_) | Step::Release(_) => {}
-            Step::Snapshot(request) => self.begin_snapshot(&mut migration_record, *request)?,
+            Step::Snapshot(request) => self.begin_snapshot(&mut migration, *request)?,
             Step::Changes(request) => {
-                let changes = accept_changes(
-                    self.engine,
-                    &mut self.state.meta,
-                    &mut migration_record,
-                    request,
-                )?;
+                let changes =
+                    accept_changes(self.engine, &mut self.state.meta, &mut migration, request)?;
                 *unwritten = changes.into_iter();
             }
-            Step::Copied(_) => self.end_copying(&mut migration_record)?,
+            Step::Copied(_) => self.end_copying(&mut migration)?,
             Step::Leases(request) => copy_leases(self.engine, self.index, request)?,
             Step::Users(request) => {
                 auth::replace(self.engine, &mut self.state.auth, self.auth_changes, request)?;
-                migration_record.has_users |= request.is_marked;
+                migration.has_users |= request.is_marked;
             }
-            Step::Compaction(request) => self.copy_compaction(&migration_record, *request)?,
-            Step::Clear(request) => self.clear_copy(&mut migration_record, *request)?,
-            Step::SetPhase(request) => set_phase(&mut migration_record, *request)?,
-            Step::Settled(_) if migration_record.phase() == Phase::Switching => {
-                migration_record.is_settled = true
+            Step::Compaction(request) => self.copy_compaction(&migration, *request)?,
+            Step::Clear(request) => self.clear_copy(&mut migration, *request)?,
+            Step::SetPhase(request) => set_phase(&mut migration, *request)?,
+            Step::Settled(_) if migration.phase() == Phase::Switching => {
+                migration.is_settled = true
             }
             Step::Settled(_) => return Err(Rejected::MigrationMismatch.into()),
             Step::Source(request) => record_source(self.engine, request)?,
-            Step::TakeOver(request) => return self.take_over(&mut migration_record, *request),
-            Step::Finish(request) => return self.finish_migration(&migration_record, *request),
-            Step::Failover(request) => return self.fail_over(&mut migration_record, *request),
+            Step::TakeOver(request) => return self.take_over(&mut migration, *request),
+            Step::Finish(request) => return self.finish_migration(&migration, *request),
+            Step::Failover(request) => return self.fail_over(&mut migration, *request),
         }
-        self.store_progress(migration_record)?;
+        self.store_progress(migration)?;
         Ok(())
     }
 
@@ -150,15 +144,15 @@ impl Migrator<'_> {
     /// Ends the migration, and begins a new timeline unless neither cluster has a history.
     fn take_over(
         &mut self,
-        migration_record: &mut MigrationRecord,
+        migration: &mut MigrationRecord,
         request: TakeOver,
     ) -> Result<(), RequestFailure> {
         let timeline =
             Timeline::unless_zero(request.timeline).ok_or(Rejected::MigrationMismatch)?;
-        let next_history = self.branched_history(timeline, Revision(migration_record.revision))?;
+        let next_history = self.branched_history(timeline, Revision(migration.revision))?;
         match request.end.ok_or(Rejected::MigrationMismatch)? {
-            End::Finish(request) => self.finish_migration(migration_record, request)?,
-            End::Failover(request) => self.fail_over(migration_record, request)?,
+            End::Finish(request) => self.finish_migration(migration, request)?,
+            End::Failover(request) => self.fail_over(migration, request)?,
         }
         if let Some(next_history) = next_history {
             // `Identify` is a compare-and-swap of the history. Here it expects the stored history,
@@ -192,14 +186,14 @@ impl Migrator<'_> {
     /// Ends a migration whose copy is complete.
     fn finish_migration(
         &mut self,
-        migration_record: &MigrationRecord,
+        migration: &MigrationRecord,
         request: Finish,
     ) -> Result<(), RequestFailure> {
-        if !migration_record.is_settled || migration_record.revision != request.revision {
+        if !migration.is_settled || migration.revision != request.revision {
             return Err(Rejected::MigrationMismatch.into());
         }
         if request.holds_leases {
-            self.begin_hold(migration_record.cluster_id)?;
+            self.begin_hold(migration.cluster_id)?;
         }
         self.remove_progress()?;
         Ok(())
@@ -219,11 +213,11 @@ impl Migrator<'_> {
     /// change in its cache.
     fn fail_over(
         &mut self,
-        migration_record: &mut MigrationRecord,
+        migration: &mut MigrationRecord,
         request: StandbyFailover,
     ) -> Result<(), RequestFailure> {
-        let is_complete = migration_record.phase() != Phase::Copying
-            && migration_record.revision == request.revision;
+        let is_complete =
+            migration.phase() != Phase::Copying && migration.revision == request.revision;
         if !is_complete {
             return Err(Rejected::MigrationMismatch.into());
         }
@@ -231,15 +225,15 @@ impl Migrator<'_> {
             checked_revision(request.raised).filter(|it| *it > self.state.meta.revision);
         let raised_revision = raised_revision.ok_or(Rejected::MigrationMismatch)?;
         self.state.meta.revision = raised_revision;
-        drop_staged_parts(self.engine, migration_record)?;
+        drop_staged_parts(self.engine, migration)?;
         self.remove_progress()?;
         Ok(self.compact_and_cut_off_watchers(raised_revision)?)
     }
 
-    fn store_progress(&mut self, migration_record: MigrationRecord) -> Checked<()> {
-        if self.migration_record() != Some(&migration_record) {
-            self.engine.insert(MIGRATION_KEY, &migration_record.encode_to_vec())?;
-            self.state.migration_record = Some(Arc::new(migration_record));
+    fn store_progress(&mut self, migration: MigrationRecord) -> Checked<()> {
+        if self.migration_record() != Some(&migration) {
+            self.engine.insert(MIGRATION_KEY, &migration.encode_to_vec())?;
+            self.state.migration_record = Some(Arc::new(migration));
         }
         Ok(())
     }
@@ -247,14 +241,10 @@ impl Migrator<'_> {
     /// The record of a new migration, which needs an empty store, or of the running one if it has
     /// the same source.
     fn begin_or_resume(&mut self, request: Begin) -> Result<MigrationRecord, RequestFailure> {
-        if let Some(migration_record) = self.migration_record() {
-            let is_same_migration = migration_record.cluster_id == request.cluster_id
-                && migration_record.phase() != Phase::Aborted;
-            return if is_same_migration {
-                Ok(*migration_record)
-            } else {
-                Err(Rejected::NotEmpty.into())
-            };
+        if let Some(migration) = self.migration_record() {
+            let is_same_migration =
+                migration.cluster_id == request.cluster_id && migration.phase() != Phase::Aborted;
+            return if is_same_migration { Ok(*migration) } else { Err(Rejected::NotEmpty.into()) };
         }
         let mut leases = TableScan::new(self.engine, keys::LEASES_BEGIN, keys::parse_lease_key)?;
         let has_leases = leases.try_next()?.is_some();
@@ -280,24 +270,24 @@ impl Migrator<'_> {
     /// not fit the data copied so far.
     fn begin_snapshot(
         &mut self,
-        migration_record: &mut MigrationRecord,
+        migration: &mut MigrationRecord,
         request: SourceSnapshot,
     ) -> Result<(), Rejected> {
         let SourceSnapshot { revision, compacted } = request;
         let is_valid = super::checked_revision(revision).is_some() && compacted <= revision;
-        let is_copying = migration_record.phase() == Phase::Copying;
-        if !is_copying || !is_valid || !migration_record.can_continue_from(request) {
+        let is_copying = migration.phase() == Phase::Copying;
+        if !is_copying || !is_valid || !migration.can_continue_from(request) {
             return Err(Rejected::MigrationMismatch);
         }
         // Copying ends at `snapshot_revision`, which must not go back if a resumed copy gets an
         // older snapshot, for example from a lagging member of the source.
-        migration_record.snapshot_revision = revision.max(migration_record.revision);
-        migration_record.snapshot_compacted = compacted;
-        migration_record.source_revision = migration_record.source_revision.max(revision);
+        migration.snapshot_revision = revision.max(migration.revision);
+        migration.snapshot_compacted = compacted;
+        migration.source_revision = migration.source_revision.max(revision);
         // An empty store has revision 1.
-        if self.state.meta.revision > Revision(migration_record.revision.max(1)) {
+        if self.state.meta.revision > Revision(migration.revision.max(1)) {
             // The store is ahead only if copied keys were deleted to start over, which resets just
-            // `migration_record.revision`. Advance to the snapshot's revisions, so that watchers
+            // `migration.revision`. Advance to the snapshot's revisions, so that watchers
             // that missed changes get a compaction error.
             self.state.meta.revision = self.state.meta.revision.max(Revision(revision));
             self.compact_and_cut_off_watchers(Revision(compacted))?;
@@ -350,20 +340,18 @@ impl Migrator<'_> {
         })
     }
 
-    fn end_copying(&mut self, migration_record: &mut MigrationRecord) -> Result<(), Rejected> {
-        let is_copying =
-            migration_record.phase() == Phase::Copying && migration_record.revision >= 0;
-        if !is_copying || migration_record.revision > migration_record.snapshot_revision {
+    fn end_copying(&mut self, migration: &mut MigrationRecord) -> Result<(), Rejected> {
+        let is_copying = migration.phase() == Phase::Copying && migration.revision >= 0;
+        if !is_copying || migration.revision > migration.snapshot_revision {
             return Err(Rejected::MigrationMismatch);
         }
         // Advance to the revision of the source's snapshot. The last copied change may be older, if
         // later ones were compacted.
-        migration_record.revision = migration_record.snapshot_revision;
-        self.state.meta.revision =
-            self.state.meta.revision.max(Revision(migration_record.revision));
-        migration_record.set_phase(Phase::Following);
+        migration.revision = migration.snapshot_revision;
+        self.state.meta.revision = self.state.meta.revision.max(Revision(migration.revision));
+        migration.set_phase(Phase::Following);
         // The copy lacks the changes that the source had compacted when it made its snapshot.
-        self.compact_and_cut_off_watchers(Revision(migration_record.snapshot_compacted))
+        self.compact_and_cut_off_watchers(Revision(migration.snapshot_compacted))
     }
 
     /// Compacts to `revision`, and at once keeps lagging watchers from reading earlier changes,
@@ -378,12 +366,10 @@ impl Migrator<'_> {
     /// revision is not copied yet.
     fn copy_compaction(
         &mut self,
-        migration_record: &MigrationRecord,
+        migration: &MigrationRecord,
         request: MigratedCompaction,
     ) -> Result<(), Rejected> {
-        if migration_record.phase() == Phase::Copying
-            || request.revision > migration_record.revision
-        {
+        if migration.phase() == Phase::Copying || request.revision > migration.revision {
             return Err(Rejected::MigrationMismatch);
         }
         self.compact_to(Revision(request.revision))
@@ -401,25 +387,25 @@ impl Migrator<'_> {
     /// the series. The last also removes the leases.
     fn clear_copy(
         &mut self,
-        migration_record: &mut MigrationRecord,
+        migration: &mut MigrationRecord,
         request: Clear,
     ) -> Result<(), RequestFailure> {
-        if !matches!(migration_record.phase(), Phase::Copying | Phase::Following) {
+        if !matches!(migration.phase(), Phase::Copying | Phase::Following) {
             return Err(Rejected::MigrationMismatch.into());
         }
         // `up_to` is only validated: earlier releases clear up to that revision in each step.
         if !request.is_last && checked_revision(request.up_to).is_none() {
             return Err(Rejected::MigrationMismatch.into());
         }
-        drop_staged_parts(self.engine, migration_record)?;
+        drop_staged_parts(self.engine, migration)?;
         self.remove_all_keys()?;
         if request.is_last {
             self.engine.remove_range(keys::LEASES_BEGIN, keys::LEASES_END)?;
         }
-        migration_record.set_phase(Phase::Copying);
+        migration.set_phase(Phase::Copying);
         // The copied revision is negative until the series ends, so that no copied change is
         // accepted meanwhile.
-        migration_record.revision = if request.is_last { 0 } else { -1 };
+        migration.revision = if request.is_last { 0 } else { -1 };
         Ok(())
     }
 
@@ -435,8 +421,8 @@ impl Migrator<'_> {
 /// Aborts a migration, or moves it between following and switching. `is_settled` is reset, because
 /// each switch has to compare with the source again. An abort is final, because `apply_step`
 /// refuses all later steps.
-fn set_phase(migration_record: &mut MigrationRecord, request: SetPhase) -> Result<(), Rejected> {
-    let is_allowed = match (migration_record.phase(), request.phase()) {
+fn set_phase(migration: &mut MigrationRecord, request: SetPhase) -> Result<(), Rejected> {
+    let is_allowed = match (migration.phase(), request.phase()) {
         (_, Phase::Aborted) => true,
         (from, Phase::Following | Phase::Switching) => {
             matches!(from, Phase::Following | Phase::Switching)
@@ -446,10 +432,10 @@ fn set_phase(migration_record: &mut MigrationRecord, request: SetPhase) -> Resul
     if !is_allowed {
         return Err(Rejected::MigrationMismatch);
     }
-    migration_record.phase = request.phase;
-    migration_record.is_settled = false;
-    if migration_record.phase() == Phase::Switching {
-        migration_record.switches += 1;
+    migration.phase = request.phase;
+    migration.is_settled = false;
+    if migration.phase() == Phase::Switching {
+        migration.switches += 1;
     }
     Ok(())
 }

@@ -453,5 +453,5 @@ pub(super) fn read(
 
 fn checked_revision(number: i64) -> Option<Revision> {
     let is_valid = u64::try_from(number).is_ok_and(|number| number <= NUMBER_MAX);
-    if is_valid { Some(Revision(number)) } else { None }
+    is_valid.then_some(Revision(number))
 }

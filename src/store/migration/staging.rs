@@ -17,12 +17,12 @@ use crate::value::ValueForm;
 pub(super) fn accept_changes(
     engine: &mut Engine,
     meta: &mut StoreMeta,
-    migration_record: &mut MigrationRecord,
+    migration: &mut MigrationRecord,
     request: &Changes,
 ) -> Result<Vec<Change>, RequestFailure> {
     // The changes must directly follow the last copied revision. That rejects a request that was
     // proposed twice, or after a lost one.
-    if request.after != migration_record.revision
+    if request.after != migration.revision
         || !are_valid_changes(Revision(request.after), &request.changes)
     {
         return Err(Rejected::MigrationMismatch.into());
@@ -30,27 +30,27 @@ pub(super) fn accept_changes(
     // A first part begins the revision anew, so drop the parts that an interrupted attempt has
     // stored.
     if request.part == 0 {
-        drop_staged_parts(engine, migration_record)?;
+        drop_staged_parts(engine, migration)?;
     }
-    if request.part != migration_record.staged {
+    if request.part != migration.staged {
         return Err(Rejected::MigrationMismatch.into());
     }
     if request.has_more {
-        let key = keys::staged_part(migration_record.staged);
+        let key = keys::staged_part(migration.staged);
         engine.insert(&key, &request.encode_to_vec())?;
-        migration_record.staged += 1;
+        migration.staged += 1;
         return Ok(Vec::new());
     }
-    let changes = match migration_record.staged {
+    let changes = match migration.staged {
         0 => request.changes.clone(),
-        _ => join_staged_parts(engine, migration_record, request)?,
+        _ => join_staged_parts(engine, migration, request)?,
     };
-    drop_staged_parts(engine, migration_record)?;
+    drop_staged_parts(engine, migration)?;
     if let Some(last) = changes.last() {
-        migration_record.revision = last.revision;
+        migration.revision = last.revision;
         meta.revision = meta.revision.max(Revision(last.revision));
     }
-    migration_record.source_revision = request.source_revision.max(migration_record.revision);
+    migration.source_revision = request.source_revision.max(migration.revision);
     Ok(changes)
 }
 
@@ -58,12 +58,12 @@ pub(super) fn accept_changes(
 /// into parts that another one follows.
 fn join_staged_parts(
     engine: &Engine,
-    migration_record: &MigrationRecord,
+    migration: &MigrationRecord,
     last_part: &Changes,
 ) -> Result<Vec<Change>, RequestFailure> {
     let mut changes = Vec::new();
     let mut pieces = Vec::new();
-    for part_number in 0..migration_record.staged {
+    for part_number in 0..migration.staged {
         let record = engine.get(&keys::staged_part(part_number))?.map(Bytes::copy_from_slice);
         let record = record.expect("invariant: each staged part has its record");
         let part = Changes::decode(record).expect("invariant: it was written here");
@@ -89,9 +89,9 @@ fn join_staged_parts(
 
 pub(super) fn drop_staged_parts(
     engine: &mut Engine,
-    migration_record: &mut MigrationRecord,
+    migration: &mut MigrationRecord,
 ) -> Checked<()> {
-    for part in 0..std::mem::take(&mut migration_record.staged) {
+    for part in 0..std::mem::take(&mut migration.staged) {
         engine.remove(&keys::staged_part(part))?;
     }
     Ok(())

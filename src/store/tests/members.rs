@@ -107,7 +107,7 @@ fn all_first_members_begin_with_the_same_bytes() {
 }
 
 #[test]
-fn founders_with_other_members_have_another_fingerprint() {
+fn bootstrap_peers_with_other_members_have_another_fingerprint() {
     let fingerprint = |store: &Store| DataFingerprint::of(&store.view()).unwrap();
     let mut elsewhere = Store::new();
     elsewhere.bootstrap(&[first(1, "a"), first(2, "b"), first(4, "c")]).unwrap();

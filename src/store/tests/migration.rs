@@ -106,13 +106,13 @@ fn copy_changes(source: &View, copy: &mut Feed) {
 }
 
 /// A copy that follows an empty source.
-fn follower() -> Feed {
+fn following_copy() -> Feed {
     let mut copy = Feed::new();
     ok(copy.apply(&begin()));
     ok(copy.apply(&step(Step::Snapshot(SourceSnapshot { revision: 1, compacted: -1 }))));
     ok(copy.apply(&step(Step::Copied(Copied {}))));
     assert_eq!(
-        copy.store.migration_record().map(|migration_record| migration_record.phase()),
+        copy.store.migration_record().map(|migration| migration.phase()),
         Some(Phase::Following)
     );
     copy
@@ -133,7 +133,7 @@ fn a_followed_history_gives_the_data_that_requests_give() {
     for seed in 0..8 {
         let mut generator = Generator::new(seed);
         let mut source = Feed::new();
-        let mut copy = follower();
+        let mut copy = following_copy();
         for at in 0..300 {
             let newest = source.store.revision().0;
             let command = generator.command(newest, source.index.0);
@@ -235,7 +235,7 @@ fn changes(after: i64, changes: Vec<Change>) -> Changes {
 fn deleted_keys_stay_deleted_if_they_are_copied_after_a_compaction() {
     const KEYS: i64 = 40;
     for slice in 1..20 {
-        let mut copy = follower();
+        let mut copy = following_copy();
         ok(copy.apply(&step(Step::Changes(changes(1, vec![version(2, 0, "old")])))));
         ok(copy.apply(&step(Step::Clear(Clear { up_to: 0, is_last: true }))));
         let snapshot = SourceSnapshot { revision: 100, compacted: 100 };
@@ -273,7 +273,7 @@ fn deleted_keys_stay_deleted_if_they_are_copied_after_a_compaction() {
 
 #[test]
 fn copied_values_can_be_compressed() {
-    let mut copy = follower();
+    let mut copy = following_copy();
     let mut change = version(2, 0, "a");
     change.value = text(9000);
     let value = change.value.clone();
@@ -291,7 +291,7 @@ fn copied_values_can_be_compressed() {
 
 #[test]
 fn changes_that_do_not_follow_the_last_one_are_refused() {
-    let mut copy = follower();
+    let mut copy = following_copy();
     let mut apply = |message: Changes| copy.apply(&step(Step::Changes(message))).map(|_| ());
     let first = changes(1, vec![version(2, 0, "a"), version(3, 0, "b")]);
     assert_eq!(apply(first.clone()), Ok(()));
@@ -313,7 +313,7 @@ fn changes_that_do_not_follow_the_last_one_are_refused() {
 
 #[test]
 fn a_revision_in_several_entries_appears_at_once() {
-    let mut copy = follower();
+    let mut copy = following_copy();
     let part = |part, has_more, change| {
         step(Step::Changes(Changes { part, has_more, ..changes(1, vec![change]) }))
     };
@@ -334,7 +334,7 @@ fn a_revision_in_several_entries_appears_at_once() {
 
 #[test]
 fn a_change_in_pieces_takes_its_place_in_the_revision() {
-    let mut copy = follower();
+    let mut copy = following_copy();
     let whole = Changes { changes: vec![version(2, 1, "b")], ..Changes::default() };
     let mut second = bytes::Bytes::from(prost::Message::encode_to_vec(&whole));
     let first = second.split_to(5);
@@ -361,7 +361,7 @@ fn a_change_in_pieces_takes_its_place_in_the_revision() {
 
 #[test]
 fn clients_write_only_before_and_after_a_migration() {
-    let mut copy = follower();
+    let mut copy = following_copy();
     assert_eq!(copy.apply(&begin()).map(|_| ()), Ok(()), "a new leader begins again");
     let writes = [
         Command::Put(put("a", "1")),
@@ -384,10 +384,7 @@ fn clients_write_only_before_and_after_a_migration() {
     assert_eq!(copy.apply(&finish(2)), Err(Rejected::MigrationMismatch), "etcd takes writes");
     ok(copy.apply(&set_phase(Phase::Switching)));
     assert_eq!(copy.apply(&finish(2)), Err(Rejected::MigrationMismatch), "leases may be missing");
-    assert_eq!(
-        copy.store.migration_record().map(|migration_record| migration_record.switches),
-        Some(1)
-    );
+    assert_eq!(copy.store.migration_record().map(|migration| migration.switches), Some(1));
     ok(copy.apply(&step(Step::Settled(Settled {}))));
     assert_eq!(copy.apply(&finish(3)), Err(Rejected::MigrationMismatch), "a change is missing");
     ok(copy.apply(&finish(2)));
@@ -401,7 +398,7 @@ fn clients_write_only_before_and_after_a_migration() {
 
 #[test]
 fn copied_leases_are_held_until_they_are_released() {
-    let mut copy = follower();
+    let mut copy = following_copy();
     let set = [7, 8].map(|id| MigratedLease { id, ttl: 60, remaining: 0 }).to_vec();
     ok(copy.apply(&step(Step::Leases(Leases { set, gone: Vec::new() }))));
     ok(copy.apply(&set_phase(Phase::Switching)));
@@ -419,7 +416,7 @@ fn copied_leases_are_held_until_they_are_released() {
 
 /// A copy at revision 2 that has the history `own`.
 fn standby(own: &ClusterHistory) -> Feed {
-    let mut copy = follower();
+    let mut copy = following_copy();
     ok(copy.apply(&Command::Identify(Identify::history(None, own))));
     ok(copy.apply(&step(Step::Changes(changes(1, vec![version(2, 0, "a")])))));
     copy
@@ -472,7 +469,7 @@ fn a_take_over_from_etcd_branches_from_the_own_timeline() {
 
 #[test]
 fn an_aborted_migration_leaves_the_data_as_they_are() {
-    let mut copy = follower();
+    let mut copy = following_copy();
     ok(copy.apply(&set_phase(Phase::Aborted)));
     let refused: Vec<CommandOutcome> =
         [step(Step::Changes(changes(1, vec![version(2, 0, "a")]))), set_phase(Phase::Following)]
@@ -486,7 +483,7 @@ fn an_aborted_migration_leaves_the_data_as_they_are() {
 
 #[test]
 fn a_lease_stays_until_its_keys_are_deleted() {
-    let mut copy = follower();
+    let mut copy = following_copy();
     let leased = Change { lease: 7, ..version(2, 0, "a") };
     ok(copy.apply(&step(Step::Changes(changes(1, vec![leased])))));
     assert_eq!(ttls(&copy.view())[&7], urd_base::limits::LEASE_TTL_MAX, "not known yet");
@@ -520,7 +517,7 @@ fn users_and_roles_are_replaced_as_a_whole() {
         let roles = vec![reader.clone()];
         step(Step::Users(MigratedUsers { is_enabled, revision, users, roles, is_marked: true }))
     };
-    let mut copy = follower();
+    let mut copy = following_copy();
     let root = user("root", "1", "root");
     ok(copy.apply(&users(vec![root.clone(), user("ann", "2", "reader")], 9, true)));
     assert_eq!(copy.store.auth_changes(), [auth::TokenChange::Enabled]);
@@ -541,7 +538,7 @@ fn the_first_release_does_not_open_a_checkpoint_of_a_migration() {
     let mut copy = Feed::new();
     copy.view();
     assert_eq!(TreeFormat::of(&copy.store.publish()), TreeFormat::V1);
-    let mut copy = follower();
+    let mut copy = following_copy();
     copy.view();
     assert_eq!(TreeFormat::of(&copy.store.publish()), TreeFormat::V2);
     assert_eq!(ok(copy.apply(&begin())), CommandResponse::Migration);

@@ -24,11 +24,13 @@ use super::build::{Build, Piece};
 use super::cell::{CellKey, CellValue, OverflowRef};
 use super::damage::{PageMismatch, TreeDamage, ensure, quote_key};
 use super::layout::{DEPTH_MAX, FIRST_PAGE, PAGE_BYTES, PAGES_MAX, verify_trailer};
+use super::overflow::{
+    OVERFLOW_COMMIT_AT, OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT, overflow_page_count,
+};
 use super::page::{
     BRANCH_KEY_BYTES_MAX, KIND_AT, KIND_OVERFLOW, LEAF_KEY_BYTES_MAX, PageKind, TreeNode,
 };
 use super::page_id::PageId;
-use super::run::{OVERFLOW_COMMIT_AT, OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT, overflow_page_count};
 use super::stream::{
     self, CHUNK_BYTES, CHUNK_NUMBER_BYTES, END_BYTES, END_CRC_AT, HEADER_BYTES, Header,
 };
@@ -151,9 +153,10 @@ impl Assembly {
             return Ok(true);
         }
         if self.has_trailer {
-            return match self.input.bytes.is_empty() {
-                true => Ok(false),
-                false => Err(PageMismatch::new("nothing after the end", "more").into()),
+            return if self.input.bytes.is_empty() {
+                Ok(false)
+            } else {
+                Err(PageMismatch::new("nothing after the end", "more").into())
             };
         }
         // Copy the checksum first: taking the trailer adds the trailer's own bytes to it.

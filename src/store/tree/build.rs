@@ -10,9 +10,9 @@ use super::cell::{
 };
 use super::file::{META_PAGES, MetaPage, TreeFormat};
 use super::layout::{FIRST_PAGE, PAGE_BYTES};
+use super::overflow::{overflow_page_count, write_overflow_pages};
 use super::page::{BRANCH_KEY_BYTES_MAX, CELL_BYTES_MAX, LEAF_KEY_BYTES_MAX, PageKind, TreeNode};
 use super::page_id::PageId;
-use super::run::{overflow_page_count, write_overflow_pages};
 use crate::meta::Stamp;
 
 /// Each page records the commit of the copy-on-write tree that wrote it. A newly built file has
@@ -67,9 +67,10 @@ impl Build {
         assert!(is_in_order, "invariant: the records are added in their order");
         let cell_key = self.add_key(key, LEAF_KEY_BYTES_MAX);
         let value_overflows = LEAF_CELL_HEADER_BYTES + key.len() + value.len() > CELL_BYTES_MAX;
-        let value = match value_overflows {
-            true => CellValue::Overflow(self.add_overflow(value)),
-            false => CellValue::Inline(value),
+        let value = if value_overflows {
+            CellValue::Overflow(self.add_overflow(value))
+        } else {
+            CellValue::Inline(value)
         };
         let cell = LeafCell { is_live_key, key: cell_key, value };
         // Level 0 is the leaf. If it is full, complete it, and begin the next one.
@@ -153,12 +154,10 @@ impl Build {
     /// The form in which a cell stores `key`. Adds overflow pages for it, if it is longer than
     /// `inline_max`.
     fn add_key<'a>(&mut self, key: &'a [u8], inline_max: usize) -> CellKey<'a> {
-        match key.len() > inline_max {
-            true => CellKey::Overflow {
-                prefix: &key[..KEY_PREFIX_BYTES],
-                overflow: self.add_overflow(key),
-            },
-            false => CellKey::Inline(key),
+        if key.len() > inline_max {
+            CellKey::Overflow { prefix: &key[..KEY_PREFIX_BYTES], overflow: self.add_overflow(key) }
+        } else {
+            CellKey::Inline(key)
         }
     }
 

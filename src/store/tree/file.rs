@@ -99,7 +99,7 @@ pub(super) fn newer_format(page_id: PageId, page: &[u8]) -> Option<u32> {
             .copy_from_slice(&(known_format as u32).to_le_bytes());
         verify_trailer(page_id, &page).is_ok()
     });
-    if is_only_damaged { None } else { Some(format) }
+    (!is_only_damaged).then_some(format)
 }
 
 impl MetaPage {

@@ -11,11 +11,13 @@ use urd_base::numbers::{u32_at, u64_at};
 
 use super::damage::{TreeDamage, ensure};
 use super::layout::{PAGE_BYTES, PAGES_MAX, verify_trailer};
+use super::overflow::{
+    OVERFLOW_COMMIT_AT, OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT, overflow_page_count,
+};
 use super::page::{
     BODY_BYTES, COMMIT_AT, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_OVERFLOW, TreeNode,
 };
 use super::page_id::PageId;
-use super::run::{OVERFLOW_COMMIT_AT, OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT, overflow_page_count};
 
 /// The type of page that a reference expects: a tree node, or overflow pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,10 +128,7 @@ impl Map {
 
     /// The bytes of the tree's meta page `id`. `None` if the file ends before it.
     pub(super) fn meta_page(&self, id: PageId) -> Option<&[u8]> {
-        if id >= self.end() {
-            return None;
-        }
-        Some(self.pages(id, 1))
+        (id < self.end()).then(|| self.pages(id, 1))
     }
 
     fn header(&self, id: PageId) -> Header<'_> {

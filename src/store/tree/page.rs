@@ -218,7 +218,7 @@ impl TreeNode {
     pub(super) fn push_record(&mut self, cell: &LeafCell<'_>) {
         debug_assert_eq!(self.kind(), PageKind::Leaf);
         cell.write(self.push_cell(cell.len()));
-        self.cache_key_bytes_in_slot(cell.key.inline_bytes());
+        self.write_last_head(cell.key.inline_bytes());
         self.put_u64(LIVE_KEYS_AT, self.live_keys() + u64::from(cell.is_live_key));
     }
 
@@ -228,14 +228,14 @@ impl TreeNode {
         cell.write(self.push_cell(cell.len()));
         // The first child of a branch has no key.
         if self.cell_count() > self.first_keyed_cell() {
-            self.cache_key_bytes_in_slot(cell.key.inline_bytes());
+            self.write_last_head(cell.key.inline_bytes());
         }
         self.put_u64(LIVE_KEYS_AT, self.live_keys() + cell.live_keys);
     }
 
     /// Writes the head of the cell just appended. If `key` does not share the common prefix,
     /// shortens the prefix and rewrites all heads.
-    fn cache_key_bytes_in_slot(&mut self, key: &[u8]) {
+    fn write_last_head(&mut self, key: &[u8]) {
         let first_index = self.first_keyed_cell();
         let last_index = self.cell_count() - 1;
         let prefix_len_max =

@@ -35,9 +35,10 @@ impl Tree {
         let mut high = node.cell_count();
         while low < high {
             let middle = low.midpoint(high);
-            match is_before(self.whole_key(node, middle)) {
-                true => low = middle + 1,
-                false => high = middle,
+            if is_before(self.whole_key(node, middle)) {
+                low = middle + 1;
+            } else {
+                high = middle;
             }
         }
         low

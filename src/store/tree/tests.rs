@@ -21,6 +21,9 @@ use crate::tree::layout::{
 };
 use crate::tree::map::Map;
 use crate::tree::open::Tree;
+use crate::tree::overflow::{
+    OVERFLOW_COMMIT_AT, OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT, write_overflow_pages,
+};
 use crate::tree::page::{
     BODY_BYTES, BRANCH_KEY_BYTES_MAX, CELL_BYTES_MAX, CELL_COUNT_AT, COMMIT_AT, COMMON_BYTES_MAX,
     HEADER_BYTES, HEAP_START_AT, HOLES_AT, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_OVERFLOW,
@@ -28,9 +31,6 @@ use crate::tree::page::{
     SLOT_OFFSET_AT, SPLIT_HINT_AT, TreeNode, USABLE_BYTES,
 };
 use crate::tree::page_id::PageId;
-use crate::tree::run::{
-    OVERFLOW_COMMIT_AT, OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT, write_overflow_pages,
-};
 use crate::tree::{stream, untrusted};
 
 const FORMAT: &str = include_str!("FORMAT.md");

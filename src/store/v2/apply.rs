@@ -400,8 +400,7 @@ impl NodeWriter<'_> {
         existing: &NodeRecord,
     ) -> Checked<V2Event> {
         let key = keys::node(path.as_str());
-        *self.pending_contents =
-            if existing.dir { Some(keys::contents_prefix(&key)) } else { None };
+        *self.pending_contents = existing.dir.then(|| keys::contents_prefix(&key));
         self.remove_expiration(path, existing)?;
         let was_there = self.engine.remove(&key)?;
         assert!(was_there, "invariant: {path} was found");

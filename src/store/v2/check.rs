@@ -22,9 +22,10 @@ pub(crate) fn is_valid_record(key: &[u8], value: &[u8]) -> bool {
     if let Some(index) = keys::parse_history_key(key) {
         return history::decode_event(index, value).is_some();
     }
-    match key == V2_NUMBERS_KEY {
-        true => V2Meta::decode(value).is_some(),
-        false => keys::parse_expiring_key(key).is_some(),
+    if key == V2_NUMBERS_KEY {
+        V2Meta::decode(value).is_some()
+    } else {
+        keys::parse_expiring_key(key).is_some()
     }
 }
 

@@ -159,6 +159,6 @@ impl V2Meta {
         };
         let is_valid = v2_meta.index <= NUMBER_MAX
             && (1..=v2_meta.index + 1).contains(&v2_meta.first_event_index);
-        if is_valid { Some(v2_meta) } else { None }
+        is_valid.then_some(v2_meta)
     }
 }

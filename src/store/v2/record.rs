@@ -92,7 +92,7 @@ impl NodeRecord {
     pub(super) fn to_node(&self, key: &str, now: i64) -> EventNode {
         EventNode {
             key: key.to_owned(),
-            value: if self.dir { None } else { Some(self.value.clone()) },
+            value: (!self.dir).then(|| self.value.clone()),
             dir: self.dir,
             expiration: self.expiration,
             ttl: self.expiration.map_or(0, |expiration| remaining_ttl(expiration, now)),

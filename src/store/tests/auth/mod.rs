@@ -1,8 +1,8 @@
 //! Users, roles and permissions: their changes, their effects, and their storage.
 
 mod changes;
-mod lasting;
 mod permissions;
+mod persistence;
 
 use bytes::Bytes;
 use urd_base::error::Rejected;

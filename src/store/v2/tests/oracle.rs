@@ -109,7 +109,7 @@ impl Oracle {
         };
         let lasting = |at: &i64| !changes && *at < 946_684_800 * SECOND;
         let own = Own {
-            value: if stays_dir { None } else { Some(value) },
+            value: (!stays_dir).then_some(value),
             expiration: request.expiration.filter(|at| !lasting(at)),
             created: match &found {
                 Some(own) if changes => own.created,

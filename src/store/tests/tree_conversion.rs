@@ -126,9 +126,10 @@ fn a_power_cut_in_a_conversion_loses_nothing() {
             let disk = before.copy();
             disk.crash_at(cut);
             let convert = async {
-                match is_upgrade {
-                    true => storage::open_in_steps(&disk, u64::MAX, STEP_BYTES).await.map(drop),
-                    false => storage::downgrade(&disk, &view).await,
+                if is_upgrade {
+                    storage::open_in_steps(&disk, u64::MAX, STEP_BYTES).await.map(drop)
+                } else {
+                    storage::downgrade(&disk, &view).await
                 }
             };
             if !crashes(&disk, convert) {
