@@ -138,7 +138,7 @@ fn check_key_chains<'a>(
             let key = entry.key[..entry.key.len().min(100)].escape_ascii();
             return Err(mismatch(&format!("the entries of \"{key}\" do not follow each other")));
         }
-        newer_id = if older.is_some() { Some(entry.id) } else { None };
+        newer_id = older.is_some().then_some(entry.id);
     }
     Ok(())
 }

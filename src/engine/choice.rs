@@ -147,11 +147,7 @@ fn runs_to_defragment(
     compacted_before: Revision,
 ) -> Option<Range<usize>> {
     let last_to_copy = files.iter().rposition(|run| plan.is_defragmenting_file(&run.blob))?;
-    if can_shrink(&files[..=last_to_copy], compacted_before) {
-        Some(0..last_to_copy + 1)
-    } else {
-        None
-    }
+    can_shrink(&files[..=last_to_copy], compacted_before).then_some(0..last_to_copy + 1)
 }
 
 /// The oldest runs, if merging them frees at least about a third of their size.
@@ -177,11 +173,7 @@ fn runs_with_garbage(
     };
     // The estimate may also hold for a single run that was merged after the last compaction.
     // Merging it again would gain nothing.
-    if is_worth_merging && can_shrink(old_runs, compacted_before) {
-        Some(0..old_runs.len())
-    } else {
-        None
-    }
+    (is_worth_merging && can_shrink(old_runs, compacted_before)).then_some(0..old_runs.len())
 }
 
 /// Whether merging `runs` can gain anything.

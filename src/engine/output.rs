@@ -121,9 +121,10 @@ impl OutputFile {
             }
         };
         let offset = self.checksummer.produced_bytes;
-        let piece = match self.is_complete {
-            true => self.checksummer.finish(std::mem::take(&mut self.body)),
-            false => self.checksummer.take_whole_units(&mut self.body, unit_bytes),
+        let piece = if self.is_complete {
+            self.checksummer.finish(std::mem::take(&mut self.body))
+        } else {
+            self.checksummer.take_whole_units(&mut self.body, unit_bytes)
         };
         Ok(Some((offset, piece)))
     }

@@ -287,7 +287,7 @@ impl Engine {
     pub fn set_defragmenting(&mut self, enabled: bool) {
         // A checkpoint that is already running may lack some data, so it does not count.
         let first_step = Defragmentation::Flush { last_earlier_job: self.plan.last_job_number };
-        self.plan.defragmentation = if enabled { Some(first_step) } else { None };
+        self.plan.defragmentation = enabled.then_some(first_step);
     }
 
     pub fn is_defragmenting(&self) -> bool {

@@ -270,9 +270,12 @@ impl<D: Disk> Log<D> {
         }
         let bytes = options::segment_bytes_min(self.disk.block_bytes());
         let header = SegmentHeader { bytes, ..self.next_header() };
-        segment::make(&self.disk, header).await.map_err(|error| match error.is_full() {
-            true => OpenError::Full { file: error.file, bytes, source: error.source },
-            false => error.into(),
+        segment::make(&self.disk, header).await.map_err(|error| {
+            if error.is_full() {
+                OpenError::Full { file: error.file, bytes, source: error.source }
+            } else {
+                error.into()
+            }
         })
     }
 
@@ -624,7 +627,7 @@ impl<D: Disk> Log<D> {
 
     /// The index of a [`Log::restart`] that no write has recorded yet.
     fn pending_restart(&self) -> Option<u64> {
-        if self.restart_pending { Some(self.locations.last()) } else { None }
+        self.restart_pending.then(|| self.locations.last())
     }
 
     /// Chooses the segment for a write of `bytes`: the current one if it fits, or else the next.
@@ -768,7 +771,7 @@ impl<D: Disk> Log<D> {
         let disk = self.disk.clone();
         let id = tail.header.id;
         let guard = FailGuard(Some(self.has_failed.clone()));
-        let waiters = if self.waiters.may_wait.get() { Some(self.waiters.clone()) } else { None };
+        let waiters = self.waiters.may_wait.get().then(|| self.waiters.clone());
         async move {
             let bytes = buffer.as_ref().len();
             let name = || disk.path(&segment::segment_name(id));

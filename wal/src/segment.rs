@@ -85,10 +85,7 @@ impl LogFileName {
 fn parse_id(digits: &str) -> Option<SegmentId> {
     let id = SegmentId(u64::from_str_radix(digits, 16).ok()?);
     // Id 0 means "before every segment", so no file has it.
-    if id.0 == 0 || id.to_string() != digits {
-        return None;
-    }
-    Some(id)
+    (id.0 != 0 && id.to_string() == digits).then_some(id)
 }
 
 pub fn segment_name(id: SegmentId) -> String {

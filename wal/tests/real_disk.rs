@@ -189,9 +189,10 @@ fn segments_are_open_for_direct_and_durable_writes() {
     block_on(async move {
         let (log, recovered) = open(directory.path()).await;
         let flags = flags_of(&name.to_string_lossy());
-        let wanted = match recovered.warnings.is_empty() {
-            true => OFlags::DSYNC | OFlags::DIRECT,
-            false => OFlags::DSYNC,
+        let wanted = if recovered.warnings.is_empty() {
+            OFlags::DSYNC | OFlags::DIRECT
+        } else {
+            OFlags::DSYNC
         };
         let has_all = |flags: &i32| OFlags::from_bits_retain(*flags as u32).contains(wanted);
         assert!(!flags.is_empty() && flags.iter().all(has_all), "{flags:?}");

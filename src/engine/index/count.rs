@@ -28,7 +28,7 @@ impl Index {
         if to.is_some_and(|to| to <= from) {
             return Ok(Some(0));
         }
-        let from = if from.is_empty() { None } else { Some(from) };
+        let from = (!from.is_empty()).then_some(from);
         let bounds = KeyBounds { from, to };
         let mut counter = LiveKeyCounter {
             until,

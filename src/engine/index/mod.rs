@@ -3,8 +3,8 @@
 //!
 //! The runs in files come first. The newest entry of a key hides the older ones.
 
+mod cached;
 mod count;
-mod found;
 mod keys;
 mod writer;
 
@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 use urd_base::ids::Revision;
 
+use self::cached::CachedEntry;
+pub use self::cached::CachedLookUps;
 pub use self::count::CountProgress;
-use self::found::CachedEntry;
-pub use self::found::CachedLookUps;
 pub use self::keys::{KeyCursor, TableCursor};
 pub(crate) use self::writer::{MemoryMerges, run_count_to_merge};
 use crate::change::ChangeId;
@@ -46,7 +46,7 @@ impl Index {
     pub(crate) fn cache_look_ups(&mut self, look_ups: CachedLookUps, compacted_before: Revision) {
         let is_valid = Arc::ptr_eq(&look_ups.index_identity, &self.identity)
             && compacted_before <= look_ups.stale_from;
-        self.cached_look_ups = if is_valid { Some(look_ups) } else { None };
+        self.cached_look_ups = is_valid.then_some(look_ups);
     }
 
     /// An index of `runs`. `None` if the runs delete more keys than they create.

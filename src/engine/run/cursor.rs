@@ -124,9 +124,10 @@ impl<'a> RunCursor<'a> {
         let Some(run) = self.run else { return Ok(false) };
         while self.next_node_offset < run.nodes_end() {
             self.leaf_offset = self.next_node_offset;
-            let (node, next_node_offset) = match self.is_full_scan {
-                true => run.read_node_with(self.leaf_offset, Blob::read_reverified)?,
-                false => run.node(self.leaf_offset)?,
+            let (node, next_node_offset) = if self.is_full_scan {
+                run.read_node_with(self.leaf_offset, Blob::read_reverified)?
+            } else {
+                run.node(self.leaf_offset)?
             };
             if self.is_full_scan {
                 run.blob.read_ahead(self.leaf_offset, next_node_offset);

@@ -94,7 +94,7 @@ fn merge(
             }
         }
         // The encoded entry is out of date if `was_live` has changed.
-        let cell = if entry.was_live == encoded_was_live { Some(cell) } else { None };
+        let cell = (entry.was_live == encoded_was_live).then_some(cell);
         builder.push(&entry, cell, out);
     }
     if queue.sorted.is_empty() {

@@ -5,19 +5,20 @@
 //! `key`.
 
 mod build;
+mod count;
 mod cursor;
 pub(crate) mod filter;
 mod merge;
 mod node;
 mod prefetch;
 mod queue;
-mod sum;
 
 use std::sync::Arc;
 
 use urd_base::ids::Revision;
 use urd_base::numbers::{ByteReader, put_numbers};
 
+pub(crate) use self::count::{KeyBounds, LiveKeyCounter};
 pub(crate) use self::cursor::{RunCursor, find_newest};
 use self::filter::KeyHash;
 pub(crate) use self::merge::Merge;
@@ -27,7 +28,6 @@ pub use self::prefetch::Residence;
 pub(crate) use self::prefetch::{descend, newest_entries};
 pub use self::queue::Direction;
 pub(crate) use self::queue::RunQueue;
-pub(crate) use self::sum::{KeyBounds, LiveKeyCounter};
 use crate::blob::Blob;
 use crate::change::{ChangeId, decode_revision, encode_revision};
 use crate::damage::Checked;
@@ -163,7 +163,7 @@ impl Run {
 
     /// The run as an index holds it. `None` if it has no entries: such a run has no root to search.
     pub(crate) fn unless_empty(self) -> Option<Arc<Self>> {
-        if self.is_empty() { None } else { Some(Arc::new(self)) }
+        (!self.is_empty()).then(|| Arc::new(self))
     }
 
     pub(crate) fn is_empty(&self) -> bool {

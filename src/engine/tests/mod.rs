@@ -1,9 +1,9 @@
 //! Tests against a model, with faults of the disk, and of the bytes.
 
-mod choice;
+mod edge_cases;
 mod faults;
+mod job_choice;
 mod model;
-mod shapes;
 
 use futures_lite::future::block_on;
 use urd_wal::disk::Disk;

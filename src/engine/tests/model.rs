@@ -72,7 +72,7 @@ impl Model {
             {
                 continue;
             }
-            let value = if random.u8(..3) > 0 { Some(value(random)) } else { None };
+            let value = (random.u8(..3) > 0).then(|| value(random));
             match &value {
                 Some(value) => engine.put(point, id, &key, metadata(value), value),
                 None => engine.delete(point, id, &key),

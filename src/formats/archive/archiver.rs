@@ -170,10 +170,12 @@ impl ArchiverThread {
             // Drop the view before the pause: it keeps the store's old files on disk.
             drop(input);
             // While a base is being written and entries arrive, rest as long as the step took.
-            self.queue.pause(match has_unfinished_base {
-                true if has_new_entries => step_time.min(PAUSE_MAX),
-                true => Duration::ZERO,
-                false => PAUSE_MAX,
+            self.queue.pause(if !has_unfinished_base {
+                PAUSE_MAX
+            } else if has_new_entries {
+                step_time.min(PAUSE_MAX)
+            } else {
+                Duration::ZERO
             });
         }
     }

@@ -5,10 +5,10 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+pub use super::entry_hash::EntryHash;
 pub use super::file_name::{
     ArchiveFile, ArchiveFileKind, Moment, RestorePriority, SeriesDescent, SeriesId, UNNAMED,
 };
-pub use super::link::EntryHash;
 use super::series::sort_key;
 pub use super::series::{NotArchived, RestorableSpan, RestoreFiles, RestoreTarget, Series};
 

@@ -12,8 +12,8 @@
 use std::collections::BTreeSet;
 
 use super::catalogue::Catalogue;
+use super::entry_hash::EntryHash;
 use super::file_name::{ArchiveFile, RestorePriority, SeriesId, UNNAMED};
-use super::link::EntryHash;
 use super::series::{NotArchived, RestorableSpan, RestoreFiles, RestoreTarget, Series};
 
 /// The series that a restore takes.
@@ -136,11 +136,11 @@ fn candidates<'a>(all: &[&'a Series], matching: &[&'a Series]) -> Vec<&'a Series
 /// the same raft log, the one that ends earlier is obsolete.
 fn obsolete_of_pair(ancestor: &Series, descendant: &Series) -> Option<SeriesId> {
     let ancestor_end = ancestor.newest().end;
-    match share_raft_log(ancestor, descendant) {
-        true if ancestor_end.index > descendant.newest().end.index => Some(descendant.id()),
-        false if ancestor_end.time > descendant.began_at() => None,
-        _ => Some(ancestor.id()),
+    if share_raft_log(ancestor, descendant) {
+        let is_ancestor_ahead = ancestor_end.index > descendant.newest().end.index;
+        return Some(if is_ancestor_ahead { descendant.id() } else { ancestor.id() });
     }
+    (ancestor_end.time <= descendant.began_at()).then(|| ancestor.id())
 }
 
 /// Whether `series` was restored from data newer than its parent's last file. If so, only its bases

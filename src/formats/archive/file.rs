@@ -48,9 +48,10 @@ pub enum ArchiveFileError {
     /// The store that is being archived is damaged.
     #[error(transparent)]
     Store(#[from] Box<Damage>),
-    #[error("{} is encrypted, and {}", file.display(), match is_given {
-        true => "the identity file has no key for it",
-        false => "needs a file with the private key: urdutl's --identity, or the server's --restore-identity",
+    #[error("{} is encrypted, and {}", file.display(), if *is_given {
+        "the identity file has no key for it"
+    } else {
+        "needs a file with the private key: urdutl's --identity, or the server's --restore-identity"
     })]
     NoKey { file: PathBuf, is_given: bool },
     #[error("{}: archive format {found}, this binary reads format {known}: {NEWER}", file.display())]

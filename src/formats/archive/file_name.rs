@@ -25,7 +25,7 @@ use urd_base::history::{ClusterHistory, Origin, Timeline};
 use urd_base::ids::{Index, Revision, Term};
 use urd_base::limits::NUMBER_MAX;
 
-use super::link::EntryHash;
+use super::entry_hash::EntryHash;
 use super::time::UtcTime;
 
 const BASE: &str = "base";

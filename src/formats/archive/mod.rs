@@ -9,8 +9,8 @@
 //! - `file_name` defines the names of the files, and `file` their bytes. `output` and `input` write
 //!   and read them.
 //! - An archive may have the data of several clusters and timelines. [`catalogue`] groups the files
-//!   into `series`, whose names show which moments can be restored. `link` keeps copies of one
-//!   cluster apart. [`choice`] finds the series that a restore takes. `last` shows whether the
+//!   into `series`, whose names show which moments can be restored. `entry_hash` keeps copies of
+//!   one cluster apart. [`choice`] finds the series that a restore takes. `last` shows whether the
 //!   newest files are missing.
 //! - [`restore`] imports a base into a new directory, and applies entries up to the target.
 //!   [`changes`] lists their effects.
@@ -27,11 +27,11 @@ pub mod catalogue;
 pub mod changes;
 pub mod choice;
 mod directory;
+mod entry_hash;
 mod file;
 mod file_name;
 mod input;
 mod last;
-mod link;
 mod output;
 mod queue;
 pub mod restore;

@@ -19,7 +19,7 @@ use super::choice::choose;
 use super::file::{ArchiveFileError, ArchiveOwner, ArchivedEntry, UNKNOWN_REVISION};
 use super::input::{ArchiveReader, LogReader};
 use super::time::UtcTime;
-use super::{ArchiveSource, link, output};
+use super::{ArchiveSource, entry_hash, output};
 
 /// Why nothing was restored.
 #[derive(Debug, Error)]
@@ -114,7 +114,7 @@ pub async fn restore<D: Disk>(
     // Data from etcd or from an earlier release has no history yet.
     if restored.store.members().history().is_none() {
         // All members that are restored from this cluster's archives must get the same origin.
-        let origin = Origin::from_random(link::hash([restored.owner.cluster.0]));
+        let origin = Origin::from_random(entry_hash::hash([restored.owner.cluster.0]));
         restored.store.restore_history(&ClusterHistory::new(origin, UNNAMED))?;
     }
     restored.store.branch_off()?;

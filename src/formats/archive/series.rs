@@ -10,10 +10,10 @@ use std::fmt::Display;
 use thiserror::Error;
 use urd_base::ids::{Index, Revision};
 
+use super::entry_hash::EntryHash;
 use super::file_name::{
     ArchiveFile, ArchiveFileKind, Moment, RestorePriority, SeriesDescent, SeriesId,
 };
-use super::link::EntryHash;
 use super::time::UtcTime;
 
 /// The point in the store's history that a restore must reach.

@@ -89,10 +89,9 @@ impl Conversion {
     /// The revision up to which the engine may compact: that of etcd's last compaction, once all
     /// changes up to it are added. `None` before that, or if etcd has not compacted.
     pub fn compactable(&self) -> Option<Revision> {
-        if !(Revision(0)..=self.complete_revision).contains(&self.compacted_revision) {
-            return None;
-        }
-        Some(self.compacted_revision)
+        (Revision(0)..=self.complete_revision)
+            .contains(&self.compacted_revision)
+            .then_some(self.compacted_revision)
     }
 
     /// Copies the changes after the last added one from etcd's bucket `key`: about `budget_bytes`,

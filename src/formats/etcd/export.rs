@@ -277,7 +277,7 @@ impl EtcdExport {
             }
             chunk_bytes += leaf_bytes;
         }
-        if chunk_bytes == 0 { None } else { Some(chunk_bytes) }
+        (chunk_bytes > 0).then_some(chunk_bytes)
     }
 
     /// Bytes of the snapshot that remain to be sent after the next chunk. As in etcd, the final

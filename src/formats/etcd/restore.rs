@@ -138,7 +138,7 @@ pub fn change<'a>(
     let create_revision = Revision(create_revision);
     let value = StoredValue::plain(value);
     let record = KeyRecord { create_revision, version, lease: LeaseId(lease), value };
-    let put = if change_key.is_deletion { None } else { Some(record) };
+    let put = (!change_key.is_deletion).then_some(record);
     Ok(Some(ImportedChange { revision: change_key.main, sub: change_key.sub, key, put }))
 }
 

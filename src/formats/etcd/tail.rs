@@ -50,11 +50,8 @@ pub fn translate(
     // With authentication, the translated entry runs as `root` in etcd: Urd's store has already
     // checked the real caller.
     let auth = store.auth();
-    let root_caller = if auth.is_enabled() {
-        Some(Caller { user: "root".into(), revision: auth.revision() })
-    } else {
-        None
-    };
+    let root_caller =
+        auth.is_enabled().then(|| Caller { user: "root".into(), revision: auth.revision() });
     let data = match &writes[..] {
         [] => Vec::new(),
         [write] => match request::encode(write, root_caller.as_ref()) {

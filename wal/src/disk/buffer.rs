@@ -35,11 +35,13 @@ impl Buffers {
     pub(super) fn take(&self, bytes: usize) -> RealBuffer {
         // Allocate more than `bytes`, so that an aligned range of that length fits at any address.
         let needed_bytes = bytes + MEMORY_ALIGNMENT;
-        let memory =
-            self.take_kept(needed_bytes).unwrap_or_else(|| match needed_bytes <= KEPT_BYTES_MAX {
-                true => vec![0; bytes.next_power_of_two() + MEMORY_ALIGNMENT],
-                false => vec![0; needed_bytes],
-            });
+        let memory = self.take_kept(needed_bytes).unwrap_or_else(|| {
+            if needed_bytes <= KEPT_BYTES_MAX {
+                vec![0; bytes.next_power_of_two() + MEMORY_ALIGNMENT]
+            } else {
+                vec![0; needed_bytes]
+            }
+        });
         let address = memory.as_ptr().addr();
         let aligned_start = address.next_multiple_of(MEMORY_ALIGNMENT) - address;
         let memory = Arc::new(Memory { bytes: memory, return_sender: self.return_sender.clone() });

@@ -140,9 +140,12 @@ impl<T: Threads> File for RealFile<T> {
         bytes_per_sync: usize,
     ) -> io::Result<()> {
         let has_ring = self.disk.uses_ring();
-        let write = move |file: &fs::File| match has_ring && ring::is_available() {
-            true => ring::write_pieces(file, pieces, bytes_per_sync),
-            false => pieces::write(file, pieces, bytes_per_sync),
+        let write = move |file: &fs::File| {
+            if has_ring && ring::is_available() {
+                ring::write_pieces(file, pieces, bytes_per_sync)
+            } else {
+                pieces::write(file, pieces, bytes_per_sync)
+            }
         };
         self.run(write).await
     }

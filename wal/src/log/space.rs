@@ -31,10 +31,7 @@ impl SpaceWaiters {
     }
 
     pub(super) fn last_error(&self) -> Option<String> {
-        if !self.has_waiting_writes() {
-            return None;
-        }
-        Some(self.last_error.borrow().clone())
+        self.has_waiting_writes().then(|| self.last_error.borrow().clone())
     }
 
     pub(super) fn wake_writes(&self) {

@@ -8,7 +8,7 @@ mod faults;
 mod layout;
 mod live_copy;
 mod offline;
-mod table;
+mod recovery_table;
 
 use std::future::Future;
 

@@ -18,7 +18,7 @@ impl Variables {
     /// The value of the variable `name`. `None` if it is not set, or empty.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         let (_, value) = self.0.iter().rfind(|(variable, _)| variable == name)?;
-        if value.is_empty() { None } else { Some(value.as_str()) }
+        (!value.is_empty()).then_some(value.as_str())
     }
 
     /// The value of the first variable in `names` that is set and not empty.

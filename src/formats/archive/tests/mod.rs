@@ -37,7 +37,7 @@ const OWNER: ArchiveOwner = ArchiveOwner { cluster: ClusterId(1), member: Member
 const STEP: u64 = 100;
 
 /// A member with an archive, and its expected state at each revision.
-struct Lab {
+struct TestMember {
     rng: fastrand::Rng,
     store: Store,
     /// Applies one request at a time.
@@ -68,7 +68,7 @@ fn state(store: &mut Store) -> (u32, i64) {
     (hash.hash, hash.compact_revision.0)
 }
 
-impl Lab {
+impl TestMember {
     fn new(directory: &Path, seed: u64) -> Self {
         let (uploader, status) = Self::open(directory, settings(seed));
         let mut reference = Store::new();
@@ -205,18 +205,18 @@ fn restored(directory: &Path, target: RestoreTarget) -> Result<Restored<MemoryDi
 fn every_revision_can_be_restored() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
-    let mut lab = Lab::new(path, 1);
-    lab.entry();
-    lab.run(200);
-    let newest = lab.store.revision().0;
+    let mut member = TestMember::new(path, 1);
+    member.entry();
+    member.run(200);
+    let newest = member.store.revision().0;
     let first = Catalogue::read(path).unwrap().spans()[0].begin().revision.0;
     assert!(first < 10 && newest > 200, "{first} to {newest}");
     for revision in first + 1..=newest {
-        lab.check(path, revision);
+        member.check(path, revision);
     }
     let newest = restored(path, RestoreTarget::Newest).unwrap();
-    assert_eq!((newest.store.applied(), newest.store.term()), (lab.store.applied(), Term(1)));
-    for (time, revision) in lab.times.iter().step_by(7).skip(1) {
+    assert_eq!((newest.store.applied(), newest.store.term()), (member.store.applied(), Term(1)));
+    for (time, revision) in member.times.iter().step_by(7).skip(1) {
         let restored = restored(path, RestoreTarget::Time(UtcTime(time.0 + STEP - 1))).unwrap();
         assert_eq!((restored.moment.time, restored.store.revision()), (*time, *revision));
     }
@@ -228,24 +228,24 @@ fn every_revision_can_be_restored() {
 #[test]
 fn a_gap_ends_with_a_new_base() {
     let directory = tempfile::tempdir().unwrap();
-    let mut lab = Lab::new(directory.path(), 2);
-    lab.run(40);
-    let before = lab.store.revision().0;
-    lab.run(0);
+    let mut member = TestMember::new(directory.path(), 2);
+    member.run(40);
+    let before = member.store.revision().0;
+    member.run(0);
     // The queue was full.
     for _ in 0..20 {
-        lab.entry();
+        member.entry();
     }
-    lab.records.drain(3..10);
-    let reached = lab.records[2].record.moment.revision.0;
-    lab.run(40);
-    assert_eq!(lab.status.gaps.load(Relaxed), 1);
-    assert!(!lab.status.is_failing.load(Relaxed));
+    member.records.drain(3..10);
+    let reached = member.records[2].record.moment.revision.0;
+    member.run(40);
+    assert_eq!(member.status.gaps.load(Relaxed), 1);
+    assert!(!member.status.is_failing.load(Relaxed));
     let spans = Catalogue::read(directory.path()).unwrap().spans();
     let [first, second] = &spans[..] else { panic!("{spans:?}") };
     assert!(before <= reached && first.end().revision.0 == reached);
-    for revision in [reached, second.begin().revision.0 + 1, lab.store.revision().0] {
-        lab.check(directory.path(), revision);
+    for revision in [reached, second.begin().revision.0 + 1, member.store.revision().0] {
+        member.check(directory.path(), revision);
     }
     let missing = RestoreTarget::Revision(Revision(reached + 1));
     let error = restored(directory.path(), missing).err().unwrap();
@@ -255,31 +255,31 @@ fn a_gap_ends_with_a_new_base() {
 #[test]
 fn an_installed_snapshot_is_a_gap_too() {
     let directory = tempfile::tempdir().unwrap();
-    let mut lab = Lab::new(directory.path(), 3);
-    lab.run(20);
+    let mut member = TestMember::new(directory.path(), 3);
+    member.run(20);
     for _ in 0..20 {
-        lab.entry();
+        member.entry();
     }
-    lab.records.clear();
-    lab.archive();
-    assert_eq!(lab.status.gaps.load(Relaxed), 1);
+    member.records.clear();
+    member.archive();
+    assert_eq!(member.status.gaps.load(Relaxed), 1);
     let newest = restored(directory.path(), RestoreTarget::Newest).unwrap();
-    assert_eq!(newest.store.revision(), lab.store.revision());
+    assert_eq!(newest.store.revision(), member.store.revision());
 }
 
 #[test]
 fn a_restarted_member_continues_the_archive() {
     let directory = tempfile::tempdir().unwrap();
-    let mut lab = Lab::new(directory.path(), 4);
-    lab.run(30);
+    let mut member = TestMember::new(directory.path(), 4);
+    member.run(30);
     for _ in 0..5 {
         let archived: Vec<ArchiveFile> =
             Catalogue::read(directory.path()).unwrap().files().copied().collect();
-        lab.restart(directory.path(), settings(4));
+        member.restart(directory.path(), settings(4));
         for _ in 0..10 {
-            lab.entry();
+            member.entry();
         }
-        lab.run(5);
+        member.run(5);
         let files = Catalogue::read(directory.path()).unwrap().files().copied().collect::<Vec<_>>();
         assert!(archived.iter().all(|file| files.contains(file)));
     }
@@ -287,41 +287,41 @@ fn a_restarted_member_continues_the_archive() {
     let is_base = |file: &&ArchiveFile| file.kind == ArchiveFileKind::Base;
     assert_eq!(catalogue.files().filter(is_base).count(), 1);
     assert_eq!(catalogue.spans().len(), 1);
-    let middle = lab.store.revision().0 / 2;
-    lab.check(directory.path(), middle);
+    let middle = member.store.revision().0 / 2;
+    member.check(directory.path(), middle);
 }
 
 #[test]
 fn other_entries_begin_a_new_series() {
     let directory = tempfile::tempdir().unwrap();
-    let mut lab = Lab::new(directory.path(), 5);
-    lab.run(30);
-    drop(lab);
+    let mut member = TestMember::new(directory.path(), 5);
+    member.run(30);
+    drop(member);
     // Another cluster has the same indexes and terms, and more entries.
-    let mut lab = Lab::new(directory.path(), 6);
+    let mut member = TestMember::new(directory.path(), 6);
     for _ in 0..40 {
-        lab.entry();
+        member.entry();
     }
-    lab.run(30);
+    member.run(30);
     let catalogue = Catalogue::read(directory.path()).unwrap();
     let ends: Vec<u64> = catalogue.spans().iter().map(|span| span.end().index.0).collect();
     assert_eq!((catalogue.series().len(), ends), (2, vec![30, 70]));
-    lab.check(directory.path(), lab.store.revision().0);
+    member.check(directory.path(), member.store.revision().0);
 }
 
 #[test]
 fn a_vanished_base_is_replaced() {
     let directory = tempfile::tempdir().unwrap();
-    let mut lab = Lab::new(directory.path(), 9);
-    lab.run(30);
+    let mut member = TestMember::new(directory.path(), 9);
+    member.run(30);
     let catalogue = Catalogue::read(directory.path()).unwrap();
     let base = catalogue.files().find(|file| file.kind == ArchiveFileKind::Base).unwrap();
     fs::remove_file(directory.path().join(base.name())).unwrap();
     assert!(restored(directory.path(), RestoreTarget::Newest).is_err());
-    lab.run(300);
+    member.run(300);
     assert_eq!(
         restored(directory.path(), RestoreTarget::Newest).unwrap().moment.index,
-        lab.store.applied()
+        member.store.applied()
     );
     assert_eq!(Catalogue::read(directory.path()).unwrap().series().len(), 1);
 }
@@ -329,8 +329,8 @@ fn a_vanished_base_is_replaced() {
 #[test]
 fn damage_is_reported_without_a_panic() {
     let directory = tempfile::tempdir().unwrap();
-    let mut lab = Lab::new(directory.path(), 7);
-    lab.run(30);
+    let mut member = TestMember::new(directory.path(), 7);
+    member.run(30);
     let files = Catalogue::read(directory.path()).unwrap().files().copied().collect::<Vec<_>>();
     let logs = files.iter().filter(|file| file.kind == ArchiveFileKind::Log).count();
     assert!(logs > 2 && logs < files.len());
@@ -360,7 +360,7 @@ fn damage_is_reported_without_a_panic() {
 #[test]
 fn a_newer_format_is_reported() {
     let directory = tempfile::tempdir().unwrap();
-    Lab::new(directory.path(), 8).run(5);
+    TestMember::new(directory.path(), 8).run(5);
     let files = Catalogue::read(directory.path()).unwrap().files().copied().collect::<Vec<_>>();
     let path = directory.path().join(files[0].name());
     let mut bytes = fs::read(&path).unwrap();
@@ -448,16 +448,16 @@ fn a_missing_file_is_not_taken_for_the_end() {
 #[test]
 fn files_expire_only_when_no_moment_of_the_retention_needs_them() {
     let directory = tempfile::tempdir().unwrap();
-    let mut lab = Lab::new(directory.path(), 10);
+    let mut member = TestMember::new(directory.path(), 10);
     let retention = 20 * STEP;
-    lab.restart(
+    member.restart(
         directory.path(),
         UploaderSettings { retention: Duration::from_millis(retention), ..settings(10) },
     );
-    lab.run(40);
+    member.run(40);
     for _ in 0..10 {
-        lab.run(15);
-        let now = lab.store.applied().0 * STEP;
+        member.run(15);
+        let now = member.store.applied().0 * STEP;
         let spans = Catalogue::read(directory.path()).unwrap().spans();
         let [span] = &spans[..] else { panic!("{spans:?}") };
         assert!(span.begin().time.0 <= now - retention, "{span:?}");

@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 use urd_base::ids::Index;
 
 use super::inputs::{AppliedRecord, UploaderSizes};
+use crate::archive::entry_hash::EntryHash;
 use crate::archive::file::ArchivedEntry;
-use crate::archive::link::EntryHash;
 
 /// Estimated memory overhead of an entry, in addition to its payload.
 const ENTRY_OVERHEAD_BYTES: usize = 128;

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::ownership::LogEvidence;
+use crate::archive::entry_hash::EntryHash;
 use crate::archive::file_name::{ArchiveFile, ArchiveFileKind};
-use crate::archive::link::EntryHash;
 use crate::archive::series::{FileOrder, Series, sort_key};
 use crate::archive::time::UtcTime;
 

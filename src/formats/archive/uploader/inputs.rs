@@ -7,9 +7,9 @@ use urd_base::ids::{ClusterId, Term};
 use urd_base::limits::{ARCHIVE_BASE_LOG_BYTES, MIB};
 use urd_store::View;
 
+use crate::archive::entry_hash::hash_proposal;
 use crate::archive::file::ArchivedEntry;
 use crate::archive::file_name::{ArchiveFile, Moment};
-use crate::archive::link::hash_proposal;
 use crate::archive::time::UtcTime;
 
 #[derive(Clone, Debug)]

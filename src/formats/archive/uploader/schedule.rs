@@ -44,7 +44,7 @@ impl Schedule {
             lists_restore_files: now >= self.next_restore_files_listing_at || lists_all,
             lists_all,
         };
-        if work.uploads_entries || work.lists_restore_files { Some(work) } else { None }
+        (work.uploads_entries || work.lists_restore_files).then_some(work)
     }
 
     /// Whether the pause after an error still lasts.

@@ -46,12 +46,6 @@ pub struct Uploader {
     pub(super) random: SplitMix64,
     schedule: Schedule,
     removals: Removals,
-    step_state: StepState,
-}
-
-/// The state that one step passes to the next.
-#[derive(Default)]
-struct StepState {
     /// `None` before the first step with data.
     role: Option<UploaderRole>,
     has_seen_stop: bool,
@@ -80,7 +74,10 @@ impl Uploader {
             client_writes: ClientWrites::default(),
             schedule: Schedule::default(),
             removals: Removals::default(),
-            step_state: StepState::default(),
+            role: None,
+            has_seen_stop: false,
+            archive_ahead_since: None,
+            listings_without_new_file: 0,
         }
     }
 
@@ -173,12 +170,12 @@ impl Uploader {
 
     /// Reacts to a change of role, and to the shutdown.
     fn handle_state_changes(&mut self, input: &UploaderInput) {
-        let former_role = self.step_state.role.replace(input.role);
+        let former_role = self.role.replace(input.role);
         if former_role.is_none() {
             self.adopt_saved_progress(&input.view);
         }
         if former_role != Some(input.role) {
-            self.step_state.archive_ahead_since = None;
+            self.archive_ahead_since = None;
             self.schedule.upload_by(input.now);
         }
         if former_role.is_some_and(|it| self.is_uploader(it) != self.is_uploader(input.role)) {
@@ -189,8 +186,8 @@ impl Uploader {
                 self.schedule.schedule_full_listing();
             }
         }
-        if input.is_ending && !self.step_state.has_seen_stop {
-            self.step_state.has_seen_stop = true;
+        if input.is_ending && !self.has_seen_stop {
+            self.has_seen_stop = true;
             self.schedule.upload_without_pause();
         }
     }
@@ -220,10 +217,7 @@ impl Uploader {
         let next_index = self.newest_own_file.map(|file| file.end.index.next());
         let has_next_entry =
             next_index.is_some_and(|it| self.backlog.starting_at(it).next().is_some());
-        if self.is_uploader(input.role)
-            && self.step_state.archive_ahead_since.is_none()
-            && has_next_entry
-        {
+        if self.is_uploader(input.role) && self.archive_ahead_since.is_none() && has_next_entry {
             return self.backlog.memory_bytes >= self.settings.sizes.log_file_bytes;
         }
         self.backlog.memory_bytes >= 2 * self.settings.sizes.log_file_bytes
@@ -296,8 +290,8 @@ impl Uploader {
         let lacks_progress = self.newest_own_file == former_newest
             && !self.is_uploader(input.role)
             && former_newest.is_some_and(|file| file.end.index < input.view.applied());
-        self.step_state.listings_without_new_file =
-            if lacks_progress { self.step_state.listings_without_new_file + 1 } else { 0 };
+        self.listings_without_new_file =
+            if lacks_progress { self.listings_without_new_file + 1 } else { 0 };
         Ok(resume_point)
     }
 
@@ -305,7 +299,7 @@ impl Uploader {
     /// any. The periodic check needs those from the base before it. In any doubt, we list all.
     fn listing_scope(&self, work: DueWork) -> Option<ListingScope> {
         let suspects_new_series =
-            (self.step_state.listings_without_new_file + 1).is_multiple_of(LISTINGS_PER_FULL_ONE);
+            (self.listings_without_new_file + 1).is_multiple_of(LISTINGS_PER_FULL_ONE);
         let Some(newest_own) = self.newest_own_file else { return Some(ListingScope::All) };
         if work.lists_all || suspects_new_series {
             return Some(ListingScope::All);
@@ -368,7 +362,7 @@ impl Uploader {
         resume_point: ResumePoint,
         work: DueWork,
     ) -> Result<(), ArchiveFileError> {
-        let archive_ahead_since = self.step_state.archive_ahead_since.take();
+        let archive_ahead_since = self.archive_ahead_since.take();
         match resume_point {
             ResumePoint::After(file) if self.is_uploader(input.role) => {
                 self.continue_series(input, file, work.uploads_entries)
@@ -392,7 +386,7 @@ impl Uploader {
                     self.inventory.refresh(&mut *self.storage, ListingScope::All)?;
                     return self.begin_series(input);
                 }
-                self.step_state.archive_ahead_since = Some(waiting_since);
+                self.archive_ahead_since = Some(waiting_since);
                 self.schedule.upload_by(input.now + ARCHIVE_RETRY_MIN);
                 Ok(())
             }

@@ -12,9 +12,9 @@ use super::inputs::{UploaderInput, UploaderSettings};
 use super::priority::{self, NewSeriesEvidence};
 use super::steps::Uploader;
 use crate::archive::catalogue::{Catalogue, RestoreFiles};
+use crate::archive::entry_hash::EntryHash;
 use crate::archive::file::{self, ArchiveFileError, ArchiveOwner, ArchivedEntry};
 use crate::archive::file_name::{ArchiveFile, ArchiveFileKind, Moment, SeriesDescent, SeriesId};
-use crate::archive::link::EntryHash;
 use crate::archive::time::UtcTime;
 
 impl Uploader {

@@ -4,15 +4,17 @@
 //! Numbers are little-endian. Positions of keys count from the first byte of the element that names
 //! them.
 //!
-//! | part | bytes |
-//! |---|---|
-//! | page header (16) | page number (8), kind (2), count of elements (2), count of further pages that belong to this one (4) |
-//! | meta page: pages 0 and 1 | header, magic number (4), version (4), page size (4), 0 (4), bucket of all buckets (16), page of the free list (8), count of pages (8), transaction (8), FNV-1a of the 56 bytes before it (8) |
-//! | bucket (16) | its root page (8), its sequence (8); root page 0: the root page's bytes follow |
-//! | branch page | header, elements, keys |
-//! | branch element (16) | position of the key (4), its length (4), page (8) whose first key it is |
-//! | leaf page | header, elements, keys and values |
-//! | leaf element (16) | 1 if the value is a bucket, or 0 (4), position of the key (4), its length (4), length of the value after it (4) |
+//! - page header (16): page number (8), kind (2), count of elements (2), count of further pages
+//!   that belong to this one (4)
+//! - meta page (pages 0 and 1): header, magic number (4), version (4), page size (4), 0 (4), bucket
+//!   of all buckets (16), page of the free list (8), count of pages (8), transaction (8), FNV-1a of
+//!   the 56 bytes before it (8)
+//! - bucket (16): its root page (8), its sequence (8); root page 0: the root page's bytes follow
+//! - branch page: header, elements, keys
+//! - branch element (16): position of the key (4), its length (4), page (8) whose first key it is
+//! - leaf page: header, elements, keys and values
+//! - leaf element (16): 1 if the value is a bucket, or 0 (4), position of the key (4), its length
+//!   (4), length of the value after it (4)
 //!
 //! A transaction writes new pages and then the meta page with the older transaction. So one of the
 //! two is always whole, and the valid one with the higher transaction counts.

@@ -115,7 +115,7 @@ impl EntryDecoder {
     fn decode_request(&mut self, entry: &WalEntry) -> Result<EntryEffect, String> {
         let salt = [self.salt, entry.index.to_be_bytes()].concat();
         let hashing = Hashing { salt: &salt, is_before_3_5: self.is_before_3_5 };
-        let hashing = if entry.index > self.consistent_index { Some(&hashing) } else { None };
+        let hashing = (entry.index > self.consistent_index).then_some(&hashing);
         let v2_effect = match EntryContent::decode(entry.data.clone(), hashing)? {
             EntryContent::V3(command, caller) => {
                 return Ok(EntryEffect { caller, ..EntryEffect::of(command) });

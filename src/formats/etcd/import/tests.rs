@@ -217,12 +217,13 @@ fn replaced_entries_after_a_snapshot_are_not_in_the_log() {
         let mut writer = EtcdLogWriter::new(OWNER);
         let entry = |index, term| WalEntry { index, term, ..WalEntry::default() };
         (1..=4).for_each(|index| writer.entry(&entry(index, 1)));
-        match is_overwritten {
-            true => writer.entry(&entry(2, 2)),
-            false => writer.snapshot(
+        if is_overwritten {
+            writer.entry(&entry(2, 2))
+        } else {
+            writer.snapshot(
                 Position { index: 2, term: 2 },
                 &ConfState { voters: vec![1], ..ConfState::default() },
-            ),
+            )
         }
         let log = EtcdLog::read(vec![(file_name(0, 0), writer.finish().into())]).unwrap();
         assert_eq!((log.entries_after(2).unwrap().len(), log.term(2)), (0, Some(2)));

@@ -39,7 +39,7 @@ impl StoredNode<'_> {
             modified_index: node.modified_index,
             expire_time: expires.map_or(NEVER.into(), Cow::Owned),
             value: value.into_owned().into(),
-            children: if node.dir { Some(BTreeMap::new()) } else { None },
+            children: node.dir.then(BTreeMap::new),
         }
     }
 
@@ -87,7 +87,7 @@ impl StoredNode<'_> {
         }
         visit(EventNode {
             key: path.to_owned(),
-            value: if is_directory { None } else { Some(self.value.into_owned().into()) },
+            value: (!is_directory).then(|| self.value.into_owned().into()),
             dir: is_directory,
             expiration: parse_expiration(&self.expire_time)?,
             modified_index: self.modified_index,

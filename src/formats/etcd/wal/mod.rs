@@ -3,11 +3,10 @@
 //! A file's name is `NUMBER-INDEX.wal`, both as 16 hexadecimal digits: files are numbered from 0,
 //! and INDEX is that of the first entry in it. A file is a list of records:
 //!
-//! | part | bytes |
-//! |---|---|
-//! | length of the record (7), its padding (1) | little-endian; the padding's byte is 0x80 and the count of bytes, or 0 |
-//! | record | a protobuf message: kind (1), checksum (2), data (3) |
-//! | padding | zeros up to a multiple of 8 |
+//! - length of the record (7), its padding (1): little-endian; the padding's byte is 0x80 and the
+//!   count of bytes, or 0
+//! - record: a protobuf message: kind (1), checksum (2), data (3)
+//! - padding: zeros up to a multiple of 8
 //!
 //! A length of 0 ends a file: etcd makes its files longer than their content. The checksum is the
 //! CRC-32C of the data of all records so far. Each file begins with a record that has the checksum
@@ -97,7 +96,7 @@ pub struct EtcdLog {
 }
 
 /// The result of looking for a record at an offset of a log file.
-enum Found {
+enum NextRecord {
     Record { message: Range<usize>, next: usize },
     End,
     CutShort,
@@ -190,17 +189,21 @@ impl EtcdLog {
         let mut offset = 0;
         loop {
             let reason = match find_record(bytes, offset) {
-                Found::End => return Ok(()),
-                Found::CutShort if is_last => break,
-                Found::CutShort => "a record is longer than the rest of the file",
-                Found::Record { message, next } => match self.read_record(bytes.slice(message)) {
-                    Ok(()) => {
-                        offset = next;
-                        continue;
+                NextRecord::End => return Ok(()),
+                NextRecord::CutShort if is_last => break,
+                NextRecord::CutShort => "a record is longer than the rest of the file",
+                NextRecord::Record { message, next } => {
+                    match self.read_record(bytes.slice(message)) {
+                        Ok(()) => {
+                            offset = next;
+                            continue;
+                        }
+                        Err(_) if is_last && has_zero_sector(bytes, offset + HEAD_BYTES..next) => {
+                            break;
+                        }
+                        Err(reason) => reason,
                     }
-                    Err(_) if is_last && has_zero_sector(bytes, offset + HEAD_BYTES..next) => break,
-                    Err(reason) => reason,
-                },
+                }
             };
             return Err(EtcdWalError::Damaged { file: name.to_owned(), offset, reason });
         }
@@ -264,25 +267,25 @@ fn sequence_number(path: &str) -> Option<u64> {
     hex(index).and(hex(number))
 }
 
-fn find_record(bytes: &[u8], offset: usize) -> Found {
+fn find_record(bytes: &[u8], offset: usize) -> NextRecord {
     let rest = bytes.get(offset..).unwrap_or_default();
     if rest.is_empty() {
-        return Found::End;
+        return NextRecord::End;
     }
-    let Some(head) = rest.first_chunk::<HEAD_BYTES>() else { return Found::CutShort };
+    let Some(head) = rest.first_chunk::<HEAD_BYTES>() else { return NextRecord::CutShort };
     let head = u64::from_le_bytes(*head);
     if head == 0 {
-        return Found::End;
+        return NextRecord::End;
     }
     let length = head & ((1 << PADDING_SHIFT) - 1);
     let padding = head >> PADDING_SHIFT;
     let padding = if padding & IS_PADDED == 0 { 0 } else { padding % ALIGNMENT as u64 };
     if length + padding > (rest.len() - HEAD_BYTES) as u64 {
-        return Found::CutShort;
+        return NextRecord::CutShort;
     }
     let begin = offset + HEAD_BYTES;
     let end = begin + length as usize;
-    Found::Record { message: begin..end, next: end + padding as usize }
+    NextRecord::Record { message: begin..end, next: end + padding as usize }
 }
 
 /// Whether `range` of a file, split at sector boundaries, has a part with only zeros. That shows a

@@ -23,7 +23,7 @@ const KEY_LIFETIME_MAX: Duration = Duration::from_secs(12 * 3600);
 /// The error codes of STS after which a retry may succeed, although the status is 400.
 const TRANSIENT_CODES: [&str; 3] = ["IDPCommunicationError", "InvalidIdentityToken", "Throttling"];
 /// So many characters of a token are enough to recognize it in a server's error text.
-const TOKEN_MARK_CHARS: usize = 16;
+const TOKEN_PREFIX_CHARS: usize = 16;
 
 pub(super) struct WebIdentity {
     role: String,
@@ -133,8 +133,8 @@ impl WebIdentity {
 
 /// The part of a server's error text before it quotes the token, which must not be logged.
 fn cut_before_token<'a>(text: &'a str, token: &str) -> &'a str {
-    let mark: String = token.chars().take(TOKEN_MARK_CHARS).collect();
-    text.split_once(&mark).map_or(text, |(before, _)| before)
+    let prefix: String = token.chars().take(TOKEN_PREFIX_CHARS).collect();
+    text.split_once(&prefix).map_or(text, |(before, _)| before)
 }
 
 /// The keys' lifetime is measured by the server's clock, and counts from `asked_at`, when the

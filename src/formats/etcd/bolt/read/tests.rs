@@ -3,12 +3,12 @@
 use super::*;
 
 /// Builds a database page by page.
-struct Made {
+struct DatabaseBuilder {
     page_bytes: usize,
     bytes: Vec<u8>,
 }
 
-impl Made {
+impl DatabaseBuilder {
     fn new(page_bytes: usize) -> Self {
         Self { page_bytes, bytes: vec![0; 2 * page_bytes] }
     }
@@ -103,19 +103,19 @@ fn inline(elements: &[(&[u8], &[u8])]) -> Vec<u8> {
 
 /// Buckets `inline`, and `tree` with keys `a` to `f` on three leaves below a branch.
 fn example(page_bytes: usize) -> Vec<u8> {
-    let mut made = Made::new(page_bytes);
+    let mut builder = DatabaseBuilder::new(page_bytes);
     let long = vec![b'x'; 3 * page_bytes];
     let pages = [
-        made.leaf(&[(b"a", b"1"), (b"b", b"")]),
-        made.leaf(&[(b"c", &long)]),
-        made.leaf(&[(b"d", b"4"), (b"e", b"5"), (b"f", b"6")]),
+        builder.leaf(&[(b"a", b"1"), (b"b", b"")]),
+        builder.leaf(&[(b"c", &long)]),
+        builder.leaf(&[(b"d", b"4"), (b"e", b"5"), (b"f", b"6")]),
     ];
-    let tree = made.branch(&[(b"a", pages[0]), (b"c", pages[1]), (b"d", pages[2])]);
+    let tree = builder.branch(&[(b"a", pages[0]), (b"c", pages[1]), (b"d", pages[2])]);
     let tree = bucket(tree);
     let inline = inline(&[(b"k", b"v")]);
     let elements: [(&[u8], &[u8]); 2] = [(b"inline", &inline), (b"tree", &tree)];
-    let root = made.page(KIND_LEAF, 2, &leaf(FLAG_BUCKET, &elements));
-    made.finish(root)
+    let root = builder.page(KIND_LEAF, 2, &leaf(FLAG_BUCKET, &elements));
+    builder.finish(root)
 }
 
 fn keys(entries: Entries<'_>) -> Result<String, EtcdFileError> {
@@ -200,25 +200,25 @@ fn unknown_and_short_files_are_refused() {
 #[test]
 fn cycles_and_shared_pages_end_in_errors() {
     // A branch that is its own child, one that has a leaf twice, and one that has an empty leaf.
-    let cycle = |made: &mut Made| made.branch(&[(b"a", 2)]);
-    let twice = |made: &mut Made| {
-        let leaf = made.leaf(&[(b"a", b"")]);
-        made.branch(&[(b"a", leaf), (b"a", leaf)])
+    let cycle = |builder: &mut DatabaseBuilder| builder.branch(&[(b"a", 2)]);
+    let twice = |builder: &mut DatabaseBuilder| {
+        let leaf = builder.leaf(&[(b"a", b"")]);
+        builder.branch(&[(b"a", leaf), (b"a", leaf)])
     };
-    let empty = |made: &mut Made| {
-        let leaf = made.leaf(&[]);
-        made.branch(&[(b"a", leaf)])
+    let empty = |builder: &mut DatabaseBuilder| {
+        let leaf = builder.leaf(&[]);
+        builder.branch(&[(b"a", leaf)])
     };
-    type Make = dyn Fn(&mut Made) -> u64;
+    type Make = dyn Fn(&mut DatabaseBuilder) -> u64;
     for (make, expected) in [
         (&cycle as &Make, "page 2: below 64 others"),
         (&twice, "page 2: keys on the wrong side of those in branch 3"),
         (&empty, "page 2: without elements, below a branch"),
     ] {
-        let mut made = Made::new(512);
-        let tree = bucket(make(&mut made));
-        let root = made.page(KIND_LEAF, 1, &leaf(FLAG_BUCKET, &[(b"tree", &tree)]));
-        let error = read_all(made.finish(root)).expect_err("refused").to_string();
+        let mut builder = DatabaseBuilder::new(512);
+        let tree = bucket(make(&mut builder));
+        let root = builder.page(KIND_LEAF, 1, &leaf(FLAG_BUCKET, &[(b"tree", &tree)]));
+        let error = read_all(builder.finish(root)).expect_err("refused").to_string();
         assert_eq!(error, format!("damaged: {expected}"));
     }
 }

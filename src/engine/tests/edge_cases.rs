@@ -248,7 +248,7 @@ fn leaves_that_are_not_cached_give_the_same_entries() {
         for (number, key) in numbers.zip(&keys) {
             let found =
                 engine.look_up_for_write(key).unwrap().1.map(|entry| entry.id.revision.0 as u64);
-            let expected = if number % 2 == 0 { Some(number / 2 + 1) } else { None };
+            let expected = (number % 2 == 0).then_some(number / 2 + 1);
             assert_eq!(found, expected, "{number}");
         }
     }
