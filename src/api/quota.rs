@@ -21,6 +21,7 @@ use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, RequestOp, TxnRequest};
 use urd_rpc::reply::{Respond, callback};
 use urd_store::command::{Command, CommandKind};
+use urd_store::command_rules::Growth;
 use urd_store::{View, v2};
 
 use crate::node::{LogAccess, StateAccess};
@@ -44,7 +45,7 @@ pub fn txn_cost(request: &TxnRequest) -> u64 {
         let operation_cost = |op: &RequestOp| match &op.request {
             Some(Request::RequestPut(put)) => put_cost(put),
             Some(Request::RequestTxn(txn)) => txn_cost(txn),
-            _ => 0,
+            Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => 0,
         };
         ops.iter().map(operation_cost).sum::<u64>()
     };
@@ -53,12 +54,12 @@ pub fn txn_cost(request: &TxnRequest) -> u64 {
 
 /// A command's cost in bytes against the quota. 0 for commands that are always allowed.
 pub fn cost(command: &Command) -> u64 {
-    match command {
-        Command::Put(request) | Command::CompressedPut(request) => put_cost(request),
-        Command::Txn(request) | Command::CompressedTxn(request) => txn_cost(request),
-        Command::LeaseGrant(_) => LEASE_COST,
-        Command::V2(request) if request.may_grow() => v2_cost(request),
-        _ => 0,
+    match command.rules().growth {
+        Growth::None => 0,
+        Growth::Put(request) => put_cost(request),
+        Growth::Txn(request) => txn_cost(request),
+        Growth::Lease => LEASE_COST,
+        Growth::V2(request) => v2_cost(request),
     }
 }
 

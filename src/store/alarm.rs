@@ -13,7 +13,6 @@ use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 
 use super::command::Command;
-use super::compressed::any_put;
 use super::encoding::header;
 use super::keys;
 use super::table_scan::TableScan;
@@ -41,36 +40,13 @@ impl RaisedAlarms {
 
     /// The error for `command` if a raised `NOSPACE` or `CORRUPT` alarm forbids it.
     pub(super) fn rejection_of(&self, command: &Command) -> Option<Rejected> {
-        let changes_data = matches!(
-            command,
-            Command::Put(_)
-                | Command::DeleteRange(_)
-                | Command::Txn(_)
-                | Command::CompressedPut(_)
-                | Command::CompressedTxn(_)
-                | Command::Compaction(_)
-                | Command::LeaseGrant(_)
-                | Command::LeaseRevoke(_)
-                | Command::V2(_)
-        );
-        if changes_data && self.has(AlarmType::Corrupt) {
+        if command.rules().is_blocked_by_corruption && self.has(AlarmType::Corrupt) {
             return Some(Rejected::Corrupt);
         }
-        if self.has(AlarmType::Nospace) && may_grow_data(command) {
+        if self.has(AlarmType::Nospace) && command.rules().growth.is_possible() {
             return Some(Rejected::NoSpace);
         }
         None
-    }
-}
-
-/// Whether a request may make the data grow. True for any transaction with a put, even if it also
-/// deletes.
-fn may_grow_data(command: &Command) -> bool {
-    match command {
-        Command::Put(_) | Command::CompressedPut(_) | Command::LeaseGrant(_) => true,
-        Command::Txn(request) | Command::CompressedTxn(request) => any_put(request, &|_| true),
-        Command::V2(request) => request.may_grow(),
-        _ => false,
     }
 }
 

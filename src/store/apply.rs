@@ -88,7 +88,7 @@ impl Applier<'_> {
         if let Some(refusal) = self.state.alarms.rejection_of(command) {
             return Err(refusal.into());
         }
-        if self.state.migration_record.is_some() && !command.is_allowed_in_migration() {
+        if self.state.migration_record.is_some() && !command.rules().is_allowed_in_migration {
             return Err(Rejected::Migrating.into());
         }
         if self.state.auth.is_enabled() {

@@ -254,39 +254,10 @@ pub struct LeaseExpiry {
 }
 
 impl Command {
-    /// During a migration, keys, leases and users change only through the migration's own steps.
-    pub(super) fn is_allowed_in_migration(&self) -> bool {
-        match self {
-            Self::Put(_)
-            | Self::DeleteRange(_)
-            | Self::Txn(_)
-            | Self::CompressedPut(_)
-            | Self::CompressedTxn(_)
-            | Self::Compaction(_)
-            | Self::LeaseGrant(_)
-            | Self::LeaseRevoke(_)
-            | Self::LeaseCheckpoints(_)
-            | Self::LeaseExpiry(_)
-            | Self::V2(_) => false,
-            Self::Auth(request) => matches!(request, AuthRequest::Authenticate(_)),
-            Self::Alarm(_)
-            | Self::MemberAdd(_)
-            | Self::MemberRemove(_)
-            | Self::MemberPromote(_)
-            | Self::MemberUpdate(_)
-            | Self::MemberPublish(_)
-            | Self::V2Expiry(_)
-            | Self::ClusterVersion(_)
-            | Self::Migration(_)
-            | Self::Identify(_)
-            | Self::Downgrade(_) => true,
-        }
-    }
-
     /// Whether the request changes raft's voters or learners, and so must be in a configuration
     /// change entry.
     pub fn is_conf_change(&self) -> bool {
-        matches!(self, Self::MemberAdd(_) | Self::MemberRemove(_) | Self::MemberPromote(_))
+        self.rules().is_conf_change
     }
 
     /// A copy of this put or transaction with compressed values. `None` for other requests, or if
@@ -305,7 +276,27 @@ impl Command {
         match self {
             Self::CompressedPut(request) => Some(Self::Put(compressed::decompress_put(request))),
             Self::CompressedTxn(request) => Some(Self::Txn(compressed::decompress_txn(request))),
-            _ => None,
+            Self::Put(_)
+            | Self::DeleteRange(_)
+            | Self::Txn(_)
+            | Self::Compaction(_)
+            | Self::LeaseGrant(_)
+            | Self::LeaseRevoke(_)
+            | Self::LeaseCheckpoints(_)
+            | Self::LeaseExpiry(_)
+            | Self::Alarm(_)
+            | Self::MemberAdd(_)
+            | Self::MemberRemove(_)
+            | Self::MemberPromote(_)
+            | Self::MemberUpdate(_)
+            | Self::MemberPublish(_)
+            | Self::V2(_)
+            | Self::V2Expiry(_)
+            | Self::ClusterVersion(_)
+            | Self::Auth(_)
+            | Self::Migration(_)
+            | Self::Downgrade(_)
+            | Self::Identify(_) => None,
         }
     }
 
@@ -320,7 +311,26 @@ impl Command {
                 !compressed::any_put(request, &|put| !is_valid(&put.value))
             }
             Self::Migration(request) => request.all_values_satisfy(is_value_valid),
-            _ => true,
+            Self::Put(_)
+            | Self::DeleteRange(_)
+            | Self::Txn(_)
+            | Self::Compaction(_)
+            | Self::LeaseGrant(_)
+            | Self::LeaseRevoke(_)
+            | Self::LeaseCheckpoints(_)
+            | Self::LeaseExpiry(_)
+            | Self::Alarm(_)
+            | Self::MemberAdd(_)
+            | Self::MemberRemove(_)
+            | Self::MemberPromote(_)
+            | Self::MemberUpdate(_)
+            | Self::MemberPublish(_)
+            | Self::V2(_)
+            | Self::V2Expiry(_)
+            | Self::ClusterVersion(_)
+            | Self::Auth(_)
+            | Self::Downgrade(_)
+            | Self::Identify(_) => true,
         }
     }
 
@@ -338,7 +348,27 @@ impl Command {
                 let parts = request.split_by_revision().into_iter();
                 parts.map(|part| Cow::Owned(Self::Migration(part))).collect()
             }
-            other => vec![Cow::Borrowed(other)],
+            Self::Put(_)
+            | Self::DeleteRange(_)
+            | Self::Txn(_)
+            | Self::Compaction(_)
+            | Self::LeaseGrant(_)
+            | Self::LeaseRevoke(_)
+            | Self::LeaseCheckpoints(_)
+            | Self::Alarm(_)
+            | Self::MemberAdd(_)
+            | Self::MemberRemove(_)
+            | Self::MemberPromote(_)
+            | Self::MemberUpdate(_)
+            | Self::MemberPublish(_)
+            | Self::V2(_)
+            | Self::V2Expiry(_)
+            | Self::ClusterVersion(_)
+            | Self::Auth(_)
+            | Self::Downgrade(_)
+            | Self::CompressedPut(_)
+            | Self::CompressedTxn(_)
+            | Self::Identify(_) => vec![Cow::Borrowed(self)],
         }
     }
 

@@ -33,7 +33,19 @@ fn command_work_max(command: &Command) -> usize {
         | Command::Migration(_) => UNBOUNDED_WORK,
         Command::V2(request) if request.recursive => UNBOUNDED_WORK,
         Command::V2(request) => OPERATION_COST + request.value.len(),
-        _ => OPERATION_COST,
+        Command::Compaction(_)
+        | Command::LeaseGrant(_)
+        | Command::LeaseCheckpoints(_)
+        | Command::Alarm(_)
+        | Command::MemberAdd(_)
+        | Command::MemberRemove(_)
+        | Command::MemberPromote(_)
+        | Command::MemberUpdate(_)
+        | Command::MemberPublish(_)
+        | Command::ClusterVersion(_)
+        | Command::Auth(_)
+        | Command::Downgrade(_)
+        | Command::Identify(_) => OPERATION_COST,
     }
 }
 

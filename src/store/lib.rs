@@ -49,6 +49,7 @@
 
 pub mod auth;
 pub mod command;
+pub mod command_rules;
 pub mod fingerprint;
 pub mod history;
 pub mod lease;

@@ -79,7 +79,20 @@ fn is_needed_in_etcd(command: &Command, has_changed_keys: bool) -> bool {
         | Command::Identify(_)
         | Command::Downgrade(_)
         | Command::Auth(AuthRequest::Authenticate(_)) => false,
-        _ => true,
+        Command::Put(_)
+        | Command::Compaction(_)
+        | Command::LeaseGrant(_)
+        | Command::LeaseRevoke(_)
+        | Command::Alarm(_)
+        | Command::MemberAdd(_)
+        | Command::MemberRemove(_)
+        | Command::MemberPromote(_)
+        | Command::MemberUpdate(_)
+        | Command::V2(_)
+        | Command::V2Expiry(_)
+        | Command::Auth(_)
+        | Command::Migration(_)
+        | Command::CompressedPut(_) => true,
     }
 }
 

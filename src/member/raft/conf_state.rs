@@ -48,7 +48,26 @@ pub(super) fn proposed_change(command: &Command) -> Option<ConfChangeV2> {
         Command::MemberAdd(request) => (ConfChangeType::AddNode, request.id),
         Command::MemberPromote(request) => (ConfChangeType::AddNode, request.id),
         Command::MemberRemove(request) => (ConfChangeType::RemoveNode, request.id),
-        _ => return None,
+        Command::Put(_)
+        | Command::DeleteRange(_)
+        | Command::Txn(_)
+        | Command::Compaction(_)
+        | Command::LeaseGrant(_)
+        | Command::LeaseRevoke(_)
+        | Command::LeaseCheckpoints(_)
+        | Command::LeaseExpiry(_)
+        | Command::Alarm(_)
+        | Command::MemberUpdate(_)
+        | Command::MemberPublish(_)
+        | Command::V2(_)
+        | Command::V2Expiry(_)
+        | Command::ClusterVersion(_)
+        | Command::Auth(_)
+        | Command::Migration(_)
+        | Command::Downgrade(_)
+        | Command::CompressedPut(_)
+        | Command::CompressedTxn(_)
+        | Command::Identify(_) => return None,
     };
     Some(single_change(change_type, id))
 }

@@ -52,7 +52,26 @@ impl ReconfigCheck<'_> {
             Command::MemberAdd(request) => self.check_add(request.is_learner),
             Command::MemberRemove(request) => self.check_remove(MemberId(request.id)),
             Command::MemberPromote(request) => self.check_promote(MemberId(request.id)),
-            _ => Ok(()),
+            Command::Put(_)
+            | Command::DeleteRange(_)
+            | Command::Txn(_)
+            | Command::Compaction(_)
+            | Command::LeaseGrant(_)
+            | Command::LeaseRevoke(_)
+            | Command::LeaseCheckpoints(_)
+            | Command::LeaseExpiry(_)
+            | Command::Alarm(_)
+            | Command::MemberUpdate(_)
+            | Command::MemberPublish(_)
+            | Command::V2(_)
+            | Command::V2Expiry(_)
+            | Command::ClusterVersion(_)
+            | Command::Auth(_)
+            | Command::Migration(_)
+            | Command::Downgrade(_)
+            | Command::CompressedPut(_)
+            | Command::CompressedTxn(_)
+            | Command::Identify(_) => Ok(()),
         }
     }
 

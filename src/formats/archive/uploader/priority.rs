@@ -1,7 +1,7 @@
 //! Decides the [`RestorePriority`] of new files, and the [`SeriesDescent`] of a new series.
 
 use urd_base::ids::{Index, LeaseId, Revision, Term};
-use urd_store::auth::{AuthRequest, ROOT};
+use urd_store::auth::ROOT;
 use urd_store::command::{Batch, Command};
 use urd_store::{Checked, View};
 
@@ -26,22 +26,9 @@ fn is_store_empty(view: &View) -> Checked<bool> {
         && !has_roles)
 }
 
-/// Whether a client changes data in this entry. `Migration` counts, because it copies the writes of
-/// another cluster's clients.
+/// Whether a client changes data in this entry.
 fn is_write(record: &ArchivedEntry) -> bool {
-    let changes_data = |command: &Command| match command {
-        Command::Put(_)
-        | Command::CompressedPut(_)
-        | Command::DeleteRange(_)
-        | Command::Txn(_)
-        | Command::CompressedTxn(_)
-        | Command::LeaseGrant(_)
-        | Command::LeaseRevoke(_)
-        | Command::V2(_)
-        | Command::Migration(_) => true,
-        Command::Auth(request) => !matches!(request, AuthRequest::Authenticate(_)),
-        _ => false,
-    };
+    let changes_data = |command: &Command| command.rules().is_client_write;
     Batch::decode(record.batch.clone()).is_ok_and(|batch| batch.commands().iter().any(changes_data))
 }
 

@@ -173,7 +173,22 @@ pub fn encode(command: &Command, caller: Option<&Caller>) -> Option<Vec<u8>> {
         Command::LeaseGrant(grant) => request.lease_grant = Some(grant),
         Command::LeaseRevoke(revoke) => request.lease_revoke = Some(revoke),
         Command::Alarm(alarm) => request.alarm = Some(alarm),
-        _ => return None,
+        Command::LeaseCheckpoints(_)
+        | Command::LeaseExpiry(_)
+        | Command::MemberAdd(_)
+        | Command::MemberRemove(_)
+        | Command::MemberPromote(_)
+        | Command::MemberUpdate(_)
+        | Command::MemberPublish(_)
+        | Command::V2(_)
+        | Command::V2Expiry(_)
+        | Command::ClusterVersion(_)
+        | Command::Auth(_)
+        | Command::Migration(_)
+        | Command::Downgrade(_)
+        | Command::CompressedPut(_)
+        | Command::CompressedTxn(_)
+        | Command::Identify(_) => return None,
     }
     Some(request.encode_to_vec())
 }

@@ -181,6 +181,10 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Proposes an entry without a proposal id, because no request waits for its outcome.
     pub(crate) fn propose_untracked(&mut self, command: &Command) -> Result<Index, ProposeError> {
+        debug_assert!(
+            command.rules().feature.is_none_or(|feature| self.members().version().has(feature)),
+            "invariant: a command is proposed only once the cluster version has its feature"
+        );
         self.append_untracked(BatchBuilder::of_command(command).finish())
     }
 
