@@ -138,7 +138,7 @@ fn message_code(message: &MessageDescriptor) -> String {
     assert!(message.oneofs().len() <= 1, "the gateway knows only one `oneof` in a message");
     let fields: String = message.fields().map(|field| field_code(&field)).collect();
     format!(
-        "static {}: MessageType = MessageType {{ fields: &[{fields}] }};\n",
+        "pub static {}: MessageType = MessageType {{ fields: &[{fields}] }};\n",
         static_name(message)
     )
 }

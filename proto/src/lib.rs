@@ -24,6 +24,7 @@ pub mod keys;
 pub mod schema;
 mod secrets;
 pub mod txn;
+pub mod unknown_fields;
 
 macro_rules! package {
     ($(#[$doc:meta])* $module:ident, $file:literal $(, $json:literal)?) => {

@@ -1,5 +1,5 @@
-//! Tables that describe the `.proto` files, for gRPC's reflection and the JSON gateway. `build.rs`
-//! writes them.
+//! Tables that describe the `.proto` files, for gRPC's reflection, the JSON gateway and
+//! [`unknown_fields`](crate::unknown_fields). `build.rs` writes them.
 
 /// A `.proto` file. All names but its own are full names, such as `etcdserverpb.KV.Put`.
 pub struct ProtoFile {
@@ -54,6 +54,13 @@ pub enum FieldKind {
 
 /// `FILES` has each file after those that it imports.
 pub use self::tables::{FILES, METHODS};
+
+pub static PUT_REQUEST: &MessageType = &tables::etcdserverpb_PutRequest;
+pub static DELETE_RANGE_REQUEST: &MessageType = &tables::etcdserverpb_DeleteRangeRequest;
+pub static TXN_REQUEST: &MessageType = &tables::etcdserverpb_TxnRequest;
+pub static COMPACTION_REQUEST: &MessageType = &tables::etcdserverpb_CompactionRequest;
+pub static LEASE_REVOKE_REQUEST: &MessageType = &tables::etcdserverpb_LeaseRevokeRequest;
+pub static ALARM_REQUEST: &MessageType = &tables::etcdserverpb_AlarmRequest;
 
 #[allow(dead_code, non_upper_case_globals)]
 mod tables {

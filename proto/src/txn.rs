@@ -108,7 +108,8 @@ pub fn delimited_fields(
 
 /// Consumes the first protobuf field. Returns its number, and its content if it is
 /// length-delimited. `None` if malformed.
-fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, Option<&'a [u8]>)> {
+#[inline]
+pub(crate) fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, Option<&'a [u8]>)> {
     let (field, wire_type) = decode_key(message).ok()?;
     if wire_type != WireType::LengthDelimited {
         skip_field(wire_type, field, message, DecodeContext::default()).ok()?;

@@ -11,7 +11,7 @@
 //!                     22 put with a compressed value, 23 transaction with compressed values,
 //!                     24 etcd marker, 25 history and directory ids
 //!   length   4        little-endian
-//!   message  length   the client's protobuf bytes, or for 5, 7, 8, 10 and from 14 on those of a member
+//!   message  length   protobuf, without fields that the proposer does not know
 //! ```
 //!
 //! A caller (18) is not a request: it names the caller of the next request only. An etcd marker
@@ -44,7 +44,8 @@ use urd_proto::etcdserverpb::{
     LeaseRevokeRequest, Member, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
     PutRequest, TxnRequest,
 };
-use urd_proto::txn;
+use urd_proto::schema::{self, MessageType};
+use urd_proto::{txn, unknown_fields};
 
 use super::auth::request::{AuthRequest, Envelope};
 use super::auth::state::Caller;
@@ -89,6 +90,38 @@ pub enum CommandKind {
     CompressedPut = 22,
     CompressedTxn = 23,
     Identify = 25,
+}
+
+impl CommandKind {
+    /// The message's schema, if a client's own bytes may be proposed. `None` if a member always
+    /// encodes the message itself.
+    fn client_schema(self) -> Option<&'static MessageType> {
+        match self {
+            Self::Put => Some(schema::PUT_REQUEST),
+            Self::DeleteRange => Some(schema::DELETE_RANGE_REQUEST),
+            Self::Txn => Some(schema::TXN_REQUEST),
+            Self::Compaction => Some(schema::COMPACTION_REQUEST),
+            Self::LeaseRevoke => Some(schema::LEASE_REVOKE_REQUEST),
+            Self::Alarm => Some(schema::ALARM_REQUEST),
+            Self::LeaseGrant
+            | Self::LeaseCheckpoints
+            | Self::LeaseExpiry
+            | Self::MemberAdd
+            | Self::MemberRemove
+            | Self::MemberPromote
+            | Self::MemberUpdate
+            | Self::MemberPublish
+            | Self::V2
+            | Self::V2Expiry
+            | Self::ClusterVersion
+            | Self::Auth
+            | Self::Migration
+            | Self::Downgrade
+            | Self::CompressedPut
+            | Self::CompressedTxn
+            | Self::Identify => None,
+        }
+    }
 }
 
 /// The kind of the record that names the next request's caller.
@@ -195,7 +228,7 @@ pub struct FromEtcd {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct CallerRecord {
+pub(super) struct CallerRecord {
     #[prost(string, tag = "1")]
     user: String,
     #[prost(uint64, tag = "2")]
@@ -447,7 +480,15 @@ impl BatchBuilder {
 
     /// Appends a request by its protobuf bytes. They must be those of a message that was decoded
     /// and validated: every member stops at an entry that it cannot read.
+    ///
+    /// Unknown fields are dropped. Otherwise a member of a later release could act on a field that
+    /// the others ignore, and their data would diverge.
     pub fn append(&mut self, kind: CommandKind, message: &Bytes) {
+        let stripped = kind
+            .client_schema()
+            .and_then(|schema| unknown_fields::strip(schema, message))
+            .map(Bytes::from);
+        let message = stripped.as_ref().unwrap_or(message);
         self.append_record_header(kind as u8, message.len());
         self.bytes.append(message);
         self.request_count += 1;

@@ -8,6 +8,7 @@ mod damage;
 mod encodings;
 mod generator;
 mod load;
+mod logged_fields;
 mod long_entries;
 mod members;
 mod migration;

@@ -1,8 +1,8 @@
 //! `etcdserverpb.KV`: writes go through the log, and ranges are read from the published state.
 //!
-//! A write is decoded to validate it. The log gets its original bytes, unless it has long values,
-//! which are compressed (`store/compressed`). A small range is encoded at once. A longer one is
-//! measured first, and then sent in parts (`large`).
+//! A write is decoded to validate it. The log gets its original bytes without unknown fields,
+//! unless it has long values, which are compressed (`store/compressed`). A small range is encoded
+//! at once. A longer one is measured first, and then sent in parts (`large`).
 
 use std::future::poll_fn;
 use std::rc::Rc;
