@@ -11,7 +11,7 @@ use memmap2::Advice;
 use urd_base::numbers::ByteReader;
 
 use crate::damage::{Checked, Damage};
-use crate::map::{DirectRead, MappedFile};
+use crate::map::MappedFile;
 
 pub(crate) const PAGE_BYTES: usize = 4096;
 pub(crate) const PAGE_CHECKSUM_BYTES: usize = 4;
@@ -215,29 +215,17 @@ impl Blob {
     #[inline(never)]
     fn verify_page(&self, page: usize) -> Checked<()> {
         let page_offset = page * PAGE_BYTES;
-        if self.is_page_intact(page_offset, &self.raw_bytes()[page_offset..]) {
+        if self.is_page_intact(page_offset) {
             return Ok(());
         }
         Err(self.damage(page_offset, "the checksum of the page is wrong"))
     }
 
-    /// Whether `bytes`, a copy of the page at `page_offset`, match that page's checksum.
-    pub(crate) fn is_page_intact(&self, page_offset: usize, bytes: &[u8]) -> bool {
+    fn is_page_intact(&self, page_offset: usize) -> bool {
+        let bytes = &self.raw_bytes()[page_offset..];
         let computed = crc32fast::hash(&bytes[..PAGE_BYTES.min(self.body_bytes - page_offset)]);
         self.raw_bytes()[self.body_bytes + PAGE_CHECKSUM_BYTES * (page_offset / PAGE_BYTES)..]
             .starts_with(&computed.to_le_bytes())
-    }
-
-    /// The file and the page-aligned range with which to read `range` by `O_DIRECT`. `None` if the
-    /// last of these pages is in the page cache, or if direct I/O is not available.
-    pub(crate) fn direct_read_if_uncached(&self, range: &Range<usize>) -> Option<DirectRead<'_>> {
-        let BlobStorage::Mapped(map) = &self.storage else { return None };
-        let Range { start: first_page, end: end_page } =
-            page_numbers(&(range.start..range.end.min(self.body_bytes)));
-        if first_page >= end_page || map.is_cached((end_page - 1) * PAGE_BYTES) {
-            return None;
-        }
-        Some((map.direct_file()?, first_page * PAGE_BYTES..end_page * PAGE_BYTES))
     }
 
     /// Asks the kernel to prefetch `range` of a mapped file into the page cache, without waiting

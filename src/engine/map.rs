@@ -3,16 +3,12 @@
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
-use std::sync::{LazyLock, OnceLock, mpsc};
+use std::path::Path;
+use std::sync::{LazyLock, mpsc};
 
 use memmap2::{Advice, Mmap};
 
 pub(crate) const CACHE_LINE_BYTES: usize = 64;
-
-/// A read request: a file that was opened with `O_DIRECT`, and a page-aligned byte range.
-pub(crate) type DirectRead<'a> = (&'a File, Range<usize>);
 
 /// Channel to a thread that drops mappings. Dropping the last mapping of a deleted file frees its
 /// blocks, and so waits for the disk.
@@ -25,10 +21,6 @@ static UNMAPPER: LazyLock<mpsc::Sender<Mmap>> = LazyLock::new(|| {
 
 pub(crate) struct MappedFile {
     map: Option<Mmap>,
-    path: PathBuf,
-    /// The mapped file, opened again with `O_DIRECT` at the first direct read. `None` if that
-    /// failed.
-    direct_file: OnceLock<Option<File>>,
 }
 
 impl MappedFile {
@@ -50,35 +42,12 @@ impl MappedFile {
             )),
             _ => error,
         })?;
-        Ok(Self { map: Some(mapping), path: path.to_owned(), direct_file: OnceLock::new() })
+        Ok(Self { map: Some(mapping) })
     }
 
     #[inline]
     pub(crate) fn bytes(&self) -> &[u8] {
         self.map.as_deref().unwrap_or_default()
-    }
-
-    /// The file, opened with `O_DIRECT` at the first call. `None` if that failed: no direct I/O, or
-    /// the file was deleted.
-    pub(crate) fn direct_file(&self) -> Option<&File> {
-        let open = || File::options().read(true).custom_flags(libc::O_DIRECT).open(&self.path).ok();
-        self.direct_file.get_or_init(open).as_ref()
-    }
-
-    /// Whether the page that contains `offset` is in the page cache. True if the kernel does not
-    /// say.
-    #[allow(unsafe_code)]
-    pub(crate) fn is_cached(&self, offset: usize) -> bool {
-        // SAFETY: `sysconf` has no preconditions.
-        let kernel_page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
-        // `mincore` needs the start of a page of the kernel, which may be larger than the file's
-        // pages of 4 KiB.
-        let page = &self.bytes()[offset - offset % kernel_page_bytes..][..1];
-        let mut residency = 1_u8;
-        // SAFETY: `page` is mapped. `mincore` is asked about one page, so it writes one byte, to
-        // `residency`.
-        unsafe { libc::mincore(page.as_ptr().cast_mut().cast(), 1, &raw mut residency) };
-        residency & 1 != 0
     }
 
     /// Calls `madvise` for a byte range. Errors are ignored, because the advice is only a hint.
@@ -92,9 +61,6 @@ impl MappedFile {
 
 impl Drop for MappedFile {
     fn drop(&mut self) {
-        // Close the `O_DIRECT` descriptor before a background thread unmaps the file. Dropping the
-        // last reference to a deleted file frees its blocks, which must not stall this thread.
-        self.direct_file.take();
         if let Some(map) = self.map.take() {
             UNMAPPER.send(map).ok();
         }
@@ -121,22 +87,5 @@ pub(crate) fn prefetch_lines(bytes: &[u8], lines: usize) {
         unsafe {
             std::arch::asm!("prfm pldl1keep, [{}]", in(reg) address, options(nostack, readonly));
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_page_is_cached_only_after_it_was_read() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        // Unlike a write, this puts nothing into the page cache.
-        file.as_file().set_len(4096).unwrap();
-        let map = MappedFile::open(file.path()).unwrap();
-        assert!(!map.is_cached(0));
-        assert!(!map.is_cached(100), "an offset within the kernel's page");
-        assert_eq!(map.bytes()[0], 0);
-        assert!(map.is_cached(0));
     }
 }

@@ -219,11 +219,7 @@ impl PrefetchedEntries {
 /// Reads the store's pages that the requests at `positions` of `batch` will need, and looks up
 /// their keys. Runs on another thread.
 fn prefetch_commands(view: &View, batch: Arc<Batch>, positions: Range<usize>) -> PreparedEntry {
-    // Look keys up with direct I/O only if all requests are puts. Other requests read the same
-    // pages again when they are applied, and so need them in the page cache.
-    let are_all_puts = batch.commands()[positions.clone()].iter().all(is_put);
-    let residence = if are_all_puts { Residence::uncached_if_possible() } else { Residence::Disk };
-    let look_ups = store::look_up_puts(view, &batch, positions.clone(), residence);
+    let look_ups = store::look_up_puts(view, &batch, positions.clone(), Residence::Disk);
     for command in &batch.commands()[positions] {
         store::prefetch(view, command, PREFETCH_BYTES_PER_COMMAND);
     }

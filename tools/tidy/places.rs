@@ -36,7 +36,7 @@ pub const UNSAFE_FILES: &[&str] = &[
     "wal/src/disk/map.rs",               // mapped log segments, read at recovery
     "src/engine/map.rs",                 // the mapped files of the store; prefetch instructions
     "src/start/repair/restart.rs",       // the handler of SIGBUS
-    "wal/src/disk/ring.rs",              // writes and reads of the engine's files on a ring
+    "wal/src/disk/ring.rs",              // writes of the engine's files on a ring
     "src/store/tree/map.rs",             // the mapped checkpoint of an earlier release
     "src/runtime/allocator.rs",          // an option of mimalloc that its crate does not offer
     "src/runtime/polled.rs",             // descriptors registered with tokio

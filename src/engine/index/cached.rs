@@ -11,7 +11,7 @@ use urd_base::ids::Revision;
 
 use crate::damage::Checked;
 use crate::run::filter::KeyHash;
-use crate::run::{IndexEntry, Residence, Run, descend, newest_entries};
+use crate::run::{IndexEntry, Residence, Run, descend};
 
 const ESTIMATED_PAYLOAD_BYTES: usize = 16;
 
@@ -78,7 +78,9 @@ impl CachedLookUps {
             descents.iter().map(|it| it.key.len() + ESTIMATED_PAYLOAD_BYTES).sum(),
         );
         let mut keys = Vec::with_capacity(descents.len());
-        newest_entries(&descents, residence, |key, entry| {
+        for descent in &descents {
+            let key = descent.key;
+            let entry = descent.newest_entry()?;
             let begin = keys_and_payloads.len();
             keys_and_payloads.extend_from_slice(key);
             let key_range = begin..keys_and_payloads.len();
@@ -91,7 +93,7 @@ impl CachedLookUps {
                 payload: &[],
             });
             keys.push(CachedKey { key_range, payload_end: keys_and_payloads.len(), entry });
-        })?;
+        }
         Ok(Self {
             index_identity: Arc::clone(index_identity),
             stale_from: runs.last().map_or(Revision(0), |run| run.footer.newest_revision),

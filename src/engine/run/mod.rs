@@ -25,7 +25,7 @@ pub(crate) use self::merge::Merge;
 pub use self::node::IndexEntry;
 pub(crate) use self::node::RunNode;
 pub use self::prefetch::Residence;
-pub(crate) use self::prefetch::{descend, newest_entries};
+pub(crate) use self::prefetch::descend;
 pub use self::queue::Direction;
 pub(crate) use self::queue::RunQueue;
 use crate::blob::Blob;

@@ -94,7 +94,7 @@ pub(crate) struct RunNode<'a> {
     /// Length of the prefix that all keys have in common.
     prefix_bytes: u8,
     /// The run's data that contains the node, for damage reports. `None` for a node in the write
-    /// buffer or in a verified copy.
+    /// buffer.
     blob: Option<&'a Blob>,
 }
 

@@ -3,29 +3,18 @@
 //! One look-up misses the cache at a filter, and twice at each of the lower nodes, and each miss
 //! waits for the one before. Here all keys take each step together, so their misses overlap.
 
-use std::cell::Cell;
 use std::sync::Arc;
-
-use urd_wal::disk::ring;
 
 use super::build::leaf_end;
 use super::filter::{BLOCK_BYTES, KeyHash};
 use super::node::BRANCH_BYTES;
-use super::{IndexEntry, Run, RunNode, find_newest};
-use crate::blob::PAGE_BYTES;
+use super::{IndexEntry, Run, find_newest};
 use crate::change::ChangeId;
 use crate::damage::Checked;
-use crate::map::{CACHE_LINE_BYTES, DirectRead, prefetch_lines};
+use crate::map::{CACHE_LINE_BYTES, prefetch_lines};
 
 /// Bloom filters of runs below this size are not prefetched: they are in the CPU's cache anyway.
 const PREFETCHED_RUN_BYTES_MIN: usize = 256 << 10;
-/// One in this many uncached leaves is read through the page cache, so that frequently used leaves
-/// become cached.
-const CACHE_ONE_LEAF_IN: u32 = 32;
-
-thread_local! {
-    static UNCACHED_LEAF_COUNT: Cell<u32> = const { Cell::new(0) };
-}
 
 /// Whether a batch of look-ups expects the index nodes in memory or on the disk, which decides how
 /// it prefetches them.
@@ -35,17 +24,6 @@ pub enum Residence {
     /// The index may be on disk: a batch of look-ups prefetches the leaves of all its keys before
     /// it reads the first leaf.
     Disk,
-    /// Reads most uncached index leaves with `O_DIRECT`, past the page cache. For keys that are not
-    /// read again soon.
-    DiskUncached,
-}
-
-impl Residence {
-    /// [`Residence::DiskUncached`] if the calling thread has a ring for direct reads, or else
-    /// [`Residence::Disk`].
-    pub fn uncached_if_possible() -> Self {
-        if ring::is_available() { Self::DiskUncached } else { Self::Disk }
-    }
 }
 
 /// One key's descent from the root of a run to a leaf.
@@ -86,11 +64,9 @@ impl<'r> Descent<'r, '_> {
             Residence::Disk if self.levels_left == 0 => {
                 run.blob.prefetch_from_disk(offset..leaf_end(offset))
             }
-            // `newest_entries` reads such a leaf later, with `O_DIRECT`.
-            Residence::DiskUncached if self.levels_left == 0 => {}
             // Prefetch a B-tree branch node from disk only before its first read: frequent reads
             // then keep it in memory.
-            Residence::Disk | Residence::DiskUncached if !run.blob.was_page_read(offset) => {
+            Residence::Disk if !run.blob.was_page_read(offset) => {
                 run.blob.prefetch_from_disk(offset..offset + BRANCH_BYTES);
             }
             _ => run.prefetch_slots(offset),
@@ -98,48 +74,11 @@ impl<'r> Descent<'r, '_> {
         Ok(())
     }
 
-    /// Prepares an `O_DIRECT` read of the key's index leaf. `None` if the leaf is in the page
-    /// cache. Also `None` for one in `CACHE_ONE_LEAF_IN` uncached leaves, which is read into the
-    /// page cache instead, so that frequently used leaves become cached.
-    fn direct_read_if_uncached(&self) -> Option<DirectRead<'r>> {
-        let blob = &self.current_run()?.blob;
-        let leaf_range = self.node_offset..leaf_end(self.node_offset);
-        let read = blob.direct_read_if_uncached(&leaf_range)?;
-        UNCACHED_LEAF_COUNT.set((UNCACHED_LEAF_COUNT.get() + 1) % CACHE_ONE_LEAF_IN);
-        if UNCACHED_LEAF_COUNT.get() == 0 {
-            blob.prefetch_from_disk(leaf_range);
-            return None;
-        }
-        Some(read)
-    }
-
-    /// Parses an index leaf from a copy of its pages. `None` if that is short or damaged: then the
-    /// mapped file is read.
-    fn parse_leaf_copy<'c>(&self, copy: &'c [u8]) -> Option<RunNode<'c>> {
-        let blob = &self.current_run()?.blob;
-        let offset_in_page = self.node_offset % PAGE_BYTES;
-        let mut pages =
-            (self.node_offset - offset_in_page..).step_by(PAGE_BYTES).zip(copy.chunks(PAGE_BYTES));
-        if !pages.all(|(page_offset, page)| blob.is_page_intact(page_offset, page)) {
-            return None;
-        }
-        let leaf = copy.get(offset_in_page..)?;
-        // A verified copy cannot change, so the node needs no file to name in a report of damage.
-        RunNode::parse(None, leaf.get(..RunNode::length(leaf))?)
-    }
-
-    /// The looked-up key's newest index entry, if it has one. `copy` has the pages of its leaf, if
-    /// `O_DIRECT` has read them.
+    /// The key's newest index entry, if it has one.
     #[inline]
-    fn newest_entry<'c>(&self, copy: Option<&'c [u8]>) -> Checked<Option<IndexEntry<'c>>>
-    where
-        'r: 'c,
-    {
+    pub(crate) fn newest_entry(&self) -> Checked<Option<IndexEntry<'r>>> {
         let Some(run) = self.current_run() else { return Ok(None) };
-        let leaf = match copy.and_then(|it| self.parse_leaf_copy(it)) {
-            Some(leaf) => leaf,
-            None => run.node(self.node_offset)?.0,
-        };
+        let (leaf, _) = run.node(self.node_offset)?;
         let index = leaf.count_before(self.key, ChangeId::MAX)?;
         let runs = match leaf.get(index)? {
             Some(entry) if entry.key == self.key => return Ok(Some(entry)),
@@ -205,31 +144,6 @@ pub(crate) fn descend<'r, 'k>(
     Ok(descents)
 }
 
-/// Finishes a batch of look-ups: calls `on_entry` with each key and its newest index entry, if it
-/// has one.
-#[inline]
-pub(crate) fn newest_entries(
-    descents: &[Descent<'_, '_>],
-    residence: Residence,
-    mut on_entry: impl FnMut(&[u8], Option<IndexEntry<'_>>),
-) -> Checked<()> {
-    if residence != Residence::DiskUncached {
-        for descent in descents {
-            on_entry(descent.key, descent.newest_entry(None)?);
-        }
-        return Ok(());
-    }
-    // Read the leaves that are not in the page cache with `O_DIRECT`, all at once. The others are
-    // read from the mapping.
-    let reads: Vec<_> = descents.iter().map(Descent::direct_read_if_uncached).collect();
-    ring::read_all(&reads, |leaf_copies| {
-        for (descent, leaf_copy) in descents.iter().zip(leaf_copies) {
-            on_entry(descent.key, descent.newest_entry(*leaf_copy)?);
-        }
-        Ok(())
-    })
-}
-
 impl Run {
     /// Starts to read this index run's Bloom filter and page checksums into the page cache.
     pub(crate) fn request_filter(&self) {
@@ -241,54 +155,5 @@ impl Run {
         let from_block =
             self.blob.raw_bytes().get(self.filter_block_offset(hash)..).unwrap_or_default();
         prefetch_lines(from_block, BLOCK_BYTES.div_ceil(CACHE_LINE_BYTES));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::fs::FileExt;
-
-    use urd_base::ids::Revision;
-
-    use super::*;
-    use crate::blob::{Blob, BlobStorage, FileChecksummer};
-    use crate::map::MappedFile;
-    use crate::run::build::RunBuilder;
-
-    /// The file of a run with the keys 0 to 1999, in about 60 leaves.
-    fn run_file() -> Vec<u8> {
-        let mut builder = RunBuilder::new(0, Revision(0));
-        let mut body = Vec::new();
-        for number in 0..2000_u32 {
-            let entry = IndexEntry {
-                key: &number.to_be_bytes(),
-                id: ChangeId::default(),
-                is_live: true,
-                was_live: false,
-                payload: &[7; 100],
-            };
-            builder.push(&entry, None, &mut body);
-        }
-        builder.finish(&mut body);
-        FileChecksummer::default().finish(body)
-    }
-
-    #[test]
-    fn a_descent_for_direct_reads_keeps_its_leaf_out_of_the_page_cache() {
-        // A hole replaces the first leaves. It is not cached, and a prefetch would cache it without
-        // waiting for the disk.
-        let hole_bytes = 64 << 10;
-        let file = tempfile::NamedTempFile::new().unwrap();
-        file.as_file().write_all_at(&run_file()[hole_bytes..], hole_bytes as u64).unwrap();
-        let map = || MappedFile::open(file.path()).unwrap();
-        let blob = Blob::of_file("run".to_owned(), 1, BlobStorage::Mapped(map())).unwrap();
-        blob.expect_scattered_reads(true);
-        let runs = [Arc::new(Run::open(blob).unwrap())];
-
-        let first_key: &[u8] = &[0; 4];
-        let descents = descend(&runs, [first_key].into_iter(), Residence::DiskUncached).unwrap();
-        assert!(descents[0].current_run().is_some());
-        assert_eq!(descents[0].node_offset, 0);
-        assert!(!map().is_cached(0));
     }
 }

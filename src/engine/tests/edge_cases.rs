@@ -214,13 +214,13 @@ fn a_checkpoint_whose_keys_are_all_gone_opens_again_and_again() {
 
 #[test]
 fn leaves_that_are_not_cached_give_the_same_entries() {
-    // The usual directory for temporary files may have no direct reads.
+    // The usual directory for temporary files may be in memory.
     let directory = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap());
     let directory = directory.unwrap();
     let disk = urd_wal::disk::plain::PlainDisk::open(directory.path()).unwrap();
     let mut engine = small_engine();
     let mut revision = 0;
-    // Some leaves are longer than a read.
+    // Some leaves are longer than a page.
     let key = |number| [key(number), vec![0; if number % 999 == 0 { 9000 } else { 0 }]].concat();
     for number in (0..30_000).step_by(2) {
         write(&mut engine, &mut revision, &key(number), Some(b""));
@@ -241,9 +241,8 @@ fn leaves_that_are_not_cached_give_the_same_entries() {
         engine.expect_scattered_reads(true);
         let numbers = (first..30_000).step_by(333);
         let keys: Vec<_> = numbers.clone().map(key).collect();
-        urd_wal::disk::ring::enable();
         engine.cache_look_ups(
-            engine.look_up(keys.iter().map(Vec::as_slice), Residence::DiskUncached).unwrap(),
+            engine.look_up(keys.iter().map(Vec::as_slice), Residence::Disk).unwrap(),
         );
         for (number, key) in numbers.zip(&keys) {
             let found =

@@ -1,4 +1,4 @@
-//! An io_uring ring for each thread that writes or reads the engine's files.
+//! An io_uring ring for each thread that writes the engine's files.
 //!
 //! Each call waits for its requests, so none is in flight between calls.
 #![allow(unsafe_code)]
@@ -14,14 +14,12 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use io_uring::types::{Fd, FsyncFlags};
 use io_uring::{IoUring, opcode, squeue};
-use memmap2::MmapMut;
 use rustix::io::Errno;
 
-/// The most reads of one call of [`read_all`].
-const READS_MAX: usize = 128;
-const READ_BYTES_MAX: usize = 8192;
 /// The most pieces that are written or flushed while the next one is computed.
 const PIECES_IN_FLIGHT: usize = 2;
+/// Each piece takes a write and at most one flush.
+const RING_ENTRIES: u32 = 2 * PIECES_IN_FLIGHT as u32;
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 
@@ -36,26 +34,23 @@ pub fn enable() {
 
 /// Whether the calling thread has a ring. The kernel may refuse one for lack of descriptors or
 /// locked memory.
-pub fn is_available() -> bool {
+pub(super) fn is_available() -> bool {
     IS_ENABLED.load(Relaxed) && RING.with_borrow(Option::is_some)
 }
 
 struct Ring {
     uring: IoUring,
-    /// A place for each read, aligned for `O_DIRECT`.
-    buffer: MmapMut,
 }
 
 impl Ring {
-    /// Sets up an io_uring and the buffer for its reads. `None` if the kernel refuses either.
+    /// `None` if the kernel refuses an io_uring.
     fn new() -> Option<Self> {
         // The flags spare the thread an interrupt for each completion. They need Linux 6.1, so
         // retry without them.
-        let entries = READS_MAX as u32;
         let deferred =
-            IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(entries);
-        let uring = deferred.or_else(|_| IoUring::new(entries)).ok()?;
-        Some(Self { uring, buffer: MmapMut::map_anon(READS_MAX * READ_BYTES_MAX).ok()? })
+            IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(RING_ENTRIES);
+        let uring = deferred.or_else(|_| IoUring::new(RING_ENTRIES)).ok()?;
+        Some(Self { uring })
     }
 
     /// Adds a request to the submission queue, without submitting it.
@@ -97,46 +92,6 @@ impl Ring {
             result.map_err(|_| io::Error::from_raw_os_error(-completion.result())),
         )
     }
-}
-
-/// Reads ranges of files that are open with `O_DIRECT`, all at once. `consume` gets the bytes of
-/// each. It gets `None` for a read that is absent, is too long or has failed, for those after the
-/// first 128, and for all if the thread has no ring.
-pub fn read_all<T>(
-    reads: &[Option<(&File, Range<usize>)>],
-    consume: impl FnOnce(&[Option<&[u8]>]) -> T,
-) -> T {
-    if reads.iter().all(Option::is_none) || !is_available() {
-        return consume(&vec![None; reads.len()]);
-    }
-    RING.with_borrow_mut(|ring| {
-        let ring = ring.as_mut().expect("invariant: the ring is available");
-        let mut submitted = 0;
-        let buffer_start = ring.buffer.as_mut_ptr();
-        for (number, read) in reads.iter().take(READS_MAX).enumerate() {
-            let Some((file, range)) = read else { continue };
-            if range.len() > READ_BYTES_MAX {
-                continue;
-            }
-            let destination = buffer_start.wrapping_add(number * READ_BYTES_MAX);
-            let read = opcode::Read::new(Fd(file.as_raw_fd()), destination, range.len() as u32);
-            // SAFETY: each read has its own part of the buffer, and all completions are taken
-            // below.
-            unsafe { ring.push(&read.offset(range.start as u64).build().user_data(number as u64)) };
-            submitted += 1;
-        }
-        ring.submit_and_wait_for(submitted);
-        let completions: Vec<_> = (0..submitted).map(|_| ring.next_completion()).collect();
-        let mut copies = vec![None; reads.len()];
-        for (number, result) in completions {
-            let number = number as usize;
-            let wanted_bytes = reads[number].as_ref().map_or(0, |(_, range)| range.len());
-            if result.is_ok_and(|bytes| bytes == wanted_bytes) {
-                copies[number] = Some(&ring.buffer[number * READ_BYTES_MAX..][..wanted_bytes]);
-            }
-        }
-        consume(&copies)
-    })
 }
 
 /// Writes each `(offset, bytes)` to `file`, with an `fdatasync` after every `bytes_per_sync` bytes.
@@ -318,18 +273,5 @@ mod tests {
         }
         let file = File::options().write(true).open("/dev/null").unwrap();
         write_pieces(&file, pieces(), 1001).expect("a shorter remainder is not flushed");
-    }
-
-    #[test]
-    fn only_whole_reads_are_returned() {
-        let file = tempfile::tempfile().unwrap();
-        write_pieces(&file, pieces(), usize::MAX).unwrap();
-        let read = |range| Some((&file, range));
-        let mut reads = vec![read(100..102), None, read(999..1001), read(0..READ_BYTES_MAX + 1)];
-        reads.resize(READS_MAX + 1, read(999..1000));
-        read_all(&reads, |copies| {
-            assert_eq!(copies[..5], [Some(&[8, 8][..]), None, None, None, Some(&[0])]);
-            assert_eq!(copies[READS_MAX - 1..], [Some(&[0][..]), None]);
-        });
     }
 }
