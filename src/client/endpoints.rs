@@ -35,8 +35,23 @@ use crate::tls::{TlsFailure, TlsIdentity};
 /// End of the status text if etcd may have carried out the request.
 const OUTCOME_UNKNOWN: &str = "; it is not known whether the request was carried out";
 
-/// The reason why the endpoint of a learner is not used.
-pub const LEARNER: &str = "it is a learner";
+/// Why an endpoint cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum EndpointError {
+    #[error("it is a learner")]
+    Learner,
+    /// The cluster has refused the login, so other endpoints would refuse it too.
+    #[error("{}", .0.message())]
+    Refused(Status),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<String> for EndpointError {
+    fn from(reason: String) -> Self {
+        Self::Other(reason)
+    }
+}
 
 /// Start of the status text if no endpoint can be used in time. The reason of each endpoint
 /// follows.
@@ -153,7 +168,7 @@ impl ServerPolicy {
 
     /// Connects to an endpoint, logs in, and checks by `Status` that its member can be used. Has no
     /// timeout.
-    async fn open_usable(&self, target: &Arc<Target>) -> Result<TargetLink, Unusable<Status>> {
+    async fn open_usable(&self, target: &Arc<Target>) -> Result<TargetLink, EndpointError> {
         let endpoint = target.connector.endpoint(self.timing).map_err(unusable_endpoint)?;
         let endpoint = match self.role {
             ClientRole::ForwardsCalls => endpoint
@@ -175,23 +190,24 @@ impl ServerPolicy {
             // for `Status`.
             Err(_) => return Ok(link),
         };
-        self.check_member(&status).map_err(Unusable::Endpoint)?;
+        self.check_member(&status)?;
         Ok(link)
     }
 
     /// The first usable member sets the expected cluster id.
-    fn check_member(&self, status: &pb::StatusResponse) -> Result<(), String> {
+    fn check_member(&self, status: &pb::StatusResponse) -> Result<(), EndpointError> {
         if status.leader == 0 {
-            return Err("it has no leader".to_owned());
+            return Err(unusable_endpoint("it has no leader"));
         }
         if status.is_learner && self.skips_learners() {
-            return Err(LEARNER.to_owned());
+            return Err(EndpointError::Learner);
         }
         let cluster_id = status.header.as_ref().map_or(0, |header| header.cluster_id);
         match self.cluster_id.get() {
             Some(expected_id) if expected_id != cluster_id => Err(format!(
                 "it belongs to another cluster ({cluster_id:x} instead of {expected_id:x})"
-            )),
+            )
+            .into()),
             _ => {
                 self.cluster_id.set(Some(cluster_id));
                 Ok(())
@@ -200,7 +216,7 @@ impl ServerPolicy {
     }
 
     /// [`Policy::log_in`] without a timeout.
-    async fn fetch_token(&self, link: &TargetLink) -> Result<Option<Bytes>, Unusable<Status>> {
+    async fn fetch_token(&self, link: &TargetLink) -> Result<Option<Bytes>, EndpointError> {
         let login = match &self.credentials {
             ClientCredentials::Password { user, password } => pb::AuthenticateRequest {
                 name: user.clone(),
@@ -211,11 +227,11 @@ impl ServerPolicy {
             ClientCredentials::None | ClientCredentials::PasswordFile { .. } => return Ok(None),
         };
         link.authenticate(login).await.map_err(|status| match status {
-            _ if self.is_refused_by_learner(&status) => unusable_endpoint(LEARNER),
+            _ if self.is_refused_by_learner(&status) => EndpointError::Learner,
             _ if is_broken(&status) || status.code() == Code::Unavailable => {
                 unusable_endpoint(failure_text(&status))
             }
-            _ => Unusable::Refused(status),
+            _ => EndpointError::Refused(status),
         })
     }
 
@@ -395,23 +411,20 @@ impl Endpoints {
 
     pub(super) async fn statuses(
         self: Rc<Self>,
-    ) -> Vec<(String, Result<pb::StatusResponse, String>)> {
+    ) -> Vec<(String, Result<pb::StatusResponse, EndpointError>)> {
         self.run_on_each(async |endpoints, target| {
-            match endpoints.policy.open_usable(&target).await {
-                Ok(link) => link.status().await.map_err(|status| failure_text(&status)),
-                Err(Unusable::Endpoint(reason)) => Err(reason),
-                Err(Unusable::Refused(status)) => Err(status.message().to_owned()),
-            }
+            let link = endpoints.policy.open_usable(&target).await?;
+            link.status().await.map_err(|status| unusable_endpoint(failure_text(&status)))
         })
         .await
     }
 
     /// Runs `work` on all endpoints concurrently, within the dial timeout. Returns the URL and
     /// outcome of each.
-    pub(super) async fn run_on_each<T: 'static>(
+    pub(super) async fn run_on_each<T: 'static, E: From<String> + 'static>(
         self: Rc<Self>,
-        work: impl AsyncFnOnce(Rc<Self>, Arc<Target>) -> Result<T, String> + Copy + 'static,
-    ) -> Vec<(String, Result<T, String>)> {
+        work: impl AsyncFnOnce(Rc<Self>, Arc<Target>) -> Result<T, E> + Copy + 'static,
+    ) -> Vec<(String, Result<T, E>)> {
         let deadline = Instant::now() + self.policy.timing.dial_timeout;
         let start_task =
             |target| tokio::task::spawn_local(run_until(deadline, work(Rc::clone(&self), target)));
@@ -419,7 +432,8 @@ impl Endpoints {
         let tasks: Vec<_> = targets.iter().cloned().map(start_task).collect();
         let mut outcomes = Vec::new();
         for (target, task) in targets.iter().zip(tasks) {
-            let outcome = task.await.ok().flatten().unwrap_or_else(|| Err(NO_RESPONSE.to_owned()));
+            let outcome =
+                task.await.ok().flatten().unwrap_or_else(|| Err(NO_RESPONSE.to_owned().into()));
             outcomes.push((target.url.to_string(), outcome));
         }
         outcomes
@@ -468,15 +482,20 @@ fn urls_of(targets: &[Arc<Target>]) -> Vec<String> {
     targets.iter().map(|target| target.url.to_string()).collect()
 }
 
-fn unusable_endpoint(reason: impl Into<String>) -> Unusable<Status> {
-    Unusable::Endpoint(reason.into())
+fn unusable_endpoint(reason: impl Into<String>) -> EndpointError {
+    EndpointError::Other(reason.into())
 }
 
 async fn run_until_or_unusable<T>(
     deadline: Instant,
-    work: impl Future<Output = Result<T, Unusable<Status>>>,
+    work: impl Future<Output = Result<T, EndpointError>>,
 ) -> Result<T, Unusable<Status>> {
-    run_until(deadline, work).await.unwrap_or_else(|| Err(unusable_endpoint(NO_RESPONSE)))
+    match run_until(deadline, work).await {
+        Some(Ok(output)) => Ok(output),
+        Some(Err(EndpointError::Refused(status))) => Err(Unusable::Refused(status)),
+        Some(Err(error)) => Err(Unusable::Endpoint(error.to_string())),
+        None => Err(Unusable::Endpoint(NO_RESPONSE.to_owned())),
+    }
 }
 
 pub(super) fn failure_text(status: &Status) -> String {

@@ -70,7 +70,7 @@ use urd_proto::etcdserverpb::{
 pub use self::call::Metadata;
 use self::call::{AUTH_NOT_ENABLED, AUTHENTICATE};
 use self::endpoints::{ClientRole, Endpoints, KEEP_ALIVE, NO_LEADER, ServerPolicy, TargetLink};
-pub use self::endpoints::{LEARNER, StartError, UNREACHABLE};
+pub use self::endpoints::{EndpointError, StartError, UNREACHABLE};
 use self::failover::Timeout;
 pub use self::raw::Raw;
 pub use urd_base::credentials::ClientCredentials;
@@ -240,7 +240,7 @@ impl Client {
     }
 
     /// Each endpoint's URL, with its member's status or the reason why the endpoint cannot be used.
-    pub fn statuses(&self) -> ClientCall<'_, Vec<(String, Result<StatusResponse, String>)>> {
+    pub fn statuses(&self) -> ClientCall<'_, Vec<(String, Result<StatusResponse, EndpointError>)>> {
         Box::pin(async move {
             let asked =
                 self.run_on_thread(|endpoints| async move { Ok(endpoints.statuses().await) }).await;

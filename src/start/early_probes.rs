@@ -12,7 +12,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures_lite::future::yield_now;
-use urd_api::http::starting::Starting;
+use urd_api::http::starting::{NotReady, Starting};
 use urd_net::{self as net, accept_all};
 use urd_runtime::{sleep, within};
 use urd_system::executor::spawn;
@@ -35,7 +35,7 @@ pub struct EarlyProbes(Option<(Sender<()>, JoinHandle<()>)>);
 impl EarlyProbes {
     /// Failed probes show `reason`. `None` if there are no listeners, or if the thread or its
     /// descriptors cannot be created.
-    pub fn start(listeners: &[Listening], reason: &'static str, cpus: &[usize]) -> Option<Self> {
+    pub fn start(listeners: &[Listening], reason: NotReady, cpus: &[usize]) -> Option<Self> {
         if listeners.is_empty() {
             return None;
         }
@@ -76,7 +76,7 @@ impl Drop for EarlyProbes {
 /// connections then get `grace` to finish.
 async fn serve(
     listeners: Vec<Listening>,
-    reason: &'static str,
+    reason: NotReady,
     stop_receiver: Receiver<()>,
     grace: Duration,
 ) {
@@ -123,7 +123,12 @@ mod tests {
             net::ListenerOptions { scope: Scope::Metrics, identity: None, is_tls_optional: false };
         let (end, ended) = mpsc::channel();
         let serving = std::thread::spawn(move || {
-            let serving = serve(vec![(bound, options)], "starting", ended, Duration::from_secs(60));
+            let serving = serve(
+                vec![(bound, options)],
+                NotReady::Other("starting"),
+                ended,
+                Duration::from_secs(60),
+            );
             urd_runtime::Executor::new().unwrap().run(serving);
         });
         let late = TcpStream::connect(address).unwrap();

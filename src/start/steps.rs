@@ -4,6 +4,7 @@ use std::cell::OnceCell;
 use std::sync::{Arc, Once};
 
 use urd_api::http::health::STARTING;
+use urd_api::http::starting::NotReady;
 use urd_api::shard::Publication;
 use urd_base::limits;
 use urd_client::Client;
@@ -71,13 +72,13 @@ enum DataStep<'a> {
 }
 
 impl DataStep<'_> {
-    /// The text that failed probes show during a start with this step.
-    fn probe_status(&self) -> &'static str {
+    /// The reason that failed probes show during a start with this step.
+    fn probe_status(&self) -> NotReady {
         match self {
-            Self::TakeOver(_) => takeover::STATUS,
-            Self::Restore => restoring::STATUS,
-            Self::Repair(_) => session::REPAIR_STATUS,
-            Self::BeginEmpty | Self::Keep => STARTING,
+            Self::TakeOver(_) => NotReady::Other(takeover::STATUS),
+            Self::Restore => NotReady::Other(restoring::STATUS),
+            Self::Repair(_) => NotReady::Repairing,
+            Self::BeginEmpty | Self::Keep => NotReady::Other(STARTING),
         }
     }
 }
@@ -319,7 +320,7 @@ pub(crate) fn answer_probes(config: &Config, reason: &'static str) -> Option<Ear
     let is_first_start = false;
     let certificates = Certificates::load(config, is_first_start).ok()?;
     let metrics = listen::open(Scope::Metrics, config, &certificates, &stop).ok()?;
-    EarlyProbes::start(&metrics, reason, &cpus::of(config).ok()?)
+    EarlyProbes::start(&metrics, NotReady::Other(reason), &cpus::of(config).ok()?)
 }
 
 /// Raises and checks the process's limits, and chooses io_uring or epoll. Returns the CPUs of the

@@ -14,9 +14,6 @@ use urd_rpc::service::Service;
 
 use super::pages::is_monitoring;
 
-/// The reason in a failed probe while the member repairs its files.
-pub const REPAIRING: &str = "the member repairs its files";
-
 const METRICS: &str = "\
 # HELP etcd_server_has_leader 1 if this member knows a leader, otherwise 0.
 # TYPE etcd_server_has_leader gauge
@@ -30,8 +27,25 @@ etcd_server_is_leader 0
 
 /// Answers probes on `--listen-metrics-urls` until the member has opened its data directory.
 pub struct Starting {
-    /// The text with which `/readyz` explains why the member is not ready.
-    pub reason: &'static str,
+    pub reason: NotReady,
+}
+
+/// Why a starting member is not ready.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum NotReady {
+    /// Also sets the metric `urd_damaged`.
+    Repairing,
+    Other(&'static str),
+}
+
+impl NotReady {
+    /// The explanation that `/readyz` shows.
+    pub const fn text(self) -> &'static str {
+        match self {
+            Self::Repairing => "the member repairs its files",
+            Self::Other(text) => text,
+        }
+    }
 }
 
 impl Service for Starting {
@@ -49,12 +63,13 @@ impl Service for Starting {
     }
 }
 
-fn respond(request: &Request<Bytes>, reason: &str) -> Response<Bytes> {
+fn respond(request: &Request<Bytes>, reason: NotReady) -> Response<Bytes> {
     let mut parameters = request.uri().query().unwrap_or_default().split('&');
     match request.uri().path() {
         path if !is_monitoring(path) => not_found(),
         "/metrics" => {
-            let page = format!("{METRICS}urd_damaged {}\n", u8::from(reason == REPAIRING));
+            let page =
+                format!("{METRICS}urd_damaged {}\n", u8::from(reason == NotReady::Repairing));
             with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", page)
         }
         // A starting member passes this check: Kubernetes manifests for an etcd without `/livez`
@@ -69,7 +84,7 @@ fn respond(request: &Request<Bytes>, reason: &str) -> Response<Bytes> {
         path if path.starts_with("/livez") => text(StatusCode::OK, "ok\n"),
         _ => text(
             StatusCode::SERVICE_UNAVAILABLE,
-            format!("[-]linearizable_read failed: {reason}\n\n"),
+            format!("[-]linearizable_read failed: {}\n\n", reason.text()),
         ),
     }
 }

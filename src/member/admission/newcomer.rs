@@ -263,16 +263,16 @@ impl Newcomer {
                     continue;
                 }
                 Ok(AdmissionResponse::BootstrapPeer(peer)) => {
-                    wait::cluster_mismatch_reason(peer.vote.identity.cluster)
+                    wait::Absence::ClusterMismatch(peer.vote.identity.cluster)
                 }
                 Ok(AdmissionResponse::Restoring) => {
                     self.known_not_running.insert(expected_identity.member);
-                    "it is about to restore a backup".to_owned()
+                    wait::Absence::Other("it is about to restore a backup".to_owned())
                 }
                 Ok(AdmissionResponse::Joining) => {
-                    "it has --initial-cluster-state=existing".to_owned()
+                    wait::Absence::Other("it has --initial-cluster-state=existing".to_owned())
                 }
-                Err(reason) => reason,
+                Err(reason) => wait::Absence::Other(reason),
             };
             missing.push((other, reason));
         }

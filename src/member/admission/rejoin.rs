@@ -95,11 +95,6 @@ pub struct RejoinLeader<'a> {
 }
 
 impl RejoinLeader<'_> {
-    /// Like [`Self::plan_change`], with a refusal as the text that is sent to the newcomer.
-    pub fn decide(&self, request: &RejoinRequest) -> Result<RejoinChange, String> {
-        self.plan_change(request).map_err(|refusal| refusal.to_string())
-    }
-
     pub fn plan_change(&self, request: &RejoinRequest) -> Result<RejoinChange, RejoinRefusal> {
         if !self.leads {
             return Err(RejoinRefusal::NotLeader);

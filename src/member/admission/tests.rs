@@ -9,7 +9,7 @@ use urd_store::Store;
 use urd_store::history::{TERM_NONCES_MAX, TermNonce};
 use urd_store::members::Member;
 
-use super::rejoin::{RejoinChange, RejoinLeader, RejoinRequest};
+use super::rejoin::{RejoinChange, RejoinLeader, RejoinRefusal, RejoinRequest};
 use super::*;
 use crate::published::Published;
 
@@ -265,7 +265,7 @@ fn the_leader_replaces_a_silent_member_in_one_entry_and_keeps_a_learner_one() {
             connected,
             unix_seconds: 1,
         };
-        leader.decide(&RejoinRequest {
+        leader.plan_change(&RejoinRequest {
             member,
             name: "m1".to_owned(),
             peer_urls: urls(1),
@@ -280,7 +280,10 @@ fn the_leader_replaces_a_silent_member_in_one_entry_and_keeps_a_learner_one() {
         assert_eq!((add.replaces, add.disk, add.is_learner), (1, 10, true));
         assert_eq!(add.auto_promotes, learner.is_none());
     }
-    assert!(decide(None, 1, &[MemberId(1), MemberId(3)]).unwrap_err().contains("still answers"));
-    assert!(decide(None, 1, &[]).unwrap_err().contains("too few"));
-    assert!(decide(None, 77, &[MemberId(3)]).unwrap_err().contains("has these peer URLs now"));
+    assert_eq!(
+        decide(None, 1, &[MemberId(1), MemberId(3)]),
+        Err(RejoinRefusal::StillConnected(MemberId(1)))
+    );
+    assert_eq!(decide(None, 1, &[]), Err(RejoinRefusal::NoQuorum));
+    assert_eq!(decide(None, 77, &[MemberId(3)]), Err(RejoinRefusal::UrlsTaken(MemberId(1))));
 }

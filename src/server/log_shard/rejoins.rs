@@ -98,7 +98,7 @@ impl Rejoins {
             connected: &connected,
             unix_seconds: self.shard.unix_seconds(),
         };
-        leader_state.decide(request)
+        leader_state.plan_change(request).map_err(|refusal| refusal.to_string())
     }
 
     /// Adds the learner that replaces a member which an earlier entry has removed. The learner

@@ -41,8 +41,8 @@ use crate::listeners::listen::{self, Listening};
 use crate::listeners::peer_port;
 use crate::member_list::{self, MemberList};
 
-/// The member's status text during a repair, for responses to health probes and for systemd.
-pub(crate) const REPAIR_STATUS: &str = urd_api::http::starting::REPAIRING;
+/// The member's status text during a repair, for peers and for systemd.
+const REPAIR_STATUS: &str = urd_api::http::starting::NotReady::Repairing.text();
 /// A file that describes the last repaired damage. Its modification time is that of the repair.
 pub const REPAIRED_FILE: &str = "repaired";
 /// The subdirectory that keeps a member's old files for inspection, after its data differed from

@@ -25,7 +25,7 @@ use urd_base::history::Timeline;
 use urd_base::ids::{LeaseId, Revision};
 use urd_base::random;
 use urd_base::version::Feature;
-use urd_client::{CALL_TIMEOUT, Client, LEARNER};
+use urd_client::{CALL_TIMEOUT, Client, EndpointError};
 use urd_proto::etcdserverpb::{
     AlarmType, HashKvRequest, HashKvResponse, RangeRequest, RangeResponse,
 };
@@ -427,7 +427,7 @@ async fn check_etcd_members(client: &Client) -> Result<String, String> {
     for (endpoint, status) in client.statuses().await {
         match status {
             Ok(status) => usable.push(format!("{endpoint} has version {}", status.version)),
-            Err(reason) if reason == LEARNER => unusable.push(format!("{endpoint} is a learner")),
+            Err(EndpointError::Learner) => unusable.push(format!("{endpoint} is a learner")),
             Err(reason) => unusable.push(format!("{endpoint} does not answer ({reason})")),
         }
     }

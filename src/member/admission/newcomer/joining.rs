@@ -7,7 +7,7 @@ use urd_base::ids::MemberId;
 use urd_base::version::{Feature, Version};
 use urd_store::members::{Member, has_run};
 
-use super::wait::{self, Wait};
+use super::wait::{Absence, Wait};
 use super::{Admitted, Newcomer, NewcomerRole, NewcomerStep};
 use crate::admission::handshake_identity::{describe_log, may_be_same_log};
 use crate::admission::messages::RunningMember;
@@ -15,10 +15,10 @@ use crate::admission::rejoin::{RejoinRequest, find_by_peer_urls};
 
 impl Newcomer {
     /// If there is a reason, the caller treats `member` as if it had not responded.
-    pub(super) fn reason_not_to_join(&self, member: &RunningMember) -> Option<String> {
+    pub(super) fn reason_not_to_join(&self, member: &RunningMember) -> Option<Absence> {
         let own_identity = self.plan.identity;
         if self.cluster().is_some_and(|cluster| cluster != member.cluster) {
-            return Some(wait::cluster_mismatch_reason(member.cluster));
+            return Some(Absence::ClusterMismatch(member.cluster));
         }
         // An empty directory fits any log. A restored one fits only a log that began with the same
         // data, and in which this member has had no other directory.
@@ -34,10 +34,10 @@ impl Newcomer {
             return None;
         }
         let log = describe_log(member.handshake_identity.log);
-        Some(format!(
+        Some(Absence::Other(format!(
             "it runs with other data ({log}). Either restore it from the same backup as this member, or move the data directory \
              of this member away and let it join"
-        ))
+        )))
     }
 
     /// Takes the id that the `running` members list for this process, unless that id has run on

@@ -15,7 +15,7 @@ pub enum Wait {
     Briefly,
     /// Too few peers take part. Each missing one comes with the reason.
     BootstrapPeers {
-        missing: Vec<(InitialMember, String)>,
+        missing: Vec<(InitialMember, Absence)>,
         needs_all: bool,
     },
     DifferentBackups,
@@ -27,10 +27,15 @@ pub enum Wait {
     ClusterUnreachable,
 }
 
-pub(super) fn cluster_mismatch_reason(cluster: ClusterId) -> String {
-    format!(
-        "{CLUSTER_MISMATCH}: its cluster is {cluster}, so its --initial-cluster or its token differs"
-    )
+/// Why a peer does not take part in the bootstrap.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Absence {
+    #[error(
+        "{CLUSTER_MISMATCH}: its cluster is {0}, so its --initial-cluster or its token differs"
+    )]
+    ClusterMismatch(ClusterId),
+    #[error("{0}")]
+    Other(String),
 }
 
 impl Wait {
@@ -38,7 +43,8 @@ impl Wait {
     #[must_use]
     pub fn cluster_mismatch(&self) -> Option<&'static str> {
         let Self::BootstrapPeers { missing, .. } = self else { return None };
-        let is_found = missing.iter().any(|(_, reason)| reason.starts_with(CLUSTER_MISMATCH));
+        let is_found =
+            missing.iter().any(|(_, reason)| matches!(reason, Absence::ClusterMismatch(_)));
         is_found.then_some(CLUSTER_MISMATCH)
     }
 }

@@ -17,7 +17,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use urd_tools::grpc::channel::{CallAnswer, CallRequest, Channel};
-use urd_tools::grpc::failover::FAILOVER_ENDED;
 use urd_tools::grpc::resumer::Resumer;
 use urd_tools::grpc::status::CallError;
 use urd_tools::runtime::Timer;
@@ -124,7 +123,7 @@ fn record_failure(
     if thread.has_failover_ended() && thread.tolerates(&error) {
         // `--duration` is over, so the request is dropped. One that only waited for a connection
         // counts as no error.
-        if !matches!(&error, CallError::Lost(reason) if reason == FAILOVER_ENDED) {
+        if error != CallError::FailoverEnded {
             thread.measurements.borrow_mut().record_tolerated_error(at_ns, error.to_string());
         }
         return Some(ClientState::Ended);

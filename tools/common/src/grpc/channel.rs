@@ -80,7 +80,9 @@ impl Channel {
     ) -> Result<Channel, String> {
         let connected = match connected {
             Some(connected) => connected,
-            None => failover::connect_elsewhere(&*failover, &mut dial).await?,
+            None => failover::connect_elsewhere(&*failover, &mut dial)
+                .await
+                .map_err(|error| error.to_string())?,
         };
         Ok(Channel::new(dial, connected, Some(failover)))
     }
@@ -213,7 +215,7 @@ impl Shared {
             match Box::pin(self.reconnect(&mut dial, disconnection)).await {
                 Ok(new_connection) => connected = new_connection,
                 Err(reason) => {
-                    let error = self.reconnect_error.get_or_init(|| CallError::Lost(reason));
+                    let error = self.reconnect_error.get_or_init(|| reason);
                     return self.exchange.fail_waiting_calls(error);
                 }
             }
@@ -226,15 +228,18 @@ impl Shared {
         &self,
         dial: &mut Dial,
         disconnection: Disconnection,
-    ) -> Result<Connected<SharedCall>, String> {
+    ) -> Result<Connected<SharedCall>, CallError> {
         let Disconnection { has_served, login_error } = disconnection;
         if let Some(error) = login_error
             && !error.is_transient()
         {
-            return Err(error.to_string());
+            return Err(CallError::Lost(error.to_string()));
         }
         let Some(failover) = &self.failover else {
-            return dial.reconnect(has_served).await.map_err(|error| error.to_string());
+            return dial
+                .reconnect(has_served)
+                .await
+                .map_err(|error| CallError::Lost(error.to_string()));
         };
         if !has_served {
             // Avoid a busy loop with servers that accept connections, and refuse all calls.

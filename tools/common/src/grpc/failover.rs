@@ -13,8 +13,6 @@ use super::unary::UnaryError;
 
 /// Pause before another server is tried. Short compared with an election.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// The error of the calls that still wait for a connection when [`Failover::has_ended`].
-pub const FAILOVER_ENDED: &str = "not sent: no further connection is made";
 
 /// A search for the server to try next.
 pub type NextServer<'a> = Pin<Box<dyn Future<Output = Result<Dial, String>> + 'a>>;
@@ -63,7 +61,7 @@ pub fn dial_after(dials: &[Dial], dial: &Dial) -> Dial {
 pub(super) async fn connect_elsewhere<T>(
     failover: &dyn Failover,
     dial: &mut Dial,
-) -> Result<Connected<T>, String> {
+) -> Result<Connected<T>, CallError> {
     let begin = Instant::now();
     while !failover.has_ended() {
         let attempt = async {
@@ -72,11 +70,11 @@ pub(super) async fn connect_elsewhere<T>(
         };
         match attempt.await {
             Err(error) if failover.tolerate(&error, begin.elapsed()) => {}
-            connected => return connected,
+            connected => return connected.map_err(CallError::Lost),
         }
         Timer::new(RETRY_PAUSE).await;
     }
-    Err(FAILOVER_ENDED.into())
+    Err(CallError::FailoverEnded)
 }
 
 /// Tells whether an error is transient, so that the request may succeed at another member or later.
@@ -89,7 +87,7 @@ impl MaybeTransient for CallError {
         const UNAVAILABLE: Code = Code(14);
         match self {
             CallError::Status { code, .. } => *code == UNAVAILABLE,
-            CallError::Unprocessed | CallError::Lost(_) => true,
+            CallError::Unprocessed | CallError::Lost(_) | CallError::FailoverEnded => true,
             _ => false,
         }
     }

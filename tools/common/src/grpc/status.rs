@@ -24,6 +24,9 @@ pub enum CallError {
     /// The connection ended before the call did.
     #[error("{0}")]
     Lost(String),
+    /// The call was still waiting for a connection when the channel stopped failing over.
+    #[error("not sent: no further connection is made")]
+    FailoverEnded,
     /// The client dropped the connection, because the server violated HTTP/2.
     #[error("{0}")]
     Protocol(String),

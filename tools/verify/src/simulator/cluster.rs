@@ -584,12 +584,12 @@ impl SimulatedCluster {
             }
             // The log reserves space for a few elections. A process that needs more exits, because
             // its disk is full, or too slow to prepare the next of these small segments.
-            ProcessEnd::Fatal(reason) if reason.contains("the log has no space") => {
+            ProcessEnd::LogFull => {
                 self.lose(id, Loss::Kill);
                 Ok(())
             }
             // The real server would repair itself here. The planted bug has to show up in the data.
-            ProcessEnd::Fatal(_)
+            ProcessEnd::Fatal(_) | ProcessEnd::InconsistentLog(_)
                 if !self.is_calm && self.settings.canary.is_some_and(Canary::splits_logs) =>
             {
                 self.lose(id, Loss::Kill);
@@ -624,7 +624,9 @@ impl SimulatedCluster {
                 self.watchers.leave(id);
                 Ok(())
             }
-            ProcessEnd::Disk(reason) | ProcessEnd::Fatal(reason) => {
+            ProcessEnd::Disk(reason)
+            | ProcessEnd::InconsistentLog(reason)
+            | ProcessEnd::Fatal(reason) => {
                 Err(ClusterChecker::Process.violation(format!("member {id} ends: {reason}")))
             }
         }

@@ -15,6 +15,7 @@ use urd_base::version::{FIRST, Version};
 use urd_engine::EngineError;
 use urd_member::condition::Condition;
 use urd_member::published::Published;
+use urd_member::raft::Fatal;
 use urd_member::repair::RepairCause;
 use urd_member::serving::ServingState;
 use urd_member::{
@@ -23,6 +24,7 @@ use urd_member::{
 use urd_store::View;
 use urd_store::command::raised_version;
 use urd_store::storage::SnapshotExport;
+use urd_wal::AppendError;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::access::{self, Judged};
@@ -59,6 +61,10 @@ pub(super) enum ProcessEnd {
     Removed,
     /// It has met damage in its files.
     Damaged(String),
+    /// The log has used up its reserve.
+    LogFull,
+    /// Its log contradicts its checkpoint or the leader, as after a start from an older copy.
+    InconsistentLog(String),
     /// This must never happen.
     Fatal(String),
 }
@@ -70,6 +76,12 @@ impl ProcessEnd {
             return Self::Damaged(failure.to_string());
         }
         match failure {
+            MemberFailure::Driver(Fatal::Append(AppendError::Full | AppendError::NotReady)) => {
+                Self::LogFull
+            }
+            MemberFailure::Driver(
+                fatal @ (Fatal::Gap { .. } | Fatal::Lost { .. } | Fatal::Diverged { .. }),
+            ) => Self::InconsistentLog(fatal.to_string()),
             MemberFailure::Driver(fatal) => Self::Fatal(fatal.to_string()),
             other => Self::Disk(other.to_string()),
         }

@@ -199,7 +199,7 @@ fn ask_leader(site: &mut DisasterSite, from: usize, peer: usize, request: &Rejoi
     };
     // A simulated member publishes a name that follows from its id.
     let request = RejoinRequest { name: format!("m{}", request.member), ..request.clone() };
-    let change = leader.decide(&request);
+    let change = leader.plan_change(&request);
     let Some(process) = site.machines[peer].process_mut() else { return };
     match change {
         Ok(RejoinChange::Replace(add)) => process.shards.replace_member(add),

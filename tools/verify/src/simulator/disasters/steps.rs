@@ -83,7 +83,7 @@ fn run(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
             Ok(())
         }
         // The real server would repair itself, or exit and keep its data.
-        Err(ProcessEnd::Fatal(reason)) if site.has_old_copies && reason.contains("older copy") => {
+        Err(ProcessEnd::InconsistentLog(_)) if site.has_old_copies => {
             site.kill(machine, 20 * TICK);
             Ok(())
         }

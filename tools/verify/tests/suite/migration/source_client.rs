@@ -82,7 +82,9 @@ async fn calls_survive_new_tokens_and_lost_members() {
 
     root.stay_with(7);
     let found = root.statuses().await;
-    let is_other = |reason: &String| reason.contains("it belongs to another cluster");
+    let is_other = |error: &urd_client::EndpointError| {
+        error.to_string().contains("it belongs to another cluster")
+    };
     assert!(found.iter().any(|(_, found)| found.as_ref().is_err_and(is_other)), "{found:?}");
 }
 
