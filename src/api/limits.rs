@@ -16,7 +16,12 @@ pub struct ServiceLimits {
     pub quota_bytes: i64,
     /// `--compress-values`.
     pub compresses_values: bool,
-    pub roles: Roles,
+    /// `--max-learners`.
+    pub learners_max: u64,
+    /// `--learner-serves-clients`.
+    pub learner_serves_clients: bool,
+    /// `--arbiter`.
+    pub is_arbiter: bool,
     /// Shortest TTL of a lease in seconds. It depends on the election timeout.
     pub lease_ttl_min: i64,
     /// `--election-timeout`.
@@ -37,17 +42,6 @@ pub struct ServiceLimits {
     pub serves_profiles: bool,
     /// `--enable-console`.
     pub console: bool,
-}
-
-/// The settings for learners and arbiters.
-#[derive(Clone, Copy, Debug)]
-pub struct Roles {
-    /// `--max-learners`.
-    pub learners_max: u64,
-    /// `--learner-serves-clients`.
-    pub learner_serves_clients: bool,
-    /// `--arbiter`.
-    pub is_arbiter: bool,
 }
 
 impl ServiceLimits {

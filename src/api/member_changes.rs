@@ -15,7 +15,7 @@ pub(crate) fn new_voter<N: Tasks>(node: &N, peer_urls: Vec<String>) -> MemberAdd
     MemberAdd {
         id: added_member_id(&peer_urls, node.unix_seconds()).0,
         peer_urls,
-        learners_max: node.state().limits.roles.learners_max,
+        learners_max: node.state().limits.learners_max,
         ..MemberAdd::default()
     }
 }

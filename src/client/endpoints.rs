@@ -70,7 +70,7 @@ const REFUSED_BY_LEARNER: &str = "rpc not supported for learner";
 /// Status text of a member without a leader. The request has changed nothing.
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 /// HTTP/2 flow-control window of each stream of a [client that forwards
-/// calls](super::Client::start_passing) for a proxy.
+/// calls](super::Client::start_forwarding) for a proxy.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// HTTP/2 flow-control window of a proxy's connection to the cluster: the maximum, so that an
 /// unread stream blocks no other.

@@ -30,21 +30,21 @@ impl Client {
     /// # Errors
     /// The member's status, or `Unavailable` if no endpoint can be used or the connection breaks
     /// after a write was sent.
-    pub async fn pass(
+    pub async fn forward(
         &self,
         path: &'static str,
         metadata: Metadata,
         request: Bytes,
     ) -> Result<Bytes, Status> {
-        let passing = async move |endpoints: Rc<Endpoints>| {
-            endpoints.pass(path, &metadata, Raw(request)).await
+        let forwarding = async move |endpoints: Rc<Endpoints>| {
+            endpoints.forward(path, &metadata, Raw(request)).await
         };
-        self.run_cancellable(passing).await.map(|Raw(response)| response)
+        self.run_cancellable(forwarding).await.map(|Raw(response)| response)
     }
 
     /// Forwards a client's streaming gRPC call to the cluster. An error in opening it arrives as
     /// the first item of the responses.
-    pub fn pass_stream(
+    pub fn forward_stream(
         &self,
         path: &'static str,
         metadata: Metadata,
@@ -52,7 +52,7 @@ impl Client {
         let (request_sender, request_stream) = request_channel();
         let (sender, receiver) = mpsc::channel(RESPONSES_MAX);
         self.spawn_on_thread(async move |endpoints: Rc<Endpoints>| {
-            let opening = endpoints.pass_stream(path, &metadata, request_stream);
+            let opening = endpoints.forward_stream(path, &metadata, request_stream);
             let opened = tokio::select! {
                 opened = opening => opened,
                 () = sender.closed() => return,
@@ -70,7 +70,7 @@ impl Client {
 
 impl Endpoints {
     /// `CALL_TIMEOUT` limits connecting and retries, but not the wait for a response.
-    async fn pass(
+    async fn forward(
         &self,
         path: &'static str,
         metadata: &Metadata,
@@ -112,7 +112,7 @@ impl Endpoints {
 
     /// Opens a stream for a proxy on the shared connection, without retries. If the connection
     /// breaks or the member cannot serve the stream, later calls go to the next endpoint.
-    async fn pass_stream(
+    async fn forward_stream(
         &self,
         path: &'static str,
         metadata: &Metadata,

@@ -114,9 +114,9 @@ impl Client {
         Client::start_with(source, ClientRole::MakesOwnCalls, timing)
     }
 
-    /// Starts a client that forwards the calls of other clients ([`Client::pass`]). All streams
+    /// Starts a client that forwards the calls of other clients ([`Client::forward`]). All streams
     /// share one connection, because there may be thousands.
-    pub fn start_passing(source: &SourceCluster) -> Result<Client, StartError> {
+    pub fn start_forwarding(source: &SourceCluster) -> Result<Client, StartError> {
         Client::start_with(source, ClientRole::ForwardsCalls, Timing::default())
     }
 

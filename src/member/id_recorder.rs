@@ -55,14 +55,15 @@ impl IdRecorder {
             return None;
         }
         let ids = members.iter().map(|member| MemberId(member.id));
-        let without_recorded_disk = ids.filter(|id| !members.recorded().disks.contains_key(id));
+        let without_recorded_disk =
+            ids.filter(|id| !members.recorded().directory_ids.contains_key(id));
         let new_disks: Vec<(MemberId, DirectoryId)> =
             without_recorded_disk.filter_map(|id| Some((id, world.disk_of(id)?))).collect();
         if members.log().is_some() {
             if new_disks.is_empty() {
                 return None;
             }
-            return Some(Identify::default().with_disks(new_disks));
+            return Some(Identify::default().with_directory_ids(new_disks));
         }
         // The log has no id yet. The store may still have a history, if its data were restored from
         // a backup.
@@ -72,6 +73,6 @@ impl IdRecorder {
             Some(restored) => ClusterHistory { timeline, ..restored.clone() },
             None => ClusterHistory::new(Origin::from_random(self.random.draw()), timeline),
         };
-        Some(Identify::history(members.history(), &new_history).with_disks(new_disks))
+        Some(Identify::history(members.history(), &new_history).with_directory_ids(new_disks))
     }
 }

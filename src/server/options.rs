@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use urd_api::limits::{Roles, ServiceLimits};
+use urd_api::limits::ServiceLimits;
 use urd_api::migration::Migration;
 use urd_base::ids::MemberId;
 use urd_base::{limits, random};
@@ -56,11 +56,9 @@ fn api_limits(config: &Config) -> ServiceLimits {
         watch_progress_interval: config.watch_progress_notify_interval,
         quota_bytes: config.quota_bytes,
         compresses_values: config.compress_values,
-        roles: Roles {
-            learners_max: config.max_learners,
-            learner_serves_clients: config.learner_serves_clients,
-            is_arbiter: config.is_arbiter,
-        },
+        learners_max: config.max_learners,
+        learner_serves_clients: config.learner_serves_clients,
+        is_arbiter: config.is_arbiter,
         lease_ttl_min: config.lease_ttl_min(),
         election_timeout: config.election_timeout,
         gateway: config.enable_grpc_gateway,

@@ -24,7 +24,7 @@ use crate::data_dir::{
 };
 use crate::error::RunError;
 use crate::listeners::certificates;
-use crate::repair::known::KnownMembers;
+use crate::repair::known_members::KnownMembers;
 
 /// Names in `member` that a first start accepts. `etcd` and `urd.reverted` are kept by a take-over
 /// and by a revert.

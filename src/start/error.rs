@@ -125,7 +125,7 @@ pub enum RunError {
     )]
     NotEmpty { revision: Revision },
     #[error("write {path:?}: {source}")]
-    Mark { path: std::path::PathBuf, source: io::Error },
+    MigrationMarker { path: std::path::PathBuf, source: io::Error },
     #[error(transparent)]
     Audit(#[from] urd_monitoring::audit::OpenError),
     #[error(transparent)]

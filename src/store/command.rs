@@ -259,7 +259,7 @@ pub struct MemberAdd {
     /// The added member's [directory id](urd_base::history::DirectoryId), or 0 if it is not known
     /// yet. Needs `Feature::Histories`.
     #[prost(fixed64, tag = "7")]
-    pub disk: u64,
+    pub directory_id: u64,
 }
 
 /// The remaining TTLs of leases, recorded for the next leader. A remaining TTL of 0 means the

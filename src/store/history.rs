@@ -54,7 +54,7 @@ pub struct Identify {
     after: u64,
     /// Directory ids by member. A member that already has one keeps it.
     #[prost(btree_map = "fixed64, fixed64", tag = "3")]
-    disks: BTreeMap<u64, u64>,
+    directory_ids: BTreeMap<u64, u64>,
     #[prost(message, optional, tag = "4")]
     pub nonce: Option<TermNonce>,
 }
@@ -75,8 +75,13 @@ impl Identify {
 
     /// Also records these directory ids.
     #[must_use]
-    pub fn with_disks(mut self, disks: impl IntoIterator<Item = (MemberId, DirectoryId)>) -> Self {
-        self.disks.extend(disks.into_iter().map(|(member, disk)| (member.0, disk.0)));
+    pub fn with_directory_ids(
+        mut self,
+        directory_ids: impl IntoIterator<Item = (MemberId, DirectoryId)>,
+    ) -> Self {
+        self.directory_ids.extend(
+            directory_ids.into_iter().map(|(member, directory_id)| (member.0, directory_id.0)),
+        );
         self
     }
 
@@ -87,11 +92,11 @@ impl Identify {
     }
 
     /// The directory ids in this request, except unknown ones (0).
-    pub fn disks(&self) -> impl Iterator<Item = (MemberId, DirectoryId)> {
-        let to_ids = |(member, disk): (&u64, &u64)| {
-            Some((MemberId(*member), DirectoryId::unless_zero(*disk)?))
+    pub fn directory_ids(&self) -> impl Iterator<Item = (MemberId, DirectoryId)> {
+        let to_ids = |(member, directory_id): (&u64, &u64)| {
+            Some((MemberId(*member), DirectoryId::unless_zero(*directory_id)?))
         };
-        self.disks.iter().filter_map(to_ids)
+        self.directory_ids.iter().filter_map(to_ids)
     }
 
     /// `recorded` is the state before this request.
@@ -123,9 +128,9 @@ impl Identify {
                 &[term.to_be_bytes(), number.to_be_bytes()].concat(),
             )?;
         }
-        for (member, disk) in self.disks() {
-            if !recorded.disks.contains_key(&member) {
-                record_directory_id(engine, member, disk)?;
+        for (member, directory_id) in self.directory_ids() {
+            if !recorded.directory_ids.contains_key(&member) {
+                record_directory_id(engine, member, directory_id)?;
             }
         }
         Ok(())
@@ -140,7 +145,7 @@ pub struct Recorded {
     pub history: Option<ClusterHistory>,
     /// `None` while there is no history, and for restored data until their cluster is formed.
     pub log: Option<LogId>,
-    pub disks: BTreeMap<MemberId, DirectoryId>,
+    pub directory_ids: BTreeMap<MemberId, DirectoryId>,
     /// The newest nonces, in log order.
     pub nonces: Vec<TermNonce>,
 }
@@ -166,9 +171,9 @@ impl Recorded {
         }
         let mut records = TableScan::new(reader, &keys::disk(MemberId(0)), keys::parse_disk_key)?;
         while let Some((member, value)) = records.try_next()? {
-            let disk =
+            let directory_id =
                 value.try_into().ok().map(u64::from_le_bytes).and_then(DirectoryId::unless_zero);
-            recorded.disks.insert(member, disk.ok_or_else(invalid)?);
+            recorded.directory_ids.insert(member, directory_id.ok_or_else(invalid)?);
         }
         Ok(recorded)
     }
@@ -177,7 +182,7 @@ impl Recorded {
 pub(super) fn record_directory_id(
     engine: &mut Engine,
     member: MemberId,
-    disk: DirectoryId,
+    directory_id: DirectoryId,
 ) -> Checked<()> {
-    engine.insert(&keys::disk(member), &disk.0.to_le_bytes())
+    engine.insert(&keys::disk(member), &directory_id.0.to_le_bytes())
 }

@@ -51,8 +51,8 @@ impl MembershipEditor<'_> {
         if request.replaces != 0 {
             self.remove(request.replaces)?;
         }
-        if let Some(disk) = DirectoryId::unless_zero(request.disk) {
-            record_directory_id(self.engine, MemberId(id), disk)?;
+        if let Some(directory_id) = DirectoryId::unless_zero(request.directory_id) {
+            record_directory_id(self.engine, MemberId(id), directory_id)?;
         }
         let member = Member {
             id,

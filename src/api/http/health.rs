@@ -60,7 +60,7 @@ impl Check {
 
     /// The error is the reason shown in the probe's response.
     async fn run<N: LogAccess + MaintenanceAccess>(self, node: &Rc<N>) -> Result<(), String> {
-        let roles = node.state().limits.roles;
+        let limits = &node.state().limits;
         let serving = node.published().serving;
         match self {
             Self::DataCorruption => match node.published().view.alarms(AlarmType::Corrupt)[..] {
@@ -72,8 +72,8 @@ impl Check {
             }
             // An arbiter is usually far away. Like a learner, it must not get a load balancer's
             // traffic.
-            Self::NonLearner if roles.is_arbiter => fail(ARBITER),
-            Self::NonLearner if node.is_learner() && !roles.learner_serves_clients => {
+            Self::NonLearner if limits.is_arbiter => fail(ARBITER),
+            Self::NonLearner if node.is_learner() && !limits.learner_serves_clients => {
                 Err("not supported for learner".to_owned())
             }
             Self::Responsive if node.upkeep().longest_stop() > STALL_WHILE_ALIVE_MAX => {

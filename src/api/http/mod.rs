@@ -79,7 +79,7 @@ async fn serve_clients<N: ApiNode>(
     let mut response = if request.method() == Method::OPTIONS {
         // A CORS preflight needs only the headers.
         Response::new(Body::Whole(Bytes::new()))
-    } else if limits.v2 && v2::is_ours(path) {
+    } else if limits.v2 && v2::is_v2_path(path) {
         if required_auth::is_unmet(&**node) {
             v2_unavailable(&required_auth::unmet_error())
         } else if v3::migration::awaits_etcd_users(&**node) {

@@ -44,7 +44,7 @@ use super::node::ApiNode;
 
 /// Whether a path is `/v2` or below it.
 #[must_use]
-pub fn is_ours(path: &str) -> bool {
+pub fn is_v2_path(path: &str) -> bool {
     below(path, "/v2").is_some()
 }
 
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn knows_its_paths() {
-        assert!(is_ours("/v2") && is_ours("/v2/") && is_ours("/v2/keys"));
-        assert!(!is_ours("/v2x") && !is_ours("/v3/keys") && !is_ours("/"));
+        assert!(is_v2_path("/v2") && is_v2_path("/v2/") && is_v2_path("/v2/keys"));
+        assert!(!is_v2_path("/v2x") && !is_v2_path("/v3/keys") && !is_v2_path("/"));
     }
 }

@@ -185,7 +185,7 @@ fn serve_deep_txn<N: ApiNode>(node: &Rc<N>, message: bytes::Bytes, reply: Box<dy
 /// refuses most calls. An arbiter serves all, because clients that discover endpoints cannot tell
 /// it from other voters.
 fn is_allowed_in_role(node: &impl ApiNode, call: &Call) -> bool {
-    node.state().limits.roles.learner_serves_clients
+    node.state().limits.learner_serves_clients
         || !node.is_learner()
         || is_allowed_on_learner(call.method, &call.message)
 }

@@ -24,7 +24,8 @@ pub struct BootstrapDecision {
     #[serde(rename = "seed")]
     pub restored_from: Option<DataFingerprint>,
     /// The data directories of the peers that took part.
-    pub disks: BTreeMap<MemberId, DirectoryId>,
+    #[serde(rename = "disks")]
+    pub directory_ids: BTreeMap<MemberId, DirectoryId>,
 }
 
 /// Orders the attempts of all proposers. The directory id makes each ballot unique.

@@ -31,7 +31,8 @@ const DISKS_MAX: usize = 2048;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HandshakeIdentity {
     pub log: Option<LogId>,
-    pub disks: BTreeMap<MemberId, DirectoryId>,
+    #[serde(rename = "disks")]
+    pub directory_ids: BTreeMap<MemberId, DirectoryId>,
     #[serde(rename = "marks")]
     pub nonces: TermNonces,
     /// `None` before version 13, and while the member repairs its files.
@@ -73,8 +74,8 @@ impl HandshakeIdentity {
         }
         // Do not return early on a `Disk` mismatch, because a `Split` takes precedence.
         let mut verdict = Ok(());
-        for (&member, &peer_knows) in &peer_identity.disks {
-            let Some(&self_knows) = self.disks.get(&member) else { continue };
+        for (&member, &peer_knows) in &peer_identity.directory_ids {
+            let Some(&self_knows) = self.directory_ids.get(&member) else { continue };
             if self_knows == peer_knows {
                 continue;
             }
@@ -95,13 +96,16 @@ impl HandshakeIdentity {
         let log_id = self.log.map(|log_id| log_id.encode()).unwrap_or_default();
         out.put_u8(u8::try_from(log_id.len()).expect("invariant: the id of a log is short"));
         out.put_slice(&log_id);
-        let other_disks = self.disks.iter().filter(|(member, _)| **member != own);
+        let other_disks = self.directory_ids.iter().filter(|(member, _)| **member != own);
         // Our own directory comes first, so that the limit never drops it.
-        let own_disk = self.disks.get_key_value(&own);
-        let disks: Vec<_> = own_disk.into_iter().chain(other_disks).take(DISKS_MAX).collect();
-        out.put_u32_le(u32::try_from(disks.len()).expect("invariant: there are DISKS_MAX at most"));
-        for (member, disk) in disks {
-            put_numbers(out, &[member.0, disk.0]);
+        let own_disk = self.directory_ids.get_key_value(&own);
+        let directory_ids: Vec<_> =
+            own_disk.into_iter().chain(other_disks).take(DISKS_MAX).collect();
+        out.put_u32_le(
+            u32::try_from(directory_ids.len()).expect("invariant: there are DISKS_MAX at most"),
+        );
+        for (member, directory_id) in directory_ids {
+            put_numbers(out, &[member.0, directory_id.0]);
         }
         put_numbers(out, &[self.nonces.applied, self.nonces.term]);
         let nonces =
@@ -125,10 +129,10 @@ impl HandshakeIdentity {
             [] => None,
             id => Some(LogId::decode(id)?),
         };
-        let mut disks = BTreeMap::new();
+        let mut directory_ids = BTreeMap::new();
         for _ in 0..reader.u32()? {
-            let [member, disk] = reader.numbers()?;
-            disks.insert(MemberId(member), DirectoryId::unless_zero(disk)?);
+            let [member, directory_id] = reader.numbers()?;
+            directory_ids.insert(MemberId(member), DirectoryId::unless_zero(directory_id)?);
         }
         let [applied, term] = reader.numbers()?;
         let mut newest_nonces = Vec::new();
@@ -142,7 +146,7 @@ impl HandshakeIdentity {
         };
         Some(Self {
             log,
-            disks,
+            directory_ids,
             nonces: TermNonces { applied, term, newest: newest_nonces },
             standing,
         })

@@ -131,7 +131,7 @@ impl Newcomer {
         let record = DirectoryIdentity {
             restored_from: record.restored_from,
             bootstrap_vote: Some(vote),
-            ..DirectoryIdentity::new(record.disk)
+            ..DirectoryIdentity::new(record.directory_id)
         };
         Self {
             plan,
@@ -228,7 +228,7 @@ impl Newcomer {
             self.record.bootstrap_vote.clone().expect("invariant: a newcomer's record has a vote");
         BootstrapPeer {
             vote,
-            directory_id: self.record.disk,
+            directory_id: self.record.directory_id,
             restored_from: self.record.restored_from,
         }
     }
@@ -316,7 +316,7 @@ impl Newcomer {
         let own_state = self.own_state();
         let promised = responders.iter().chain([&own_state]).filter_map(|peer| peer.vote.promised);
         let round = promised.map(|ballot| ballot.round).max().unwrap_or(0).saturating_add(1);
-        let ballot = Ballot { round, proposer: self.record.disk };
+        let ballot = Ballot { round, proposer: self.record.directory_id };
         let request = AdmissionRequest::Prepare { cluster: self.plan.identity.cluster, ballot };
         // We are an acceptor too.
         self.vote_on(&request);
@@ -372,9 +372,13 @@ impl Newcomer {
         let random_origin = Origin::from_random(self.random.draw());
         let origin = fingerprint.and_then(|it| it.origin).unwrap_or(random_origin);
         let timeline = Timeline::from_random(self.random.draw());
-        let disks = bootstrap_peers.iter().map(|peer| (peer.id(), peer.directory_id));
+        let directory_ids = bootstrap_peers.iter().map(|peer| (peer.id(), peer.directory_id));
         let log = LogId { origin, timeline, assigned_by_upgrade: false };
-        Some(BootstrapDecision { log, restored_from: fingerprint, disks: disks.collect() })
+        Some(BootstrapDecision {
+            log,
+            restored_from: fingerprint,
+            directory_ids: directory_ids.collect(),
+        })
     }
 
     /// Admits this process if a majority has accepted `bootstrap`, and it has the initial data.
@@ -388,8 +392,10 @@ impl Newcomer {
         accepted.push(self.own_state());
         accepted.retain(|peer| peer.vote.has_accepted(ballot));
         let own_identity = self.plan.identity;
-        let names_other_disk =
-            bootstrap.disks.get(&own_identity.member).is_some_and(|it| *it != self.record.disk);
+        let names_other_disk = bootstrap
+            .directory_ids
+            .get(&own_identity.member)
+            .is_some_and(|it| *it != self.record.directory_id);
         // If the decision names a former directory of this member, retry until the others are
         // running, and then join them.
         if accepted.len() < self.majority() || names_other_disk {
@@ -405,7 +411,7 @@ impl Newcomer {
                 Wait::Briefly
             });
         }
-        self.record.admit(Some(bootstrap.log), bootstrap.disks.clone(), Some(bootstrap));
+        self.record.admit(Some(bootstrap.log), bootstrap.directory_ids.clone(), Some(bootstrap));
         NewcomerStep::Admitted(Admitted { identity: own_identity, snapshot_sources: None })
     }
 

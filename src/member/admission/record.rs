@@ -21,13 +21,15 @@ use crate::published::Published;
 /// anything else depends on it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryIdentity {
-    pub disk: DirectoryId,
+    #[serde(rename = "disk")]
+    pub directory_id: DirectoryId,
     /// `None` before the member is admitted, and until a cluster of an earlier release has got its
     /// history.
     pub log: Option<LogId>,
     /// The directories of the members that this one has met, or that its store records. Removed
     /// members stay.
-    pub disks: BTreeMap<MemberId, DirectoryId>,
+    #[serde(rename = "disks")]
+    pub directory_ids: BTreeMap<MemberId, DirectoryId>,
     /// Describes the restored data in this directory, until its member is admitted.
     #[serde(rename = "seed")]
     pub restored_from: Option<DataFingerprint>,
@@ -44,11 +46,11 @@ pub struct DirectoryIdentity {
 
 impl DirectoryIdentity {
     #[must_use]
-    pub fn new(disk: DirectoryId) -> Self {
+    pub fn new(directory_id: DirectoryId) -> Self {
         Self {
-            disk,
+            directory_id,
             log: None,
-            disks: BTreeMap::new(),
+            directory_ids: BTreeMap::new(),
             restored_from: None,
             bootstrap: None,
             bootstrap_vote: None,
@@ -58,8 +60,11 @@ impl DirectoryIdentity {
 
     /// Reads the whole store for its fingerprint, by which the bootstrap peers check that they have
     /// restored the same backup.
-    pub fn of_restored(disk: DirectoryId, store: &Store) -> Checked<Self> {
-        Ok(Self { restored_from: Some(DataFingerprint::of(&store.view())?), ..Self::new(disk) })
+    pub fn of_restored(directory_id: DirectoryId, store: &Store) -> Checked<Self> {
+        Ok(Self {
+            restored_from: Some(DataFingerprint::of(&store.view())?),
+            ..Self::new(directory_id)
+        })
     }
 
     /// Chooses the identity of a data directory that has no data. `stored` is the identity that an
@@ -83,8 +88,9 @@ impl DirectoryIdentity {
         // Without a stored identity, the id comes from the store. A directory of an earlier release
         // or of etcd has none there, and takes the member's id. With a random one, peers would
         // refuse it after an upgrade that was rolled back and repeated.
-        let disk = recorded.disks.get(&own_id).copied().unwrap_or(DirectoryId(own_id.0));
-        let mut record = stored.unwrap_or_else(|| Self::new(disk));
+        let directory_id =
+            recorded.directory_ids.get(&own_id).copied().unwrap_or(DirectoryId(own_id.0));
+        let mut record = stored.unwrap_or_else(|| Self::new(directory_id));
         record.bootstrap_vote = None;
         record.update_from_store(recorded);
         record
@@ -94,20 +100,20 @@ impl DirectoryIdentity {
     pub(super) fn admit(
         &mut self,
         log: Option<LogId>,
-        disks: BTreeMap<MemberId, DirectoryId>,
+        directory_ids: BTreeMap<MemberId, DirectoryId>,
         bootstrap: Option<BootstrapDecision>,
     ) {
         self.log = log;
-        self.disks = disks;
+        self.directory_ids = directory_ids;
         self.bootstrap = bootstrap;
         self.restored_from = None;
     }
 
     #[must_use]
     pub fn handshake_identity(&self, own: MemberId, nonces: TermNonces) -> HandshakeIdentity {
-        let mut disks = self.disks.clone();
-        disks.insert(own, self.disk);
-        HandshakeIdentity { log: self.log, disks, nonces, standing: None }
+        let mut directory_ids = self.directory_ids.clone();
+        directory_ids.insert(own, self.directory_id);
+        HandshakeIdentity { log: self.log, directory_ids, nonces, standing: None }
     }
 
     /// The handshake identity while the store is open. It must be sent again after a membership
@@ -126,8 +132,8 @@ impl DirectoryIdentity {
     /// Records the directory id of `peer`, unless one is known. `handshake_identity` must have
     /// passed [`HandshakeIdentity::check`].
     pub fn record_peer_disk(&mut self, peer: MemberId, handshake_identity: &HandshakeIdentity) {
-        if let Some(disk) = handshake_identity.disks.get(&peer) {
-            self.disks.entry(peer).or_insert(*disk);
+        if let Some(directory_id) = handshake_identity.directory_ids.get(&peer) {
+            self.directory_ids.entry(peer).or_insert(*directory_id);
         }
     }
 
@@ -144,10 +150,10 @@ impl DirectoryIdentity {
         }
         if store_has_other_log {
             // `--force-new-cluster` has begun another log, in which the former members never were.
-            *self = Self { encounters: self.encounters.clone(), ..Self::new(self.disk) };
+            *self = Self { encounters: self.encounters.clone(), ..Self::new(self.directory_id) };
         }
         self.log = Some(log);
-        self.disks.extend(&recorded.disks);
+        self.directory_ids.extend(&recorded.directory_ids);
     }
 
     /// Writes the bootstrapped log id into the initial store. A store without members is left

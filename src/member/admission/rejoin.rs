@@ -33,7 +33,7 @@ pub struct RejoinRequest {
     pub peer_urls: Vec<String>,
     /// The newcomer's directory id, or 0 if it runs an earlier release.
     #[prost(fixed64, tag = "2001")]
-    pub disk: u64,
+    pub directory_id: u64,
     /// No reachable member knows a directory of `member`, so the newcomer asks to keep that id and
     /// have its directory recorded.
     #[prost(bool, tag = "2002")]
@@ -109,12 +109,12 @@ impl RejoinLeader<'_> {
             return Err(RejoinRefusal::UrlsTaken(id));
         }
         if request.is_first_disk {
-            return self.record_first_disk(id, request.disk);
+            return self.record_first_disk(id, request.directory_id);
         }
         if !self.rejoins {
             return Err(RejoinRefusal::AutoRejoinDisabled);
         }
-        let is_from_earlier_release = request.disk == 0;
+        let is_from_earlier_release = request.directory_id == 0;
         // A newcomer sends no member id if it found no member with its URLs. So `former` was added
         // since, and the newcomer will find it at its next attempt. An earlier release never sends
         // an id, and replaces only a member that has started.
@@ -140,18 +140,27 @@ impl RejoinLeader<'_> {
         if !self.members.version().has(Feature::Histories) {
             return Ok(RejoinChange::RemoveAndAdd(id, add));
         }
-        Ok(RejoinChange::Replace(MemberAdd { replaces: former.id, disk: request.disk, ..add }))
+        Ok(RejoinChange::Replace(MemberAdd {
+            replaces: former.id,
+            directory_id: request.directory_id,
+            ..add
+        }))
     }
 
-    fn record_first_disk(&self, id: MemberId, disk: u64) -> Result<RejoinChange, RejoinRefusal> {
-        let disk = DirectoryId::unless_zero(disk).ok_or(RejoinRefusal::NoDirectoryId)?;
-        if self.handshake_identity.disks.contains_key(&id) {
+    fn record_first_disk(
+        &self,
+        id: MemberId,
+        directory_id: u64,
+    ) -> Result<RejoinChange, RejoinRefusal> {
+        let directory_id =
+            DirectoryId::unless_zero(directory_id).ok_or(RejoinRefusal::NoDirectoryId)?;
+        if self.handshake_identity.directory_ids.contains_key(&id) {
             return Err(RejoinRefusal::DirectoryKnown(id));
         }
         if !self.members.version().has(Feature::Histories) {
             return Err(RejoinRefusal::VersionTooLowToRecord);
         }
-        Ok(RejoinChange::Record(Identify::default().with_disks([(id, disk)])))
+        Ok(RejoinChange::Record(Identify::default().with_directory_ids([(id, directory_id)])))
     }
 
     /// Checks that `former` may be replaced by the process `name`, which claims to be that member

@@ -250,7 +250,8 @@ impl Meeting<'_> {
         } else {
             // This side was bootstrapped without the peer, for example by a majority that lost its
             // disks, and the peer was then forced.
-            let has_never_joined = |seat: &Seat| !self.own_identity.disks.contains_key(&seat.id);
+            let has_never_joined =
+                |seat: &Seat| !self.own_identity.directory_ids.contains_key(&seat.id);
             peer.has_removed(own) && self.place.is_some_and(has_never_joined)
         };
         is_recovery.then_some(SupersessionCause::Recovery)

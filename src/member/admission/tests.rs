@@ -19,9 +19,15 @@ fn urls(id: u64) -> Vec<String> {
     vec![format!("http://127.0.0.1:{id}")]
 }
 
-fn identity(log: Option<LogId>, disks: &[(u64, u64)]) -> HandshakeIdentity {
-    let disks = disks.iter().map(|(member, disk)| (MemberId(*member), DirectoryId(*disk)));
-    HandshakeIdentity { log, disks: disks.collect(), ..HandshakeIdentity::default() }
+fn identity(log: Option<LogId>, directory_ids: &[(u64, u64)]) -> HandshakeIdentity {
+    let directory_ids = directory_ids
+        .iter()
+        .map(|(member, directory_id)| (MemberId(*member), DirectoryId(*directory_id)));
+    HandshakeIdentity {
+        log,
+        directory_ids: directory_ids.collect(),
+        ..HandshakeIdentity::default()
+    }
 }
 
 fn nonces(applied: u64, term: u64, newest: &[(u64, u64, u64)]) -> TermNonces {
@@ -41,8 +47,12 @@ fn plan(id: u64, rejoins: bool) -> NewcomerPlan {
     }
 }
 
-fn newcomer(id: u64, disk: u64, rejoins: bool) -> Newcomer {
-    Newcomer::new(plan(id, rejoins), DirectoryIdentity::new(DirectoryId(disk)), disk)
+fn newcomer(id: u64, directory_id: u64, rejoins: bool) -> Newcomer {
+    Newcomer::new(
+        plan(id, rejoins),
+        DirectoryIdentity::new(DirectoryId(directory_id)),
+        directory_id,
+    )
 }
 
 /// Sends the request of `step` to those of `others` (members 2 and 3) that it names.
@@ -78,10 +88,10 @@ fn store(learner: Option<u64>) -> Store {
 }
 
 /// The response of the running member `id`, which knows `disks`.
-fn running(id: u64, disks: &[(u64, u64)]) -> AdmissionReply {
+fn running(id: u64, directory_ids: &[(u64, u64)]) -> AdmissionReply {
     let record = DirectoryIdentity {
         log: Some(LOG),
-        disks: identity(None, disks).disks,
+        directory_ids: identity(None, directory_ids).directory_ids,
         ..DirectoryIdentity::new(DirectoryId(id))
     };
     let identity = MemberIdentity { cluster: ClusterId(9), member: MemberId(id) };
@@ -145,7 +155,7 @@ fn only_a_whole_identity_is_decoded_and_it_always_has_the_own_disk() {
     bytes.clear();
     identity(Some(LOG), &many).encode(MemberId(4999), &mut bytes);
     assert!(bytes.len() <= HandshakeIdentity::BYTES_MAX);
-    assert!(HandshakeIdentity::decode(&bytes).unwrap().disks.contains_key(&MemberId(4999)));
+    assert!(HandshakeIdentity::decode(&bytes).unwrap().directory_ids.contains_key(&MemberId(4999)));
 }
 
 #[test]
@@ -214,7 +224,7 @@ fn an_empty_disk_takes_no_id_that_is_known_with_another_one() {
     let replies = || [running(2, &[]), running(3, &[(1, 7)])];
     assert_eq!(after(false, replies()), NewcomerStep::KnownWithOtherDisk(MemberId(1)));
     let NewcomerStep::Rejoin { request, .. } = after(true, replies()) else { panic!("no rejoin") };
-    assert_eq!((request.member, request.disk, request.is_first_disk), (1, 10, false));
+    assert_eq!((request.member, request.directory_id, request.is_first_disk), (1, 10, false));
     assert!(matches!(
         after(true, [running(2, &[(1, 10)]), Err(String::new())]),
         NewcomerStep::Admitted(_)
@@ -269,7 +279,7 @@ fn the_leader_replaces_a_silent_member_in_one_entry_and_keeps_a_learner_one() {
             member,
             name: "m1".to_owned(),
             peer_urls: urls(1),
-            disk: 10,
+            directory_id: 10,
             is_first_disk: false,
         })
     };
@@ -277,7 +287,7 @@ fn the_leader_replaces_a_silent_member_in_one_entry_and_keeps_a_learner_one() {
         let Ok(RejoinChange::Replace(add)) = decide(learner, 1, &[MemberId(3)]) else {
             panic!("no entry")
         };
-        assert_eq!((add.replaces, add.disk, add.is_learner), (1, 10, true));
+        assert_eq!((add.replaces, add.directory_id, add.is_learner), (1, 10, true));
         assert_eq!(add.auto_promotes, learner.is_none());
     }
     assert_eq!(

@@ -30,7 +30,7 @@ pub fn begin(
 ) -> Option<AuditedV2Request> {
     let is_write = [Method::PUT, Method::POST, Method::DELETE].contains(request.method());
     let path = request.uri().path();
-    if !is_write || !v2::is_ours(path) {
+    if !is_write || !v2::is_v2_path(path) {
         return None;
     }
     let actor = Actor::from(&**client);

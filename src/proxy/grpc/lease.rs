@@ -144,7 +144,7 @@ impl SharedRenewals {
     async fn run_stream(&mut self, proxy: &Proxy, token: Option<Bytes>) -> Result<(), Status> {
         let metadata = Metadata { token, needs_leader: false };
         let (requests, mut responses) =
-            proxy.client.pass_stream(Method::LeaseKeepAlive.path(), metadata);
+            proxy.client.forward_stream(Method::LeaseKeepAlive.path(), metadata);
         let renew = |lease: &LeaseId| {
             requests.send(Raw(LeaseKeepAliveRequest { id: lease.0 }.encode_to_vec().into()));
         };

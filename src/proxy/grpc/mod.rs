@@ -86,7 +86,7 @@ impl GrpcProxy {
             listeners
                 .push((bound, net::ListenerOptions { scope, identity, is_tls_optional: false }));
         }
-        let client = Client::start_passing(&self.cluster)?;
+        let client = Client::start_forwarding(&self.cluster)?;
         if !self.sync_interval.is_zero() {
             client.sync_endpoints(self.sync_interval);
         }

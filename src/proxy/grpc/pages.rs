@@ -83,7 +83,7 @@ fn cache_and_watch_savings(proxy: &Proxy) -> Saved {
 async fn check_read(proxy: &Proxy) -> Result<(), String> {
     let request =
         RangeRequest { key: HEALTH_CHECK_KEY.into(), ..RangeRequest::default() }.encode_to_vec();
-    let reading = proxy.client.pass(Method::Range.path(), Metadata::default(), request.into());
+    let reading = proxy.client.forward(Method::Range.path(), Metadata::default(), request.into());
     let failed = |reason: &str| Err(format!("GET ERROR:{reason}"));
     match within(READ_TIMEOUT, reading).await {
         Some(Ok(_)) => Ok(()),
@@ -103,7 +103,7 @@ async fn check_watch(proxy: &Proxy) -> Result<(), String> {
         WatchCreateRequest { key: HEALTH_CHECK_KEY.into(), ..WatchCreateRequest::default() };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let (requests, mut responses) =
-        proxy.client.pass_stream(Method::Watch.path(), Metadata::default());
+        proxy.client.forward_stream(Method::Watch.path(), Metadata::default());
     requests.send(Raw(request.encode_to_vec().into()));
     match within(WATCH_TIMEOUT, responses.next()).await {
         Some(Some(Ok(_))) => Ok(()),

@@ -161,7 +161,7 @@ impl Proxy {
         message: Bytes,
     ) -> Result<Bytes, Status> {
         let message = self.prepare_request(method, message)?;
-        let response = self.client.pass(method.path(), metadata, message).await?;
+        let response = self.client.forward(method.path(), metadata, message).await?;
         self.check_response_size(&response)?;
         if let Some(revision) = header_revision(&response) {
             self.hub.borrow_mut().raise_revision(revision);

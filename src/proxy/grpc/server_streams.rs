@@ -34,7 +34,7 @@ async fn forward(
     stream: &mut dyn ReplyStream,
 ) -> Result<(), Status> {
     let message = proxy.prepare_request(method, message)?;
-    let (requests, mut responses) = proxy.client.pass_stream(method.path(), metadata);
+    let (requests, mut responses) = proxy.client.forward_stream(method.path(), metadata);
     requests.send(Raw(message));
     // Close the sending side of the stream to the cluster.
     drop(requests);

@@ -197,7 +197,7 @@ impl LogExecutor {
         );
         disk_file::write(&state_dir, &record)?;
         if let Some(history) = driver.members().history() {
-            tracing::info!(origin = %history.origin, timeline = %history.timeline, disk = %record.disk, "opened the data");
+            tracing::info!(origin = %history.origin, timeline = %history.timeline, disk = %record.directory_id, "opened the data");
         }
         let open_member = OpenMember {
             publication: Arc::clone(&self.shared.publication),

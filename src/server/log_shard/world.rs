@@ -91,7 +91,7 @@ struct AuthSummary {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct RecordedSummary {
     has_log_id: bool,
-    disks: usize,
+    directory_ids: usize,
     newest_nonce: Option<TermNonce>,
 }
 
@@ -102,7 +102,7 @@ impl LastPublished {
         Self {
             recorded: RecordedSummary {
                 has_log_id: recorded.log.is_some(),
-                disks: recorded.disks.len(),
+                directory_ids: recorded.directory_ids.len(),
                 newest_nonce: recorded.nonces.last().copied(),
             },
             logged_nonce: published.unapplied_nonces.last().or(recorded.nonces.last()).copied(),

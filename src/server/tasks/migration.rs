@@ -78,7 +78,7 @@ fn check_or_create_marker(view: &View, state_dir: &Path) -> Result<(), RunError>
         let synced = fs::File::create(&marker_file)
             .and_then(|file| file.sync_all())
             .and_then(|()| sync_path(state_dir));
-        return synced.map_err(|source| RunError::Mark { path: marker_file, source });
+        return synced.map_err(|source| RunError::MigrationMarker { path: marker_file, source });
     }
     if !marker_file.exists() {
         return Err(RunError::NotEmpty { revision: view.revision() });

@@ -23,7 +23,7 @@ use urd_runtime::{self as runtime, Pool};
 use urd_shard::ServerShard;
 use urd_shard::mesh::inbox::Inbox;
 use urd_start::data_dir::StoredIdentity;
-use urd_start::repair::known::KnownMembers;
+use urd_start::repair::known_members::KnownMembers;
 use urd_start::repair::restart::Restarter;
 use urd_start::repair::session::REPAIRED_FILE;
 use urd_system::clock::unix_seconds;

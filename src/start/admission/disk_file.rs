@@ -115,7 +115,7 @@ mod tests {
 
     fn record() -> DirectoryIdentity {
         let mut record = DirectoryIdentity::new(DirectoryId(u64::MAX));
-        record.disks.insert(MemberId(u64::MAX - 1), DirectoryId(3));
+        record.directory_ids.insert(MemberId(u64::MAX - 1), DirectoryId(3));
         record
     }
 

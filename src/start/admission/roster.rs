@@ -78,7 +78,11 @@ impl Roster {
 
     pub fn disk_of(&self, member: MemberId) -> Option<DirectoryId> {
         let record = self.record.borrow();
-        if member == self.own_id { Some(record.disk) } else { record.disks.get(&member).copied() }
+        if member == self.own_id {
+            Some(record.directory_id)
+        } else {
+            record.directory_ids.get(&member).copied()
+        }
     }
 
     /// Copies the log id and the directory ids from the store, and saves them for handshakes made
@@ -200,7 +204,7 @@ impl DirectoryRecords for Roster {
         }
         self.record.borrow_mut().record_peer_disk(peer, handshake_identity);
         let is_durable =
-            self.durable_record.borrow().disks.get(&peer).copied() == self.disk_of(peer);
+            self.durable_record.borrow().directory_ids.get(&peer).copied() == self.disk_of(peer);
         Box::pin(async move { if is_durable { Ok(()) } else { self.persist_record().await } })
     }
 

@@ -15,7 +15,7 @@ use super::child::RunningEtcd;
 use super::session::LocalReport;
 use crate::data_dir::free_bytes;
 use crate::takeover::ahead::{ConversionProgress, LiveConversion};
-use crate::takeover::{self, TakeoverError, back};
+use crate::takeover::{self, TakeoverError, revert};
 
 /// Interval at which the members and the size of etcd's database are read.
 const FACTS_INTERVAL: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ impl<'a> Converter<'a> {
         Self {
             config,
             report,
-            reverted_revision: back::reverted_revision(&config.data_dir),
+            reverted_revision: revert::reverted_revision(&config.data_dir),
             etcd_facts: None,
             conversion: None,
             failure: None,

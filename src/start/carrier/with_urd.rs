@@ -15,7 +15,7 @@ use super::checks;
 use super::session::LocalReport;
 use super::setup::CarrierSetup;
 use crate::steps;
-use crate::takeover::back::{self, Revert, RevertOptions, RevertedMember};
+use crate::takeover::revert::{self, Revert, RevertOptions, RevertedMember};
 
 /// The text that failed probes show while the data are converted back.
 const STATUS: &str = "converting the data back for etcd";
@@ -114,7 +114,7 @@ impl RevertWatch {
 /// Converts the data of the stopped member back to etcd's files, including any v2 keys (`has_v2`).
 /// If its log has entries that only Urd can commit, changes nothing and returns `Ok`, so that the
 /// next process runs Urd once more.
-pub(super) fn revert(config: &Config, committed_term: Term) -> Result<(), back::RevertError> {
+pub(super) fn revert(config: &Config, committed_term: Term) -> Result<(), revert::RevertError> {
     tracing::info!("{STATUS}");
     let _probes = steps::answer_probes(config, STATUS);
     let (_lock, member) = RevertedMember::read(config)?;
@@ -127,7 +127,7 @@ pub(super) fn revert(config: &Config, committed_term: Term) -> Result<(), back::
         Ok(kept_urd_dir) => {
             tracing::info!(kept = %kept_urd_dir.display(), "the data directory is etcd's again")
         }
-        Err(back::RevertError::Uncommitted(index)) => {
+        Err(revert::RevertError::Uncommitted(index)) => {
             tracing::warn!(index, "an entry may be uncommitted: starting Urd again to settle it");
         }
         Err(error) => return Err(error),

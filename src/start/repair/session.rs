@@ -29,7 +29,7 @@ use urd_rpc::Scope;
 use urd_runtime as runtime;
 use urd_system::stop::POLL_INTERVAL;
 
-use super::known::KnownMembers;
+use super::known_members::KnownMembers;
 use crate::admission::disk_file;
 use crate::admission::roster::Roster;
 use crate::bootstrap::to_member_message;

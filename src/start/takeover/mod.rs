@@ -1,5 +1,5 @@
 //! Takes over the data of an etcd that a start finds in its data directory, and gives them
-//! [`back`].
+//! [`revert`].
 //!
 //! # The protocol
 //!
@@ -51,10 +51,10 @@
 //! it was killed after it.
 
 pub(super) mod ahead;
-pub mod back;
 pub(super) mod error;
 mod files;
 mod raft_end;
+pub mod revert;
 
 use std::io;
 use std::path::Path;

@@ -130,14 +130,16 @@ fn the_removal_of_compacted_changes_keeps_the_fingerprint() {
 #[test]
 fn only_the_first_disk_of_a_member_is_recorded() {
     let mut feed = feed();
-    let identify = |member, disk| {
-        Command::Identify(Identify::default().with_disks([(MemberId(member), DirectoryId(disk))]))
+    let identify = |member, directory_id| {
+        Command::Identify(
+            Identify::default().with_directory_ids([(MemberId(member), DirectoryId(directory_id))]),
+        )
     };
     ok(feed.apply(&identify(1, 7)));
     ok(feed.apply(&identify(1, 8)));
     ok(feed.apply(&identify(2, 9)));
     let expected = [(MemberId(1), DirectoryId(7)), (MemberId(2), DirectoryId(9))];
-    assert_eq!(feed.view().members().recorded().disks, expected.into());
+    assert_eq!(feed.view().members().recorded().directory_ids, expected.into());
     feed.finish();
 }
 

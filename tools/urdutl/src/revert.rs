@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use urd_start::data_dir::DataDir;
-use urd_start::takeover::back::{self, Revert, RevertError, RevertOptions};
+use urd_start::takeover::revert::{self, Revert, RevertError, RevertOptions};
 
 use crate::failure::{Failure, complain};
 use crate::member::{Directories, OfflineMember};
@@ -68,14 +68,14 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     )?)
 }
 
-fn read_member_data(member: &OfflineMember) -> Result<back::RevertedMember, Failure> {
+fn read_member_data(member: &OfflineMember) -> Result<revert::RevertedMember, Failure> {
     let missing = || Failure::Unusable("the data directory has no member".to_owned());
     let identity = member.identity()?.ok_or_else(missing)?;
     let log = member.open_log()?;
     let mut store = member.checkpoint_store()?;
     member.replay(&log, &mut store)?;
     crate::member::check_store(&store)?;
-    Ok(back::RevertedMember::new(identity, &log, store)?)
+    Ok(revert::RevertedMember::new(identity, &log, store)?)
 }
 
 impl From<RevertError> for Failure {

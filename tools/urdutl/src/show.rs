@@ -67,9 +67,13 @@ pub(crate) fn command_text(request: &Command) -> String {
         Command::ClusterVersion(request) => format!("cluster version {}", request.version()),
         Command::Identify(request) => {
             let history = request.next_history().map(|history| format!(" {history}"));
-            let disks = request.disks().map(|(member, disk)| format!(" disk {member}={disk}"));
+            let directory_ids =
+                request.directory_ids().map(|(member, disk)| format!(" disk {member}={disk}"));
             let nonce = request.nonce.map(|nonce| format!(" mark {:016x}", nonce.number));
-            format!("identify{}", history.into_iter().chain(nonce).chain(disks).collect::<String>())
+            format!(
+                "identify{}",
+                history.into_iter().chain(nonce).chain(directory_ids).collect::<String>()
+            )
         }
         Command::Downgrade(request) if request.target.is_empty() => "downgrade cancel".to_owned(),
         Command::Downgrade(request) => format!("downgrade to={:?}", request.target),

@@ -112,7 +112,7 @@ async fn ask_etcd_as_caller<N: Tasks>(
     let request = async {
         client.reach(ASK_TIMEOUT).await?;
         let metadata = Metadata { token, needs_leader: false };
-        match client.pass(method.path(), metadata, message).await.map_err(Status::from) {
+        match client.forward(method.path(), metadata, message).await.map_err(Status::from) {
             Err(status) if status.code == Code::Unavailable => Err(status),
             verdict => Ok(verdict),
         }

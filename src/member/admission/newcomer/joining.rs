@@ -27,9 +27,9 @@ impl Newcomer {
             member.bootstrap.as_ref().is_some_and(|it| it.restored_from == Some(fingerprint));
         let knows_other_disk = member
             .handshake_identity
-            .disks
+            .directory_ids
             .get(&own_identity.member)
-            .is_some_and(|it| *it != self.record.disk);
+            .is_some_and(|it| *it != self.record.directory_id);
         if has_same_data && !knows_other_disk {
             return None;
         }
@@ -73,9 +73,9 @@ impl Newcomer {
         // An earlier release records no directory ids, so `has_run` is the fallback.
         let known_disks: Vec<DirectoryId> = members
             .iter()
-            .filter_map(|member| member.handshake_identity.disks.get(&id).copied())
+            .filter_map(|member| member.handshake_identity.directory_ids.get(&id).copied())
             .collect();
-        let is_own_disk = |disk: &DirectoryId| *disk == self.record.disk;
+        let is_own_disk = |directory_id: &DirectoryId| *directory_id == self.record.directory_id;
         let ran_on_other_disk = if known_disks.is_empty() {
             has_run(own_member)
         } else {
@@ -151,7 +151,7 @@ impl Newcomer {
         let request = RejoinRequest {
             name: own_member.name.clone(),
             peer_urls: own_member.peer_urls.clone(),
-            disk: self.record.disk.0,
+            directory_id: self.record.directory_id.0,
             ..request
         };
         NewcomerStep::Rejoin { peers, request }
@@ -180,7 +180,7 @@ impl Newcomer {
         } else {
             Some(most_advanced.members.clone())
         };
-        self.record.admit(log, most_advanced.handshake_identity.disks.clone(), bootstrap);
+        self.record.admit(log, most_advanced.handshake_identity.directory_ids.clone(), bootstrap);
         NewcomerStep::Admitted(Admitted { identity, snapshot_sources })
     }
 }

@@ -49,7 +49,12 @@ impl Process {
         let log = |timeline| LogId { origin: Origin(1), timeline, assigned_by_upgrade: false };
         HandshakeIdentity {
             log: standing.timeline.map(log),
-            disks: self.encounters.sightings.keys().map(|id| (*id, DirectoryId(id.0))).collect(),
+            directory_ids: self
+                .encounters
+                .sightings
+                .keys()
+                .map(|id| (*id, DirectoryId(id.0)))
+                .collect(),
             nonces: TermNonces {
                 applied: self.nonces.last().unwrap().index,
                 term: 3,

@@ -226,7 +226,7 @@ async fn run_upstream_once(
     // Require a leader, so that a member without one ends the stream and the proxy can try another
     // member.
     let metadata = Metadata { token: token.clone(), needs_leader: true };
-    let (requests, mut responses) = proxy.client.pass_stream(Method::Watch.path(), metadata);
+    let (requests, mut responses) = proxy.client.forward_stream(Method::Watch.path(), metadata);
     loop {
         while let Some(request) = proxy.hub.borrow_mut().next_request(upstream_key) {
             requests.send(Raw(request.encode_to_vec().into()));

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::yield_now;
 use urd_api::auth::{Authenticator, Tokens};
-use urd_api::limits::{Roles, ServiceLimits};
+use urd_api::limits::ServiceLimits;
 use urd_api::migration::Migration;
 use urd_api::node::StateAccess;
 use urd_api::scrubs::Scrubs;
@@ -45,7 +45,9 @@ pub(crate) const LIMITS: ServiceLimits = ServiceLimits {
     watch_progress_interval: Duration::from_secs(600),
     quota_bytes: 1 << 30,
     compresses_values: true,
-    roles: Roles { learners_max: 1, learner_serves_clients: false, is_arbiter: false },
+    learners_max: 1,
+    learner_serves_clients: false,
+    is_arbiter: false,
     lease_ttl_min: 2,
     election_timeout: Duration::from_secs(1),
     v2: true,

@@ -212,8 +212,8 @@ impl Process {
         ids.filter(|id| urd_member::World::connection(self.world(), *id).is_some()).collect()
     }
 
-    pub(super) fn set_disks(&mut self, disks: BTreeMap<MemberId, DirectoryId>) {
-        self.world().peers.borrow_mut().disks = disks;
+    pub(super) fn set_directory_ids(&mut self, directory_ids: BTreeMap<MemberId, DirectoryId>) {
+        self.world().peers.borrow_mut().directory_ids = directory_ids;
     }
 
     pub(super) fn bytes_in_use(&self) -> u64 {

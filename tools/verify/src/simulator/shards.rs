@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use fastrand::Rng;
 use prost::Message;
-use urd_api::limits::{Roles, ServiceLimits};
+use urd_api::limits::ServiceLimits;
 use urd_api::node::{LogAccess, StateAccess, Tasks};
 use urd_api::quota;
 use urd_api::scrubs::Scrubs;
@@ -114,7 +114,8 @@ impl Shards {
             watch_progress_interval: 5 * tick,
             quota_bytes: settings.space.quota_bytes,
             compresses_values: settings.scale.is_varied,
-            roles: Roles { learner_serves_clients: true, learners_max, ..LIMITS.roles },
+            learner_serves_clients: true,
+            learners_max,
             lease_ttl_min: 1,
             txn_ops: TXN_OPS,
             election_timeout: of_member.election_timeout,

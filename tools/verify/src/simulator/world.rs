@@ -134,7 +134,7 @@ pub(super) struct SimulatedWorld {
 pub(super) struct Peers {
     /// Versions of the members that have sent a message, and when each sent its last.
     versions: BTreeMap<u64, (Version, Instant)>,
-    pub(super) disks: BTreeMap<MemberId, DirectoryId>,
+    pub(super) directory_ids: BTreeMap<MemberId, DirectoryId>,
     /// When each peer has last responded to a ping. Without pings, as in the disasters, any message
     /// counts.
     pub(super) pongs: BTreeMap<u64, Instant>,
@@ -424,7 +424,7 @@ impl World for SimulatedWorld {
     }
 
     fn disk_of(&self, member: MemberId) -> Option<DirectoryId> {
-        self.peers.borrow().disks.get(&member).copied()
+        self.peers.borrow().directory_ids.get(&member).copied()
     }
 
     fn update_connections(&self, members: &Members, _: bool) {

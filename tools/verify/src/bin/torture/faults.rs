@@ -48,6 +48,42 @@ enum Fault {
     Defragment(usize),
 }
 
+impl Fault {
+    fn is_selected_by(self, only: &[String]) -> bool {
+        let text = self.to_string();
+        only.is_empty() || only.iter().any(|prefix| text.starts_with(prefix))
+    }
+}
+
+/// Whether `--only` selects a fault that can be injected. The first `disks` members have a disk
+/// that can be filled.
+pub(crate) fn is_any_possible(
+    only: &[String],
+    members: usize,
+    has_network: bool,
+    disks: usize,
+) -> bool {
+    let mut faults = vec![Fault::KillAll, Fault::Compact];
+    faults.extend((0..disks).map(Fault::Fill));
+    for nth in 0..members {
+        faults.extend([
+            Fault::Kill(nth),
+            Fault::Pause(nth),
+            Fault::Restart(nth),
+            Fault::Wipe(nth, true),
+            Fault::Wipe(nth, false),
+            Fault::MoveLeader(nth),
+            Fault::Defragment(nth),
+        ]);
+        if has_network {
+            faults.extend([Fault::CutOff(nth), Fault::Mute(nth), Fault::Deafen(nth)]);
+            let others = (0..members).filter(|other| *other != nth);
+            faults.extend(others.map(|other| Fault::CutLink(nth, other)));
+        }
+    }
+    faults.into_iter().any(|fault| fault.is_selected_by(only))
+}
+
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -158,10 +194,7 @@ impl<'a> FaultInjector<'a> {
                 Fault::Fill(nth) => self.cluster.disks[nth].is_some(),
                 _ => true,
             };
-            let text = fault.to_string();
-            let wanted =
-                self.only.is_empty() || self.only.iter().any(|only| text.starts_with(only));
-            if possible && wanted {
+            if possible && fault.is_selected_by(&self.only) {
                 return fault;
             }
         }

@@ -17,6 +17,7 @@ use urd_tools::lab::network::Namespaces;
 use urd_tools::process::Stat;
 
 use crate::cli::Cli;
+use crate::faults;
 
 /// Prefix of the network namespaces' names.
 const KIND: &str = "urd-torture-";
@@ -25,6 +26,7 @@ const KIND: &str = "urd-torture-";
 const DISK_BYTES: u64 = 1 << 30;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Exit codes in addition to those of the inner run.
+const EXIT_USAGE: u8 = 2;
 const EXIT_SETUP_FAILED: u8 = 3;
 const EXIT_INTERRUPTED: u8 = 130;
 
@@ -37,8 +39,18 @@ pub(crate) fn run(cli: &Cli, seed: u64) -> ExitCode {
             return ExitCode::from(EXIT_SETUP_FAILED);
         }
     }
-    match Setup::new(usize::from(cli.members)) {
+    let members = usize::from(cli.members);
+    match Setup::new(members) {
         Ok(mut setup) => {
+            let has_network = setup.namespaces.is_some();
+            if !faults::is_any_possible(&cli.only, members, has_network, setup.disks.len()) {
+                eprintln!(
+                    "torture: --only={} matches no fault that is possible here: check the \
+                     spelling, and run as root for network and disk faults",
+                    cli.only.join(",")
+                );
+                return ExitCode::from(EXIT_USAGE);
+            }
             let code = setup.perform(cli, seed, &interrupted);
             if cli.keep || code.is_some_and(|code| code != 0) {
                 setup.keep();

@@ -82,7 +82,7 @@ fn connect(site: &mut DisasterSite, transit: &Transit) -> Option<usize> {
     let Transit { from, sender, .. } = *transit;
     let to = *site.links.machines.get(&transit.to)?;
     // A connection ends with the directory that has made it.
-    let disk = |identity: &HandshakeIdentity| identity.disks.get(&sender).copied();
+    let disk = |identity: &HandshakeIdentity| identity.directory_ids.get(&sender).copied();
     let present = handshake_identity(&site.machines[from], site.bug)?;
     if site.links.is_cut(from, to, site.now) || disk(&present) != disk(&transit.handshake_identity)
     {
@@ -140,14 +140,14 @@ fn arrive(site: &mut DisasterSite, to: usize, transit: Transit) -> Result<(), Vi
         site.checks.compare(&leader.view, &follower.view)?;
     }
     let receiver = &mut site.machines[to];
-    let disks = receiver
+    let directory_ids = receiver
         .directory
         .record
         .as_ref()
         .zip(receiver.id())
-        .map(|(it, own)| it.handshake_identity(own, TermNonces::default()).disks);
+        .map(|(it, own)| it.handshake_identity(own, TermNonces::default()).directory_ids);
     let Some(process) = receiver.process_mut() else { return Ok(()) };
-    process.set_disks(disks.unwrap_or_default());
+    process.set_directory_ids(directory_ids.unwrap_or_default());
     match transit.packet {
         Packet::Message(message, Some(snapshot)) => process.receive(*message, snapshot),
         Packet::Message(message, None) => {

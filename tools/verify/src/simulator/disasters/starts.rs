@@ -175,7 +175,7 @@ fn respond(
     let record = machine.directory.record.as_ref()?;
     let mut running = RunningMember::new(identity, record, &process.published());
     if site.bug == Some(Bug::ForgetDisks) {
-        running.handshake_identity.disks.clear();
+        running.handshake_identity.directory_ids.clear();
         running.members.iter_mut().for_each(|member| member.client_urls.clear());
     }
     Some(AdmissionResponse::Running(running))
@@ -285,7 +285,7 @@ fn open(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
     }
     site.links.machines.insert(own, machine);
     site.links.used.extend(record.log.map(|log| (log.timeline, own)));
-    let disks = record.handshake_identity(own, TermNonces::default()).disks;
+    let directory_ids = record.handshake_identity(own, TermNonces::default()).directory_ids;
     directory.record = Some(record);
     let facts = RestartFacts::default();
     let start = ProcessStart {
@@ -300,7 +300,7 @@ fn open(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
     };
     match Process::new(start, driver, entries, &mut site.rng) {
         Ok(mut process) => {
-            process.set_disks(disks);
+            process.set_directory_ids(directory_ids);
             let running = site::RunningMachine {
                 process,
                 jobs: Vec::new(),

@@ -35,12 +35,12 @@ pub(super) fn bootstrap_cluster(site: &mut NetworkSite, size: usize) -> Checked 
         let peer_urls = vec![site.address(machine).peer_url()];
         members.push(Member { id: site.rng.u64(1..), peer_urls, ..Member::default() });
     }
-    let disks = members.iter().map(|it| (MemberId(it.id), DirectoryId(!it.id))).collect();
-    let bootstrap = BootstrapDecision { log, restored_from: None, disks };
+    let directory_ids = members.iter().map(|it| (MemberId(it.id), DirectoryId(!it.id))).collect();
+    let bootstrap = BootstrapDecision { log, restored_from: None, directory_ids };
     for (machine, member) in members.iter().enumerate() {
         let record = DirectoryIdentity {
             log: Some(log),
-            disks: bootstrap.disks.clone(),
+            directory_ids: bootstrap.directory_ids.clone(),
             bootstrap: Some(bootstrap.clone()),
             ..DirectoryIdentity::new(DirectoryId(!member.id))
         };
@@ -79,10 +79,10 @@ fn start_joiners(site: &mut NetworkSite) -> Checked {
         if let Some(member) = member_at(&members, site.address(machine))
             && !site.machines[machine].directory.has_data()
         {
-            let disks = members.recorded().disks.clone();
+            let directory_ids = members.recorded().directory_ids.clone();
             let record = DirectoryIdentity {
                 log: members.log(),
-                disks,
+                directory_ids,
                 ..DirectoryIdentity::new(DirectoryId(!member.id))
             };
             site.note("added members", machine);

@@ -57,7 +57,7 @@ pub(super) struct SimulatedServer {
 /// The parts of the handshake identity whose change makes the server announce it again.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct IdentitySummary {
-    disks: usize,
+    directory_ids: usize,
     nonces: [Option<TermNonce>; 2],
     generation: u64,
     is_superseded: bool,
@@ -188,7 +188,7 @@ impl SimulatedServer {
         let members = published.view.members();
         let recorded = members.recorded();
         let summary = IdentitySummary {
-            disks: recorded.disks.len(),
+            directory_ids: recorded.directory_ids.len(),
             nonces: [recorded.nonces.last().copied(), published.unapplied_nonces.last().copied()],
             generation: members.generation(),
             is_superseded: published.serving.is_superseded(),

@@ -104,7 +104,8 @@ impl MemberService {
         let mut conflicts = self.conflicts.borrow_mut();
         conflicts.retain(|_, at| self.host.executor.now() < *at + CONFLICT_TIME);
         peers.conflicts = conflicts.keys().copied().collect();
-        peers.disks = self.record.borrow().handshake_identity(self.own, Default::default()).disks;
+        peers.directory_ids =
+            self.record.borrow().handshake_identity(self.own, Default::default()).directory_ids;
     }
 
     fn push(&self, input: impl FnOnce(&mut Process) + 'static) {
