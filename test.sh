@@ -5,7 +5,7 @@
 #   ./test.sh long        long runs, and upgrades from releases before the previous one
 #   ./test.sh kubernetes  the Helm chart and a migration from etcd, under a real kubelet
 #
-# A test that lacks root or a program prints that it is skipped. With CI=true it fails instead.
+# A test that lacks root or an optional program prints that it is skipped. With CI=true it fails instead.
 set -euo pipefail
 cd "$(dirname "$0")"
 

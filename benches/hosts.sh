@@ -8,7 +8,7 @@ fail() {
 }
 URD=$(readlink -f "${URD:-$(dirname "$0")/../target/release/urd}")
 BIN=$(dirname "$URD")
-[ -x "$URD" ] && [ -x "$BIN/benchmark" ] || fail "there is no $URD with its tools: cargo build --release --workspace --bins"
+[ -x "$URD" ] && [ -x "$BIN/benchmark" ] || fail "there is no $URD with its tools: cargo build --release"
 
 T=$(mktemp -d)
 pids=()

@@ -207,7 +207,7 @@ struct Mount {
 }
 
 impl Mount {
-    /// `None`, and the test is reported as ignored, if this user or kernel may not mount one.
+    /// `None`, and the test is skipped, if this user or kernel may not mount one.
     fn new(mebibytes: u64, options: &str) -> Option<Mount> {
         if !has_loop_devices() {
             return None;
@@ -238,6 +238,7 @@ impl Drop for Mount {
 }
 
 #[test]
+#[ignore = "needs root and loop devices"]
 fn a_file_system_without_o_direct_works_with_a_warning() {
     let Some(mount) = Mount::new(32, "data=journal") else {
         return;
@@ -253,6 +254,7 @@ fn a_file_system_without_o_direct_works_with_a_warning() {
 /// When the disk becomes full, entries are refused before they are accepted, but hard states are
 /// not. A member can start on the full disk, and uses space that becomes free.
 #[test]
+#[ignore = "needs root and loop devices"]
 fn a_disk_becomes_full() {
     let Some(mount) = Mount::new(16, "defaults") else {
         return;

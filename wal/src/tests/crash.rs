@@ -407,12 +407,14 @@ fn nothing_acknowledged_is_lost_seed_3() {
     crash_at_every_operation(3);
 }
 
-/// Run this after changing the format or the order of steps.
-#[test]
-#[ignore = "takes minutes"]
-fn nothing_acknowledged_is_lost_many_seeds() {
-    for seed in 100..200 {
-        crash_at_every_operation(seed);
+mod long {
+    /// Run this after changing the format or the order of steps.
+    #[test]
+    #[ignore = "takes minutes"]
+    fn nothing_acknowledged_is_lost_many_seeds() {
+        for seed in 100..200 {
+            super::crash_at_every_operation(seed);
+        }
     }
 }
 

@@ -41,7 +41,7 @@ cargo() {
     case "$*" in
     "run --release") "$programs/urd" ;;
     "run -q --release --bin "*" -- "*) "$programs/$5" "${@:7}" ;;
-    "build --release" | "build --release --workspace --bins") ;;
+    "build --release") ;;
     "build --release -p "*) [ -x "$programs/$4" ] ;;
     *) echo "this test has no substitute for: cargo $*"; return 1 ;;
     esac
