@@ -59,6 +59,13 @@ impl HandshakeIdentity {
     pub const BYTES_MAX: usize =
         1 + LogId::BYTES + 4 + 16 * DISKS_MAX + 20 + 24 * TERM_NONCES_MAX + Standing::BYTES_MAX;
 
+    /// Whether etcd's tools have restored this member from a backup of the cluster of `other`. It
+    /// has no log id yet, and would otherwise pass for a member that lags behind a takeover.
+    fn is_restored_from(&self, other: &Self) -> bool {
+        let standings = self.standing.as_ref().zip(other.standing.as_ref());
+        self.log.is_none() && standings.is_some_and(|(own, other)| own.descends_from(other))
+    }
+
     /// Checks whether the two members may exchange messages. Both sides reach the same verdict.
     pub fn check(
         &self,
@@ -66,7 +73,10 @@ impl HandshakeIdentity {
         peer_id: MemberId,
         peer_identity: &Self,
     ) -> Result<(), IdentityMismatch> {
-        if !may_be_same_log(self.log, peer_identity.log) {
+        if !may_be_same_log(self.log, peer_identity.log)
+            || self.is_restored_from(peer_identity)
+            || peer_identity.is_restored_from(self)
+        {
             return Err(IdentityMismatch::History { own: self.log, other: peer_identity.log });
         }
         if let Some(index) = self.nonces.fork(&peer_identity.nonces) {

@@ -276,3 +276,16 @@ fn a_restore_by_etcds_tools_counts_once_it_has_had_a_quorum() {
     assert_eq!(verdicts(&of_three(2), &restored(None)), [None, None]);
     assert_eq!(verdicts(&of_three(2), &restored(Some(Timeline(2)))), [Some(Recovery), None]);
 }
+
+#[test]
+fn a_restore_by_etcds_tools_does_not_join_a_cluster_that_was_taken_over() {
+    let mut cluster = of_three(2).handshake_identity();
+    cluster.log.as_mut().unwrap().assigned_by_upgrade = true;
+    let lagging = member(1, &[1, 2, 3]).with(|it| it.timeline = None);
+    assert_eq!(cluster.check(MemberId(2), MemberId(1), &lagging.handshake_identity()), Ok(()));
+
+    let encounters = Encounters::after_restoring(Timeline(1));
+    let restored = Process { encounters, ..lagging }.handshake_identity();
+    assert!(cluster.check(MemberId(2), MemberId(1), &restored).is_err());
+    assert!(restored.check(MemberId(1), MemberId(2), &cluster).is_err());
+}
