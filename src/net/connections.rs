@@ -56,8 +56,10 @@ struct CoarseClock {
 /// How a shard treats connections to the addresses for clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientGate {
-    /// Connections wait, except for liveness probes.
-    Holding,
+    /// Connections wait, except for liveness probes and the console.
+    Holding {
+        has_console: bool,
+    },
     /// Connections get only the console, metrics and probes.
     Refusing,
     Open,

@@ -18,12 +18,12 @@ use super::transport::ClientTransport;
 /// client has given up.
 const HELD_BYTES_MAX: usize = 4096;
 
-/// The TLS configuration for a new connection. While clients are held it prefers HTTP/1.1, so that
-/// the gate can read the requests of browsers and probes, which offer both versions. gRPC clients
-/// offer only HTTP/2.
+/// The TLS configuration for a new connection. The gate recognizes a browser only over HTTP/1.1, so
+/// a member with a console prefers that version while it holds clients. Other members do not,
+/// because a proxy that offers both versions needs HTTP/2 for gRPC.
 pub(super) fn tls_config(identity: &TlsIdentity, connections: &Connections) -> Arc<ServerConfig> {
     let mut config = identity.server();
-    if connections.gate() == ClientGate::Holding {
+    if connections.gate() == (ClientGate::Holding { has_console: true }) {
         Arc::make_mut(&mut config).alpn_protocols.sort_by_key(|protocol| protocol == b"h2");
     }
     config
@@ -46,7 +46,7 @@ pub(super) async fn pass(
             Poll::Ready(Some(scope))
         }
         ClientGate::Refusing => Poll::Ready(Some(Scope::NotReady)),
-        ClientGate::Holding => {
+        ClientGate::Holding { .. } => {
             control.enter_phase(ConnectionPhase::Held, connections.current_tick());
             match transport.peek(context, HELD_BYTES_MAX, is_probe_or_console) {
                 Some(true) => Poll::Ready(Some(Scope::NotReady)),

@@ -41,10 +41,11 @@ impl Accepting {
             shared.shards.progress.record_shard(LOG_SHARD, Instant::now());
             shard_channels[id].post(ToShard::Listeners(metrics_listeners));
         }
-        post_to_all(shard_channels, || ToShard::Gate(ClientGate::Holding));
+        let gate = ClientGate::Holding { has_console: shared.limits.console };
+        post_to_all(shard_channels, || ToShard::Gate(gate));
         Self {
             accept_tasks: spawn_accept_tasks(client_listeners, shard_channels, shared),
-            gate: ClientGate::Holding,
+            gate,
             shard_channels: Rc::clone(shard_channels),
             shared: Arc::clone(shared),
         }
@@ -58,7 +59,7 @@ impl Accepting {
             ServingState::Serving => ClientGate::Open,
             _ if state.has_yielded() => ClientGate::Refusing,
             ServingState::AwaitingLeader if has_conflicts() => ClientGate::Refusing,
-            _ => ClientGate::Holding,
+            _ => ClientGate::Holding { has_console: self.shared.limits.console },
         };
         if std::mem::replace(&mut self.gate, gate) != gate {
             post_to_all(&self.shard_channels, || ToShard::Gate(gate));
