@@ -23,9 +23,9 @@ cargo_test() { run cargo test --locked --all-features --no-fail-fast "$@"; }
 
 # Each start of a member writes 68 MiB, so tests that do not depend on a disk keep their data in memory.
 if findmnt -no OPTIONS /dev/shm | grep -qv noexec && (($(df --output=avail /dev/shm | tail -n 1) > 6 << 20)); then
-    URD_TEST_MEMORY=$(mktemp -d /dev/shm/urd-tests-XXXXXX)
-    export URD_TEST_MEMORY
-    trap 'rm -rf "$URD_TEST_MEMORY"' EXIT
+    memory=$(mktemp -d /dev/shm/urd-tests-XXXXXX)
+    export URD_TEST_MEMORY=$memory
+    trap 'rm -rf "$memory"' EXIT
 fi
 
 case ${1:-} in
@@ -42,6 +42,7 @@ case ${1:-} in
     fi
     run tools/released.sh last
     cargo_test -- --include-ignored --skip long::
+    unset URD_TEST_MEMORY
     URD_TEST_IO=epoll cargo_test --test suite -- --include-ignored --skip long:: \
         kills_in_checkpoints crash::flushes watch::a_s watch::many a_killed_leader_loses rejoins_after_a_kill tls::clients
     ;;

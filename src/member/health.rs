@@ -141,6 +141,7 @@ impl Health {
     fn observe_memory(&mut self, now: Instant, settings: &MemberSettings, is_full: bool) {
         self.memory_full_since = if is_full { self.memory_full_since.or(Some(now)) } else { None };
         let was_out_of_memory = self.is_out_of_memory;
+        // A shorter time only means that checkpoints lag.
         self.is_out_of_memory =
             self.memory_full_since.is_some_and(|since| now >= since + settings.election_timeout);
         if self.is_out_of_memory && !was_out_of_memory {

@@ -225,6 +225,7 @@ impl Migrator<'_> {
             checked_revision(request.raised).filter(|it| *it > self.state.meta.revision);
         let raised_revision = raised_revision.ok_or(Rejected::MigrationMismatch)?;
         self.state.meta.revision = raised_revision;
+        // The last part of a staged revision will never arrive.
         drop_staged_parts(self.engine, migration)?;
         self.remove_progress()?;
         Ok(self.compact_and_cut_off_watchers(raised_revision)?)

@@ -161,3 +161,19 @@ fn a_new_field_in_an_internal_message_needs_a_cluster_version() {
     assert_fields::<migration::Release>(&[1, 2]);
     assert_fields::<migration::Source>(&[1, 2]);
 }
+
+/// As in etcd, requests with unknown enum values are accepted. Defining such a value would make
+/// members of different releases apply the same entry differently.
+#[test]
+fn a_new_enum_value_needs_a_cluster_version() {
+    fn values<E: TryFrom<i32>>() -> Vec<i32> {
+        (0..2000).filter(|value| E::try_from(*value).is_ok()).collect()
+    }
+    assert_eq!(values::<pb::compare::CompareResult>(), [0, 1, 2, 3]);
+    assert_eq!(values::<pb::compare::CompareTarget>(), [0, 1, 2, 3, 4]);
+    assert_eq!(values::<pb::range_request::SortOrder>(), [0, 1, 2]);
+    assert_eq!(values::<pb::range_request::SortTarget>(), [0, 1, 2, 3, 4]);
+    assert_eq!(values::<pb::AlarmType>(), [0, 1, 2]);
+    assert_eq!(values::<pb::alarm_request::AlarmAction>(), [0, 1, 2]);
+    assert_eq!(values::<authpb::permission::Type>(), [0, 1, 2]);
+}
