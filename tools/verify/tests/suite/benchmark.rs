@@ -19,8 +19,8 @@ use urd_tools::process::Child;
 use crate::harness::grpc::{get_request, prefix_request, put_request};
 use crate::harness::{Client, Launch, Program, Server, built, only_urd, test_both_servers};
 
-/// Limit of a run, which takes less than a second on an idle machine.
-const RUN_TIMEOUT: Duration = Duration::from_secs(120);
+/// A run that takes longer hangs. The largest ones take half a minute in a debug build.
+const RUN_TIMEOUT: Duration = Duration::from_secs(360);
 
 /// The result of a run.
 struct Run {
