@@ -63,6 +63,12 @@ struct CachedResponse {
     message: Bytes,
 }
 
+impl CachedResponse {
+    fn is_fresh(&self, now: Instant) -> bool {
+        now.duration_since(self.cached_at) < AGE_MAX
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Cache {
     responses: HashMap<CacheKey, CachedResponse>,
@@ -96,14 +102,19 @@ pub(super) enum CacheLookup {
 
 impl Cache {
     /// Looks up the encoded range request of a client with `token`, and counts the hit or miss.
-    pub(super) fn find(&mut self, token: &Option<Bytes>, message: &Bytes) -> CacheLookup {
+    pub(super) fn find(
+        &mut self,
+        token: &Option<Bytes>,
+        message: &Bytes,
+        now: Instant,
+    ) -> CacheLookup {
         let request = match RangeRequest::decode(message.clone()) {
             Ok(request) if request.serializable => request,
             _ => return CacheLookup::Uncacheable,
         };
         let key = (token.clone(), message.clone());
         if let Some(cached) = self.responses.get(&key)
-            && cached.cached_at.elapsed() < AGE_MAX
+            && cached.is_fresh(now)
         {
             self.hits += 1;
             return CacheLookup::Hit(cached.message.clone());
@@ -127,21 +138,20 @@ impl Cache {
         }
     }
 
-    pub(super) fn insert_unless_stale(&mut self, read: MissedRead, message: &Bytes) {
+    pub(super) fn insert_unless_stale(&mut self, read: MissedRead, message: &Bytes, now: Instant) {
         if self.may_be_stale(&read) {
             return;
         }
         let MissedRead { key, key_range, .. } = read;
         self.remove(&key);
         self.cached_bytes += entry_bytes(&key, message);
-        let cached =
-            CachedResponse { key_range, cached_at: Instant::now(), message: message.clone() };
+        let cached = CachedResponse { key_range, cached_at: now, message: message.clone() };
         self.responses.insert(key.clone(), cached);
         self.keys_by_age.push_back(key);
         while let Some(oldest) = self.keys_by_age.front() {
             let is_full = self.keys_by_age.len() > RESPONSES_MAX || self.cached_bytes > BYTES_MAX;
             let cached = self.responses.get(oldest);
-            if !is_full && cached.is_some_and(|cached| cached.cached_at.elapsed() < AGE_MAX) {
+            if !is_full && cached.is_some_and(|cached| cached.is_fresh(now)) {
                 break;
             }
             let oldest = oldest.clone();
@@ -248,35 +258,51 @@ mod tests {
     #[test]
     fn responses_are_cached_until_their_keys_are_written() {
         let mut cache = Cache::default();
+        let now = Instant::now();
         let message = range("a", "c", true);
         assert!(
-            matches!(cache.find(&None, &range("a", "c", false)), CacheLookup::Uncacheable),
+            matches!(cache.find(&None, &range("a", "c", false), now), CacheLookup::Uncacheable),
             "a linearizable read"
         );
-        let CacheLookup::Miss(read) = cache.find(&None, &message) else { panic!("no miss") };
-        cache.insert_unless_stale(read, &Bytes::from_static(b"response"));
+        let CacheLookup::Miss(read) = cache.find(&None, &message, now) else { panic!("no miss") };
+        cache.insert_unless_stale(read, &Bytes::from_static(b"response"), now);
         let other = Some(Bytes::from_static(b"token"));
-        assert!(matches!(cache.find(&other, &message), CacheLookup::Miss(_)), "another user's");
+        assert!(
+            matches!(cache.find(&other, &message, now), CacheLookup::Miss(_)),
+            "another user's"
+        );
         cache.invalidate(Method::Put, &put("c"));
         assert!(
-            matches!(cache.find(&None, &message), CacheLookup::Hit(cached) if cached == "response")
+            matches!(cache.find(&None, &message, now), CacheLookup::Hit(cached) if cached == "response")
         );
         cache.invalidate(Method::Put, &put("b"));
-        let CacheLookup::Miss(read) = cache.find(&None, &message) else { panic!("no miss") };
+        let CacheLookup::Miss(read) = cache.find(&None, &message, now) else { panic!("no miss") };
         cache.invalidate(Method::Put, &put("a"));
-        cache.insert_unless_stale(read, &Bytes::from_static(b"older than the write"));
+        cache.insert_unless_stale(read, &Bytes::from_static(b"older than the write"), now);
         assert_eq!((cache.len(), cache.cached_bytes, cache.keys_by_age.len()), (0, 0, 0));
+    }
+
+    #[test]
+    fn a_response_expires() {
+        let mut cache = Cache::default();
+        let now = Instant::now();
+        let message = range("a", "", true);
+        let CacheLookup::Miss(read) = cache.find(&None, &message, now) else { panic!("no miss") };
+        cache.insert_unless_stale(read, &Bytes::from_static(b"response"), now);
+        assert!(matches!(cache.find(&None, &message, now + AGE_MAX / 2), CacheLookup::Hit(_)));
+        assert!(matches!(cache.find(&None, &message, now + AGE_MAX), CacheLookup::Miss(_)));
     }
 
     #[test]
     fn requests_and_tokens_count_towards_the_size_limit() {
         let mut cache = Cache::default();
+        let now = Instant::now();
         let request = range(&"k".repeat(BYTES_MAX / 2), "", true);
         for token in ["one", "two"] {
-            let CacheLookup::Miss(read) = cache.find(&Some(token.into()), &request) else {
+            let CacheLookup::Miss(read) = cache.find(&Some(token.into()), &request, now) else {
                 panic!("no miss")
             };
-            cache.insert_unless_stale(read, &Bytes::from_static(b"response"));
+            cache.insert_unless_stale(read, &Bytes::from_static(b"response"), now);
             assert_eq!(cache.len(), 1);
             assert_eq!(cache.cached_bytes, token.len() + request.len() + "response".len());
         }

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures_lite::future::or;
@@ -128,12 +129,12 @@ impl Proxy {
         metadata: Metadata,
         message: Bytes,
     ) -> Result<Bytes, Status> {
-        let lookup = self.cache.borrow_mut().find(&metadata.token, &message);
+        let lookup = self.cache.borrow_mut().find(&metadata.token, &message, Instant::now());
         match lookup {
             CacheLookup::Hit(response) => Ok(response),
             CacheLookup::Miss(miss) => {
                 let response = self.forward(Method::Range, metadata, message).await?;
-                self.cache.borrow_mut().insert_unless_stale(miss, &response);
+                self.cache.borrow_mut().insert_unless_stale(miss, &response, Instant::now());
                 Ok(response)
             }
             CacheLookup::Uncacheable => self.forward(Method::Range, metadata, message).await,
