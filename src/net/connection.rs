@@ -91,7 +91,8 @@ async fn serve_http<S: Service>(
     let is_encrypted = stream.is_encrypted();
     let transport = ClientTransport::new(stream, Rc::clone(connections), Rc::clone(control));
     let Some(protocol) = detect_protocol(&transport, control).await else { return };
-    let Some(scope) = gate::pass(listener.scope, &transport, connections, control).await else {
+    let Some(scope) = gate::pass(listener.scope, protocol, &transport, connections, control).await
+    else {
         return;
     };
     let served = ServedConnection {
@@ -168,7 +169,7 @@ async fn accept_tls(
         if listener.is_tls_optional && !begins_tls(&stream).await? {
             return Ok(ClientStream::Plain(stream));
         }
-        let stream = ClientStream::accept(stream, gate::tls_config(identity, connections)).await?;
+        let stream = ClientStream::accept(stream, identity.server()).await?;
         // Only at a metrics address must a client's certificate match the address that the client
         // connects from.
         if listener.scope == Scope::Metrics {

@@ -57,9 +57,7 @@ struct CoarseClock {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientGate {
     /// Connections wait, except for liveness probes and the console.
-    Holding {
-        has_console: bool,
-    },
+    Holding,
     /// Connections get only the console, metrics and probes.
     Refusing,
     Open,

@@ -3,36 +3,26 @@
 //! A held connection gets no byte of HTTP. So gRPC clients use their other endpoints, or wait as
 //! they do for a starting etcd.
 
-use std::sync::Arc;
 use std::task::Poll;
 
-use rustls::ServerConfig;
-use urd_client::tls::TlsIdentity;
+use http::Uri;
 use urd_rpc::Scope;
 
 use super::connections::{ClientGate, Connections};
 use super::control::{ConnectionPhase, Control};
+use super::http2;
+use super::sniff::Protocol;
 use super::transport::ClientTransport;
 
-/// A held connection is read up to this many bytes, to find its request line and to notice that the
-/// client has given up.
-const HELD_BYTES_MAX: usize = 4096;
-
-/// The TLS configuration for a new connection. The gate recognizes a browser only over HTTP/1.1, so
-/// a member with a console prefers that version while it holds clients. Other members do not,
-/// because a proxy that offers both versions needs HTTP/2 for gRPC.
-pub(super) fn tls_config(identity: &TlsIdentity, connections: &Connections) -> Arc<ServerConfig> {
-    let mut config = identity.server();
-    if connections.gate() == (ClientGate::Holding { has_console: true }) {
-        Arc::make_mut(&mut config).alpn_protocols.sort_by_key(|protocol| protocol == b"h2");
-    }
-    config
-}
+/// A held connection is read up to this many bytes, to find what it requests and to notice that the
+/// client has given up. A browser's request can have several kilobytes of cookies.
+const HELD_BYTES_MAX: usize = 16 << 10;
 
 /// Waits until the gate lets a connection to an address of `scope` through, and returns the
 /// services that it gets. `None` if the connection ends first.
 pub(super) async fn pass(
     scope: Scope,
+    protocol: Protocol,
     transport: &ClientTransport,
     connections: &Connections,
     control: &Control,
@@ -46,9 +36,10 @@ pub(super) async fn pass(
             Poll::Ready(Some(scope))
         }
         ClientGate::Refusing => Poll::Ready(Some(Scope::NotReady)),
-        ClientGate::Holding { .. } => {
+        ClientGate::Holding => {
             control.enter_phase(ConnectionPhase::Held, connections.current_tick());
-            match transport.peek(context, HELD_BYTES_MAX, is_probe_or_console) {
+            let may_pass = |bytes: &[u8]| requests_probe_or_console(protocol, bytes);
+            match transport.peek(context, HELD_BYTES_MAX, may_pass) {
                 Some(true) => Poll::Ready(Some(Scope::NotReady)),
                 Some(false) if !control.must_drain.get() => Poll::Pending,
                 _ => Poll::Ready(None),
@@ -60,10 +51,22 @@ pub(super) async fn pass(
     scope
 }
 
-/// Whether `bytes` begin with an HTTP/1 request for `/livez`, `/health?serializable=true` or the
-/// console.
-fn is_probe_or_console(bytes: &[u8]) -> bool {
-    let target = bytes.split(|byte| *byte == b' ').nth(1).unwrap_or_default();
+/// Whether a connection that begins with `bytes` has asked for something that needs no data. Over
+/// HTTP/2 any of its requests counts, because a browser sends all of them on one connection.
+fn requests_probe_or_console(protocol: Protocol, bytes: &[u8]) -> bool {
+    match protocol {
+        Protocol::Http1 => {
+            bytes.split(|byte| *byte == b' ').nth(1).is_some_and(is_probe_or_console)
+        }
+        Protocol::Http2 => http2::requested_uris(&bytes[..bytes.len().min(HELD_BYTES_MAX)])
+            .iter()
+            .filter_map(Uri::path_and_query)
+            .any(|target| is_probe_or_console(target.as_str().as_bytes())),
+    }
+}
+
+/// Whether `target` is `/livez`, `/health?serializable=true` or a path of the console.
+fn is_probe_or_console(target: &[u8]) -> bool {
     match target.strip_prefix(b"/health?") {
         Some(query) => query.split(|byte| *byte == b'&').any(|it| it == b"serializable=true"),
         None => target.starts_with(b"/livez") || target.starts_with(b"/console"),

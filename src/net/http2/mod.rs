@@ -36,7 +36,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_lite::future::or;
 use http::request::Parts;
-use http::{Method as HttpMethod, Request, Response, StatusCode};
+use http::{Method as HttpMethod, Request, Response, StatusCode, Uri};
 use urd_base::error::Unavailable;
 use urd_base::race::after;
 use urd_proto::http2::frame::PREFACE;
@@ -108,6 +108,30 @@ pub(super) async fn serve<S: Service>(
     let unsent = std::mem::take(&mut session.sender.buffer);
     let sent_bytes = std::mem::take(&mut session.sender.sent_bytes);
     transport.leave_unsent(unsent, sent_bytes);
+}
+
+/// The URIs of the plain HTTP requests in `bytes`, which a client has sent first on its connection.
+/// It stops at the first invalid frame.
+pub(super) fn requested_uris(bytes: &[u8]) -> Vec<Uri> {
+    let guard = FloodGuard::new(FloodLimits {
+        idle_frames_per_second: IDLE_FRAMES_PER_SECOND,
+        reset_burst_max: RESETS_PER_SECOND,
+        resets_per_second: RESETS_PER_SECOND,
+        ping_interval_min: Duration::ZERO,
+    });
+    let mut session = Session::new(u32::MAX, bytes.len(), guard);
+    let mut frames = bytes.strip_prefix(PREFACE).unwrap_or_default();
+    let mut uris = Vec::new();
+    while !frames.is_empty()
+        && let Ok(event) = session.receive(&mut frames)
+    {
+        if let Some(SessionEvent::Opened { slot, .. }) = event
+            && let Some(RequestTarget::Http(parts)) = session.take_target(slot)
+        {
+            uris.push(parts.uri);
+        }
+    }
+    uris
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -307,8 +331,6 @@ impl<S: Service> Connection<'_, S> {
     /// the member was ready.
     fn refuse_grpc(&mut self, slot: usize) {
         let status = if self.served.scope == Scope::NotReady {
-            // Close the connection gracefully: the client's next one may find the member ready.
-            self.control.must_drain.set(true);
             Status::new(Code::Unavailable, NOT_READY_TEXT)
         } else {
             let flag = self.served.scope.flag();
@@ -322,6 +344,10 @@ impl<S: Service> Connection<'_, S> {
     fn on_request_head(&mut self, slot: usize, timeout: Option<Duration>, is_complete: bool) {
         if self.server_preface == ServerPreface::Withheld {
             self.server_preface = ServerPreface::AllowedDuringShedding;
+        }
+        if self.served.scope == Scope::NotReady {
+            // Close the connection gracefully: the client's next one may find the member ready.
+            self.control.must_drain.set(true);
         }
         let has_grpc = self.served.scope.has_grpc();
         let target = self.calls.session().take_target_before_body(slot, has_grpc);

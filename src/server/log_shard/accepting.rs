@@ -41,7 +41,7 @@ impl Accepting {
             shared.shards.progress.record_shard(LOG_SHARD, Instant::now());
             shard_channels[id].post(ToShard::Listeners(metrics_listeners));
         }
-        let gate = ClientGate::Holding { has_console: shared.limits.console };
+        let gate = ClientGate::Holding;
         post_to_all(shard_channels, || ToShard::Gate(gate));
         Self {
             accept_tasks: spawn_accept_tasks(client_listeners, shard_channels, shared),
@@ -59,7 +59,7 @@ impl Accepting {
             ServingState::Serving => ClientGate::Open,
             _ if state.has_yielded() => ClientGate::Refusing,
             ServingState::AwaitingLeader if has_conflicts() => ClientGate::Refusing,
-            _ => ClientGate::Holding { has_console: self.shared.limits.console },
+            _ => ClientGate::Holding,
         };
         if std::mem::replace(&mut self.gate, gate) != gate {
             post_to_all(&self.shard_channels, || ToShard::Gate(gate));

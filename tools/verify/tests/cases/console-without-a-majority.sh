@@ -12,7 +12,13 @@ for url in {"$plain","$secure"}/{console/status,livez}; do
 done
 curl -fksm 100 "$secure/v3/kv/put" -d '{"key":"aw=="}' >/dev/null &
 client=$!
+# A proxy offers both versions of HTTP, and needs HTTP/2 for gRPC. This is a put of the key "k".
+printf '\0\0\0\0\3\12\1k' >"$T/put"
+curl -ksm 100 -H 'content-type: application/grpc' --data-binary @"$T/put" -D "$T/head" -o /dev/null "$secure/etcdserverpb.KV/Put" &
+grpc_client=$!
 sleep 11
 start_members 1
 wait $client || wrong "a waiting client has failed"
+wait $grpc_client
+grep -q '^grpc-status: 0' "$T/head" || wrong "a waiting gRPC client got: $(cat "$T/head")"
 right
