@@ -312,7 +312,7 @@ impl<W: World> Member<W> {
         let now = self.world.now();
         // The driver's tick uses the condition to decide on a leadership transfer.
         self.update_condition();
-        let (failed_proposals, reads_to_repeat) = self.driver.tick();
+        let (failed_proposals, mut reads_to_repeat) = self.driver.tick();
         // The tick may have found the disk stuck.
         self.update_condition();
         self.health.decide_shedding(
@@ -325,12 +325,16 @@ impl<W: World> Member<W> {
         for (unavailable, proposal) in failed_proposals {
             self.fail_batches(proposal.parts, unavailable);
         }
+        let timeout = self.settings.request_timeout;
+        reads_to_repeat.extend(
+            self.driver
+                .take_overdue_reads(|reader| now.duration_since(reader.arrived_at) > timeout),
+        );
         self.world.measure(Measurement::ReadsRepeated(reads_to_repeat.len()));
         self.reads.extend(reads_to_repeat);
         if let Some(write) = self.driver.write_sync_marker() {
             self.world.write(write);
         }
-        let timeout = self.settings.request_timeout;
         let overdue_reads = self.reads.take_overdue(now, timeout);
         self.world.measure(Measurement::ReadsFailed(overdue_reads.len()));
         for reader in overdue_reads {

@@ -234,7 +234,16 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         *now_tick += 1;
         let expired_proposals =
             self.pending_proposals.expire(now_tick.saturating_sub(*request_timeout_ticks));
-        (expired_proposals, self.reads.expire(now_tick.saturating_sub(*read_timeout_ticks)))
+        // A follower's confirmation takes two round trips, which can exceed an election timeout.
+        // Its requests stay valid meanwhile, and `repeat_late_read_index` replaces lost ones.
+        let is_leader = self.node.raw.raft.state == raft::StateRole::Leader;
+        let timeout_ticks = if is_leader { *read_timeout_ticks } else { *request_timeout_ticks };
+        (expired_proposals, self.reads.expire(now_tick.saturating_sub(timeout_ticks)))
+    }
+
+    /// Removes the reads for which `is_overdue` holds from the unconfirmed read index requests.
+    pub fn take_overdue_reads(&mut self, is_overdue: impl Fn(&R) -> bool) -> Vec<R> {
+        self.reads.take_unconfirmed_if(is_overdue)
     }
 
     /// Handles a message of another member.

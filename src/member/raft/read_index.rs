@@ -119,6 +119,15 @@ impl<R> ReadIndex<R> {
         self.unconfirmed.drain(..expired).flat_map(|request| request.readers).collect()
     }
 
+    /// Removes some readers from the unconfirmed requests, which stay valid for the others.
+    pub(super) fn take_unconfirmed_if(&mut self, is_taken: impl Fn(&R) -> bool) -> Vec<R> {
+        let mut taken = Vec::new();
+        for request in &mut self.unconfirmed {
+            taken.extend(request.readers.extract_if(.., |reader| is_taken(reader)));
+        }
+        taken
+    }
+
     /// Returns the readers of all unconfirmed requests, for a new request: the leader has changed.
     pub(super) fn take_unconfirmed(&mut self) -> Vec<R> {
         self.unconfirmed.drain(..).flat_map(|request| request.readers).collect()

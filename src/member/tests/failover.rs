@@ -54,6 +54,27 @@ fn a_read_that_reaches_a_leader_before_its_first_commit_needs_no_tick() {
 }
 
 #[test]
+fn a_followers_read_survives_round_trips_of_most_of_an_election_timeout() {
+    let mut nodes = led_by_1();
+    let request = ShardRequest::ReadIndex { key: 5 };
+    nodes[2].receive(MemberEvent::Request { shard: 0, request });
+    // Each message takes three ticks, and the confirmation needs four messages.
+    let mut in_flight = std::collections::VecDeque::from([Vec::new(), Vec::new()]);
+    for _ in 0..14 {
+        in_flight.push_back(nodes.iter().flat_map(|node| node.world().messages.take()).collect());
+        for node in &mut nodes {
+            node.member.tick();
+            node.advance(ELECTION_TIMEOUT / 10);
+        }
+        for message in in_flight.pop_front().unwrap() {
+            nodes[message.to as usize - 1].receive(MemberEvent::Peer(PeerEvent::Message(message)));
+        }
+    }
+    let responses = nodes[2].world().shard_responses.take();
+    assert!(matches!(responses[..], [ShardResponse::Readable { key: 5, outcome: Ok(()) }]));
+}
+
+#[test]
 fn a_leader_serves_through_short_stalls_and_hands_over_in_a_long_one() {
     let mut nodes = led_by_1();
     let write_for = |nodes: &mut [Node], ticks, is_stalled| {
