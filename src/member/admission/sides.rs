@@ -8,7 +8,9 @@
 //! - The peer is *in place*: this member has dialled it at the address that its list has for a
 //!   started member.
 //! - The peer has a *sighting*: it has earlier worked with a process at this member's address, and
-//!   remembers its member list.
+//!   remembers its member list. However, a lab can use the host names of production for its own
+//!   machines. So a sighting at a host name counts only once a quorum of the peer's side has reached
+//!   this member, which a stray machine of that lab cannot bring about.
 //!
 //! A verdict is never passed on: the operator may have abandoned the winning side since, and it
 //! would stop a healthy cluster. Sides with nearly the same voters need no rule, since only one of
@@ -51,6 +53,19 @@ pub struct Encounters {
     /// The timelines against which the operator has decided: the rivals at that time, or the source
     /// of a restored backup.
     overruled: BTreeSet<Timeline>,
+    /// The side that each peer was on when this process last met it.
+    #[serde(skip)]
+    sides_met: BTreeMap<MemberId, Side>,
+}
+
+/// The timeline and the voters, on which the members of one side agree.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Side(Option<Timeline>, BTreeSet<MemberId>);
+
+impl Side {
+    fn of(standing: &Standing) -> Self {
+        Self(standing.timeline, standing.voters().map(|seat| seat.id).collect())
+    }
 }
 
 impl Encounters {
@@ -106,6 +121,15 @@ impl Encounters {
         self.sightings.get(&id).filter(|it| it.address == address).map(|it| it.generation)
     }
 
+    /// Records a meeting with `peer`, and returns whether this process has met a quorum of its side.
+    fn count_towards_quorum(&mut self, own: &Standing, peer: &Standing) -> bool {
+        let side = Side::of(peer);
+        self.sides_met.retain(|id, _| own.seat(*id).or(peer.seat(*id)).is_some());
+        self.sides_met.insert(peer.member, side.clone());
+        let met = peer.voters().filter(|seat| self.sides_met.get(&seat.id) == Some(&side));
+        2 * met.count() > peer.voters().count()
+    }
+
     /// Judges an identity that the transport has received, whether or not it admits the sender.
     /// `is_at_recorded_address` means that the sender responds at the address which this member has
     /// for `peer_id`.
@@ -129,7 +153,9 @@ impl Encounters {
         // place, because a drill in another network may have the same address.
         let is_verified = |seat: &&Seat| peer.whereabouts.verified == Some(seat.address);
         let peer_seat = dialled_seat.or_else(|| own.seats.iter().find(is_verified));
-        let meeting = Meeting { own, peer, own_identity, place };
+        let trusts_sightings =
+            !own.whereabouts.has_host_name || self.count_towards_quorum(own, peer);
+        let meeting = Meeting { own, peer, own_identity, place, trusts_sightings };
         let comparison = own_identity.check(own.member, peer.member, peer_identity);
         let is_other_log = matches!(comparison, Err(IdentityMismatch::History { .. }));
         let cause = if is_other_log {
@@ -165,6 +191,8 @@ struct Meeting<'a> {
     own_identity: &'a HandshakeIdentity,
     /// The entry of this member's list at whose address the peer runs, if the peer is in place.
     place: Option<&'a Seat>,
+    /// Whether the peer's sightings can be taken to be of this side's machines.
+    trusts_sightings: bool,
 }
 
 impl Meeting<'_> {
@@ -191,7 +219,7 @@ impl Meeting<'_> {
         let sighted_voters = self.own.voters().filter_map(|it| self.sighting_at(it)).count();
         let covers_quorum = 2 * sighted_voters > self.own.voters().count();
         let is_missed = sighting.id == self.own.member && self.peer.has_leader;
-        (covers_quorum || is_missed).then_some(sighting)
+        (self.trusts_sightings && (covers_quorum || is_missed)).then_some(sighting)
     }
 
     /// Finds out whether this side runs on old copies that have elected their own leader. Until
@@ -240,7 +268,8 @@ impl Meeting<'_> {
             // The peer yields, unless its side has replaced this member, and so has abandoned this
             // recovery.
             false
-        } else if peer.has_leader && own.has_leader && self.claim().is_some() {
+        } else if peer.has_leader && own.has_leader && !own.outvotes(peer) && self.claim().is_some()
+        {
             return Some(SupersessionCause::ForeignData);
         } else if is_other_survivor {
             let rank = |side: &Standing, other| {

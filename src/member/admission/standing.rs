@@ -3,7 +3,7 @@
 //! ```text
 //! standing   member | flags | advertised address | verified address | generation | timeline
 //!            | ancestors | removed ids | seats
-//! flags      1 has a leader, 2 has caught up, 4 is superseded
+//! flags      1 has a leader, 2 has caught up, 4 is superseded, 8 has a host name
 //! seat       id | address | flags (1 voter, 2 started) | sighted generation
 //! ```
 //!
@@ -42,6 +42,8 @@ pub struct Whereabouts {
     /// The listed address of the member, once the process has dialled it and reached itself. Never
     /// set for a host name, which the machine of a restore drill may resolve to itself.
     pub verified: Option<AddressHash>,
+    /// Whether the listed address has a host name, which may mean another machine to a peer.
+    pub has_host_name: bool,
 }
 
 /// An entry of the member list.
@@ -118,9 +120,9 @@ impl Standing {
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         let flags = |first: bool, second: bool| u64::from(first) | (u64::from(second) << 1);
-        let Whereabouts { advertised, verified } = self.whereabouts;
-        let own_flags =
-            flags(self.has_leader, self.has_caught_up) | (u64::from(self.is_superseded) << 2);
+        let Whereabouts { advertised, verified, has_host_name } = self.whereabouts;
+        let own_flags = flags(self.has_leader, self.has_caught_up)
+            | (flags(self.is_superseded, has_host_name) << 2);
         put_numbers(out, &[self.member.0, own_flags]);
         put_numbers(out, &[advertised, verified].map(|address| address.map_or(0, |it| it.0)));
         put_numbers(out, &[self.generation, self.timeline.map_or(0, |it| it.0)]);
@@ -141,7 +143,7 @@ impl Standing {
             has_leader: flags & 1 != 0,
             has_caught_up: flags & 2 != 0,
             is_superseded: flags & 4 != 0,
-            whereabouts: Whereabouts { advertised, verified },
+            whereabouts: Whereabouts { advertised, verified, has_host_name: flags & 8 != 0 },
             generation,
             timeline: Timeline::unless_zero(timeline),
             ancestors: read_list(reader, |[timeline]| Timeline(timeline))?,

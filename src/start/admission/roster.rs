@@ -16,9 +16,10 @@ use urd_member::admission::{
 };
 use urd_member::supersession::Supersession;
 use urd_monitoring::metrics::Metrics;
-use urd_peer::{DirectoryRecorded, DirectoryRecords, PeerAddress, PeerTransport};
+use urd_peer::{DirectoryRecorded, DirectoryRecords, PeerTransport};
 use urd_runtime as runtime;
 use urd_store::history::Recorded;
+use urd_store::members::Member;
 
 use super::disk_file;
 use crate::member_list::{peer_address, peer_urls};
@@ -116,8 +117,7 @@ impl Roster {
             let addresses: Vec<_> = peer_urls(listed).iter().map(peer_address).collect();
             let is_own = transport.is_own_address(&addresses).await == Some(true);
             reached_address = if is_own { address } else { None };
-            let has_names = addresses.iter().any(PeerAddress::has_host_name);
-            self.verified_address.set(if has_names { None } else { reached_address });
+            self.verified_address.set(if has_host_name(listed) { None } else { reached_address });
             pause = if is_own { RETRY_PAUSE_MIN } else { RETRY_PAUSE_MAX.min(2 * pause) };
             transport.show_identity();
         }
@@ -160,6 +160,10 @@ impl Roster {
     }
 }
 
+fn has_host_name(member: &Member) -> bool {
+    peer_urls(member).iter().any(|url| peer_address(url).has_host_name())
+}
+
 impl DirectoryRecords for Roster {
     /// Has no term nonces during a repair, because no store is open.
     fn handshake_identity(&self) -> HandshakeIdentity {
@@ -167,11 +171,13 @@ impl DirectoryRecords for Roster {
         let Some(member) = &self.open_member else {
             return record.handshake_identity(self.own_id, TermNonces::default());
         };
+        let published = member.publication.load();
         let whereabouts = Whereabouts {
             advertised: Some(member.advertised),
             verified: self.verified_address.get(),
+            has_host_name: published.view.members().get(self.own_id).is_some_and(has_host_name),
         };
-        record.running_identity(self.own_id, &member.publication.load(), whereabouts)
+        record.running_identity(self.own_id, &published, whereabouts)
     }
 
     /// A verdict takes effect in the member's next pass, without waiting for the disk.

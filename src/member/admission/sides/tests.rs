@@ -28,7 +28,7 @@ fn member(id: u64, voters: &[u64]) -> Process {
         member: MemberId(id),
         has_leader: true,
         has_caught_up: true,
-        whereabouts: Whereabouts { advertised: None, verified: Some(address(id)) },
+        whereabouts: Whereabouts { verified: Some(address(id)), ..Whereabouts::default() },
         generation: 2 * voters.len() as u64,
         timeline: Some(Timeline(1)),
         seats: voters.iter().copied().map(seat).collect(),
@@ -246,6 +246,27 @@ fn a_drill_that_has_grown_does_not_stop_a_sole_member() {
         assert_eq!(member(1, &[1]).elected(7).meet(&added), None);
         assert_eq!(member(1, &[1]).elected(7).adding_learner_at(8).meet(&added), None);
     }
+}
+
+#[test]
+fn a_sighting_at_a_host_name_needs_a_quorum_of_the_other_side() {
+    for (timeline, cause) in [(1, OldCopy { generation: 10 }), (9, ForeignData)] {
+        let other = |id| {
+            let other = member(id, &[1, 2, 3, 4, 5]).having_met_all().elected(7);
+            other.with(|it| it.timeline = Some(Timeline(timeline)))
+        };
+        let mut named = of_three(1).elected(8).with(|it| it.whereabouts.has_host_name = true);
+        assert_eq!(named.meet(&of_three(2).elected(8)), None);
+        assert_eq!(named.meet(&other(4)), None);
+        assert_eq!(named.meet(&other(5)), None, "member 2 is on this side");
+        assert_eq!(named.meet(&other(3)), Some(cause));
+    }
+}
+
+#[test]
+fn a_cluster_does_not_yield_to_its_twin_with_other_data() {
+    let staging = of_three(1).with(|it| it.timeline = Some(Timeline(9)));
+    assert_eq!(verdicts(&of_three(2), &staging), [None, None]);
 }
 
 #[test]

@@ -88,7 +88,7 @@ impl MemberService {
             publication: Arc::clone(&process.world().publication),
             disk,
             record: RefCell::new(record),
-            whereabouts: Whereabouts { advertised, verified: None },
+            whereabouts: Whereabouts { advertised, ..Whereabouts::default() },
             conflicts: RefCell::default(),
             inputs: RefCell::default(),
             requests: RefCell::default(),
