@@ -181,18 +181,25 @@ impl RemotePeers {
 
     /// Waits for [`ADDRESS_CHECK_TIMEOUT`], plus the time that a lookup of the peer's names takes.
     /// Otherwise a slow resolver would make the real member seem gone, and let a clone in. If the
-    /// caller gives up meanwhile, its next attempt finds the verdict.
+    /// caller gives up meanwhile, its next attempt finds the verdict. A resolver that has failed gets
+    /// no more time, or it would delay every restart of the peer.
     async fn address_check_expired(&self, peer: &RemotePeer) {
         self.shared.host.sleep(ADDRESS_CHECK_TIMEOUT).await;
+        if peer.has_lookup_failed.get() {
+            return;
+        }
         let addresses = peer.addresses.borrow().clone();
         let lookups = async {
+            let mut is_resolved = false;
             for address in &addresses {
                 if let PeerEndpoint::Tcp { host, port } = &address.endpoint {
-                    self.shared.host.resolve(host, *port).await.ok();
+                    is_resolved |= self.shared.host.resolve(host, *port).await.is_ok();
                 }
             }
+            is_resolved
         };
-        self.shared.host.within(ADDRESS_LOOKUP_MAX, lookups).await;
+        let is_resolved = self.shared.host.within(ADDRESS_LOOKUP_MAX, lookups).await;
+        peer.has_lookup_failed.set(is_resolved != Some(true));
     }
 
     /// Whether the unknown sender of `hello` may have been added by an entry that this member

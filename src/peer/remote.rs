@@ -52,6 +52,8 @@ pub(super) struct RemotePeer {
     has_identity_mismatch: Cell<bool>,
     pub(super) standing: Cell<Standing>,
     pub(super) occupant: RefCell<Occupant>,
+    /// The last check of the recorded address could not look it up.
+    pub(super) has_lookup_failed: Cell<bool>,
     pub(super) callbacks: Callbacks,
     wake_incoming_connections: Notify,
     pub(super) logged_errors: LoggedErrors,
@@ -73,6 +75,7 @@ impl RemotePeer {
             has_identity_mismatch: Cell::new(false),
             standing: Cell::new(standing),
             occupant: RefCell::default(),
+            has_lookup_failed: Cell::new(false),
             callbacks: Callbacks::default(),
             wake_incoming_connections: Notify::new(),
             logged_errors: LoggedErrors::default(),
@@ -97,11 +100,13 @@ impl RemotePeer {
         self.standing.set(Standing::Listed);
         if self.addresses.replace(addresses.to_vec()) != addresses {
             self.occupant.borrow_mut().is_at_recorded_address = false;
+            self.has_lookup_failed.set(false);
         }
     }
 
     /// Makes `process` count as the peer, and ends the connections with any other one.
     pub(super) fn found_at_recorded_address(&self, process: ProcessId) {
+        self.has_lookup_failed.set(false);
         self.occupant.borrow_mut().found_at_recorded_address(process, self.is_connected());
         self.wake_connections();
     }
