@@ -12,6 +12,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use urd_base::identity::InitialMember;
 use urd_client::tls::TlsIdentity;
 use urd_member::admission::{AdmissionReply, AdmissionResponse, RunningMember};
 use urd_member::peer_request::PeerRequestKind;
@@ -62,14 +63,19 @@ impl Announcements {
         }
     }
 
-    /// Replaces the errors among `replies`, which are those of `peers`.
-    pub(super) fn fill_in(self, peers: &[Vec<String>], replies: &mut [AdmissionReply]) {
+    /// Replaces the errors among `replies`, which are those of `peers`. A sender that has moved is
+    /// found by its id among the `initial_members`.
+    pub(super) fn fill_in(
+        self,
+        initial_members: &[InitialMember],
+        peers: &[Vec<String>],
+        replies: &mut [AdmissionReply],
+    ) {
         for (id, running) in self.0 {
-            let Some(sender) = running.members.iter().find(|member| member.id == id) else {
-                continue;
-            };
-            let is_sender =
-                |urls: &Vec<String>| urls.iter().any(|url| sender.peer_urls.contains(url));
+            let listed = running.members.iter().filter(|it| it.id == id).map(|it| &it.peer_urls);
+            let initial = initial_members.iter().filter(|it| it.id == id).map(|it| &it.peer_urls);
+            let sender_urls: Vec<&String> = listed.chain(initial).flatten().collect();
+            let is_sender = |urls: &Vec<String>| urls.iter().any(|url| sender_urls.contains(&url));
             if let Some(position) = peers.iter().position(is_sender)
                 && replies[position].is_err()
             {

@@ -213,7 +213,11 @@ impl Session {
                         service.persist_record()?;
                     }
                     let mut replies = wire::ask_all(&peers, &request, &self.certificate).await;
-                    service.announcements.take().fill_in(&peers, &mut replies);
+                    service.announcements.take().fill_in(
+                        &self.config.initial_members(),
+                        &peers,
+                        &mut replies,
+                    );
                     peer_errors = replies.iter().filter_map(|reply| reply.clone().err()).collect();
                     let find_own_id = |running: &RunningMember| {
                         self.find_own_id(running).map_err(|error| flags_error = Some(error)).ok()

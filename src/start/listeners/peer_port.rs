@@ -222,7 +222,7 @@ async fn within_handshake_timeout<T>(work: impl Future<Output = T>) -> Option<T>
 async fn pass_check(mut stream: impl ByteStream) -> io::Result<()> {
     let mut request = vec![0; 8192];
     let length = stream.read(&mut request).await?;
-    if let Some(b"/version" | b"/raft/probing") =
+    if let Some(b"/version" | b"/raft/probing" | b"/members") =
         request[..length].split(|byte| *byte == b' ').nth(1)
     {
         stream

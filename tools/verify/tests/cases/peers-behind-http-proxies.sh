@@ -17,7 +17,7 @@ defaults
     timeout server 1m
 listen plain
     bind 127.0.0.1:$P
-    option httpchk GET /version
+    option httpchk GET /members
     server m0 127.0.0.2:$P check inter 500
 listen encrypted
     bind 127.0.0.1:$((P + 10)) ssl crt $T/proxy.pem alpn h2,http/1.1

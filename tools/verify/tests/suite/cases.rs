@@ -112,6 +112,7 @@ cases! {
         any_address_and_keepalive,
         bootstrap_behind_nat,
         firewall_drops_new_connections,
+        late_founder_after_moves,
         members_connect_from_their_address,
         peers_behind_a_forward_proxy,
         peers_behind_http_proxies,
