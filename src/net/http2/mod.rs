@@ -111,7 +111,7 @@ pub(super) async fn serve<S: Service>(
 }
 
 /// The URIs of the plain HTTP requests in `bytes`, which a client has sent first on its connection.
-/// It stops at the first invalid frame.
+/// It stops at the first invalid frame, and finds none on a connection with a gRPC call.
 pub(super) fn requested_uris(bytes: &[u8]) -> Vec<Uri> {
     let guard = FloodGuard::new(FloodLimits {
         idle_frames_per_second: IDLE_FRAMES_PER_SECOND,
@@ -125,10 +125,11 @@ pub(super) fn requested_uris(bytes: &[u8]) -> Vec<Uri> {
     while !frames.is_empty()
         && let Ok(event) = session.receive(&mut frames)
     {
-        if let Some(SessionEvent::Opened { slot, .. }) = event
-            && let Some(RequestTarget::Http(parts)) = session.take_target(slot)
-        {
-            uris.push(parts.uri);
+        let Some(SessionEvent::Opened { slot, .. }) = event else { continue };
+        match session.take_target(slot) {
+            Some(RequestTarget::Http(parts)) => uris.push(parts.uri),
+            Some(RequestTarget::Call(..)) => return Vec::new(),
+            _ => {}
         }
     }
     uris
