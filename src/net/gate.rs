@@ -38,11 +38,13 @@ pub(super) async fn pass(
         ClientGate::Refusing => Poll::Ready(Some(Scope::NotReady)),
         ClientGate::Holding => {
             control.enter_phase(ConnectionPhase::Held, connections.current_tick());
-            let may_pass = |bytes: &[u8]| requests_probe_or_console(protocol, bytes);
-            match transport.peek(context, HELD_BYTES_MAX, may_pass) {
-                Some(true) => Poll::Ready(Some(Scope::NotReady)),
-                Some(false) if !control.must_drain.get() => Poll::Pending,
-                _ => Poll::Ready(None),
+            let is_open = transport.read_ahead(context, HELD_BYTES_MAX);
+            if requests_probe_or_console(protocol, &transport.unread()) {
+                Poll::Ready(Some(Scope::NotReady))
+            } else if is_open && !control.must_drain.get() {
+                Poll::Pending
+            } else {
+                Poll::Ready(None)
             }
         }
     });

@@ -8,7 +8,7 @@
 //! `hyper` uses the socket through [`Http1Io`]. Its writes go to a buffer, which is sent when it is
 //! full or flushed. While a full buffer cannot be sent, `hyper` has to wait.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
@@ -124,23 +124,22 @@ impl ClientTransport {
         Poll::Ready(None)
     }
 
-    /// Receives the available bytes, until about `bytes_max` are unread, and lets `inspect` see
-    /// them. They stay unread. `None` if the socket is closed or broken.
-    pub(super) fn peek<T>(
-        &self,
-        context: &mut Context<'_>,
-        bytes_max: usize,
-        inspect: impl FnOnce(&[u8]) -> T,
-    ) -> Option<T> {
+    /// Receives the available bytes, until about `bytes_max` are unread. Returns false if the client
+    /// has closed its side, or the socket is broken.
+    pub(super) fn read_ahead(&self, context: &mut Context<'_>, bytes_max: usize) -> bool {
         let unread = &mut *self.unread.borrow_mut();
         while unread.len() < bytes_max {
             match self.poll_receive(context, |bytes| unread.extend_from_slice(bytes)) {
                 Poll::Ready(Ok(1..)) => {}
-                Poll::Ready(_) => return None,
+                Poll::Ready(_) => return false,
                 Poll::Pending => break,
             }
         }
-        Some(inspect(unread))
+        true
+    }
+
+    pub(super) fn unread(&self) -> Ref<'_, BytesMut> {
+        self.unread.borrow()
     }
 
     /// Takes the bytes that [`ClientTransport::poll_protocol`] left unread.

@@ -6,8 +6,11 @@
 //!
 //! [`http1_idle_timeout`](super::Options::http1_idle_timeout) bounds the silence between requests,
 //! and the time in which a request must arrive. A response has no time limit and may come in pieces
-//! ([`Body::Pieces`]), so that clients can wait for an event. `hyper` drops the body when the
-//! client disconnects.
+//! ([`Body::Pieces`]), so that clients can wait for an event.
+//!
+//! A client may close its sending side after a request, as `nc` does, and still gets the response.
+//! TCP does not tell that from a client that has left. So the end of input cancels the requests that
+//! [may wait for ever](waits_for_others), and no others.
 //!
 //! The gateway also works over a [`websocket`]. gRPC needs HTTP/2.
 
@@ -24,13 +27,16 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
-use http::{Request, Response, StatusCode};
+use http::{Request, Response, StatusCode, Uri};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use urd_rpc::fair::{HeldMemory, MemoryBudget, charge_until_dropped};
-use urd_rpc::gateway::{ConnectionBacklog, SingleRequestBacklog, body_bytes_max, streams_requests};
+use urd_rpc::gateway::{
+    ConnectionBacklog, SingleRequestBacklog, body_bytes_max, route_waits_for_others,
+    streams_requests,
+};
 use urd_rpc::responses::plain;
 use urd_rpc::{Body, BodyPieces, Service};
 
@@ -53,6 +59,7 @@ pub(super) async fn serve<S: Service>(transport: &ClientTransport, served: &Serv
         served,
         backlog: Rc::new(SingleRequestBacklog),
         websocket_request: Cell::default(),
+        ends_with_input: Cell::new(false),
     };
     let service =
         service_fn(|request| async move { Ok::<_, Infallible>(handler.serve(request).await) });
@@ -65,7 +72,11 @@ pub(super) async fn serve<S: Service>(transport: &ClientTransport, served: &Serv
         }
         // Ignore the connection's error: it concerns only the client, and `hyper` has sent a
         // response where possible.
-        connection.as_mut().poll(context).map(drop)
+        if connection.as_mut().poll(context).is_ready() {
+            return Poll::Ready(());
+        }
+        let has_left = handler.ends_with_input.get() && !transport.read_ahead(context, 1);
+        if has_left { Poll::Ready(()) } else { Poll::Pending }
     });
     serving.await;
     if let Some(request) = handler.websocket_request.take()
@@ -82,7 +93,14 @@ fn hyper_builder() -> http1::Builder {
     // Capitalize header names as Go does: scripts search the output of `curl -i` for names such as
     // `X-Etcd-Index`.
     builder.title_case_headers(true);
+    builder.half_close(true);
     builder
+}
+
+/// Whether the request waits for an event, a lock or an election, in the gateway or in the v2 API.
+fn waits_for_others(uri: &Uri) -> bool {
+    let mut parameters = uri.query().unwrap_or_default().split('&');
+    route_waits_for_others(uri.path()) || parameters.any(|it| it.starts_with("wait="))
 }
 
 /// Handles the requests that `hyper` reads from one connection.
@@ -92,10 +110,13 @@ struct Handler<'a, S> {
     /// The request of a websocket handshake, which is served once `hyper` has answered the
     /// handshake and released the socket.
     websocket_request: Cell<Option<Request<()>>>,
+    /// Whether the latest request is cancelled when the client closes its sending side.
+    ends_with_input: Cell<bool>,
 }
 
 impl<S: Service> Handler<'_, S> {
     async fn serve(&self, request: Request<Incoming>) -> Response<ResponseBody> {
+        self.ends_with_input.set(waits_for_others(request.uri()));
         let response = match self.served.host_refusal(request.uri(), request.headers()) {
             Some(refused) => refused.map(Body::Whole),
             None => self.respond(request).await,

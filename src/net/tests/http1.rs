@@ -116,7 +116,7 @@ fn a_response_may_have_pieces() {
     };
     with_server(options, async |server| {
         let mut raw = server.raw().await;
-        write(&mut raw, b"GET /pieces HTTP/1.1\r\nhost: a\r\n\r\n").await;
+        write(&mut raw, b"GET /pieces?wait=true HTTP/1.1\r\nhost: a\r\n\r\n").await;
         let head = read_until(&mut raw, b"\r\n\r\n").await;
         assert!(head.contains("Transfer-Encoding: chunked"), "{head}");
         // Longer than the timeout of idle connections.

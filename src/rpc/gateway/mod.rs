@@ -42,6 +42,7 @@ use super::cors::Origins;
 use super::responses::plain;
 use super::status::{Code, Status};
 use super::trace_parent::TraceParent;
+use crate::Method;
 use crate::Redacted;
 
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
@@ -64,6 +65,14 @@ pub fn is_gateway_request(method: &HttpMethod, path: &str) -> bool {
 #[must_use]
 pub fn streams_requests(path: &str) -> bool {
     find_route(path).is_some_and(|route| route.method.streams_requests())
+}
+
+/// Whether the call at `path` can last for ever, because it waits for what other clients do.
+#[must_use]
+pub fn route_waits_for_others(path: &str) -> bool {
+    find_route(path).is_some_and(|route| {
+        matches!(route.method, Method::Watch | Method::Lock | Method::Campaign | Method::Observe)
+    })
 }
 
 /// The path after `/v3/` or an older prefix. `None` without one, or if `path` has `//` or `/.`:

@@ -37,6 +37,7 @@ cases! {
         large_answer_to_go_client,
         leases_without_checkpoints,
         reflection,
+        requests_with_a_half_close,
         transactions_nest_as_in_etcd,
     }
     archive {
