@@ -50,9 +50,10 @@ impl Threads for DiskThreads {
             && buffer.as_ref().len() > THREAD_WRITE_BYTES_MAX
         {
             match once::write(ring, Arc::clone(&file), offset, buffer.clone()).await {
-                // The kernel cancels a write if it cannot start a worker for it. A thread then does
-                // the write.
-                Err(error) if error.raw_os_error() == Some(libc::ECANCELED) => {}
+                // The kernel cancels a write if it cannot start a worker for it, and a signal can
+                // interrupt the worker. A thread then does the write.
+                Err(error)
+                    if matches!(error.raw_os_error(), Some(libc::ECANCELED | libc::EINTR)) => {}
                 written => return written,
             }
         }

@@ -159,10 +159,14 @@ impl Piece {
     }
 }
 
-/// `None` if there was no request, or if the kernel has cancelled it before it began.
+/// `None` if there was no request, or if the kernel has cancelled or interrupted it.
 fn unless_cancelled(result: Option<io::Result<usize>>) -> io::Result<Option<usize>> {
     match result {
-        Some(Err(error)) if Errno::from_io_error(&error) == Some(Errno::CANCELED) => Ok(None),
+        Some(Err(error))
+            if matches!(Errno::from_io_error(&error), Some(Errno::CANCELED | Errno::INTR)) =>
+        {
+            Ok(None)
+        }
         result => result.transpose(),
     }
 }
