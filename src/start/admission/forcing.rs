@@ -12,6 +12,8 @@ use crate::steps::PreparedMember;
 /// Fails if a majority of the cluster is running, because forcing would then create a second
 /// cluster. Asks the members at `peer_urls`, and then those that their responses list, which may
 /// have joined later. A member that does not respond counts as lost.
+///
+/// A copy passes while its original runs, because it takes no member away from that cluster.
 pub async fn check_majority_is_lost(
     prepared: &PreparedMember,
     mut peer_urls: BTreeSet<Vec<String>>,
@@ -42,7 +44,11 @@ pub async fn check_majority_is_lost(
         asked_urls.extend(new_urls);
     }
     if log_id.is_some_and(|id| RunningMember::have_majority(&running_members, id)) {
-        return Err(RunError::MajorityRuns);
+        if !original_runs(prepared, &running_members).await {
+            return Err(RunError::MajorityRuns);
+        }
+        tracing::warn!("this is a copy of a running member, and becomes a separate cluster");
+        return Ok(stop.check()?);
     }
     tracing::info!(
         asked = asked_urls.len(),
@@ -50,4 +56,19 @@ pub async fn check_majority_is_lost(
         "no majority of the other members runs"
     );
     Ok(stop.check()?)
+}
+
+/// Whether another process runs as this member, at the address that the `running` members have for
+/// it. This process cannot be the one, because it does not run raft yet.
+async fn original_runs(prepared: &PreparedMember, running: &[RunningMember]) -> bool {
+    let own_id = prepared.claim.identity.ids().member;
+    let listed = running.iter().flat_map(|it| &it.members).filter(|it| it.id == own_id.0);
+    let urls: BTreeSet<_> = listed.map(|member| member.peer_urls.clone()).collect();
+    let urls = Vec::from_iter(urls);
+    let replies = wire::ask_all(&urls, &AdmissionRequest::Status, &prepared.peer_certificate).await;
+    replies.iter().any(|reply| {
+        matches!(reply, Ok(AdmissionResponse::Running(original))
+            if original.member == own_id
+                && running.iter().any(|it| it.handshake_identity.log == original.handshake_identity.log))
+    })
 }

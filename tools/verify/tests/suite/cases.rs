@@ -130,6 +130,7 @@ cases! {
         copy_has_the_only_write,
         drill_beside_a_sole_member,
         force_new_cluster_without_data,
+        forced_copy_beside_its_cluster,
         forcing_beside_a_grown_cluster,
         former_members_return,
         lost_disk_loses_no_write,
