@@ -118,6 +118,22 @@ pub fn replay_all<D: ReadDisk>(
     Ok(())
 }
 
+/// Continues [`replay_all`] with the entries that are not known to be committed, for data that begin
+/// a new cluster. The recorded commit index lags, so clients may have seen these writes succeed.
+///
+/// # Errors
+/// An entry is missing or invalid.
+pub fn replay_uncommitted<D: ReadDisk>(
+    entries: &LogEntries<'_, D>,
+    store: &mut Store,
+) -> Result<(), Fatal> {
+    if follows(entries, store)? {
+        replay(entries, Index(entries.last()), store, apply)?;
+        store.publish();
+    }
+    Ok(())
+}
+
 /// The peer URLs of each member but `own` that `store` or a later log entry names, committed or
 /// not. Applies nothing.
 ///

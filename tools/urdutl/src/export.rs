@@ -46,7 +46,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let member = OfflineMember::open(&args.directories)?;
-    let mut store = member.replayed_store()?;
+    let mut store = member.recovered_store()?;
     check_store(&store)?;
     let exported_id = member.identity()?.map_or(0, |identity| identity.member_id);
     let members = store.members().to_vec();

@@ -141,6 +141,16 @@ impl OfflineMember {
         Ok(store)
     }
 
+    /// The store with every write that was acknowledged at this member, to begin a new cluster. As
+    /// with `--force-new-cluster`, that includes the entries not known to be committed.
+    pub(crate) fn recovered_store(&self) -> Result<Store, Failure> {
+        let mut store = self.checkpoint_store()?;
+        let log = self.open_log()?;
+        self.replay(&log, &mut store)?;
+        replay::replay_uncommitted(&log.entries(), &mut store)?;
+        Ok(store)
+    }
+
     /// Applies the log's committed entries to `store`, as a server's start does. The checksums of
     /// the store's files must have been verified.
     pub(crate) fn replay(&self, log: &OfflineLog, store: &mut Store) -> Result<(), Failure> {

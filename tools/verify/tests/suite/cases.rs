@@ -154,6 +154,7 @@ cases! {
         history_in_a_snapshot,
         history_of_a_standby,
         restore_beside_its_former_cluster,
+        restore_of_a_crashed_member,
         restores_form_one_timeline,
     }
     system {
