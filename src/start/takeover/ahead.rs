@@ -76,7 +76,7 @@ impl LiveConversion {
         owner: Owner,
         orphans: Orphans,
     ) -> Result<Self, TakeoverError> {
-        let new_member = paths.begin_building(owner)?;
+        let new_member = paths.begin_building(owner, Vec::new())?;
         Ok(Self {
             disk: new_member.disk()?,
             paths,

@@ -18,6 +18,7 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
 use urd_base::files::sync_path;
+use urd_base::identity::InitialMember;
 use urd_config::{Config, MEMBER, engine_dir, log_dir, snap_dir, state_dir};
 use urd_formats::etcd::wal::message::Owner;
 
@@ -127,11 +128,15 @@ impl TakeOverPaths {
     }
 
     /// Discards any partial conversion first. The new member keeps the ids in `owner`.
-    pub(super) fn begin_building(&self, owner: Owner) -> Result<NewMember, NewMemberError> {
+    ///
+    /// `initial_members` is empty if the cluster exists, because etcd's data then have its members.
+    pub(super) fn begin_building(
+        &self,
+        owner: Owner,
+        initial_members: Vec<InitialMember>,
+    ) -> Result<NewMember, NewMemberError> {
         self.remove_partial_conversion()?;
-        // The identity lists no initial members: the cluster exists, and etcd's data have its
-        // members.
-        let identity = StoredIdentity::new(owner.cluster, owner.member, Vec::new());
+        let identity = StoredIdentity::new(owner.cluster, owner.member, initial_members);
         NewMember::begin(NewMemberTarget { data_dir: self.build_dir(), wal_dir: None, identity })
     }
 

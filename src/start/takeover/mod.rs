@@ -42,6 +42,10 @@
 //! A member that was added and has not received the entry that adds it drops its log, and joins
 //! like a new member. No leader has counted on that log.
 //!
+//! A directory that etcd's tools have only restored continues no log: those of different backups
+//! have equal ids, indexes and terms. It becomes a restored member, which compares its data with
+//! the others' before it votes.
+//!
 //! A member that carries etcd converts the keys `ahead`, while that etcd still runs.
 //!
 //! # Kills
@@ -62,11 +66,12 @@ use std::sync::Once;
 use std::time::Instant;
 
 use raft::eraftpb::HardState;
+use urd_base::identity::InitialMember;
 use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_config::Config;
 use urd_formats::etcd::bolt::read::Database;
-use urd_formats::etcd::history::Taken;
+use urd_formats::etcd::history::{self, Taken};
 use urd_formats::etcd::import::{Continuation, EtcdFiles, ImportError};
 use urd_formats::etcd::wal::EtcdLog;
 use urd_formats::etcd::wal::message::Owner;
@@ -213,9 +218,12 @@ impl<'a> LockedEtcdData<'a> {
         if own_id == MemberId(0) {
             return Err(TakeoverError::NoOwner(self.paths.etcd_log()));
         }
+        if source.is_unused_restore()? {
+            return self.adopt_restore(&source, stop);
+        }
         let (new_member, mut store) = match converted_data.and_then(|it| it.finish(&source)) {
             Some(converted) => converted,
-            None => self.convert(&source, stop)?,
+            None => self.convert(&source, Vec::new(), stop)?,
         };
         let Continuation { state: etcd_hard_state, tail } =
             source.resume(&mut store, unix_nanoseconds(), self.config.max_learners)?;
@@ -255,14 +263,31 @@ impl<'a> LockedEtcdData<'a> {
         Ok(new_member.finish_with(Some(store), &hard_state, &entries)?)
     }
 
+    /// Builds the member that Urd's own restore would have made, with etcd's ids and members.
+    fn adopt_restore(&self, source: &EtcdFiles, stop: &Stop) -> Result<(), TakeoverError> {
+        let mut membership = Store::new();
+        source.resume(&mut membership, unix_nanoseconds(), self.config.max_learners)?;
+        let initial_members = membership.members().iter().map(|member| InitialMember {
+            id: member.id,
+            name: member.name.clone(),
+            peer_urls: member.peer_urls.clone(),
+        });
+        let (new_member, mut store) = self.convert(source, initial_members.collect(), stop)?;
+        history::restore(&source.database, &mut store)
+            .map_err(|error| ImportError::database(&source.path, error))?;
+        tracing::info!(revision = store.revision().0, "converted a backup that etcd has restored");
+        Ok(new_member.finish(store)?)
+    }
+
     /// Builds a store from the whole database of etcd. Fails before it fills the disk, and after a
     /// signal.
     fn convert(
         &self,
         source: &EtcdFiles,
+        initial_members: Vec<InitialMember>,
         stop: &Stop,
     ) -> Result<(NewMember, Store), TakeoverError> {
-        let member = self.paths.begin_building(source.log.owner)?;
+        let member = self.paths.begin_building(source.log.owner, initial_members)?;
         let usable_bytes = self.usable_bytes()?;
         let store = member.build(|checkpoint_if_full| {
             let revision_bump = 0;

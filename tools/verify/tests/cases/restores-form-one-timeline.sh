@@ -4,7 +4,7 @@
 . "$(dirname "$0")/preamble.sh"
 restore() {
     rm -rf "$T/m$1"
-    "$(dirname "$URD")/urdutl" snapshot restore "$T/$2" --name "m$1" --data-dir "$T/m$1" --initial-cluster "$THREE" \
+    "${RESTORER:-$(dirname "$URD")/urdutl}" snapshot restore "$T/$2" --name "m$1" --data-dir "$T/m$1" --initial-cluster "$THREE" \
         --initial-advertise-peer-urls "http://127.0.0.1:$((P + 10 * $1))" >"$T/out" 2>&1 || wrong "no restore: $(last_words "$T/out")"
 }
 reads() { [ "$(at "$1" get key --print-value-only 2>/dev/null)" = "$2" ]; }

@@ -155,6 +155,7 @@ cases! {
         history_of_a_standby,
         restore_beside_its_former_cluster,
         restore_of_a_crashed_member,
+        restores_by_etcd_form_one_timeline,
         restores_form_one_timeline,
     }
     system {
