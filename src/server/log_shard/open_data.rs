@@ -13,7 +13,7 @@ use urd_member::{self as member, MemberFailure};
 use urd_proto::etcdserverpb::Member;
 use urd_runtime as runtime;
 use urd_start::admission::forcing;
-use urd_start::data_dir::{free_bytes, log_end, log_owner};
+use urd_start::data_dir::{CHECKPOINT_FILE, free_bytes, log_end, log_owner};
 use urd_start::{PreparedMember, RunError, bootstrap};
 use urd_store::Store;
 use urd_store::storage;
@@ -43,6 +43,11 @@ impl OpenedData {
         let PreparedMember { config, claim, cpus, .. } = prepared;
         let engine_dir = &config.engine_dir();
         let directory = || engine_dir.display().to_string();
+        let open_own_log = async || open_log(&config.log_dir(), &config.state_dir(), cpus).await;
+        // A later start takes the checkpoint file as proof that there was a log, so a first start
+        // creates the log before it. Otherwise the log stays untouched if the store is refused.
+        let is_new = !engine_dir.join(CHECKPOINT_FILE).exists();
+        let new_log = if is_new { Some(open_own_log().await?) } else { None };
         let disk = runtime::open_disk(engine_dir, cpus)
             .await
             .map_err(|source| RunError::EngineDir { directory: directory(), source })?;
@@ -51,7 +56,10 @@ impl OpenedData {
             .map_err(|source| RunError::OpenCheckpoint { directory: directory(), source })?;
         let has_checkpoint = engine.statistics().checkpoint > 0;
         let mut store = Store::open(engine)?;
-        let (log, recovered) = open_log(&config.log_dir(), &config.state_dir(), cpus).await?;
+        let (log, recovered) = match new_log {
+            Some(opened) => opened,
+            None => open_own_log().await?,
+        };
         // Pair the log with the other files by a new random token, so that a later start detects a
         // mix with an older copy. The former token stays valid after an error, so a full disk does
         // not prevent the start.

@@ -69,6 +69,7 @@ cases! {
         cluster_of_an_earlier_release,
         copy_of_a_running_member,
         file_of_another_user,
+        first_start_survives_kills,
         member_is_the_whole_state,
         move_survives_kills,
         snap_and_wal_are_the_member,
