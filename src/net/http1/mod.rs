@@ -63,7 +63,8 @@ pub(super) async fn serve<S: Service>(transport: &ClientTransport, served: &Serv
     };
     let service =
         service_fn(|request| async move { Ok::<_, Infallible>(handler.serve(request).await) });
-    let mut connection = pin!(hyper_builder().serve_connection(Http1Io { transport }, service));
+    let mut connection =
+        pin!(hyper_builder().half_close(true).serve_connection(Http1Io { transport }, service));
     let mut is_shutting_down = false;
     let serving = transport.drive(|context| {
         if control.must_drain.get() && !is_shutting_down {
@@ -93,7 +94,6 @@ fn hyper_builder() -> http1::Builder {
     // Capitalize header names as Go does: scripts search the output of `curl -i` for names such as
     // `X-Etcd-Index`.
     builder.title_case_headers(true);
-    builder.half_close(true);
     builder
 }
 
