@@ -9,8 +9,9 @@
 //!   started member.
 //! - The peer has a *sighting*: it has earlier worked with a process at this member's address, and
 //!   remembers its member list. However, a lab can use the host names of production for its own
-//!   machines. So a sighting at a host name counts only once a quorum of the peer's side has reached
-//!   this member, which a stray machine of that lab cannot bring about.
+//!   machines. So sightings at host names must cover a quorum of this side, and count only once a
+//!   quorum of the peer's side has reached this member. A sole voter cannot wait for that, because it
+//!   would take writes meanwhile.
 //!
 //! A verdict is never passed on: the operator may have abandoned the winning side since, and it
 //! would stop a healthy cluster. Sides with nearly the same voters need no rule, since only one of
@@ -153,9 +154,8 @@ impl Encounters {
         // place, because a drill in another network may have the same address.
         let is_verified = |seat: &&Seat| peer.whereabouts.verified == Some(seat.address);
         let peer_seat = dialled_seat.or_else(|| own.seats.iter().find(is_verified));
-        let trusts_sightings =
-            !own.whereabouts.has_host_name || self.count_towards_quorum(own, peer);
-        let meeting = Meeting { own, peer, own_identity, place, trusts_sightings };
+        let has_met_quorum = self.count_towards_quorum(own, peer);
+        let meeting = Meeting { own, peer, own_identity, place, has_met_quorum };
         let comparison = own_identity.check(own.member, peer.member, peer_identity);
         let is_other_log = matches!(comparison, Err(IdentityMismatch::History { .. }));
         let cause = if is_other_log {
@@ -191,8 +191,8 @@ struct Meeting<'a> {
     own_identity: &'a HandshakeIdentity,
     /// The entry of this member's list at whose address the peer runs, if the peer is in place.
     place: Option<&'a Seat>,
-    /// Whether the peer's sightings can be taken to be of this side's machines.
-    trusts_sightings: bool,
+    /// Whether a quorum of the peer's side has reached this process.
+    has_met_quorum: bool,
 }
 
 impl Meeting<'_> {
@@ -219,7 +219,12 @@ impl Meeting<'_> {
         let sighted_voters = self.own.voters().filter_map(|it| self.sighting_at(it)).count();
         let covers_quorum = 2 * sighted_voters > self.own.voters().count();
         let is_missed = sighting.id == self.own.member && self.peer.has_leader;
-        (self.trusts_sightings && (covers_quorum || is_missed)).then_some(sighting)
+        let holds = if self.own.whereabouts.has_host_name {
+            covers_quorum && (self.has_met_quorum || self.own.voters().count() == 1)
+        } else {
+            covers_quorum || is_missed
+        };
+        holds.then_some(sighting)
     }
 
     /// Finds out whether this side runs on old copies that have elected their own leader. Until

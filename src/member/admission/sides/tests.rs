@@ -260,7 +260,17 @@ fn a_sighting_at_a_host_name_needs_a_quorum_of_the_other_side() {
         assert_eq!(named.meet(&other(4)), None);
         assert_eq!(named.meet(&other(5)), None, "member 2 is on this side");
         assert_eq!(named.meet(&other(3)), Some(cause));
+
+        let mut sole = member(1, &[1]).elected(8).with(|it| it.whereabouts.has_host_name = true);
+        assert_eq!(sole.meet(&other(4)), Some(cause));
     }
+}
+
+#[test]
+fn a_lab_that_shares_one_host_name_supersedes_nobody() {
+    let lab = |id| member(id, &[1, 8, 9]).having_met_all().elected(7);
+    let mut named = of_three(1).elected(8).with(|it| it.whereabouts.has_host_name = true);
+    assert_eq!([named.meet(&lab(8)), named.meet(&lab(9))], [None, None]);
 }
 
 #[test]
