@@ -116,8 +116,12 @@ impl FirstFlags {
 /// the flag has its default, or if this member has joined a running cluster and so stores no
 /// initial members.
 fn difference(config: &Config, stored: &StoredIdentity) -> Option<Difference> {
-    let given_members = config.initial_members();
+    let mut given_members = config.initial_members();
     let stored_members = &stored.initial_members;
+    // A restore by etcd's tools may record no names.
+    if stored_members.iter().all(|member| member.name.is_empty()) {
+        given_members.iter_mut().for_each(|member| member.name.clear());
+    }
     let default_urls = texts(&Config::default().initial_advertise_peer_urls);
     let is_given = given_members.iter().any(|member| member.peer_urls != default_urls);
     if stored_members.is_empty() || !is_given || given_members == *stored_members {

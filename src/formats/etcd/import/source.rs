@@ -208,12 +208,12 @@ impl EtcdFiles {
         Err(ImportError::OtherCluster { path: self.path.clone(), owner: log_member })
     }
 
-    /// Whether a restore by etcd's tools has written these files, and they have seen no election since.
+    /// Whether a restore by etcd's tools has written these files, and they have had no leader since.
     /// Such a log ends with a snapshot in term 1, whereas etcd's first leader has term 2. The vote
     /// tells it from a log that Urd has written.
     pub fn is_unused_restore(&self) -> Result<bool, ImportError> {
         let (state, last) = self.end()?;
-        Ok(state.term == 1 && state.vote != 0 && self.log.snapshots.last() == Some(&last))
+        Ok(last.term == 1 && state.vote != 0 && self.log.snapshots.last() == Some(&last))
     }
 
     /// The hard state with which the member would start, and the position of its last entry.

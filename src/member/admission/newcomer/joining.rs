@@ -35,8 +35,8 @@ impl Newcomer {
         }
         let log = describe_log(member.handshake_identity.log);
         Some(Absence::Other(format!(
-            "it runs with other data ({log}). Either restore it from the same backup as this member, or move the data directory \
-             of this member away and let it join"
+            "it runs with other data ({log}). Either restore it from the same backup and with the same tool as this member, or \
+             move the data directory of this member away and let it join"
         )))
     }
 
