@@ -13,24 +13,27 @@ use super::descriptors;
 use super::listener::{Bound, Listener, ListenerOptions};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Pause between two warnings about connections that were closed for lack of descriptors.
+/// Pause between two warnings about connections that wait for descriptors.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Passes each accepted connection to `on_accepted`, unless too few file descriptors are left for a
-/// listener of `scope`. Dropping the future stops that, and closes the listener.
+/// Passes each accepted connection to `on_accepted`. While too few file descriptors are left for a
+/// listener of `scope`, connections wait in the backlog, as in etcd. Dropping the future closes the
+/// listener.
 pub async fn accept(listener: Listener, scope: Scope, on_accepted: impl Fn(AcceptedTcpStream)) {
     let mut warning_throttle = Throttle::new(WARNING_INTERVAL);
     loop {
         match listener.accept().await {
-            Ok(accepted) if descriptors::has_spare_descriptors(scope) => on_accepted(accepted),
             Ok(accepted) => {
-                drop(accepted);
-                if warning_throttle.admit() {
-                    tracing::warn!(
-                        "closing new connections at {}: few file descriptors are left; raise the limit of open files (ulimit -n)",
-                        scope.flag()
-                    );
+                while !descriptors::has_spare_descriptors(scope) {
+                    if warning_throttle.admit() {
+                        tracing::warn!(
+                            "new connections at {} wait: few file descriptors are left; raise the limit of open files (ulimit -n)",
+                            scope.flag()
+                        );
+                    }
+                    runtime::sleep(RETRY_PAUSE).await;
                 }
+                on_accepted(accepted);
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");

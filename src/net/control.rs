@@ -20,6 +20,8 @@ pub(super) enum ConnectionPhase {
     Handshake,
     /// The connection waits until the member admits clients. The client decides when to give up.
     Held,
+    /// A held client has closed its sending side, so nothing would show that it has given up.
+    HeldAfterEof,
     /// An HTTP/1.1 connection waits until its next request has arrived completely.
     Http1Idle,
     /// An HTTP/1.1 connection has a request that the server is responding to.
@@ -33,6 +35,9 @@ pub(super) enum ConnectionPhase {
 /// How long the server reads on after it has ended a connection, so that the client receives the
 /// reason before a reset.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Bounds the descriptors that abandoned probes take during a long startup.
+const HELD_AFTER_EOF_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(super) struct Control {
@@ -155,6 +160,7 @@ impl Control {
             ConnectionPhase::Handshake => has_passed(phase_since, options.handshake_timeout),
             ConnectionPhase::Http1Idle => has_passed(phase_since, options.http1_idle_timeout),
             ConnectionPhase::Linger => has_passed(phase_since, LINGER_TIMEOUT),
+            ConnectionPhase::HeldAfterEof => has_passed(phase_since, HELD_AFTER_EOF_TIMEOUT),
             ConnectionPhase::Held | ConnectionPhase::Http1Busy => false,
             ConnectionPhase::Http2 => {
                 has_passed(self.ping_sent_tick.get(), options.keepalive_timeout)

@@ -1,8 +1,8 @@
 //! Keeps connections from taking the file descriptors that the process needs for its files and its
 //! peers.
 //!
-//! The kernel gives out the lowest free number. So a listener that closes its new connection when
-//! no low number is free leaves the high numbers to others, without any count.
+//! The kernel gives out the lowest free number. So a listener that pauses when no low number is
+//! free leaves the high numbers to others, without any count.
 
 use std::os::fd::AsRawFd;
 
@@ -13,12 +13,12 @@ use urd_rpc::Scope;
 /// it.
 const RESERVED_DESCRIPTORS: u64 = 150;
 
-/// Whether a listener of `scope` may keep the connection that it has just accepted.
+/// Whether a listener of `scope` may serve the connection that it has just accepted.
 pub(super) fn has_spare_descriptors(scope: Scope) -> bool {
     let Some(limit) = getrlimit(Resource::Nofile).current else { return true };
     let reserved = RESERVED_DESCRIPTORS.min(limit / 4);
     // Listeners for metrics and peers leave fewer descriptors free, so they still accept when
-    // clients are refused.
+    // clients wait.
     let reserved = match scope {
         Scope::Clients | Scope::Grpc | Scope::Http | Scope::NotReady => reserved,
         Scope::Metrics => reserved * 5 / 6,

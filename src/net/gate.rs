@@ -2,21 +2,28 @@
 //!
 //! A held connection gets no byte of HTTP. So gRPC clients use their other endpoints, or wait as
 //! they do for a starting etcd.
+//!
+//! A client that closes its sending side may have given up, and its write must not run minutes
+//! later. Only a `GET` stays held for a while in that case, since the client may be `nc`.
 
+use std::sync::Arc;
 use std::task::Poll;
 
 use http::Uri;
 use urd_rpc::Scope;
+use urd_rpc::fair::{HeldMemory, MemoryPressure};
+use urd_rpc::gateway::body_bytes_max;
 
 use super::connections::{ClientGate, Connections};
 use super::control::{ConnectionPhase, Control};
 use super::http2;
+use super::options::Options;
 use super::sniff::Protocol;
 use super::transport::ClientTransport;
 
-/// A held connection is read up to this many bytes, to find what it requests and to notice that the
-/// client has given up. A browser's request can have several kilobytes of cookies.
-const HELD_BYTES_MAX: usize = 16 << 10;
+/// How much of a held connection is searched for its request. A browser's request can have several
+/// kilobytes of cookies.
+const HEAD_BYTES_MAX: usize = 16 << 10;
 
 /// Waits until the gate lets a connection to an address of `scope` through, and returns the
 /// services that it gets. `None` if the connection ends first.
@@ -30,6 +37,9 @@ pub(super) async fn pass(
     if !scope.has_grpc() && !scope.has_gateway() {
         return Some(scope);
     }
+    let Options { message_bytes_max, memory, .. } = connections.options();
+    let mut memory_charge = HeldMemory::new(Arc::clone(memory));
+    let mut is_sending = true;
     let passing = transport.drive(|context| match connections.gate() {
         ClientGate::Open => {
             control.is_admitted_client.set(true);
@@ -37,11 +47,22 @@ pub(super) async fn pass(
         }
         ClientGate::Refusing => Poll::Ready(Some(Scope::NotReady)),
         ClientGate::Holding => {
-            control.enter_phase(ConnectionPhase::Held, connections.current_tick());
-            let is_open = transport.read_ahead(context, HELD_BYTES_MAX);
-            if requests_probe_or_console(protocol, &transport.unread()) {
+            if is_sending {
+                // The end of input only shows after the whole request.
+                let has_memory = memory.pressure() == MemoryPressure::Low;
+                let body_bytes = if has_memory { body_bytes_max(*message_bytes_max) } else { 0 };
+                is_sending =
+                    transport.read_ahead(context, body_bytes.saturating_add(HEAD_BYTES_MAX));
+                let phase =
+                    if is_sending { ConnectionPhase::Held } else { ConnectionPhase::HeldAfterEof };
+                control.enter_phase(phase, connections.current_tick());
+            }
+            let unread = transport.unread();
+            memory_charge.set(unread.capacity());
+            let head = &unread[..unread.len().min(HEAD_BYTES_MAX)];
+            if requests_probe_or_console(protocol, head) {
                 Poll::Ready(Some(Scope::NotReady))
-            } else if is_open && !control.must_drain.get() {
+            } else if (is_sending || head.starts_with(b"GET ")) && !control.must_drain.get() {
                 Poll::Pending
             } else {
                 Poll::Ready(None)
@@ -60,7 +81,7 @@ fn requests_probe_or_console(protocol: Protocol, bytes: &[u8]) -> bool {
         Protocol::Http1 => {
             bytes.split(|byte| *byte == b' ').nth(1).is_some_and(is_probe_or_console)
         }
-        Protocol::Http2 => http2::requested_uris(&bytes[..bytes.len().min(HELD_BYTES_MAX)])
+        Protocol::Http2 => http2::requested_uris(bytes)
             .iter()
             .filter_map(Uri::path_and_query)
             .any(|target| is_probe_or_console(target.as_str().as_bytes())),

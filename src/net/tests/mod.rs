@@ -1,6 +1,7 @@
 //! Clients against a listener with a test service, all on one executor.
 
 mod calls;
+mod gate;
 mod gateway;
 mod hostile;
 mod http1;

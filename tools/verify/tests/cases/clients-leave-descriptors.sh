@@ -4,7 +4,7 @@
 run prlimit --nofile=400:400 "$URD" --data-dir "$T/data" "${URLS[@]}" --listen-metrics-urls "http://127.0.0.1:$((C + 2))" --snapshot-count 5
 healthy || wrong "it does not start: $(last_words)"
 python3 - $C <<'END' || wrong "the member fails beside the clients: $(last_words)"
-import http.client, socket, sys, urllib.request
+import http.client, select, socket, sys, urllib.request
 port = int(sys.argv[1])
 writer = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
 def put():
@@ -14,11 +14,15 @@ def put():
     response.read()
 put()
 held = [socket.create_connection(("127.0.0.1", port), timeout=30) for _ in range(420)]
-assert held[-1].recv(1) == b"", "the last connection is closed"
+held[-1].sendall(b"GET /version HTTP/1.0\r\n\r\n")
 for _ in range(50):
     put()
 urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://127.0.0.1:{port + 2}/readyz", timeout=30)
+assert not select.select(held[-1:], [], [], 1)[0], "the last connection waits"
+for connection in held[:-1]:
+    connection.close()
+assert b" 200 " in held[-1].recv(100), "it is served once others have closed"
 END
-grep -q "few file descriptors are left" "$T/m.log" || wrong "the log does not say why connections were closed"
+grep -q "few file descriptors are left" "$T/m.log" || wrong "the log does not say why connections wait"
 healthy || wrong "it does not serve afterwards: $(last_words)"
 right
