@@ -56,6 +56,7 @@ impl RemotePeers {
         if identity.is_none() {
             self.check_hello(hello)?;
         }
+        let has_leader = identity.as_ref().is_some_and(HandshakeIdentity::has_leader);
         // A clone is refused before its identity is judged, so that it leaves no trace.
         let mut is_at_recorded_address = false;
         if hello.from == self.shared.options.member {
@@ -64,7 +65,7 @@ impl RemotePeers {
             return Err(self.refuse_clone(hello.from, process, identity.as_ref()));
         }
         if let Some(peer) = self.get(hello.from) {
-            if !self.counts_as(&peer, process).await {
+            if !self.counts_as(&peer, process, has_leader).await {
                 return Err(self.refuse_clone(peer.id, process, identity.as_ref()));
             }
             is_at_recorded_address = peer.occupant.borrow().is_at_recorded_address;
@@ -93,7 +94,7 @@ impl RemotePeers {
             tracing::info!(member = %hello.from, "accepting a member that was added while this one was away");
             self.add(hello.from, Vec::new(), Standing::Unlisted)
         });
-        if !self.counts_as(&peer, process).await {
+        if !self.counts_as(&peer, process, has_leader).await {
             return Err(self.refuse_clone(peer.id, process, Some(&identity)));
         }
         peer.record_disk(&self.shared, &identity).await;
@@ -136,14 +137,14 @@ impl RemotePeers {
     }
 
     /// Finds out whether `process` counts as `peer`.
-    async fn counts_as(&self, peer: &RemotePeer, process: ProcessId) -> bool {
+    async fn counts_as(&self, peer: &RemotePeer, process: ProcessId, has_leader: bool) -> bool {
         if peer.occupant.borrow().is(process) {
             return true;
         }
         let claimed_at = self.shared.host.now();
         let asking = Box::pin(peer.process_at_recorded_address(&self.shared));
-        let at_address =
-            or(async { asking.await.ok() }, after(self.address_check_expired(peer), None)).await;
+        let expired = self.address_check_expired(peer, has_leader);
+        let at_address = or(async { asking.await.ok() }, after(expired, None)).await;
         if let Some(at_address) = at_address {
             peer.found_at_recorded_address(at_address);
         } else if peer.is_connected() && !peer.occupant.borrow().is(process) {
@@ -181,11 +182,13 @@ impl RemotePeers {
 
     /// Waits for [`ADDRESS_CHECK_TIMEOUT`], plus the time that a lookup of the peer's names takes.
     /// Otherwise a slow resolver would make the real member seem gone, and let a clone in. If the
-    /// caller gives up meanwhile, its next attempt finds the verdict. A resolver that has failed gets
-    /// no more time, or it would delay every restart of the peer.
-    async fn address_check_expired(&self, peer: &RemotePeer) {
+    /// caller gives up meanwhile, its next attempt finds the verdict.
+    ///
+    /// The lookup is not worth the wait if it has failed before, or if the caller has a leader,
+    /// because a clone that the other members refuse has none.
+    async fn address_check_expired(&self, peer: &RemotePeer, caller_has_leader: bool) {
         self.shared.host.sleep(ADDRESS_CHECK_TIMEOUT).await;
-        if peer.has_lookup_failed.get() {
+        if caller_has_leader || peer.has_lookup_failed.get() {
             return;
         }
         let addresses = peer.addresses.borrow().clone();
