@@ -24,6 +24,10 @@ use super::messages::{AdmissionRequest, AdmissionResponse, BootstrapPeer, Runnin
 use super::record::DirectoryIdentity;
 use super::rejoin::RejoinRequest;
 
+/// How long an attempt waits for the remaining peers after a quorum has replied. One of them may be
+/// far away, and have the cluster's data.
+const SLOW_REPLY_WAIT: Duration = Duration::from_secs(3);
+
 /// What a newcomer does if no member of its cluster is running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewcomerRole {
@@ -115,6 +119,8 @@ pub struct Newcomer {
     random: SplitMix64,
     /// When enough bootstrap peers first responded.
     enough_peers_since: Option<Duration>,
+    /// When a quorum had replied in the current attempt.
+    quorum_replied_at: Option<Duration>,
     /// Peers that have reported that they do not run raft. A restorer does not wait for them again.
     known_not_running: BTreeSet<MemberId>,
     has_met_cluster: bool,
@@ -139,6 +145,7 @@ impl Newcomer {
             phase: Phase::Status,
             random: SplitMix64::new(random),
             enough_peers_since: None,
+            quorum_replied_at: None,
             known_not_running: BTreeSet::new(),
             has_met_cluster: false,
         }
@@ -160,6 +167,7 @@ impl Newcomer {
 
     pub fn begin(&mut self) -> NewcomerStep {
         self.phase = Phase::Status;
+        self.quorum_replied_at = None;
         let peers = self.other_bootstrap_peers().map(|other| other.peer_urls.clone()).collect();
         NewcomerStep::Ask { peers, request: AdmissionRequest::Status }
     }
@@ -173,6 +181,29 @@ impl Newcomer {
             NewcomerRole::Restorer => AdmissionResponse::Restoring,
             NewcomerRole::Joiner => AdmissionResponse::Joining,
         }
+    }
+
+    /// Whether the `replies` that have arrived by `now` suffice, so that the caller may stop waiting
+    /// for peers that hang. They do once a quorum has responded, and the others have had some time.
+    pub fn has_enough_replies(&mut self, replies: &[AdmissionReply], now: Duration) -> bool {
+        // A restore beside a cluster that is only slow to respond would make a second one.
+        if !matches!(self.phase, Phase::Status) || self.plan.role == NewcomerRole::Restorer {
+            return false;
+        }
+        let useful = replies.iter().flatten().filter(|response| match response {
+            AdmissionResponse::Running(member) => self.reason_not_to_join(member).is_none(),
+            AdmissionResponse::BootstrapPeer(peer) => {
+                self.plan.role == NewcomerRole::BootstrapPeer
+                    && peer.vote.identity.cluster == self.plan.identity.cluster
+            }
+            AdmissionResponse::Restoring | AdmissionResponse::Joining => false,
+        });
+        if useful.count() + 1 < self.peers_needed() {
+            return false;
+        }
+        let since = *self.quorum_replied_at.get_or_insert(now);
+        self.enough_peers_since.get_or_insert(since);
+        now >= since + SLOW_REPLY_WAIT
     }
 
     /// Continues an attempt with the replies to its last request. `now` is the time since any fixed

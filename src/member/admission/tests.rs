@@ -297,3 +297,23 @@ fn the_leader_replaces_a_silent_member_in_one_entry_and_keeps_a_learner_one() {
     assert_eq!(decide(None, 1, &[]), Err(RejoinRefusal::NoQuorum));
     assert_eq!(decide(None, 77, &[MemberId(3)]), Err(RejoinRefusal::UrlsTaken(MemberId(1))));
 }
+
+#[test]
+fn a_quorum_stops_waiting_for_a_peer_that_hangs() {
+    let silent = || Err(String::new());
+    let waits_end = |mut own: Newcomer, replies: &[AdmissionReply]| {
+        own.begin();
+        assert!(!own.has_enough_replies(replies, Duration::from_secs(9)));
+        own.has_enough_replies(replies, Duration::from_secs(12))
+    };
+    let founder = Ok(newcomer(2, 20, false).respond(&AdmissionRequest::Status));
+    for reply in [founder, running(2, &[])] {
+        let replies = [reply, silent()];
+        assert!(waits_end(newcomer(1, 10, false), &replies));
+        assert!(!waits_end(newcomer(1, 10, true), &replies), "--auto-rejoin needs all");
+        let restorer = NewcomerPlan { role: NewcomerRole::Restorer, ..plan(1, false) };
+        let record = DirectoryIdentity::new(DirectoryId(10));
+        assert!(!waits_end(Newcomer::new(restorer, record, 1), &replies));
+    }
+    assert!(!waits_end(newcomer(1, 10, false), &[Ok(AdmissionResponse::Joining), silent()]));
+}

@@ -66,12 +66,12 @@ impl Announcements {
     /// Replaces the errors among `replies`, which are those of `peers`. A sender that has moved is
     /// found by its id among the `initial_members`.
     pub(super) fn fill_in(
-        self,
+        &self,
         initial_members: &[InitialMember],
         peers: &[Vec<String>],
         replies: &mut [AdmissionReply],
     ) {
-        for (id, running) in self.0 {
+        for (&id, running) in &self.0 {
             let listed = running.members.iter().filter(|it| it.id == id).map(|it| &it.peer_urls);
             let initial = initial_members.iter().filter(|it| it.id == id).map(|it| &it.peer_urls);
             let sender_urls: Vec<&String> = listed.chain(initial).flatten().collect();
@@ -79,7 +79,7 @@ impl Announcements {
             if let Some(position) = peers.iter().position(is_sender)
                 && replies[position].is_err()
             {
-                replies[position] = Ok(AdmissionResponse::Running(running));
+                replies[position] = Ok(AdmissionResponse::Running(running.clone()));
             }
         }
     }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use prost::Message as _;
 use raft::eraftpb::Message;
 use urd_base::identity::MemberIdentity;
@@ -21,8 +22,8 @@ use urd_client::tls::TlsIdentity;
 use urd_config::Config;
 use urd_member::admission::rejoin::RejoinRequest;
 use urd_member::admission::{
-    AdmissionRequest, AdmissionResponse, Admitted, DirectoryIdentity, Newcomer, NewcomerPlan,
-    NewcomerRole, NewcomerStep, RunningMember, Wait,
+    AdmissionReply, AdmissionRequest, AdmissionResponse, Admitted, DirectoryIdentity, Newcomer,
+    NewcomerPlan, NewcomerRole, NewcomerStep, RunningMember, Wait,
 };
 use urd_member::peer_request::PeerRequestKind;
 use urd_peer::{
@@ -212,12 +213,7 @@ impl Session {
                     if request != AdmissionRequest::Status {
                         service.persist_record()?;
                     }
-                    let mut replies = wire::ask_all(&peers, &request, &self.certificate).await;
-                    service.announcements.take().fill_in(
-                        &self.config.initial_members(),
-                        &peers,
-                        &mut replies,
-                    );
+                    let replies = self.ask(service, &peers, &request, started_at).await;
                     peer_errors = replies.iter().filter_map(|reply| reply.clone().err()).collect();
                     let find_own_id = |running: &RunningMember| {
                         self.find_own_id(running).map_err(|error| flags_error = Some(error)).ok()
@@ -258,6 +254,33 @@ impl Session {
             runtime::sleep(pause.mul_f64(0.5 + fastrand::f64())).await;
             step = service.newcomer.borrow_mut().begin();
         }
+    }
+
+    /// Sends `request` to all `peers` at once, and returns their replies in the same order.
+    async fn ask(
+        &self,
+        service: &NewcomerService,
+        peers: &[Vec<String>],
+        request: &AdmissionRequest,
+        started_at: Instant,
+    ) -> Vec<AdmissionReply> {
+        let requests = peers.iter().enumerate().map(|(position, urls)| async move {
+            (position, wire::ask(urls, request, &self.certificate).await)
+        });
+        let mut requests: FuturesUnordered<_> = requests.collect();
+        let mut replies = vec![Err("it has not responded yet".to_owned()); peers.len()];
+        let initial_members = self.config.initial_members();
+        while !requests.is_empty()
+            && !service.newcomer.borrow_mut().has_enough_replies(&replies, started_at.elapsed())
+        {
+            if let Some(Some((position, reply))) = runtime::within(PAUSE_MAX, requests.next()).await
+            {
+                replies[position] = reply;
+            }
+            service.announcements.borrow().fill_in(&initial_members, peers, &mut replies);
+        }
+        service.announcements.take();
+        replies
     }
 
     /// Tries one peer after another, because only the leader can grant the request.

@@ -64,7 +64,7 @@ pub(super) async fn ask_all(
 
 /// Sends `request` to the process at `urls`. A member of an earlier release is asked for its list
 /// of members instead.
-async fn ask(
+pub(super) async fn ask(
     urls: &[String],
     request: &AdmissionRequest,
     certificate: &TlsIdentity,

@@ -115,6 +115,7 @@ cases! {
         bootstrap_behind_nat,
         firewall_drops_new_connections,
         late_founder_after_moves,
+        member_with_a_dead_resolver,
         members_connect_from_their_address,
         peers_behind_a_forward_proxy,
         peers_behind_http_proxies,
