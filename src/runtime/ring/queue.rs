@@ -9,11 +9,13 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::fmt::{self, Display};
 use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use io_uring::types::{SubmitArgs, Timespec};
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
+use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use slab::Slab;
 
@@ -43,12 +45,13 @@ const DROP_TIMEOUT: Duration = Duration::from_millis(100);
 pub(crate) enum RingLevel {
     /// Linux 5.8: sends go through the ring. A receive is a poll, and then a system call.
     Basic,
-    /// Linux 5.19: completions do not interrupt the thread (`COOP_TASKRUN`), and a wait needs no
-    /// request for its timeout.
+    /// Linux 5.19: completions do not interrupt the thread (`COOP_TASKRUN`).
     Cooperative,
-    /// Linux 6.1: multishot receives into provided buffers, which run only when the thread asks for
-    /// them (`DEFER_TASKRUN`).
+    /// Linux 6.1: multishot receives into provided buffers.
     Multishot,
+    /// Linux 6.15: a sleep in the ring need not count as iowait. Only such a sleep notices requests
+    /// that run when the thread asks for them (`DEFER_TASKRUN`).
+    Deferred,
 }
 
 impl Display for RingLevel {
@@ -56,7 +59,8 @@ impl Display for RingLevel {
         formatter.write_str(match self {
             RingLevel::Basic => "batched sends, polled receives",
             RingLevel::Cooperative => "batched sends, polled receives, COOP_TASKRUN",
-            RingLevel::Multishot => "batched sends, multishot receives, DEFER_TASKRUN",
+            RingLevel::Multishot => "batched sends, multishot receives, COOP_TASKRUN",
+            RingLevel::Deferred => "batched sends, multishot receives, DEFER_TASKRUN",
         })
     }
 }
@@ -96,25 +100,31 @@ pub(crate) struct Ring {
 impl Ring {
     /// Creates a ring at the highest level that the kernel supports.
     pub(crate) fn new() -> io::Result<Self> {
-        let best = Self::with_level(RingLevel::Multishot)
-            .or_else(|_| Self::with_level(RingLevel::Cooperative));
+        // Multishot receives cannot be probed, but every kernel with `DEFER_TASKRUN` has them.
+        let best = match Self::with_level(RingLevel::Deferred) {
+            Ok(ring) if ring.uring.borrow().params().is_feature_no_iowait() => Ok(ring),
+            Ok(_) => Self::with_level(RingLevel::Multishot),
+            Err(_) => Self::with_level(RingLevel::Cooperative),
+        };
         best.or_else(|_| Self::with_level(RingLevel::Basic))
     }
 
-    /// Fails if the kernel does not support `level`.
+    /// `level` must not be above that of [`Ring::new`].
     pub(crate) fn with_level(level: RingLevel) -> io::Result<Self> {
         let mut builder = IoUring::builder();
         builder.setup_cqsize(COMPLETION_QUEUE_ENTRIES);
         match level {
             RingLevel::Basic => &mut builder,
-            RingLevel::Cooperative => builder.setup_coop_taskrun(),
-            RingLevel::Multishot => builder.setup_single_issuer().setup_defer_taskrun(),
+            RingLevel::Cooperative | RingLevel::Multishot => builder.setup_coop_taskrun(),
+            RingLevel::Deferred => builder.setup_single_issuer().setup_defer_taskrun(),
         };
         let uring = builder.build(SUBMISSION_QUEUE_ENTRIES)?;
         let buffers = match level {
             RingLevel::Basic | RingLevel::Cooperative => None,
-            // SAFETY: `drop` frees the buffers only if no request is left.
-            RingLevel::Multishot => Some(unsafe { ReceiveBuffers::register(&uring) }?),
+            RingLevel::Multishot | RingLevel::Deferred => {
+                // SAFETY: `drop` frees the buffers only if no request is left.
+                Some(unsafe { ReceiveBuffers::register(&uring) }?)
+            }
         };
         Ok(Self {
             uring: RefCell::new(uring),
@@ -191,34 +201,41 @@ impl Ring {
     /// Submits the queued requests, sleeps until there are `completions_min` completions or for
     /// `sleep_max`, and handles the completions.
     pub(super) fn wait(&self, completions_min: usize, sleep_max: Duration) {
-        let timeout = Timespec::from(sleep_max);
-        if self.level == RingLevel::Basic {
-            // Older kernels take no timeout with the wait itself, so a timeout request ends it.
-            let owner = Rc::new(Timeout(timeout));
-            let entry = opcode::Timeout::new(&owner.0).count(completions_min as u32).build();
-            // SAFETY: the owner has the timeout, and the entry names no descriptor.
-            unsafe { self.queue(entry, owner, Urgency::Later) };
-        }
-        self.fill_submission_queue();
-        let uring = self.uring.borrow();
-        if self.level == RingLevel::Basic {
-            expect_submitted(uring.submit_and_wait(completions_min));
-        } else {
-            // Without the flag, the kernel reports the sleep as a wait for a disk.
-            let mut flags = EnterFlags::empty();
-            flags.set(EnterFlags::NO_IOWAIT, uring.params().is_feature_no_iowait());
+        if self.level == RingLevel::Deferred {
+            self.fill_submission_queue();
+            let timeout = Timespec::from(sleep_max);
             let arguments = SubmitArgs::new().timespec(&timeout);
-            expect_submitted(uring.submitter().submit_with_args_and_flags(
+            expect_submitted(self.uring.borrow().submitter().submit_with_args_and_flags(
                 completions_min,
                 &arguments,
-                flags,
+                EnterFlags::NO_IOWAIT,
             ));
+        } else {
+            self.wait_outside(completions_min, sleep_max);
         }
-        drop(uring);
         // One system call finishes only about this many requests, so more may be waiting.
         if self.reap() >= COMPLETIONS_PER_SYSCALL {
             self.submit_and_reap();
         }
+    }
+
+    /// Sleeps without `io_uring_enter`, in which the thread would count as waiting for a disk.
+    fn wait_outside(&self, completions_min: usize, sleep_max: Duration) {
+        // Only a system call fetches the completions that did not fit into their queue.
+        if self.fill_submission_queue() > 0 || self.uring.borrow_mut().submission().cq_overflow() {
+            self.submit(EnterFlags::GETEVENTS);
+        }
+        let mut uring = self.uring.borrow_mut();
+        if uring.completion().len() >= completions_min || !uring.submission().is_empty() {
+            return;
+        }
+        let timeout = sleep_max.try_into().expect("invariant: the driver bounds a sleep");
+        // SAFETY: `uring` keeps the descriptor open.
+        let descriptor = unsafe { BorrowedFd::borrow_raw(uring.as_raw_fd()) };
+        // A poll cannot count completions, so gathering them takes the whole time.
+        let events = if completions_min == 1 { PollFlags::IN } else { PollFlags::empty() };
+        // An interruption only ends the sleep early.
+        poll(&mut [PollFd::new(&descriptor, events)], Some(&timeout)).ok();
     }
 
     /// Whether requests must be submitted soon: urgent ones, or those that the kernel has not taken
@@ -294,13 +311,6 @@ fn expect_submitted(entered: io::Result<usize>) -> usize {
             panic!("invariant: io_uring takes the calls that it took at the start: {entered:?}")
         }
     }
-}
-
-/// The end of a wait at [`RingLevel::Basic`].
-struct Timeout(Timespec);
-
-impl RequestOwner for Timeout {
-    fn complete(self: Rc<Self>, _: &Ring, _: Result<usize, Errno>, _flags: u32) {}
 }
 
 impl Drop for Ring {

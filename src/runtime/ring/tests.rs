@@ -18,7 +18,9 @@ use crate::{Executor, TcpListener, TcpStream, sleep, spawn_local};
 
 fn at_each_level(test: impl AsyncFn()) {
     let highest = Ring::new().unwrap().level();
-    for level in [RingLevel::Basic, RingLevel::Cooperative, RingLevel::Multishot] {
+    for level in
+        [RingLevel::Basic, RingLevel::Cooperative, RingLevel::Multishot, RingLevel::Deferred]
+    {
         if level <= highest {
             println!("at {level:?}");
             Executor::with_ring(Ring::with_level(level).unwrap()).unwrap().run(test());
@@ -249,4 +251,21 @@ fn tasks_go_on_in_the_next_run_and_end_with_their_executor() {
     let mut received = Vec::new();
     far.read_to_end(&mut received).unwrap();
     assert_eq!((&received[..], Rc::strong_count(&alive)), (&b"x"[..], 1));
+}
+
+#[test]
+fn only_a_ring_that_can_avoid_iowait_sleeps_in_the_kernels_wait() {
+    at_each_level(async || {
+        let call_file = std::fs::canonicalize("/proc/thread-self").unwrap().join("syscall");
+        let blocked_in = crate::spawn_blocking(move || {
+            let calls = std::iter::repeat_with(|| {
+                std::thread::sleep(Duration::from_millis(5));
+                std::fs::read_to_string(&call_file).unwrap()
+            });
+            let mut numbers = calls.filter_map(|call| call.split(' ').next()?.parse().ok());
+            numbers.find(|number| [libc::SYS_io_uring_enter, libc::SYS_ppoll].contains(number))
+        });
+        let is_in_ring = blocked_in.await == Some(libc::SYS_io_uring_enter);
+        assert_eq!(is_in_ring, current(&RING).level() == RingLevel::Deferred);
+    });
 }
