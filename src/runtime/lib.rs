@@ -59,6 +59,6 @@ pub use self::disk::{Disk, DiskThreads, open_disk};
 pub use self::executor::Executor;
 pub use self::socket::{AcceptedTcpStream, TcpListener, TcpStream};
 pub use self::task::{Task, spawn_blocking, spawn_local};
-pub use self::threads::{Pool, make_background, set_affinity, unpinned};
+pub use self::threads::{Pool, disable_pinning, make_background, set_affinity, unpinned};
 pub use self::timer::{Timer, next_tick, sleep, tick, within};
 pub use self::usage::Usage;

@@ -10,6 +10,8 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Condvar, PoisonError};
 
 use rustix::process::{getpriority_process, setpriority_process};
@@ -22,6 +24,8 @@ use urd_base::thread;
 /// gets a quarter of the time.
 const BACKGROUND_NICE_INCREMENT: i32 = 5;
 const NICE_MAX: i32 = 19;
+
+static IS_PINNING_DISABLED: AtomicBool = AtomicBool::new(false);
 
 type Work = Box<dyn FnOnce() + Send>;
 
@@ -152,8 +156,17 @@ impl Drop for Pool {
     }
 }
 
-/// Sets the calling thread's CPU affinity to `cpus`. After an error the affinity is unchanged.
+/// Leaves the placement of this process's threads to the kernel. Call it before they start.
+pub fn disable_pinning() {
+    IS_PINNING_DISABLED.store(true, Relaxed);
+}
+
+/// Sets the calling thread's CPU affinity to `cpus`, unless [pinning is disabled](disable_pinning).
+/// After an error the affinity is unchanged.
 pub fn set_affinity(cpus: &[usize]) -> io::Result<()> {
+    if IS_PINNING_DISABLED.load(Relaxed) {
+        return Ok(());
+    }
     let mut set = CpuSet::new();
     for &cpu in cpus {
         set.set(cpu);

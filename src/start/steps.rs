@@ -328,6 +328,9 @@ pub(crate) fn answer_probes(config: &Config, reason: &'static str) -> Option<Ear
 pub(crate) fn prepare_system(config: &Config) -> Result<Vec<usize>, SystemError> {
     resources::raise_limits();
     let cpus = cpus::of(config)?;
+    if !cpus::should_pin(config, cpus.len())? {
+        runtime::disable_pinning();
+    }
     resources::check(cpus.len())?;
     // Count an executor for each CPU, one that answers probes during the start, and the shard that
     // does so afterwards.

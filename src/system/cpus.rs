@@ -40,11 +40,19 @@ pub fn of(config: &Config) -> Result<Vec<usize>, CpuError> {
     Ok(assign(config.shards, chosen_cpus, first_cpu_index))
 }
 
-/// Chooses the CPU of a server with one shard. Servers with different `salt` tend to get different
-/// CPUs.
-pub fn one(salt: &impl Hash) -> Result<usize, CpuError> {
-    let cpus = assign(NonZeroUsize::new(1), &allowed_cpus()?, stable_hash(salt));
-    cpus.first().copied().ok_or_else(no_cpu_error)
+/// Whether a member with this many `shards` should pin its threads. Members that share a machine
+/// cannot see each other's choices, so without `--cpus` it must appear to have its CPUs to itself.
+pub fn should_pin(config: &Config, shards: usize) -> Result<bool, CpuError> {
+    Ok(config.cpus.is_some() || (shards >= allowed_cpus()?.len() && !is_in_container()))
+}
+
+fn is_in_container() -> bool {
+    /// The kernel's `PROC_PID_INIT_INO`.
+    const INITIAL_PID_NAMESPACE: u64 = 0xEFFF_FFFC;
+    let namespace = rustix::fs::stat("/proc/self/ns/pid");
+    // A pod may share the host's namespace.
+    !namespace.is_ok_and(|it| it.st_ino == INITIAL_PID_NAMESPACE)
+        || std::env::var_os("KUBERNETES_SERVICE_HOST").is_some()
 }
 
 pub fn no_cpu_error() -> CpuError {

@@ -11,7 +11,7 @@ use urd_runtime as runtime;
 use urd_system::executor::{join, spawn};
 use urd_system::service_manager::ServiceManager;
 use urd_system::stop::{POLL_INTERVAL, Stop};
-use urd_system::{SystemError, cpus, resources};
+use urd_system::{SystemError, resources};
 
 use super::proxy::Proxy;
 use super::registration::stay_registered;
@@ -31,12 +31,10 @@ pub fn serve(
     resources::check(1)?;
     // No kind of I/O is demanded (`None`): use io_uring if possible, else epoll.
     runtime::choose(None, 1)?;
-    // Choose the CPU by a hash of the addresses, so that several proxies on a host tend to get
-    // different ones.
-    let addresses: Vec<_> = listeners.iter().map(|(bound, _)| bound.local_address()).collect();
-    let cpu = cpus::one(&addresses)?;
+    // A proxy usually shares its machine with its clients.
+    runtime::disable_pinning();
     let stop_in_thread = stop.clone();
-    let thread = spawn("urd-proxy", cpu, move || async move {
+    let thread = spawn("urd-proxy", /* cpu */ 0, move || async move {
         let (draining_sender, is_draining) = watch::channel(false);
         let connections = net::Connections::new(options);
         let calls = Arc::clone(&connections.statistics().methods);

@@ -164,6 +164,7 @@ cases! {
         container_without_io_uring,
         locked_memory_of_64_kib,
         repeated_sigterm,
+        shared_cpus_are_not_pinned,
         small_machine,
         sys_is_missing_or_shows_a_partition,
         systemd_type_notify,
