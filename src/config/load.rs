@@ -4,8 +4,10 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use super::origin::FlagOrigin;
 use super::parse::{self, Environment, ParsedCommand};
 use super::settings::FlagValues;
+use super::table::URD_ONLY_FLAGS;
 use super::{Config, ConfigFailure, assemble, file, help, names, takeover};
 
 /// The action that the command line selects.
@@ -60,7 +62,7 @@ impl Config {
     }
 
     /// Flags that are not selected keep their defaults. As in etcd, a configuration file replaces
-    /// the command line and the environment.
+    /// etcd's flags in the command line and the environment.
     fn load_selected_flags(
         arguments: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
@@ -75,8 +77,10 @@ impl Config {
         let mut environment = Environment::read(environment)?;
         let mut warnings = Vec::new();
         if let Some(path) = &config_file_path(&settings, &mut environment) {
-            warnings.extend(warning_of_overridden_flags(path, &settings, &environment));
-            settings = file::read(path, read_file, &mut warnings)?;
+            let in_file = file::read(path, read_file, &mut warnings)?;
+            let mut given = std::mem::replace(&mut settings, in_file);
+            add_own_flags(&mut settings, &mut given, &mut environment)?;
+            warnings.extend(warning_of_overridden_flags(path, &given, &environment));
         } else {
             environment.apply(&mut settings, &mut warnings)?;
         }
@@ -116,6 +120,27 @@ fn config_file_path(settings: &FlagValues, environment: &mut Environment) -> Opt
         return settings.path("config-file");
     }
     variable.map(|(_, path)| path.into())
+}
+
+/// Moves Urd's own flags to the file's `settings`, unless these have them. The file may be shared
+/// with etcd, and ignoring a flag such as `--carried-etcd` or `--archive-url` would put data at risk.
+fn add_own_flags(
+    settings: &mut FlagValues,
+    command_line: &mut FlagValues,
+    environment: &mut Environment,
+) -> Result<(), ConfigFailure> {
+    for flag in URD_ONLY_FLAGS.split_whitespace().map(names::known) {
+        if settings.is_set_and_not_empty(flag.name) {
+            continue;
+        }
+        if command_line.is_set(flag.name) {
+            settings.set(flag, command_line.text(flag.name), FlagOrigin::CommandLine)?;
+            command_line.retain(|name| name != flag.name);
+        } else if let Some((variable, value)) = environment.take(flag) {
+            settings.set(flag, &value, FlagOrigin::Environment(variable))?;
+        }
+    }
+    Ok(())
 }
 
 /// A warning that lists the flags and variables which the configuration file overrides, as in etcd.

@@ -184,7 +184,7 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Member, "restore-timeline", Text, "",
         "The timeline that --restore-from takes, as `urdutl archive list` names it (empty: the newest)."),
     used(Member, "config-file", Text, "",
-        "YAML file with the names of flags as keys. All other flags and variables are then ignored."),
+        "YAML file with the names of flags as keys. etcd's flags and variables are then ignored."),
     used(Clustering, "initial-advertise-peer-urls", Urls, "http://localhost:2380",
         "URLs at which other members reach this one."),
     used(Clustering, "advertise-client-urls", Urls, "http://localhost:2379",

@@ -356,16 +356,18 @@ fn a_missing_file_is_an_error() {
 }
 
 #[test]
-fn a_file_replaces_flags_and_variables() {
-    let (_directory, path) = file("name: from-file\n");
+fn a_file_replaces_the_flags_of_etcd_but_not_our_own() {
+    let (_directory, path) = file("name: from-file\nshards: 2\n");
     let path = path.display();
     let (config, warnings) = run(
-        &format!("--name f --config-file={path} --shards 1"),
-        &["ETCD_DATA_DIR=/e", "ETCD_CONFIG_FILE=/other"],
+        &format!("--name f --config-file={path} --shards 1 --carried-etcd /etcd"),
+        &["ETCD_DATA_DIR=/e", "ETCD_CONFIG_FILE=/other", "ETCD_AUTO_REJOIN=true"],
     );
     assert_eq!(config.name, "from-file");
     assert_eq!(config.data_dir.to_str(), Some("from-file.urd"));
-    assert_eq!(config.shards, None);
+    assert_eq!(config.shards.map(usize::from), Some(2));
+    assert_eq!(config.takeover.etcd, Some("/etcd".into()));
+    assert!(config.auto_rejoin);
     assert_eq!(
         warnings,
         [format!(
