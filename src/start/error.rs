@@ -53,8 +53,10 @@ pub enum RunError {
     )]
     Join { cluster: String, reason: String },
     #[error(
-        "member {0} has already been bootstrapped (its data directory is gone, and with it its votes: remove the member, add it \
-         again, and start it with --initial-cluster-state=existing; or give all members --auto-rejoin)"
+        "member {0} has already been bootstrapped (its data directory is gone, and with it its votes. If the other members \
+         have a quorum, run `member remove` and `member add` there, and start this one with --initial-cluster-state=existing; \
+         --auto-rejoin on all members does that for you. If they cannot regain a quorum, as in a cluster of two, restart the \
+         one with the newest data once with --force-new-cluster, and then add this one)"
     )]
     AlreadyBootstrapped(MemberId),
     #[error(

@@ -23,7 +23,8 @@ pub struct BootstrapDecision {
     /// The restored data with which the log begins. `None` if it begins without data.
     #[serde(rename = "seed")]
     pub restored_from: Option<DataFingerprint>,
-    /// The data directories of the peers that took part.
+    /// The data directories of the peers that took part. Each may have run raft since, but members
+    /// record its id only when they meet it.
     #[serde(rename = "disks")]
     pub directory_ids: BTreeMap<MemberId, DirectoryId>,
 }

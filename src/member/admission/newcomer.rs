@@ -9,7 +9,7 @@
 mod joining;
 mod wait;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use urd_base::history::{LogId, Origin, Timeline};
@@ -442,7 +442,7 @@ impl Newcomer {
                 Wait::Briefly
             });
         }
-        self.record.admit(Some(bootstrap.log), bootstrap.directory_ids.clone(), Some(bootstrap));
+        self.record.admit(Some(bootstrap.log), BTreeMap::new(), Some(bootstrap));
         NewcomerStep::Admitted(Admitted { identity: own_identity, snapshot_sources: None })
     }
 

@@ -317,3 +317,22 @@ fn a_quorum_stops_waiting_for_a_peer_that_hangs() {
     }
     assert!(!waits_end(newcomer(1, 10, false), &[Ok(AdmissionResponse::Joining), silent()]));
 }
+
+#[test]
+fn a_bootstrap_peer_that_no_quorum_has_met_may_begin_again_empty() {
+    let mut former = newcomer(1, 7, false);
+    attempt(&mut former, &mut [newcomer(2, 2, false), newcomer(3, 3, false)]);
+    assert!(former.record().directory_ids.is_empty());
+    let founded = |id, met: &[(u64, u64)]| {
+        let Ok(AdmissionResponse::Running(member)) = running(id, met) else { unreachable!() };
+        let bootstrap = former.record().bootstrap.clone();
+        Ok(AdmissionResponse::Running(RunningMember { bootstrap, ..member }))
+    };
+    assert!(matches!(after(false, [founded(2, &[]), founded(3, &[])]), NewcomerStep::Admitted(_)));
+    for third in [Err(String::new()), founded(3, &[(1, 7)])] {
+        assert_eq!(
+            after(false, [founded(2, &[]), third]),
+            NewcomerStep::KnownWithOtherDisk(MemberId(1))
+        );
+    }
+}

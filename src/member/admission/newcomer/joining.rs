@@ -76,8 +76,11 @@ impl Newcomer {
             .filter_map(|member| member.handshake_identity.directory_ids.get(&id).copied())
             .collect();
         let is_own_disk = |directory_id: &DirectoryId| *directory_id == self.record.directory_id;
+        let bootstrap_disk =
+            members.iter().find_map(|member| member.bootstrap.as_ref()?.directory_ids.get(&id));
         let ran_on_other_disk = if known_disks.is_empty() {
-            has_run(own_member)
+            let had_other_disk = bootstrap_disk.is_some_and(|it| !is_own_disk(it));
+            has_run(own_member) || (had_other_disk && !was_in_no_quorum(most_advanced, &members))
         } else {
             !known_disks.iter().all(is_own_disk)
         };
@@ -91,7 +94,9 @@ impl Newcomer {
             return NewcomerStep::KnownWithOtherDisk(id);
         }
         let can_record_disks = Version(most_advanced.version).has(Feature::Histories);
+        let took_part_in_bootstrap = bootstrap_disk.is_some_and(is_own_disk);
         if known_disks.is_empty()
+            && !took_part_in_bootstrap
             && self.plan.rejoins
             && can_record_disks
             && !all_other_voters_respond(id, most_advanced, &members)
@@ -200,6 +205,17 @@ fn members_of_joinable_log(mut running: Vec<RunningMember>) -> Option<Vec<Runnin
     let all_have_same_log =
         running.iter().all(|one| running.iter().all(|other| have_same_log(one, other)));
     all_have_same_log.then_some(running)
+}
+
+/// Whether a member that none of the `responders` has met cannot have been in a quorum.
+/// A silent voter may have met it. However, if every quorum needs a responder, and those have met no
+/// silent voter, then only responders have been leaders.
+fn was_in_no_quorum(most_advanced: &RunningMember, responders: &[RunningMember]) -> bool {
+    let voters = || most_advanced.members.iter().filter(|voter| !voter.is_learner);
+    let silent = || voters().filter(|voter| responders.iter().all(|it| it.member.0 != voter.id));
+    let was_met =
+        |id| responders.iter().any(|it| it.handshake_identity.directory_ids.contains_key(&id));
+    2 * silent().count() <= voters().count() && !silent().any(|voter| was_met(MemberId(voter.id)))
 }
 
 fn all_other_voters_respond(

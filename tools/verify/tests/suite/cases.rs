@@ -141,6 +141,7 @@ cases! {
         member_moves_or_is_cloned,
         mistaken_recovery_is_undone,
         outvoted_member,
+        pair_loses_a_disk,
         rejoin_in_every_state,
         survivor_of_a_wiped_majority,
     }
