@@ -18,11 +18,12 @@ use std::path::{Path, PathBuf};
 use futures_lite::future::block_on;
 use raft::eraftpb::{Entry, HardState};
 use urd_base::files::parent;
-use urd_base::ids::Index;
+use urd_base::ids::{Index, Revision};
 use urd_base::limits;
 use urd_base::random;
 use urd_config::{MEMBER, engine_dir, log_dir, snap_dir, state_dir};
 use urd_engine::Engine;
+use urd_member::admission::DirectoryIdentity;
 use urd_member::raft::entry;
 use urd_store::Store;
 use urd_store::storage;
@@ -150,13 +151,27 @@ impl NewMember {
     ///
     /// # Errors
     /// For example, the disk is full.
-    pub fn finish(self, mut store: Store) -> Result<(), NewMemberError> {
+    pub fn finish(self, store: Store) -> Result<(), NewMemberError> {
+        self.finish_skipping_to(None, store)
+    }
+
+    /// Like [`NewMember::finish`], for a cluster that will continue at `revision` or above.
+    pub(crate) fn finish_skipping_to(
+        self,
+        revision: Option<Revision>,
+        mut store: Store,
+    ) -> Result<(), NewMemberError> {
         let members = &self.target.identity.initial_members;
         store
             .begin_cluster(&members.iter().map(bootstrap::to_member_message).collect::<Vec<_>>())?;
         // Mark the data as restored, so that the members bootstrap a new cluster at their first
         // start.
-        disk_file::write_restored::<NewMemberError>(&self.state_dir(), &store)?;
+        let directory_id = disk_file::random_directory_id(&self.state_dir())?;
+        let mut record = DirectoryIdentity::of_restored(directory_id, &store)?;
+        if let Some(revision) = revision {
+            record.propose_revision(revision);
+        }
+        disk_file::write(&self.state_dir(), &record)?;
         let hard_state =
             HardState { term: store.term().0, commit: store.applied().0, ..HardState::default() };
         self.finish_with(Some(store), &hard_state, &[])

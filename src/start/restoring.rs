@@ -3,6 +3,7 @@
 
 use std::error::Error;
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 use futures_lite::future::block_on;
 use urd_config::archive::{Destination, Restore};
@@ -11,6 +12,7 @@ use urd_formats::archive::catalogue::{self, NotArchived};
 use urd_formats::archive::{ArchiveSource, UtcTime, restore};
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::{self, EtcdFileError, history, snapshot};
+use urd_member::admission::bootstrap::revision_after_restore;
 use urd_store::Store;
 use urd_wal::disk::plain::PlainDisk;
 
@@ -61,8 +63,9 @@ pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
             Backup::Snapshot(database) => from_snapshot(&member, &database, &restore.location)?,
         };
         let revision = store.view().revision();
-        member.finish(store)?;
-        tracing::info!(%revision, "restored the data");
+        let raised = revision_after_restore(revision, UNIX_EPOCH.elapsed().unwrap_or_default());
+        member.finish_skipping_to(Some(raised), store)?;
+        tracing::info!(%revision, %raised, "restored the data");
         Ok(())
     };
     stop.run_on_thread(work)?

@@ -2,7 +2,7 @@
 //! these changes.
 
 use urd_base::history::{ClusterHistory, LogId, Origin, Timeline};
-use urd_base::ids::{Index, MemberId, Term};
+use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_base::random::SplitMix64;
 use urd_base::version::{Feature, Version};
 use urd_engine::Checked;
@@ -133,6 +133,18 @@ impl Store {
         self.engine.insert(keys::HISTORY_KEY, &history.encode())?;
         self.engine.insert(keys::LOG_ID_KEY, &log.encode())?;
         self.publish_cluster_records()
+    }
+
+    /// Raises the revision of restored data, and compacts all earlier ones. Clients that have seen
+    /// lost revisions then get an error, instead of missing the changes that would reuse them.
+    pub fn skip_to_revision(&mut self, revision: Revision) {
+        let meta = &mut self.state.meta;
+        if revision > meta.revision {
+            meta.revision = revision;
+            self.compactions.record_removal_started(revision);
+            self.compactions.compact(meta, revision).expect("invariant: it is the newest revision");
+            self.publish();
+        }
     }
 
     /// Sets the applied index and term of a new store. Its raft log will begin after that entry.

@@ -48,4 +48,11 @@ impl DataFingerprint {
             hashes: [keys_hash.hash, tables_hash],
         })
     }
+
+    /// The fingerprint of the same data if they will skip revisions. It differs, because a member
+    /// of 0.3.0 would ignore that part of the bootstrap decision.
+    #[must_use]
+    pub fn with_skipped_revisions(self) -> Self {
+        Self { hashes: self.hashes.map(|hash| !hash), ..self }
+    }
 }

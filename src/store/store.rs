@@ -45,7 +45,7 @@ pub struct Store {
     pub(super) state: StoreState,
     /// The state that readers see: a copy made by the last [`Store::publish`].
     published: StoreState,
-    compactions: Compactions,
+    pub(super) compactions: Compactions,
     scratch: Scratch,
     /// A long entry that is applied in part.
     paused_entry: Option<Box<EntryProgress>>,

@@ -136,6 +136,7 @@ impl Newcomer {
         // Forget any admission from an interrupted startup. It never ran raft, so we ask again.
         let record = DirectoryIdentity {
             restored_from: record.restored_from,
+            proposed_revision: record.proposed_revision,
             bootstrap_vote: Some(vote),
             ..DirectoryIdentity::new(record.directory_id)
         };
@@ -261,6 +262,7 @@ impl Newcomer {
             vote,
             directory_id: self.record.directory_id,
             restored_from: self.record.restored_from,
+            proposed_revision: self.record.proposed_revision,
         }
     }
 
@@ -408,6 +410,7 @@ impl Newcomer {
         Some(BootstrapDecision {
             log,
             restored_from: fingerprint,
+            first_revision: bootstrap_peers.iter().filter_map(|peer| peer.proposed_revision).max(),
             directory_ids: directory_ids.collect(),
         })
     }
@@ -432,7 +435,7 @@ impl Newcomer {
         if accepted.len() < self.majority() || names_other_disk {
             return NewcomerStep::Wait(Wait::Briefly);
         }
-        if bootstrap.restored_from != self.record.restored_from {
+        if !self.record.has_first_data_of(&bootstrap) {
             // An empty member of a restored cluster needs a snapshot, so it joins once the others
             // run.
             let is_restored = self.record.restored_from.is_some();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use urd_base::history::{DirectoryId, LogId};
-use urd_base::ids::MemberId;
+use urd_base::ids::{MemberId, Revision};
 use urd_store::fingerprint::DataFingerprint;
 use urd_store::history::Recorded;
 use urd_store::{Checked, Store};
@@ -33,6 +33,8 @@ pub struct DirectoryIdentity {
     /// Describes the restored data in this directory, until its member is admitted.
     #[serde(rename = "seed")]
     pub restored_from: Option<DataFingerprint>,
+    /// The revision to which these data should skip, likewise.
+    pub proposed_revision: Option<Revision>,
     /// How `log` began. `None` if it was not bootstrapped, as in an earlier release.
     #[serde(rename = "founding")]
     pub bootstrap: Option<BootstrapDecision>,
@@ -52,6 +54,7 @@ impl DirectoryIdentity {
             log: None,
             directory_ids: BTreeMap::new(),
             restored_from: None,
+            proposed_revision: None,
             bootstrap: None,
             bootstrap_vote: None,
             encounters: Encounters::default(),
@@ -65,6 +68,12 @@ impl DirectoryIdentity {
             restored_from: Some(DataFingerprint::of(&store.view())?),
             ..Self::new(directory_id)
         })
+    }
+
+    /// Makes restored data skip to at least `revision` when their cluster is bootstrapped.
+    pub fn propose_revision(&mut self, revision: Revision) {
+        self.restored_from = self.restored_from.map(DataFingerprint::with_skipped_revisions);
+        self.proposed_revision = Some(revision);
     }
 
     /// Chooses the identity of a data directory that has no data. `stored` is the identity that an
@@ -96,6 +105,13 @@ impl DirectoryIdentity {
         record
     }
 
+    /// Whether this directory has the data with which `bootstrap` begins a log. A decision loses its
+    /// revision if it passes through a member of 0.3.0.
+    pub(super) fn has_first_data_of(&self, bootstrap: &BootstrapDecision) -> bool {
+        bootstrap.restored_from == self.restored_from
+            && bootstrap.first_revision.is_some() == self.proposed_revision.is_some()
+    }
+
     /// Binds the directory to `log`. The bootstrap vote stays, in case this startup is interrupted.
     pub(super) fn admit(
         &mut self,
@@ -107,6 +123,7 @@ impl DirectoryIdentity {
         self.directory_ids = directory_ids;
         self.bootstrap = bootstrap;
         self.restored_from = None;
+        self.proposed_revision = None;
     }
 
     #[must_use]
@@ -156,15 +173,18 @@ impl DirectoryIdentity {
         self.directory_ids.extend(&recorded.directory_ids);
     }
 
-    /// Writes the bootstrapped log id into the initial store. A store without members is left
+    /// Writes the bootstrap decision into the initial store. A store without members is left
     /// alone, because it is waiting for a snapshot.
     pub fn write_bootstrap_to(&self, store: &mut Store) -> Checked<()> {
         let is_initial_store = !store.members().is_empty() && store.members().log().is_none();
-        if let Some(bootstrap) = &self.bootstrap
-            && is_initial_store
-        {
-            store.record_bootstrap(bootstrap.log)?;
+        if !is_initial_store {
+            return Ok(());
         }
-        Ok(())
+        // `--force-new-cluster` makes no decision, so the member's own proposal counts.
+        let first_revision = self.bootstrap.as_ref().and_then(|it| it.first_revision);
+        if let Some(revision) = first_revision.or(self.proposed_revision) {
+            store.skip_to_revision(revision);
+        }
+        self.bootstrap.as_ref().map_or(Ok(()), |bootstrap| store.record_bootstrap(bootstrap.log))
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use urd_base::history::{DirectoryId, LogId, Origin, Timeline};
 use urd_base::identity::{InitialMember, MemberIdentity};
-use urd_base::ids::{ClusterId, Index, MemberId};
+use urd_base::ids::{ClusterId, Index, MemberId, Revision};
 use urd_store::Store;
 use urd_store::history::{TERM_NONCES_MAX, TermNonce};
 use urd_store::members::Member;
@@ -334,5 +334,41 @@ fn a_bootstrap_peer_that_no_quorum_has_met_may_begin_again_empty() {
             after(false, [founded(2, &[]), third]),
             NewcomerStep::KnownWithOtherDisk(MemberId(1))
         );
+    }
+}
+
+#[test]
+fn members_that_restore_by_themselves_skip_to_one_revision() {
+    let restored = || {
+        let mut store = store(None);
+        store.branch_off().unwrap();
+        store
+    };
+    let restorer = |id, revision: Option<i64>| {
+        let mut record = DirectoryIdentity::of_restored(DirectoryId(id), &restored()).unwrap();
+        revision.inspect(|it| record.propose_revision(Revision(*it)));
+        Newcomer::new(plan(id, false), record, id)
+    };
+    let mut own = restorer(1, Some(500));
+    assert_eq!(
+        attempt(&mut own, &mut [restorer(2, None)]),
+        NewcomerStep::Wait(Wait::DifferentBackups)
+    );
+    assert!(matches!(attempt(&mut own, &mut [restorer(2, Some(700))]), NewcomerStep::Admitted(_)));
+    let mut store = restored();
+    own.record().write_bootstrap_to(&mut store).unwrap();
+    let hash = store.view().hash_kv(Revision(0)).unwrap().unwrap();
+    assert_eq!((hash.revision, hash.compact_revision), (Revision(700), Revision(700)));
+}
+
+#[test]
+fn a_later_restore_of_any_backup_skips_further() {
+    let at = |restored, seconds: u64| {
+        bootstrap::revision_after_restore(Revision(restored), Duration::from_secs(seconds)).0
+    };
+    let now = 1_800_000_000;
+    for restored in [1, at(1, now - 5), 1 << 50] {
+        assert!(at(restored, now) > restored && at(restored, 0) > restored);
+        assert_eq!(at(restored, now + 1) - at(restored, now), 100_000);
     }
 }

@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use urd_base::history::DirectoryId;
 use urd_base::random;
 use urd_member::admission::DirectoryIdentity;
-use urd_store::{Damage, Store};
 
 use crate::data_dir::{self, DataDirError, io_error};
 
@@ -76,14 +75,6 @@ fn overwrite(state_dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()?;
     // The failed attempt may have renamed the file without syncing the directory.
     urd_base::files::sync_path(state_dir)
-}
-
-/// Writes a new identity for a data directory whose `store` was restored from a backup.
-pub(crate) fn write_restored<E: From<DataDirError> + From<Box<Damage>>>(
-    state_dir: &Path,
-    store: &Store,
-) -> Result<(), E> {
-    Ok(write(state_dir, &DirectoryIdentity::of_restored(random_directory_id(state_dir)?, store)?)?)
 }
 
 /// `state_dir` is only used in errors.

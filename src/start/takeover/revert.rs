@@ -279,8 +279,12 @@ mod tests {
         store_identity(&config.state_dir(), &StoredIdentity::new(1, 2, vec![bootstrap_peer]))
             .unwrap();
         let log = LogId { origin: Origin(3), timeline: Timeline(4), assigned_by_upgrade: false };
-        let bootstrap =
-            BootstrapDecision { log, restored_from: None, directory_ids: BTreeMap::new() };
+        let bootstrap = BootstrapDecision {
+            log,
+            restored_from: None,
+            first_revision: None,
+            directory_ids: BTreeMap::new(),
+        };
         let record = DirectoryIdentity {
             log: Some(log),
             bootstrap: Some(bootstrap),

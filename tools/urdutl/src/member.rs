@@ -226,8 +226,12 @@ pub(crate) mod tests {
         fs::create_dir(urd_config::engine_dir(&data_dir.state_dir())).unwrap();
 
         let log = LogId { origin: Origin(3), timeline: Timeline(4), assigned_by_upgrade: false };
-        let bootstrap =
-            BootstrapDecision { log, restored_from: None, directory_ids: BTreeMap::new() };
+        let bootstrap = BootstrapDecision {
+            log,
+            restored_from: None,
+            first_revision: None,
+            directory_ids: BTreeMap::new(),
+        };
         let record = DirectoryIdentity {
             log: Some(log),
             bootstrap: Some(bootstrap),

@@ -22,9 +22,9 @@ impl Newcomer {
         }
         // An empty directory fits any log. A restored one fits only a log that began with the same
         // data, and in which this member has had no other directory.
-        let fingerprint = self.record.restored_from?;
+        self.record.restored_from?;
         let has_same_data =
-            member.bootstrap.as_ref().is_some_and(|it| it.restored_from == Some(fingerprint));
+            member.bootstrap.as_ref().is_some_and(|it| self.record.has_first_data_of(it));
         let knows_other_disk = member
             .handshake_identity
             .directory_ids
@@ -173,7 +173,7 @@ impl Newcomer {
         let log = members.iter().find_map(|member| member.handshake_identity.log);
         let bootstrap = members.iter().find_map(|member| member.bootstrap.clone());
         let log_began_with_own_data = match &bootstrap {
-            Some(bootstrap) => bootstrap.restored_from == self.record.restored_from,
+            Some(bootstrap) => self.record.has_first_data_of(bootstrap),
             // A log of an earlier release or of etcd is assumed to have begun empty. This directory
             // is empty too, because `reason_not_to_join` keeps a restored one out of such a log.
             None => log.is_none_or(|log| log.assigned_by_upgrade),

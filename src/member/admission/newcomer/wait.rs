@@ -66,7 +66,8 @@ impl fmt::Display for Wait {
                 Ok(())
             }
             Self::DifferentBackups => f.write_str(
-                "the members were restored from different backups, or with different --bump-revision: restore all from the same one",
+                "the members were restored from different backups, with different --bump-revision, or only some by \
+                 --restore-from: restore all from the same one, in the same way",
             ),
             Self::DifferentLogs => f.write_str(
                 "the running members have different histories: stop those whose data shall not count. See docs/histories.md",

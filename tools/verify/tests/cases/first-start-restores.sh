@@ -1,8 +1,10 @@
 #!/bin/bash
 # A first start takes its data from a snapshot of etcd, or from an archive up to a revision or a time. `archive verify` logs in.
+# No restore reuses a revision.
 . "$(dirname "$0")/preamble.sh"
 PATH=$(dirname "$URD"):$PATH
 has() { [ "$(urdctl get key --print-value-only)" = "$1" ]; }
+revision() { urdctl get key -w json | grep -oP '"revision":\K\d+'; }
 again() {
     stop
     rm -r "$T/data"
@@ -20,7 +22,7 @@ serve --restore-from "$T/snapshot" --archive-dir "$T/archive" --archive-interval
 has of-etcd || wrong "the snapshot is not restored"
 
 eventually urdutl archive verify "$T/archive" >/dev/null 2>&1 || wrong "no archive"
-urdctl put key three >/dev/null && urdctl put key four >/dev/null || wrong "no put"
+urdctl put key three >/dev/null && three=$(revision) && urdctl put key four >/dev/null || wrong "no put"
 time=$(date -u +%FT%T.%NZ)
 urdctl put key five >/dev/null && urdctl --user root:sesame auth enable --create-root >/dev/null || wrong "no authentication"
 verify() { urdutl archive verify "$T/archive" --endpoints 127.0.0.1:$C "$@" 2>&1 | grep -q 'as in the cluster'; }
@@ -31,9 +33,15 @@ said=$(timeout 60 "${URD%/*}/urdutl" archive verify "$T/archive" --endpoints htt
 [[ $said != *'etcd cannot be reached'* ]] || wrong "the cluster is called etcd: $said"
 again
 refused 'in the future' --restore-from "$T/archive" --restore-to 2200-01-01T00:00:00Z || wrong "a later time is taken"
-serve --restore-from "$T/archive" --restore-to 3
-has three || wrong "revision 3 is not restored"
+serve --restore-from "$T/archive" --restore-to "$three"
+has three || wrong "revision $three is not restored"
+urdctl put key lost >/dev/null && lost=$(revision)
 again
 serve --restore-from "$T/archive" --restore-to "$time"
 has four || wrong "the time is not restored"
+timeout 30 etcdctl watch key --rev $((lost + 1)) 2>&1 | grep -q compacted || wrong "a watcher does not notice the second restore"
+urdctl put key six >/dev/null && six=$(revision)
+{ kill -9 "$pid" && wait "$pid"; } 2>/dev/null
+serve --restore-from "$T/archive"
+has six && [ "$(revision)" = "$six" ] || wrong "a crash changes the revision"
 right

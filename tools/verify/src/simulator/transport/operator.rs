@@ -36,7 +36,8 @@ pub(super) fn bootstrap_cluster(site: &mut NetworkSite, size: usize) -> Checked 
         members.push(Member { id: site.rng.u64(1..), peer_urls, ..Member::default() });
     }
     let directory_ids = members.iter().map(|it| (MemberId(it.id), DirectoryId(!it.id))).collect();
-    let bootstrap = BootstrapDecision { log, restored_from: None, directory_ids };
+    let bootstrap =
+        BootstrapDecision { log, restored_from: None, first_revision: None, directory_ids };
     for (machine, member) in members.iter().enumerate() {
         let record = DirectoryIdentity {
             log: Some(log),
