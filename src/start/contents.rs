@@ -178,7 +178,7 @@ pub fn create(
         remove_empty_directories(&config.data_dir);
     }
     created?;
-    if let Err(error) = etcd_paths::block_etcd_and_link_db(&config.data_dir) {
+    if let Err(error) = etcd_paths::block_etcd_and_its_tools(&config.data_dir) {
         tracing::warn!(%error, "cannot create member/snap/.touch and the link member/snap/db");
     }
     Ok(())

@@ -2,7 +2,8 @@
 //! look for.
 //!
 //! - `snap/db` is a link to the checkpoint, because scripts test for it, measure it and pass it to
-//!   `etcdutl`.
+//!   `etcdutl`. However, etcd's tools would turn an empty checkpoint into a database, so a member that
+//!   starts without a checkpoint links to a placeholder, which they refuse.
 //! - `snap/.touch` is a directory. etcd writes a file with this name before it opens its data, and
 //!   exits if it cannot.
 
@@ -10,12 +11,17 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use urd_base::files::parent;
 use urd_config::{engine_dir, log_dir, snap_dir};
 use urd_store::storage::CHECKPOINT_FILE;
 use urd_wal::is_owner_file;
 
 use super::error::DataDirError;
-use super::files::{create_private_dir, link, names};
+use super::files::{create_private_dir, link, names, replace};
+
+/// Begins like a checkpoint of format 4, so that a copy of it is recognized as ours.
+const PLACEHOLDER: &[u8] =
+    b"urd-tree\x04\0\0\0\nUrd's data are in member/snap/urd and in the log.\n";
 
 /// Whether a directory has files of etcd's log.
 pub fn has_log(directory: &Path) -> bool {
@@ -75,10 +81,31 @@ fn checkpoint_link_target() -> PathBuf {
 /// checkpoint, for scripts that look for etcd's database. The link replaces any file there, so the
 /// caller must have moved etcd's database away.
 pub fn block_etcd_and_link_db(data_dir: &Path) -> Result<(), DataDirError> {
+    block_etcd_and_link_db_to(data_dir, &checkpoint_link_target())
+}
+
+/// Like [`block_etcd_and_link_db`], for a member whose files are in place.
+pub fn block_etcd_and_its_tools(data_dir: &Path) -> Result<(), DataDirError> {
+    let has_bytes =
+        |target: &Path| fs::metadata(snap_dir(data_dir).join(target)).is_ok_and(|it| it.len() > 0);
+    if has_bytes(&checkpoint_link_target()) {
+        return block_etcd_and_link_db(data_dir);
+    }
+    // Release 0.3.0 recognizes its link by the end of the target.
+    let placeholder = Path::new(".touch").join(checkpoint_link_target());
+    if !has_bytes(&placeholder) {
+        let directory = snap_dir(data_dir).join(parent(&placeholder));
+        create_private_dir(&directory)?;
+        replace(&directory, CHECKPOINT_FILE, PLACEHOLDER)?;
+    }
+    block_etcd_and_link_db_to(data_dir, &placeholder)
+}
+
+fn block_etcd_and_link_db_to(data_dir: &Path, target: &Path) -> Result<(), DataDirError> {
     create_private_dir(&snap_dir(data_dir).join(".touch"))?;
     let database = database(data_dir);
-    if fs::read_link(&database).is_ok_and(|target| target == checkpoint_link_target()) {
+    if fs::read_link(&database).is_ok_and(|found| found == target) {
         return Ok(());
     }
-    link(&checkpoint_link_target(), &database)
+    link(target, &database)
 }

@@ -31,7 +31,8 @@ pub(crate) fn open(file: &Path, missing_log: MissingLog) -> Result<Database, Fai
     };
     let directory = urd_base::files::parent(file);
     let data_dir = directory.join("../..");
-    let is_member_link = file.is_symlink() && file.ends_with("db") && is_beside_member(directory);
+    // `scp -r` replaces the link by a copy of its target.
+    let is_member_link = file.ends_with("db") && is_beside_member(directory);
     let directories = Directories { data_dir, wal_dir: None };
     let member = if is_member_link { Some(OfflineMember::open(&directories)?) } else { None };
     let has_log = |member: &OfflineMember| member.log_dir.read_dir().is_ok_and(|it| it.count() > 0);
