@@ -73,7 +73,7 @@ pub use engine::{Engine, InsertionPoint};
 pub use history::{HistoryChange, HistoryCursor, ReplacedVersions};
 pub use index::{CachedLookUps, CountProgress, KeyCursor, TableCursor};
 pub use job::{EngineJob, JobKind, JobResult};
-pub use open::{open, read};
+pub use open::{open, read, unlisted_files};
 pub use reader::{EngineReader, EngineSnapshot, EngineStatistics, VersionCursor};
 pub use run::{Direction, IndexEntry, Residence};
 pub use salvage::{Replacements, StoreSalvage};

@@ -51,6 +51,20 @@ pub async fn read<D: ReadDisk>(disk: &D) -> Result<Engine, EngineError> {
     read_named(disk, CHECKPOINT_FILE).await
 }
 
+/// The names of the data files that the newest checkpoint does not list.
+pub async fn unlisted_files<D: ReadDisk>(disk: &D) -> Result<Vec<String>, EngineError> {
+    let Some(CheckpointFiles { manifest, .. }) =
+        open_manifest_and_files(disk, CHECKPOINT_FILE).await?
+    else {
+        return Ok(Vec::new());
+    };
+    let is_unlisted =
+        |(role, number)| !manifest.files.iter().any(|it| it.role == role && it.id.number == number);
+    let files = disk.list().await.map_err(EngineError::of(disk, "list", ""))?;
+    let names = files.into_iter().map(|file| file.name);
+    Ok(names.filter(|name| parse_file_name(name).is_some_and(is_unlisted)).collect())
+}
+
 /// Like `read`, for the manifest `name`. Without that manifest, the engine is empty.
 pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engine, EngineError> {
     let Some(CheckpointFiles { manifest_blob, manifest, blobs }) =

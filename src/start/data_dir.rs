@@ -22,8 +22,10 @@ mod error;
 pub(super) mod etcd_paths;
 mod files;
 pub(super) mod flat;
+pub(super) mod found_log;
 mod identity;
 mod layout;
+pub(super) mod leftovers;
 pub mod log_end;
 pub(super) mod log_move;
 pub mod log_owner;
@@ -36,15 +38,16 @@ use std::path::{Path, PathBuf};
 
 use urd_config::{log_dir, state_dir};
 pub use urd_store::storage::CHECKPOINT_FILE;
+use urd_wal::disk::read_only::ReadOnlyDisk;
 
 pub use self::error::DataDirError;
-
 pub(super) use self::error::{io_error, listed};
 pub use self::files::MIGRATED;
 pub(super) use self::files::{
     MEMBERS, create_private_dir, has_log, is_of_log, names, read_if_exists, remove, rename,
     replace, set_member_aside, sync, with_checksum,
 };
+use self::found_log::FoundLog;
 pub(super) use self::identity::{IDENTITY, store as store_identity};
 pub use self::identity::{StoredIdentity, refuse_first_release};
 pub(super) use self::layout::{DataDirLayout, has_member};
@@ -194,36 +197,17 @@ impl DataDir {
         log_dir(&self.path, wal_dir)
     }
 
-    /// Checks that the directory of the log belongs to the member. If its token proves that, it may
-    /// have lost all its segments.
-    ///
-    /// # Errors
-    /// The member has had a log, and that directory has no trace of it. Or its log belongs to
-    /// another member, or to a copy of this one that was taken before another start.
-    pub fn check_log(&self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
-        let state_dir = self.state_dir();
-        let log_dir = self.log_dir(wal_dir);
-        log_owner::check(&state_dir, &log_dir)?;
-        // A directory without the member's token counts as its log only if it has segments.
-        if log_owner::has_had_log(&state_dir) && !log_owner::is_log_of_member(&state_dir, &log_dir)
-        {
-            return self.check_segments(wal_dir);
-        }
-        Ok(())
+    pub(super) fn find_log(&self, wal_dir: Option<&Path>) -> FoundLog {
+        FoundLog::read(&self.state_dir(), self.log_dir(wal_dir), self.log_dir(None))
     }
 
-    /// Fails if the directory of the log has no segment. A directory that cannot be read passes,
-    /// since opening the log reports that.
-    pub(super) fn check_segments(&self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
-        let directory = self.log_dir(wal_dir);
-        let is_unreadable =
-            fs::read_dir(&directory).is_err_and(|error| error.kind() != io::ErrorKind::NotFound);
-        if is_unreadable || has_log(&directory) {
-            return Ok(());
-        }
-        // If the default directory has a log, the error advises to leave out `--wal-dir`.
-        let default_with_log = Some(self.log_dir(None)).filter(|default_log| has_log(default_log));
-        Err(DataDirError::NoLog { directory, other: default_with_log })
+    /// The member's log for reading, without the leftovers of other copies.
+    ///
+    /// # Errors
+    /// The log is missing, or belongs to another member or copy.
+    pub fn checked_log(&self, wal_dir: Option<&Path>) -> Result<ReadOnlyDisk, DataDirError> {
+        let log = self.find_log(wal_dir);
+        Ok(ReadOnlyDisk::new(&log.directory).without(log.check()?.to_vec()))
     }
 
     /// Moves the files of an earlier release to the state directory, or continues an interrupted

@@ -67,6 +67,7 @@
 //! - It does not lock its directory, batch, compress, encrypt or keep snapshots.
 //! - It does not write log messages: it returns warnings, and the caller logs them.
 
+pub mod chain;
 pub mod disk;
 mod error;
 mod format;

@@ -354,7 +354,7 @@ pub(crate) async fn scan<D: ReadDisk>(disk: &D) -> Result<DirectoryScan, OpenErr
 
 /// Reads one segment file for recovery. Fails if its header is invalid, or disagrees with the
 /// file's name or length.
-fn scan_segment<D: ReadDisk>(
+pub(crate) fn scan_segment<D: ReadDisk>(
     disk: &D,
     file: &DirectoryEntry,
     id: SegmentId,

@@ -4,6 +4,7 @@
 use std::os::unix::fs::symlink;
 
 use super::*;
+use crate::data_dir::{CHECKPOINT_FILE, names};
 
 const SEGMENT: &str = "0000000000000001.segment";
 const STORED: &str = r#"{"format":2,"cluster_id":1,"member_id":2,"first_members":[]}"#;

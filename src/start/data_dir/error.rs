@@ -22,7 +22,7 @@ pub enum DataDirError {
     #[error("{path}: format {found}, this binary reads format {known}: {NEWER}")]
     Newer { path: PathBuf, found: u64, known: u32 },
     #[error(
-        "{path}: {what}; restore the file from a backup, or start with an empty data directory"
+        "{path}: {what}; restore the file from a backup, or move the data directory away and replace the member"
     )]
     Identity { path: PathBuf, what: String },
     #[error(
@@ -32,7 +32,7 @@ pub enum DataDirError {
     LogWithoutIdentity(PathBuf),
     #[error(
         "{0} is only a link, and the member's files are missing. A backup of release 0.2.0 needs member/urd, and a later one \
-         member/snap/urd. Put the whole backup in place, or remove member/snap and member/wal to begin without data"
+         member/snap/urd. Put the whole backup in place, or move member/snap and member/wal away to begin without data"
     )]
     OnlyLink(PathBuf),
     #[error(
@@ -51,12 +51,17 @@ pub enum DataDirError {
     )]
     OtherLog { owner: PathBuf, state: PathBuf },
     #[error(
-        "a copy was laid over other files of a member: {} and {} are of different starts. Remove member/snap and member/wal (or \
-         the log in --wal-dir), and copy again",
-        first.display(),
-        second.display()
+        "a copy was laid over other files of a member, and no complete copy can be told apart: {0} is one of the tokens of \
+         several starts. Move member/snap and member/wal (or the log in --wal-dir) away, and copy both again from one backup"
     )]
-    Overlaid { first: PathBuf, second: PathBuf },
+    Overlaid(PathBuf),
+    #[error(
+        "a copy was laid over later files of a member, and has replaced some of those in member/snap. To start with the data of \
+         that copy, and without the later writes, move these files out of {}: {}",
+        log.display(),
+        later_segments.join(" ")
+    )]
+    OlderCopyOnTop { log: PathBuf, later_segments: Vec<String> },
     #[error(
         "the copy is incomplete: the files in {} were copied from a member that was running, or had not stopped in good order. \
          Take another copy, best of a stopped member, or use `etcdctl snapshot save`. The start has found: {found}",
@@ -76,7 +81,7 @@ pub enum DataDirError {
     )]
     MountPoint(PathBuf),
     #[error(
-        "{} has the data of a member of Urd, and {} has other data. To restore a backup, remove `member` before you copy it in; \
+        "{} has the data of a member of Urd, and {} has other data. To restore a backup, move `member` away before you copy it in; \
          to keep the member, move the other data away",
         state.display(),
         other.display()

@@ -15,6 +15,9 @@ pub const MIGRATED: &str = "migrated";
 /// The file with the other members' addresses and a copy of the identity, for repairs.
 pub const MEMBERS: &str = "members";
 
+/// The subdirectory that keeps a directory's [leftovers](super::leftovers).
+pub const LEFTOVERS: &str = ".leftovers";
+
 /// The names of a directory's entries. Empty if the directory cannot be listed.
 pub fn names(directory: &Path) -> impl Iterator<Item = String> + use<> {
     let listed = fs::read_dir(directory).into_iter().flatten().flatten();

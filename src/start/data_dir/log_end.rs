@@ -86,6 +86,13 @@ pub fn read(state_dir: &Path) -> Result<KnownEnd, String> {
     Err(format!("{}: {reason}: cannot check whether the end of the log is lost", path.display()))
 }
 
+/// Whether this very file was in use when its server crashed, so that no copy has replaced it.
+pub(super) fn is_left_by_crash(state_dir: &Path) -> bool {
+    let path = state_dir.join(LOG_END);
+    let recorded_id = fs::read(&path).ok().and_then(|bytes| Record::decode(&bytes)?.file_id);
+    fs::metadata(&path).is_ok_and(|file| Some(file_id(&file)) == recorded_id)
+}
+
 /// Rewrites the file in format 1. That format cannot mark a copy of a running member, so such a
 /// copy gets position 0, which any log reaches.
 pub(super) fn write_for_0_2(state_dir: &Path) -> Result<(), DataDirError> {

@@ -72,6 +72,13 @@ fn copy(from: &Path, to: &Path) -> Result<(), DataDirError> {
     sync(to)
 }
 
+/// Whether [`move_out_of_state_dir`] has anything to do.
+pub(crate) fn is_in_state_dir(state_dir: &Path) -> bool {
+    [inner_log_dir(state_dir), state_dir.join(COPIED_LOG_NAME)]
+        .iter()
+        .any(|it| it.symlink_metadata().is_ok())
+}
+
 /// Moves a log from inside the state directory, where earlier releases and new members have it, to
 /// `member/wal`. Does nothing if there is none. A later call completes an interrupted move.
 pub(crate) fn move_out_of_state_dir(
@@ -81,9 +88,10 @@ pub(crate) fn move_out_of_state_dir(
     let state = state_dir(data_dir);
     let inner_log = inner_log_dir(&state);
     let default_log = log_dir(data_dir, None);
+    // An interrupted call may have left the original of a log that it has copied.
+    remove(&state.join(COPIED_LOG_NAME))?;
     if inner_log.symlink_metadata().is_err() {
-        // An interrupted call may have left the original of a log that it has copied.
-        return remove(&state.join(COPIED_LOG_NAME));
+        return Ok(());
     }
     // Release 0.2.0 links `member/wal` to `member/urd/wal`. That dangles once the upgrade has
     // renamed `member/urd`.
@@ -127,7 +135,6 @@ pub(crate) fn move_out_of_state_dir(
     // Copy the log instead. The original is renamed before it is removed, so that no later start
     // finds a part of it.
     copy(&inner_log, &default_log)?;
-    remove(&state.join(COPIED_LOG_NAME))?;
     rename(&inner_log, &state.join(COPIED_LOG_NAME))?;
     // Of a link, only the link is removed: its directory may have other files.
     if let Ok(target) = fs::read_link(state.join(COPIED_LOG_NAME)) {

@@ -24,7 +24,7 @@ use urd_base::random;
 use urd_wal::{OWNER_PREFIX, OWNER_SUFFIX, is_owner_file};
 
 use super::error::{DataDirError, io_error};
-use super::files::{has_log, names, sync};
+use super::files::{LEFTOVERS, has_log, names, sync};
 
 /// The state directory's file is `paired-TOKEN`, and `paired-OLD-NEW` while the log's file is
 /// renamed.
@@ -127,19 +127,57 @@ pub(super) fn unpair(state_dir: &Path, log: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// A member gets its token together with its log.
-pub(crate) fn has_had_log(state_dir: &Path) -> bool {
-    !state_token_files(state_dir).is_empty()
+/// How the tokens of a state directory and of a log's directory relate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Pairing {
+    /// The member has had no log yet, or is of an earlier release.
+    NoTokens,
+    /// The log is missing, or the operator has moved only its segments.
+    OnlyMember,
+    Matching,
+    /// The log's token file is of another member, restore or start.
+    Foreign(PathBuf),
+    /// Both directories have the tokens of the same starts. These files are all but one pair.
+    WholeCopies(Vec<PathBuf>),
+    /// One directory has several tokens, such as this one, and the other lacks some.
+    PartialCopy(PathBuf),
 }
 
-/// Whether the tokens match. A renewal cannot be atomic, so either half of `OLD-NEW` counts.
-pub(crate) fn is_log_of_member(state_dir: &Path, log: &Path) -> bool {
-    match (&state_token_files(state_dir)[..], &log_token_files(log)[..]) {
-        ([state_file], [log_file]) => {
-            token_of(state_file).split('-').any(|it| it == token_of(log_file))
+pub(crate) fn pairing(state_dir: &Path, log: &Path) -> Pairing {
+    let state_files = state_token_files(state_dir);
+    let log_files = log_token_files(log);
+    let second_token = match (&state_files[..], &log_files[..]) {
+        ([], []) => return Pairing::NoTokens,
+        ([_], []) => return Pairing::OnlyMember,
+        ([state_file], [log_file]) if are_pair(state_file, log_file) => return Pairing::Matching,
+        ([] | [_], [log_file]) => return Pairing::Foreign(log_file.clone()),
+        ([_, second, ..], _) | (_, [_, second, ..]) => second,
+    };
+    // An interrupted start may have moved one file of a pair aside already.
+    let all_of_state =
+        [state_token_files(&state_dir.join(LEFTOVERS)), state_files.clone()].concat();
+    let all_of_log = [log_token_files(&log.join(LEFTOVERS)), log_files.clone()].concat();
+    let are_whole = state_files.iter().all(|own| all_of_log.iter().any(|it| are_pair(own, it)))
+        && log_files.iter().all(|own| all_of_state.iter().any(|it| are_pair(it, own)));
+    let kept_pair = state_files
+        .iter()
+        .find_map(|own| Some([own, log_files.iter().find(|it| are_pair(own, it))?]));
+    match kept_pair {
+        Some(kept) if are_whole => {
+            let surplus = state_files.iter().chain(&log_files).filter(|it| !kept.contains(it));
+            Pairing::WholeCopies(surplus.cloned().collect())
         }
-        _ => false,
+        _ => Pairing::PartialCopy(second_token.clone()),
     }
+}
+
+/// A renewal cannot be atomic, so either half of `OLD-NEW` counts.
+fn are_pair(state_file: &Path, log_file: &Path) -> bool {
+    token_of(state_file).split('-').any(|it| it == token_of(log_file))
+}
+
+pub(crate) fn is_log_of_member(state_dir: &Path, log: &Path) -> bool {
+    pairing(state_dir, log) == Pairing::Matching
 }
 
 /// Whether the log in the directory `log` was last used with the data directory `data_dir`.
@@ -159,24 +197,4 @@ pub(crate) fn check_no_foreign_log(log: &Path, data_dir: &Path) -> Result<(), Da
         return Err(DataDirError::LogWithoutIdentity(log.to_owned()));
     }
     Ok(())
-}
-
-/// Checks that `log` belongs to `state_dir`. A log without a token is accepted, because an earlier
-/// release wrote it or the operator moved its segments.
-///
-/// # Errors
-/// The tokens differ, or one of the directories has several.
-pub(crate) fn check(state_dir: &Path, log: &Path) -> Result<(), DataDirError> {
-    let mut log_files = log_token_files(log);
-    for files in [&state_token_files(state_dir), &log_files] {
-        if let [first, second, ..] = &files[..] {
-            return Err(DataDirError::Overlaid { first: first.clone(), second: second.clone() });
-        }
-    }
-    match log_files.pop() {
-        Some(log_file) if has_log(log) && !is_log_of_member(state_dir, log) => {
-            Err(DataDirError::OtherLog { owner: log_file, state: state_dir.to_owned() })
-        }
-        _ => Ok(()),
-    }
 }

@@ -24,9 +24,9 @@ pub(crate) fn state_dir_of_0_2(data_dir: &Path) -> PathBuf {
     data_dir.join(MEMBER).join("urd")
 }
 
-/// Fails if the state directory of release 0.2.0, its store or its log is a mount point. A rename
+/// The state directory of release 0.2.0, its store or its log, if that is a mount point. A rename
 /// would take the mount along, but the next boot would mount it at the old path.
-pub(crate) fn check_movable(data_dir: &Path) -> Result<(), DataDirError> {
+pub(crate) fn find_mount_point(data_dir: &Path) -> Option<PathBuf> {
     let state = state_dir_of_0_2(data_dir);
     let mut parts = vec![engine_dir(&state), log_move::inner_log_dir(&state), state];
     // A link may lead to other directories within the state directory, which move too.
@@ -35,10 +35,7 @@ pub(crate) fn check_movable(data_dir: &Path) -> Result<(), DataDirError> {
         let ancestors = targets.iter().flat_map(|target| target.ancestors());
         parts.extend(ancestors.filter(|it| it.starts_with(member.join("urd"))).map(Path::to_owned));
     }
-    match parts.into_iter().find(|path| is_mount_point(path)) {
-        Some(path) => Err(DataDirError::MountPoint(path)),
-        None => Ok(()),
-    }
+    parts.into_iter().find(|path| is_mount_point(path))
 }
 
 fn is_mount_point(path: &Path) -> bool {

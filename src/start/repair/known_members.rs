@@ -55,6 +55,10 @@ impl KnownMembers {
         self.members.iter().map(to_member_message).collect()
     }
 
+    pub(crate) fn identity(&self) -> &StoredIdentity {
+        &self.identity
+    }
+
     /// Restores `identity.json` from its copy in the file `members`, if it is missing, damaged or
     /// differs from that copy.
     pub fn restore_identity(&self, state_dir: &Path) -> Result<(), DataDirError> {

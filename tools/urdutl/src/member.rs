@@ -114,9 +114,8 @@ impl OfflineMember {
     /// Opens and verifies the raft log, and prints its warnings. Fails if the log ends before the
     /// position that the file `log-end` records as durable.
     pub(crate) fn open_log(&self) -> Result<OfflineLog, Failure> {
-        self.data_dir.check_log(self.wal_dir.as_deref())?;
+        let disk = self.data_dir.checked_log(self.wal_dir.as_deref())?;
         let known_end = log_end::read(&self.state_dir).inspect_err(|warning| warn(warning));
-        let disk = ReadOnlyDisk::new(&self.log_dir);
         let log = match block_on(Offline::open_reaching(disk, known_end.unwrap_or_default())) {
             Err(OpenError::LostEnd(lost)) => {
                 return Err(log_end::lost(&self.state_dir, lost).into());

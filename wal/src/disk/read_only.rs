@@ -17,6 +17,11 @@ use super::{DirectoryEntry, ReadDisk};
 pub trait Directory {
     fn directory(&self) -> &Path;
 
+    /// The names that a listing omits.
+    fn hidden_names(&self) -> &[String] {
+        &[]
+    }
+
     /// Runs `work`, which may wait for the disk. By default it runs inline, and blocks the calling
     /// thread.
     fn run<T: Send + 'static>(
@@ -36,7 +41,9 @@ impl<D: Directory> ReadDisk for D {
 
     async fn list(&self) -> io::Result<Vec<DirectoryEntry>> {
         let directory = self.directory().to_owned();
-        self.run(move || describe_files(fs::read_dir(directory)?)).await
+        let mut files = self.run(move || describe_files(fs::read_dir(directory)?)).await?;
+        files.retain(|file| !self.hidden_names().contains(&file.name));
+        Ok(files)
     }
 
     fn file_path(&self, name: &str) -> Option<PathBuf> {
@@ -81,17 +88,27 @@ fn describe_files(
 #[derive(Clone, Debug)]
 pub struct ReadOnlyDisk {
     path: PathBuf,
+    hidden_names: Vec<String>,
 }
 
 impl ReadOnlyDisk {
     pub fn new(path: impl Into<PathBuf>) -> ReadOnlyDisk {
-        ReadOnlyDisk { path: path.into() }
+        ReadOnlyDisk { path: path.into(), hidden_names: Vec::new() }
+    }
+
+    #[must_use]
+    pub fn without(self, hidden_names: Vec<String>) -> ReadOnlyDisk {
+        ReadOnlyDisk { hidden_names, ..self }
     }
 }
 
 impl Directory for ReadOnlyDisk {
     fn directory(&self) -> &Path {
         &self.path
+    }
+
+    fn hidden_names(&self) -> &[String] {
+        &self.hidden_names
     }
 }
 

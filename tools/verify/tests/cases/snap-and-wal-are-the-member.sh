@@ -46,10 +46,14 @@ for log in member/wal log; do
 
     tar -C "$T/data" -xf "$T/good.tar"
     refused "a copy was laid over.*member/snap" "an older copy over a newer directory"
+    (cd "$T/data/$log" && mv $(tail -n 1 "$T/m.log" | grep -oP '\w+\.segment') "$T") || wrong "the refusal names no segments"
+    has good "the remedy for an older copy"
+    tar -C "$T/data" -xf "$T/one.tar"
+    refused "a copy was laid over" "a restore over a directory"
     rm -r "$T/data" && mkdir "$T/data" && unpack good good
     has good "a backup of the two directories"
     tar -C "$T/data" -xf "$T/spoiled.tar"
-    refused "a copy was laid over" "a newer copy over an older directory"
+    has spoiled "a newer copy over an older directory"
     unpack spoiled spoiled && has spoiled "an exchange"
     save before && has spoiled "a new timeline" --force-new-cluster && save after
     unpack one one && has good "an exchange with a restore"

@@ -66,6 +66,7 @@ cases! {
         version_for_scripts,
     }
     data_directory {
+        backup_is_refreshed_in_place,
         cluster_of_an_earlier_release,
         copy_of_a_running_member,
         file_of_another_user,

@@ -1,0 +1,38 @@
+#!/bin/bash
+# A backup is brought up to date without deleting its old files, across restarts or within one run. The member has trimmed its log
+# in between. The backup starts and restores with its newest state, and the old files are kept.
+. "$(dirname "$0")/preamble.sh"
+PATH=$(dirname "$URD"):$PATH
+segments() { ls "$1/member/wal" | grep segment; }
+# Writes until the member has trimmed every segment of the backup.
+outdate_backup() {
+    for _ in {1..400}; do
+        [ -n "$(comm -12 <(segments "$T/data") <(segments "$T/backup"))" ] || return 0
+        head -c 1400000 /dev/urandom | urdctl put filler >/dev/null || wrong "a put fails"
+    done
+    wrong "the log is not trimmed"
+}
+has_newest() { [ "$(urdctl get key --print-value-only)" = new ] || wrong "$1 lacks the last write"; }
+
+for first_copy in stopped running; do
+    rm -rf "$T/data" "$T/backup"
+    serve --snapshot-count 5
+    urdctl put key old >/dev/null
+    if [ $first_copy = stopped ]; then stop; else kill -STOP "$pid"; fi
+    cp -a "$T/data" "$T/backup"
+    if [ $first_copy = stopped ]; then serve --snapshot-count 5; else kill -CONT "$pid"; fi
+    outdate_backup
+    urdctl put key new >/dev/null
+    stop
+    cp -a "$T/data/." "$T/backup"
+
+    rm -r "$T/data"
+    urdutl snapshot restore "$T/backup/member/snap/db" --skip-hash-check --name m --data-dir "$T/data" "${FIRST[@]}" >"$T/out" 2>&1 ||
+        wrong "no restore: $(last_words "$T/out")"
+    serve && has_newest "the restore" && stop
+    rm -r "$T/data" && mv "$T/backup" "$T/data"
+    serve && has_newest "the backup" && stop
+    ls "$T"/data/member/wal/.leftovers/*.segment >/dev/null || wrong "the old segments are not kept"
+    serve && has_newest "the next start" && stop
+done
+right
