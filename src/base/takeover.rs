@@ -1,15 +1,15 @@
-//! The keys through which `urdctl takeover` and the members that carry etcd agree on a switch
-//! between etcd and Urd. They are below `urd-takeover/CLUSTER/`:
+//! How `urdctl takeover` and the members that carry etcd agree on a switch between etcd and Urd.
 //!
-//! - `order` is `urd` or `etcd`, the [`MemberProgram`] that all members should run. It is written
-//!   by `urdctl`, or by a member with `--takeover-after`.
+//! The [`SwitchOrder`] is a role. Everything else is a key below `urd-takeover/CLUSTER/`, with
+//! hexadecimal ids:
+//!
+//! - `members/MEMBER` is that member's [`TakeoverReport`] as JSON, attached to a lease.
 //! - `roll-call` is empty. `urdctl` puts it before an order, and each running member answers by
 //!   copying the put's revision into its report.
-//! - `members/MEMBER` is that member's [`TakeoverReport`] as JSON, attached to a lease.
-//!
-//! The ids are hexadecimal. The cluster id prevents a copy of the keys from switching another
-//! cluster.
+//! - `order` is `urd` or `etcd`, the [`MemberProgram`] that was last ordered. Only carriers of 0.3.0
+//!   obey it.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -32,6 +32,14 @@ impl MemberProgram {
         }
     }
 
+    #[must_use]
+    pub fn other(self) -> Self {
+        match self {
+            Self::Etcd => Self::Urd,
+            Self::Urd => Self::Etcd,
+        }
+    }
+
     /// Parses the value of the `order` key.
     pub fn of_order(value: &[u8]) -> Option<Self> {
         [Self::Etcd, Self::Urd].into_iter().find(|program| program.order().as_bytes() == value)
@@ -47,6 +55,45 @@ impl fmt::Display for MemberProgram {
     }
 }
 
+/// An order to switch, stored as the name of a role without permissions: `urd-takeover-PROGRAM`,
+/// followed by `-TICKET` for each member.
+///
+/// Only root can create a role, and no operation on keys touches one. A snapshot does contain roles,
+/// so an order counts only for the processes whose random tickets it names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SwitchOrder {
+    pub program: MemberProgram,
+    pub tickets: BTreeSet<u32>,
+}
+
+impl SwitchOrder {
+    const ROLE_PREFIX: &str = "urd-takeover-";
+
+    /// An order for those senders of `reports` that do not run `program` yet.
+    pub fn to<'a>(
+        program: MemberProgram,
+        reports: impl Iterator<Item = &'a TakeoverReport>,
+    ) -> Self {
+        Self {
+            program,
+            tickets: reports.filter(|it| it.runs != program).filter_map(|it| it.ticket).collect(),
+        }
+    }
+
+    pub fn role(&self) -> String {
+        let start = format!("{}{}", Self::ROLE_PREFIX, self.program.order());
+        self.tickets.iter().fold(start, |role, ticket| format!("{role}-{ticket:08x}"))
+    }
+
+    /// `None` for any other role.
+    pub fn of_role(name: &str) -> Option<Self> {
+        let mut parts = name.strip_prefix(Self::ROLE_PREFIX)?.split('-');
+        let program = MemberProgram::of_order(parts.next()?.as_bytes())?;
+        let tickets = parts.map(|it| u32::from_str_radix(it, 16).ok()).collect::<Option<_>>()?;
+        Some(Self { program, tickets }).filter(|it| !it.tickets.is_empty() && it.role() == name)
+    }
+}
+
 /// A member's program, and whether the member can switch to the other one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakeoverReport {
@@ -57,11 +104,13 @@ pub struct TakeoverReport {
     pub is_prepared: bool,
     /// The revision of the newest roll call that the member has read, or 0.
     pub roll_call: Revision,
+    /// The number by which a [`SwitchOrder`] names this process. Carriers of 0.3.0 have none.
+    pub ticket: Option<u32>,
 }
 
 impl TakeoverReport {
     pub fn new(runs: MemberProgram, version: String, checks: Vec<TakeoverCheck>) -> Self {
-        Self { runs, version, checks, is_prepared: false, roll_call: Revision(0) }
+        Self { runs, version, checks, is_prepared: false, roll_call: Revision(0), ticket: None }
     }
 
     pub fn is_ready(&self) -> bool {

@@ -39,6 +39,9 @@ const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 /// Length of the longest key in the bucket `key`.
 const CHANGE_KEY_BYTES: u64 = 18;
 
+/// For callers that run nothing between the steps, so any positive number would do.
+const RECORDS_PER_STEP: usize = 1 << 16;
+
 /// The source of a bucket's entries.
 #[derive(Clone, Debug)]
 enum BucketSource {
@@ -70,6 +73,13 @@ pub fn to_bytes(view: View) -> io::Result<BytesMut> {
         Ok(())
     })?;
     Ok(whole)
+}
+
+/// The size of the database that etcd would get for `view`. This reads the whole history.
+pub fn database_bytes(view: View) -> Checked<u64> {
+    let mut plan = ExportPlan::new(view).without_own_buckets();
+    while !plan.step(RECORDS_PER_STEP)? {}
+    Ok(plan.finish().remaining_bytes)
 }
 
 /// The first phase of an export, which computes the length of each leaf page, and so of the
@@ -187,8 +197,6 @@ impl ExportPlan {
         mut self,
         mut write: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
-        /// Any positive number would do: nothing else runs between the steps.
-        const RECORDS_PER_STEP: usize = 1 << 16;
         let to_io_error = |damage: Box<Damage>| io::Error::other(damage.with_remedy());
         while !self.step(RECORDS_PER_STEP).map_err(to_io_error)? {}
         let mut export = self.finish();

@@ -188,6 +188,12 @@ pub fn members(database: &Database) -> Result<Vec<buckets::EtcdMember>, EtcdFile
     records(database, buckets::MEMBERS, |_, value| serde_json::from_slice(value))
 }
 
+pub fn role_names(database: &Database) -> Result<Vec<String>, EtcdFileError> {
+    records(database, buckets::AUTH_ROLES, |name, _| {
+        Ok::<_, &str>(String::from_utf8_lossy(name).into_owned())
+    })
+}
+
 /// The highest revision in the database's bucket `key`, or 0 if that is empty or missing.
 fn newest_revision(database: &Database) -> Result<Revision, EtcdFileError> {
     let Some(bucket) = database.bucket(buckets::KEY.as_bytes())? else { return Ok(Revision(0)) };

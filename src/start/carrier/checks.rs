@@ -72,17 +72,30 @@ pub(super) fn memory(config: &Config, etcd_bytes: u64, database_bytes: u64) -> R
     ))
 }
 
-/// Whether the disk has space to convert Urd's data, of `bytes_in_use`, to etcd's files.
-pub(super) fn space_for_etcd(config: &Config, bytes_in_use: u64) -> TakeoverCheck {
-    // Twice the data, because etcd's pages are not full. Rounded up so that the message rarely
-    // changes.
-    let needed_bytes = (2 * bytes_in_use + ETCD_LOG_BYTES).next_multiple_of(100 * MEGABYTE);
-    let outcome = if free_bytes(&config.data_dir) >= needed_bytes {
+/// Whether etcd's database fits into the quota and onto the disk. Sizes are rounded up, so that the
+/// text rarely changes.
+pub(super) fn space_for_etcd(config: &Config, database_bytes: Option<u64>) -> TakeoverCheck {
+    let outcome = || {
+        let database_bytes = database_bytes.ok_or("the data are damaged: run `urdctl scrub`")?;
+        // The new database has no free pages, so etcd's first writes enlarge it.
+        let quota_needed = database_bytes + database_bytes / 10;
+        if u64::try_from(config.quota_bytes).is_ok_and(|quota| quota < quota_needed) {
+            return Err(format!(
+                "etcd does not compress values, and needs a quota of about {} MB: raise --quota-backend-bytes, or delete keys \
+                 and compact",
+                quota_needed.next_multiple_of(10 * MEGABYTE) / MEGABYTE
+            ));
+        }
+        let needed_bytes = (quota_needed + ETCD_LOG_BYTES).next_multiple_of(100 * MEGABYTE);
+        if free_bytes(&config.data_dir) < needed_bytes {
+            return Err(format!(
+                "etcd's files need about {} MB: free some space",
+                needed_bytes / MEGABYTE
+            ));
+        }
         Ok("enough for etcd's files".to_owned())
-    } else {
-        Err(format!("etcd's files need about {} MB: free some space", needed_bytes / MEGABYTE))
     };
-    TakeoverCheck::new("space", outcome)
+    TakeoverCheck::new("space", outcome())
 }
 
 /// Whether etcd `version` starts with the data in `view`.

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use urd_base::identity::MemberIdentity;
-use urd_base::ids::{ClusterId, MemberId, Revision};
-use urd_base::takeover::{TakeoverCheck, TakeoverReport};
+use urd_base::ids::{ClusterId, MemberId};
+use urd_base::takeover::{SwitchOrder, TakeoverCheck, TakeoverReport};
 use urd_config::Config;
 use urd_formats::etcd::wal::message::Owner;
 use urd_formats::etcd::{import, restore};
@@ -15,9 +15,9 @@ use super::child::RunningEtcd;
 use super::session::LocalReport;
 use crate::data_dir::free_bytes;
 use crate::takeover::ahead::{ConversionProgress, LiveConversion};
-use crate::takeover::{self, TakeoverError, revert};
+use crate::takeover::{self, TakeoverError};
 
-/// Interval at which the members and the size of etcd's database are read.
+/// Interval at which the facts are read.
 const FACTS_INTERVAL: Duration = Duration::from_secs(1);
 /// A conversion that has failed is repeated after this time, or once the disk has this much more
 /// free space.
@@ -30,6 +30,7 @@ const MEMORY_RETRY_AFTER: Duration = Duration::from_secs(10);
 struct EtcdFacts {
     owner: Owner,
     members: Vec<Member>,
+    orders: Vec<SwitchOrder>,
     database_bytes: u64,
     read_at: Instant,
 }
@@ -45,8 +46,6 @@ pub(super) struct Converter<'a> {
     config: &'a Config,
     /// The report with the checks that do not change.
     report: TakeoverReport,
-    /// The store's revision at the member's last revert to etcd, or 0.
-    reverted_revision: Revision,
     etcd_facts: Option<EtcdFacts>,
     conversion: Option<LiveConversion>,
     failure: Option<Failure>,
@@ -59,7 +58,6 @@ impl<'a> Converter<'a> {
         Self {
             config,
             report,
-            reverted_revision: revert::reverted_revision(&config.data_dir),
             etcd_facts: None,
             conversion: None,
             failure: None,
@@ -116,7 +114,7 @@ impl<'a> Converter<'a> {
         });
     }
 
-    /// Reads the members and the database's size from the running etcd's files. Keeps the former
+    /// Reads the running etcd's files. Keeps the former
     /// values if that fails, as when etcd has not written its files yet or commits during the read.
     fn update_etcd_facts(&mut self) {
         // The ids of the member and its cluster never change, so they are read from etcd's log only
@@ -134,6 +132,10 @@ impl<'a> Converter<'a> {
                 members: restore::members(database)?
                     .iter()
                     .map(import::to_member_message)
+                    .collect(),
+                orders: restore::role_names(database)?
+                    .iter()
+                    .filter_map(|it| SwitchOrder::of_role(it))
                     .collect(),
                 database_bytes: database.database_bytes(),
                 read_at: Instant::now(),
@@ -202,7 +204,7 @@ impl<'a> Converter<'a> {
             identity,
             members: facts.members.clone(),
             report,
-            reverted_revision: self.reverted_revision,
+            orders: facts.orders.clone(),
         })
     }
 }

@@ -6,9 +6,10 @@
 //!
 //! 1. On etcd's data directory, the member runs etcd as its `child`, and converts the keys ahead
 //!    (`with_etcd`).
-//! 2. An `agent`, which is a client of the cluster, publishes the member's `checks`, and reads the
-//!    [order](urd_base::takeover).
-//! 3. After an order, each member reports that it is prepared. Once all have that can, and they are
+//! 2. An `agent`, which is a client of the cluster, publishes the member's `checks`, and observes
+//!    the others.
+//! 3. After an [order](urd_base::takeover), each
+//!    member reports that it is prepared. Once all have that can, and they are
 //!    a majority, each kills its etcd and starts Urd in the same process. The way back is alike
 //!    (`with_urd`).
 //!
@@ -17,16 +18,14 @@
 //! The switch of each member is a [take-over](super::takeover) or a revert, which is safe at any
 //! time and in any order. The steps above only make the pause short.
 //!
-//! # Members that are late
-//!
-//! A late member reads the order from the majority. If neither program has a majority, nobody can
-//! read it. The members that run etcd then join those that run Urd (`peers`), and all follow the
-//! order together.
+//! `decision` has the rules, also for members that are late.
 
 mod agent;
 mod checks;
 mod child;
 mod converter;
+mod decision;
+mod etcd_size;
 mod peers;
 mod session;
 mod setup;
@@ -44,6 +43,7 @@ use urd_system::{SystemError, process};
 
 use self::child::EtcdBinary;
 pub use self::child::become_etcd_if_child;
+use self::decision::{Initiative, Reason};
 pub use self::setup::CarrierError;
 use self::setup::CarrierSetup;
 use self::with_etcd::EtcdEnd;
@@ -83,10 +83,14 @@ impl Carrier {
         let stop = Stop::on_signals().map_err(SystemError::Signals)?;
         // Data converted while etcd was running. Urd's startup completes the conversion.
         let mut converted_data = None;
+        let mut initiative = None;
         if let Some(data_dir_lock) = self.lock_for_etcd(&stop)? {
             match with_etcd::run(&self.0, &stop)? {
                 EtcdEnd::Ended(code) => return Ok(code),
-                EtcdEnd::Killed(converted) => converted_data = Some(*converted),
+                EtcdEnd::Killed(converted, reason) => {
+                    converted_data = Some(*converted);
+                    initiative = (reason == Reason::NoMajority).then_some(Initiative::ResumeRevert);
+                }
             }
             // Urd's startup locks the data directory again.
             drop(data_dir_lock);
@@ -96,7 +100,7 @@ impl Carrier {
             return Err(CarrierError::Flags(refusal));
         }
         let takes_over = converted_data.is_some();
-        let revert_watch = with_urd::RevertWatch::new(&self.0, &stop);
+        let revert_watch = with_urd::RevertWatch::new(&self.0, &stop, initiative);
         match steps::run_with(&self.0.config, &stop, converted_data, &|member, manager| {
             revert_watch.start(member.claim.identity.ids(), &member.publication);
             serve(member, manager)

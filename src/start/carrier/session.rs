@@ -1,17 +1,17 @@
-//! A client of the member's own cluster, which publishes the member's report and reads the order.
+//! A client of the member's own cluster, which publishes the member's report and reads the others.
 
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
-use tonic::Status;
+use tonic::{Code, Status};
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::{LeaseId, MemberId, Revision, Term};
-use urd_base::takeover::{MemberProgram, TakeoverKeys, TakeoverReport};
+use urd_base::takeover::{MemberProgram, SwitchOrder, TakeoverKeys, TakeoverReport};
 use urd_base::tls;
 use urd_base::url::Url;
 use urd_client::{Client, SourceCluster};
 use urd_config::Config;
-use urd_proto::etcdserverpb::{self as pb, compare, request_op};
+use urd_proto::etcdserverpb as pb;
 
 /// The TTL of a report, so that it disappears soon after its member dies.
 const LEASE_SECONDS: i64 = 10;
@@ -23,8 +23,7 @@ pub(super) struct LocalReport {
     pub(super) identity: MemberIdentity,
     pub(super) members: Vec<pb::Member>,
     pub(super) report: TakeoverReport,
-    /// The store's revision at the member's last revert to etcd, or 0. Orders up to it are ignored.
-    pub(super) reverted_revision: Revision,
+    pub(super) orders: Vec<SwitchOrder>,
 }
 
 /// The client URLs of all members, this member's first.
@@ -36,15 +35,9 @@ pub(super) fn client_endpoints(local: &LocalReport) -> Vec<Url> {
     urls.filter_map(|url| Url::parse(url).ok()).collect()
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(super) struct SwitchOrder {
-    pub(super) program: MemberProgram,
-    pub(super) revision: Revision,
-}
-
 /// The cluster's keys, as of one linearizable read.
 pub(super) struct ClusterKeys {
-    pub(super) order: Option<SwitchOrder>,
+    pub(super) last_ordered: Option<MemberProgram>,
     roll_call: Revision,
     own_report: Option<TakeoverReport>,
     /// The report of each member, if it has one, in the order of [`LocalReport::members`].
@@ -94,16 +87,10 @@ impl CarrierSession {
         let call = self.client.unary_within(timeout, "/etcdserverpb.KV/Range", request);
         let response: pb::RangeResponse = block_on(call)?;
         let find_key = |key: String| response.kvs.iter().find(|it| it.key == key);
-        let order = find_key(keys.order()).and_then(|it| {
-            Some(SwitchOrder {
-                program: MemberProgram::of_order(&it.value)?,
-                revision: Revision(it.mod_revision),
-            })
-        });
         let report_of = |id| serde_json::from_slice(&find_key(keys.report(id))?.value).ok();
         let header = response.header.unwrap_or_default();
         Ok(ClusterKeys {
-            order,
+            last_ordered: find_key(keys.order()).and_then(|it| MemberProgram::of_order(&it.value)),
             roll_call: Revision(find_key(keys.roll_call()).map_or(0, |it| it.mod_revision)),
             own_report: report_of(local.identity.member),
             reports: local.members.iter().map(|member| report_of(MemberId(member.id))).collect(),
@@ -161,27 +148,20 @@ impl CarrierSession {
         block_on(grant).map(|granted: pb::LeaseGrantResponse| LeaseId(granted.id))
     }
 
-    /// Writes the order, unless it has changed since `cluster_keys` were read.
-    pub(super) fn put_order(
+    pub(super) fn give_order(
         &self,
         local: &LocalReport,
-        cluster_keys: &ClusterKeys,
-        program: MemberProgram,
+        order: &SwitchOrder,
     ) -> Result<(), Status> {
-        let order_revision = cluster_keys.order.map_or(0, |order| order.revision.0);
-        let key = TakeoverKeys(local.identity.cluster).order();
-        let is_unchanged = pb::Compare {
-            key: key.clone().into(),
-            target: compare::CompareTarget::Mod.into(),
-            target_union: Some(compare::TargetUnion::ModRevision(order_revision)),
-            ..Default::default()
-        };
-        let value = program.order().into();
-        let put = pb::PutRequest { key: key.into(), value, ..Default::default() };
-        let put = pb::RequestOp { request: Some(request_op::Request::RequestPut(put)) };
-        let request =
-            pb::TxnRequest { compare: vec![is_unchanged], success: vec![put], failure: Vec::new() };
-        block_on(self.client.unary("/etcdserverpb.KV/Txn", request)).map(|_: pb::TxnResponse| ())
+        let key = TakeoverKeys(local.identity.cluster).order().into();
+        let put = pb::PutRequest { key, value: order.program.order().into(), ..Default::default() };
+        let _: pb::PutResponse = block_on(self.client.unary("/etcdserverpb.KV/Put", put))?;
+        let request = pb::AuthRoleAddRequest { name: order.role() };
+        match block_on(self.client.unary("/etcdserverpb.Auth/RoleAdd", request)) {
+            // Another member has given the same order.
+            Err(status) if status.code() == Code::FailedPrecondition => Ok(()),
+            added => added.map(|_: pb::AuthRoleAddResponse| ()),
+        }
     }
 }
 

@@ -6,30 +6,27 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use urd_base::ids::Term;
 use urd_base::mutex::Mutex;
 use urd_base::takeover::{MemberProgram, TakeoverCheck, TakeoverReport};
 use urd_config::Config;
 use urd_system::stop::{POLL_INTERVAL, Stop};
 
-use super::agent::{Advice, Agent, SWITCH_DELAY};
+use super::agent::{Agent, SWITCH_DELAY, pause_after};
+use super::checks;
 use super::converter::Converter;
+use super::decision::{Advice, Initiative, Reason};
 use super::session::LocalReport;
 use super::setup::{CarrierError, CarrierSetup};
-use super::{checks, peers};
 use crate::takeover;
 use crate::takeover::ahead::{ConversionProgress, LiveConversion};
 
 /// Interval at which certificates are checked again after they have passed.
 const CERTIFICATES_INTERVAL: Duration = Duration::from_secs(600);
-/// A member changes to Urd without an order after so many rounds in a row in which its peers need
-/// that.
-const ROUNDS_WITHOUT_MAJORITY: u32 = 2;
 
 pub(super) enum EtcdEnd {
     Ended(ExitCode),
     /// etcd was killed for the switch to Urd.
-    Killed(Box<LiveConversion>),
+    Killed(Box<LiveConversion>, Reason),
 }
 
 /// The state that the two threads share.
@@ -70,7 +67,9 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierE
     let run_agent = {
         let config = config.clone();
         let shared = Arc::clone(&shared);
-        move || advise(&config, &shared)
+        let delay = config.takeover.after.filter(|_| !takeover::has_run_urd(&config));
+        let agent = Agent::new(&config, delay.map(Initiative::TakeOverAfter));
+        move || advise(&config, agent, &shared)
     };
     urd_base::thread::spawn("urd-takeover", run_agent).map_err(etcd_error)?;
     let mut converter = Converter::new(config, report);
@@ -79,15 +78,15 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierE
             return Ok(EtcdEnd::Ended(code));
         }
         let advice = shared.lock().advice;
-        if matches!(advice, Advice::Switch { .. })
+        if let Advice::Switch(reason) = advice
             && !stop.must_stop()
             && let Some(converted_data) = converter.take_if_caught_up()
         {
-            tracing::info!("killing etcd to switch to Urd");
+            tracing::info!(?reason, "killing etcd to switch to Urd");
             child.kill().map_err(etcd_error)?;
-            return Ok(EtcdEnd::Killed(Box::new(converted_data)));
+            return Ok(EtcdEnd::Killed(Box::new(converted_data), reason));
         }
-        let is_switch_ordered = matches!(advice, Advice::Prepare | Advice::Switch { .. });
+        let is_switch_ordered = matches!(advice, Advice::Prepare | Advice::Switch(_));
         let progress = converter.step(&child, is_switch_ordered);
         shared.lock().local_report = converter.local_report(is_switch_ordered);
         if progress == ConversionProgress::Idle {
@@ -96,12 +95,9 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierE
     }
 }
 
-/// The agent's loop. Returns once the advice is to switch: after an order, or because etcd has lost
-/// its majority to members that run Urd.
-fn advise(config: &Config, shared: &Mutex<Shared>) {
-    let mut agent = Agent::new(config);
+/// The agent's loop. Returns once the advice is to switch.
+fn advise(config: &Config, mut agent: Agent, shared: &Mutex<Shared>) {
     let mut certificate_check: Option<(TakeoverCheck, Instant)> = None;
-    let mut rounds_without_majority = 0;
     loop {
         let Some(mut local) = shared.lock().local_report.clone() else {
             sleep(POLL_INTERVAL);
@@ -117,24 +113,14 @@ fn advise(config: &Config, shared: &Mutex<Shared>) {
             (checks::certificates(config, local.identity, &local.members), Instant::now())
         });
         local.report.checks.push(check.clone());
-        let mut advice = agent.poll_cluster(&local);
-        // While the cluster does not respond, no order can be read.
-        let is_urd_needed = advice == Advice::Unknown
-            && local.report.is_ready()
-            && peers::is_urd_needed(config, &local.members);
-        rounds_without_majority = if is_urd_needed { rounds_without_majority + 1 } else { 0 };
-        if rounds_without_majority >= ROUNDS_WITHOUT_MAJORITY {
-            tracing::warn!("other members run Urd, and too few run etcd for a majority");
-            // Only the switch back to etcd uses the term.
-            advice = Advice::Switch { committed_term: Term(0) };
-        }
-        if let Advice::Switch { .. } = advice {
+        let advice = agent.poll_cluster(local);
+        if let Advice::Switch(_) = advice {
             // Let etcd run until the other members have reached the same decision.
             sleep(SWITCH_DELAY);
             shared.lock().advice = advice;
             return;
         }
         shared.lock().advice = advice;
-        sleep(advice.poll_interval());
+        sleep(pause_after(advice));
     }
 }

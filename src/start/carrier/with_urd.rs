@@ -2,16 +2,20 @@
 
 use std::sync::{Arc, OnceLock};
 use std::thread::sleep;
+use std::time::Instant;
 
 use urd_api::shard::Publication;
 use urd_base::identity::MemberIdentity;
-use urd_base::ids::{Revision, Term};
-use urd_base::takeover::{MemberProgram, TakeoverCheck, TakeoverReport};
+use urd_base::ids::Term;
+use urd_base::takeover::{MemberProgram, SwitchOrder, TakeoverCheck, TakeoverReport};
 use urd_config::Config;
+use urd_store::View;
 use urd_system::stop::{POLL_INTERVAL, Stop};
 
-use super::agent::{Advice, Agent, SWITCH_DELAY};
+use super::agent::{Agent, SWITCH_DELAY, pause_after};
 use super::checks;
+use super::decision::{Advice, Initiative};
+use super::etcd_size::{EtcdSize, Measurement};
 use super::session::LocalReport;
 use super::setup::CarrierSetup;
 use crate::steps;
@@ -25,14 +29,20 @@ const STATUS: &str = "converting the data back for etcd";
 pub(super) struct RevertWatch {
     setup: CarrierSetup,
     stop: Stop,
-    /// The `committed_term` of the advice to switch. Set before Urd is stopped, and read by the
+    initiative: Option<Initiative>,
+    /// The agent's `committed_term` at the switch. Set before Urd is stopped, and read by the
     /// main thread afterwards.
     decided_switch: Arc<OnceLock<Term>>,
 }
 
 impl RevertWatch {
-    pub(super) fn new(setup: &CarrierSetup, stop: &Stop) -> Self {
-        Self { setup: setup.clone(), stop: stop.clone(), decided_switch: Arc::default() }
+    pub(super) fn new(setup: &CarrierSetup, stop: &Stop, initiative: Option<Initiative>) -> Self {
+        Self {
+            setup: setup.clone(),
+            stop: stop.clone(),
+            initiative,
+            decided_switch: Arc::default(),
+        }
     }
 
     pub(super) fn start(&self, identity: MemberIdentity, publication: &Arc<Publication>) {
@@ -51,31 +61,43 @@ impl RevertWatch {
     /// The agent's loop. Stops Urd when it is time to switch.
     fn run(&self, identity: MemberIdentity, publication: &Publication) {
         let etcd_version = self.setup.etcd.version();
-        let mut agent = Agent::new(&self.setup.config);
-        let mut advice = Advice::Stay;
+        let mut agent = Agent::new(&self.setup.config, self.initiative);
+        let mut etcd_size = EtcdSize::default();
+        let mut ordered_at = None;
         while !self.stop.must_stop() {
-            // Urd has nothing to prepare, so it reports that it is prepared as soon as it is
-            // advised to prepare.
-            let local =
-                self.local_report(identity, publication, &etcd_version, advice == Advice::Prepare);
+            let view = publication.load().view.clone();
             // The store is not open yet, or still waits for its first snapshot.
-            if local.members.is_empty() {
+            if view.members().is_empty() {
                 sleep(POLL_INTERVAL);
                 continue;
             }
-            advice = agent.poll_cluster(&local);
-            if let Advice::Switch { committed_term } = advice {
+            // The only preparation is to measure the data again, since they may have grown.
+            let Some(size) = etcd_size.poll(&view, ordered_at) else {
+                sleep(POLL_INTERVAL);
+                continue;
+            };
+            let is_prepared = ordered_at.is_some_and(|at| size.began_at >= at);
+            let advice = agent.poll_cluster(self.local_report(
+                identity,
+                view,
+                &etcd_version,
+                size,
+                is_prepared,
+            ));
+            ordered_at =
+                (advice == Advice::Prepare).then(|| ordered_at.unwrap_or_else(Instant::now));
+            if let Advice::Switch(reason) = advice {
                 // Let Urd run until the other members have reached the same decision.
                 sleep(SWITCH_DELAY);
-                tracing::info!("stopping to switch back to etcd");
-                self.decided_switch.get_or_init(|| committed_term);
+                tracing::info!(?reason, "stopping to switch back to etcd");
+                self.decided_switch.get_or_init(|| agent.committed_term);
                 // All members first end their clients' requests, and go on until each knows that
                 // its whole log is committed.
                 self.stop.request_drain();
                 sleep(self.setup.config.election_timeout);
                 return self.stop.request();
             }
-            sleep(advice.poll_interval());
+            sleep(pause_after(advice));
         }
     }
 
@@ -83,18 +105,17 @@ impl RevertWatch {
     fn local_report(
         &self,
         identity: MemberIdentity,
-        publication: &Publication,
+        view: View,
         etcd_version: &Result<String, String>,
+        size: Measurement,
         is_prepared: bool,
     ) -> LocalReport {
-        let published = publication.load();
-        let view = &published.view;
         let flags_outcome =
             etcd_version.clone().map(|it| format!("the carried etcd {it} accepts them"));
         let mut checks = vec![
             TakeoverCheck::new("flags", flags_outcome),
-            checks::space_for_etcd(&self.setup.config, published.sizes.bytes_in_use),
-            checks::data_for_etcd(view, etcd_version.as_deref().unwrap_or_default()),
+            checks::space_for_etcd(&self.setup.config, size.bytes),
+            checks::data_for_etcd(&view, etcd_version.as_deref().unwrap_or_default()),
         ];
         checks.extend(checks::last_switch(self.setup.switch_failure.as_deref()));
         let urd_version = env!("CARGO_PKG_VERSION").to_owned();
@@ -105,8 +126,7 @@ impl RevertWatch {
                 is_prepared,
                 ..TakeoverReport::new(MemberProgram::Urd, urd_version, checks)
             },
-            // Under Urd, no order is ignored.
-            reverted_revision: Revision(0),
+            orders: view.auth().roles().filter_map(|it| SwitchOrder::of_role(it.name())).collect(),
         }
     }
 }

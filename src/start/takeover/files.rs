@@ -8,6 +8,7 @@
 //! | `etcd.new` | a data directory for etcd with Urd's data |
 //! | `urd.reverting` | Urd's files while etcd's files are moved to their places |
 //! | `urd.reverted` | Urd's files after a revert, until the next take-over |
+//! | `.has-run-urd` | nothing. It outlasts the kept files, and disables `--takeover-after` |
 //!
 //! A take-over is decided when `snap` becomes `etcd/snap`, and the way back when `snap/urd` becomes
 //! `urd.reverting`. All later steps can be repeated. The caller has locked the data directory.
@@ -24,7 +25,7 @@ use urd_formats::etcd::wal::message::Owner;
 
 use crate::data_dir::{
     DataDirError, StoredIdentity, create_private_dir, etcd_paths, flat, has_log, io_error,
-    log_move, names, remove, rename, sync,
+    log_move, names, remove, rename, replace, sync,
 };
 use crate::new_member::{NewMember, NewMemberError, NewMemberTarget};
 
@@ -35,6 +36,7 @@ const KEPT_ETCD_LOG_SUBDIR: &str = ".etcd";
 const EXPORTED_ETCD_DIR: &str = "etcd.new";
 const REVERTING_URD_DIR: &str = "urd.reverting";
 const REVERTED_URD_DIR: &str = "urd.reverted";
+const HAS_RUN_URD_FILE: &str = ".has-run-urd";
 
 /// The paths in a data directory between which etcd's and Urd's files are moved.
 pub(super) struct TakeOverPaths {
@@ -72,6 +74,11 @@ impl TakeOverPaths {
 
     pub(super) fn reverted_urd_dir(&self) -> PathBuf {
         self.member_dir.join(REVERTED_URD_DIR)
+    }
+
+    /// Release 0.3.0 has left only the kept files.
+    pub(super) fn has_run_urd(&self) -> bool {
+        self.member_dir.join(HAS_RUN_URD_FILE).exists() || self.reverted_urd_dir().exists()
     }
 
     /// `member/wal`, where both etcd and Urd keep their log if no `--wal-dir` is given.
@@ -181,6 +188,7 @@ impl TakeOverPaths {
 
     /// The steps after the deciding rename: moves etcd's log aside too, and Urd's files into place.
     fn finish_takeover(&self) -> Result<(), DataDirError> {
+        replace(&self.member_dir, HAS_RUN_URD_FILE, &[])?;
         etcd_paths::block_etcd_and_link_db(&self.data_dir)?;
         let default_log = self.default_log();
         // `member/wal` must not be renamed if it is a link, or if `--wal-dir` lies in it.
@@ -207,6 +215,7 @@ impl TakeOverPaths {
     /// Replaces Urd's files by the data exported for etcd, or by etcd's original files if nothing
     /// was exported.
     pub(super) fn switch_to_etcd(&self) -> Result<(), DataDirError> {
+        replace(&self.member_dir, HAS_RUN_URD_FILE, &[])?;
         // Make room for `finish_revert` by removing the files of any earlier revert.
         remove(&self.reverted_urd_dir())?;
         // This rename decides the revert: after a kill, the next start completes it.

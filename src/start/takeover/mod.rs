@@ -105,6 +105,10 @@ pub(super) fn finish_interrupted(config: &Config) -> Result<(), DataDirError> {
     TakeOverPaths::of(config).finish_interrupted()
 }
 
+pub(super) fn has_run_urd(config: &Config) -> bool {
+    TakeOverPaths::of(config).has_run_urd()
+}
+
 /// Replays the log of a stopped etcd on an empty store, to find anything that a take-over would
 /// refuse. Changes no file.
 pub(super) fn check_log_replay(config: &Config, stop: &Stop) -> Result<(), RunError> {

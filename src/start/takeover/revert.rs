@@ -9,13 +9,12 @@
 //! Then they have all acknowledged writes, and no leader counts on this member's log. The operator
 //! has to confirm that.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use futures_lite::future::block_on;
 use raft::eraftpb::{Entry, HardState};
 use thiserror::Error;
-use urd_base::ids::{Index, MemberId, Revision, Term};
+use urd_base::ids::{Index, MemberId, Term};
 use urd_config::Config;
 use urd_formats::etcd::import::EtcdFiles;
 use urd_formats::etcd::new_member::{self, RaftState};
@@ -122,15 +121,6 @@ impl RevertedMember {
     }
 }
 
-/// The store's revision when the member in `data_dir` last went back from Urd to etcd, or 0. The
-/// key that orders the members to switch to Urd counts only if it was written at a later revision.
-pub(crate) fn reverted_revision(data_dir: &Path) -> Revision {
-    let text = fs::read_to_string(
-        TakeOverPaths::new(data_dir, None).reverted_urd_dir().join(REVERTED_REVISION_FILE),
-    );
-    Revision(text.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0))
-}
-
 #[derive(Clone, Copy, Debug)]
 pub struct RevertOptions {
     /// Whether to export v2's keys. etcd 3.6 rejects data that has them.
@@ -185,8 +175,7 @@ impl Revert {
             self.export(member, options)?;
         }
         // Write two files for a later take-over. The raft state shows whether etcd has run since.
-        // The revision makes it ignore the key of an earlier `urdctl takeover`, which is still in
-        // the data.
+        // The revision makes a carrier of 0.3.0 ignore the order that is still in the keys.
         raft_state.write(&state)?;
         replace(&state, REVERTED_REVISION_FILE, format!("{revision}\n").as_bytes())?;
         self.paths.switch_to_etcd()?;
@@ -258,6 +247,7 @@ impl From<Box<Damage>> for RevertError {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::fs;
 
     use urd_base::history::{DirectoryId, LogId, Origin, Timeline};
     use urd_base::identity::InitialMember;

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use urd_base::ids::{ClusterId, MemberId};
-use urd_base::takeover::{MemberProgram, TakeoverKeys, TakeoverReport};
+use urd_base::takeover::{MemberProgram, SwitchOrder, TakeoverCheck, TakeoverKeys, TakeoverReport};
 use urd_proto::etcdserverpb as pb;
 
 use super::client::Client;
 use super::global::Global;
-use super::methods::{MEMBER_LIST, PUT, RANGE};
+use super::methods::{ALARM_LIST, MEMBER_LIST, PUT, RANGE, ROLE_ADD, ROLE_DELETE, ROLE_LIST};
 use super::print::Format;
 use crate::failure::Failure;
 use crate::output::print;
@@ -60,7 +60,7 @@ pub(crate) async fn run(global: &Global, args: Args) -> Result<(), Failure> {
 }
 
 async fn status(client: &Client, format: Format) -> Result<(), Failure> {
-    let cluster = Cluster::read(client).await?;
+    let cluster = Cluster::read_with_alarms(client).await?;
     match format {
         Format::Json => print(cluster.json())?,
         _ => print(cluster.describe())?,
@@ -71,8 +71,7 @@ async fn status(client: &Client, format: Format) -> Result<(), Failure> {
     }
 }
 
-/// Writes `target_program` to the order key, which the members read, and waits until they have
-/// switched.
+/// Orders `target_program`, and waits until the members have switched.
 async fn switch(
     client: &Client,
     target_program: MemberProgram,
@@ -80,22 +79,49 @@ async fn switch(
 ) -> Result<(), Failure> {
     // Check twice. First without a write, so that a cluster that cannot switch stays unchanged.
     // Then after a roll call, which writes a key and reveals members that have just stopped.
-    let cluster = retry_transient(async || Cluster::read(client).await).await?;
+    let orders = retry_transient(async || stored_orders(client).await).await;
+    orders.map_err(|failure| {
+        failure.context("a switch needs a working cluster, and the role root")
+    })?;
+    let cluster = retry_transient(async || Cluster::read_with_alarms(client).await).await?;
     switching_members(&cluster, target_program, force)?;
     let cluster = call_the_roll(client, cluster.keys).await?;
     let switching_ids = switching_members(&cluster, target_program, force)?;
-    let put_order = pb::PutRequest {
-        key: cluster.keys.order().into(),
-        value: target_program.order().into(),
-        ..Default::default()
-    };
-    retry_transient(async || client.call(&PUT, &put_order).await).await?;
+    retry_transient(async || give_order(client, &cluster, target_program).await).await?;
     // Connections break while the members switch.
     client.silence_failover_warnings();
     let cluster = await_switch(client, target_program, &switching_ids).await?;
     let switched_count =
         cluster.members.iter().filter(|member| member.runs(target_program)).count();
     print(format!("{switched_count} of {} members run {target_program}\n", cluster.members.len()))
+}
+
+async fn stored_orders(client: &Client) -> Result<Vec<SwitchOrder>, Failure> {
+    let roles = client.call(&ROLE_LIST, &pb::AuthRoleListRequest::default()).await?.roles;
+    Ok(roles.iter().filter_map(|role| SwitchOrder::of_role(role)).collect())
+}
+
+/// Replaces all earlier orders. If all members run `program` already, that only cancels them.
+async fn give_order(
+    client: &Client,
+    cluster: &Cluster,
+    program: MemberProgram,
+) -> Result<(), Failure> {
+    let order = cluster.order_to(program);
+    let stored = stored_orders(client).await?;
+    let is_outdated =
+        |it: &&SwitchOrder| it.program != program || !order.tickets.is_empty() && **it != order;
+    for outdated in stored.iter().filter(is_outdated) {
+        client.call(&ROLE_DELETE, &pb::AuthRoleDeleteRequest { role: outdated.role() }).await?;
+    }
+    let key = cluster.keys.order().into();
+    client
+        .call(&PUT, &pb::PutRequest { key, value: program.order().into(), ..Default::default() })
+        .await?;
+    if !order.tickets.is_empty() && !stored.contains(&order) {
+        client.call(&ROLE_ADD, &pb::AuthRoleAddRequest { name: order.role() }).await?;
+    }
+    Ok(())
 }
 
 /// The ids of the members that run `target_program` (etcd or Urd) or are ready to switch to it.
@@ -163,10 +189,12 @@ async fn await_switch(
     let mut standstill_since = Instant::now();
     let mut previous_missing_count = switching_ids.len();
     let mut is_standstill_reported = false;
+    let mut repeated_orders = 0;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let cluster = match Cluster::read(client).await {
-            Ok(cluster) => cluster,
+        let read = async { Ok((Cluster::read(client).await?, stored_orders(client).await?)) };
+        let (cluster, orders) = match read.await {
+            Ok(read) => read,
             Err(failure) if last_response_at.elapsed() >= SILENCE_MAX => return Err(failure),
             Err(_) => {
                 // Connect and log in again: after a switch, the member's new program does not know
@@ -177,12 +205,6 @@ async fn await_switch(
             }
         };
         last_response_at = Instant::now();
-        if cluster.ordered_program != Some(target_program) {
-            print(cluster.describe())?;
-            return Err(Failure::error(
-                "the order was withdrawn, because no majority has confirmed it, or replaced",
-            ));
-        }
         let is_missing =
             |member: &&Member| switching_ids.contains(&member.id) && !member.runs(target_program);
         let missing_names: Vec<&str> =
@@ -190,6 +212,19 @@ async fn await_switch(
         let missing = missing_names.len();
         if missing == 0 {
             return Ok(cluster);
+        }
+        let wanted = cluster.order_to(target_program);
+        let is_ordered = orders.iter().any(|it| it.program == target_program)
+            || cluster.ordered_program == Some(target_program);
+        if !is_ordered {
+            print(cluster.describe())?;
+            return Err(Failure::error("the order was withdrawn or replaced"));
+        }
+        // A member that has restarted has a new ticket. A failed attempt is repeated in the next round.
+        let is_named = |ticket| orders.iter().any(|it| it.tickets.contains(ticket));
+        if !wanted.tickets.iter().all(is_named) && repeated_orders < ATTEMPTS_MAX {
+            repeated_orders += 1;
+            give_order(client, &cluster, target_program).await.ok();
         }
         if std::mem::replace(&mut previous_missing_count, missing) != missing {
             standstill_since = Instant::now();
@@ -202,11 +237,20 @@ async fn await_switch(
                 missing_names.join(", ")
             );
         }
-        if standstill_since.elapsed() >= STANDSTILL_MAX {
+        // The members check once more when they get the order.
+        let cannot_begin = cluster.members.iter().all(|member| {
+            member.report.as_ref().is_some_and(|it| it.runs != target_program && !it.is_ready())
+        });
+        if standstill_since.elapsed() >= STANDSTILL_MAX || cannot_begin && is_standstill_reported {
             print(cluster.describe())?;
+            if !cluster.members.iter().any(|member| member.runs(target_program)) {
+                give_order(client, &cluster, target_program.other()).await?;
+                return Err(Failure::error(
+                    "the order was withdrawn, because no majority has confirmed it",
+                ));
+            }
             return Err(Failure::error(format!(
-                "{missing} of the members do not run {target_program} yet. They switch when they are ready, unless you order \
-                 otherwise"
+                "{missing} of the members do not run {target_program} yet. They follow the majority when they are ready"
             )));
         }
     }
@@ -264,6 +308,27 @@ impl Cluster {
             ordered_program: value_of(keys.order()).and_then(|it| MemberProgram::of_order(it)),
             members,
         })
+    }
+
+    /// Adds a failed check for each alarm, under which the members cannot update their reports.
+    async fn read_with_alarms(client: &Client) -> Result<Self, Failure> {
+        let mut cluster = Self::read(client).await?;
+        let mut alarms = client.call(&ALARM_LIST, &pb::AlarmRequest::default()).await?.alarms;
+        alarms.dedup_by_key(|it| it.alarm);
+        for alarm in alarms {
+            let text = format!(
+                "{} is raised: remove its cause, and run `urdctl alarm disarm`",
+                alarm.alarm().as_str_name()
+            );
+            for report in cluster.members.iter_mut().filter_map(|it| it.report.as_mut()) {
+                report.checks.push(TakeoverCheck::new("alarm", Err(text.clone())));
+            }
+        }
+        Ok(cluster)
+    }
+
+    fn order_to(&self, program: MemberProgram) -> SwitchOrder {
+        SwitchOrder::to(program, self.members.iter().filter_map(|it| it.report.as_ref()))
     }
 
     fn describe(&self) -> String {

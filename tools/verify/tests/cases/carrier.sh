@@ -53,8 +53,9 @@ end_members KILL 1
 carry 1 --reset-when-removed
 eventually has_reports && grep -q '^m2: no report' "$T/status" || wrong "the status is: $(cat "$T/status")"
 ! ctl takeover --force >/dev/null 2>&1 || wrong "a minority is ordered to switch"
-order=$(ctl get --prefix urd-takeover/ --keys-only | sed -n '1s|/members/.*|/order|p')
-ctl put "$order" urd >/dev/null && sleep 3 && ! logs 0 'killing etcd' || wrong "a minority obeys an order"
+ticket=$(ctl takeover status -w json 2>/dev/null | grep -oP '"ticket":\K\d+' | head -n 1)
+ctl role add "$(printf 'urd-takeover-urd-%08x' "$ticket")" >/dev/null && sleep 3 && ! logs 0 'killing etcd' || wrong "a minority obeys an order"
+ctl role delete "$(ctl role list)" >/dev/null || wrong "the order cannot be cancelled"
 ctl del --prefix urd-takeover/ >/dev/null && eventually has_reports || wrong "deleted reports do not come back"
 for n in 1 2; do
     end_members KILL $n
@@ -78,6 +79,7 @@ end_members KILL 2
 ! ctl takeover >/dev/null 2>&1 || wrong "a member that has just died is not noticed"
 eventually has_no_report 2
 ctl takeover --force >"$T/out" 2>&1 || wrong "takeover without a member: $(cat "$T/out")"
+ctl del --prefix urd-takeover/ >/dev/null
 carry 2
 check Urd "a late member follows to Urd"
 

@@ -55,6 +55,7 @@ cases! {
     }
     carrier {
         carrier_alone,
+        carrier_obeys_only_root,
         carrier,
     }
     config {
