@@ -252,8 +252,9 @@ impl FailureDetector {
         &mut self,
         world: &impl World,
         settings: &MemberSettings,
-        leader: Option<MemberId>,
+        driver: &mut MemberDriver<impl Disk>,
     ) {
+        let leader = driver.node().leader();
         let now = world.now();
         let since_last_tick =
             self.last_tick_at.replace(now).map_or(Duration::MAX, |last| now - last);
@@ -265,6 +266,13 @@ impl FailureDetector {
             leader.or(self.missing_pongs.map(|(id, _)| id)).filter(lacks_pong);
         self.missing_pongs =
             leader_without_pong.map(|id| (id, self.ticks_without_pong(id).saturating_add(1)));
+        // With a stalled disk, this member could depose a leader that has only paused, but not
+        // replace it. A write in flight keeps it from asking for pre-votes, and from granting them.
+        if matches!(self.missing_pongs, Some((_, 1)))
+            && let Some(write) = driver.probe_disk()
+        {
+            world.write(write);
+        }
         self.count_false_alarm(world, settings);
     }
 

@@ -358,7 +358,7 @@ impl<W: World> Member<W> {
         if !membership.has_queued_changes() {
             self.promotion.promote(now, world, settings, driver);
         }
-        self.failure_detector.tick(world, settings, driver.node().leader());
+        self.failure_detector.tick(world, settings, driver);
     }
 
     fn update_condition(&mut self) {

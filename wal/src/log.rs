@@ -402,8 +402,15 @@ impl<D: Disk> Log<D> {
         &mut self,
     ) -> Option<AcceptedWrite<impl Future<Output = Result<CompletedWrite, WriteError>> + use<D>>>
     {
-        let is_wanted = !self.ends_with_marker && !self.restart_pending && self.in_flight() == 0;
-        if !is_wanted || self.has_failed.get() {
+        if self.ends_with_marker { None } else { self.probe() }
+    }
+
+    /// Writes a [sync marker](Log::sync_marker) even after another one, to see whether the disk works.
+    pub fn probe(
+        &mut self,
+    ) -> Option<AcceptedWrite<impl Future<Output = Result<CompletedWrite, WriteError>> + use<D>>>
+    {
+        if self.restart_pending || self.in_flight() > 0 || self.has_failed.get() {
             return None;
         }
         if self.pick_segment(WriteBatch::default().bytes(), Reserve::Leave).ok()? == Target::Next {

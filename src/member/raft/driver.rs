@@ -227,7 +227,13 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             // The tick may have won an election.
             self.write_term_nonce();
             let members = self.state.store().members();
-            self.leadership.tick(&mut self.node, &mut self.disks, members, self.clock.now_tick);
+            self.leadership.tick(
+                &mut self.node,
+                &mut self.disks,
+                &self.writer,
+                members,
+                self.clock.now_tick,
+            );
         }
         self.update_election_timeout();
         let Clock { now_tick, request_timeout_ticks, read_timeout_ticks } = &mut self.clock;
@@ -518,6 +524,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// and run the result like any other log write.
     pub(crate) fn write_sync_marker(&mut self) -> Option<PendingLogWrite> {
         self.writer.write_sync_marker(self.clock.now_tick)
+    }
+
+    /// Writes to an idle log, because only a write reveals a stall.
+    pub(crate) fn probe_disk(&mut self) -> Option<PendingLogWrite> {
+        self.writer.write_probe(self.clock.now_tick)
     }
 
     /// Records a completed log write, and returns the messages that waited for it. Call

@@ -135,3 +135,32 @@ fn a_follower_that_has_lost_all_connections_does_not_campaign_early() {
     follower.advance(MOMENT);
     assert_eq!(take_sent(&follower), []);
 }
+
+#[test]
+fn an_idle_follower_with_a_stalled_disk_does_not_depose_a_paused_leader() {
+    for stalled in [None, Some(0), Some(1)] {
+        let [_, mut nodes @ ..] = led_by_1();
+        let term = nodes[0].member.driver.node().term();
+        for (position, node) in nodes.iter_mut().enumerate() {
+            node.member.settings.failover.silence_min = 3 * ELECTION_TIMEOUT / 10;
+            set_stalled(node, stalled == Some(position));
+            node.world().silent.set(Some(MemberId(1)));
+        }
+        tick(&mut nodes, 7);
+        let has_new_term = nodes.iter().any(|node| node.member.driver.node().term() > term);
+        assert_eq!(has_new_term, stalled.is_none(), "{stalled:?}");
+    }
+}
+
+#[test]
+fn leadership_does_not_move_to_an_idle_follower_with_a_stalled_disk() {
+    for is_stalled in [false, true] {
+        let mut nodes = led_by_1();
+        tick(&mut nodes, 30);
+        set_stalled(&mut nodes[1], is_stalled);
+        nodes[0].world().silent.set(Some(MemberId(3)));
+        let term = nodes[1].member.driver.node().term();
+        tick(&mut nodes, 25);
+        assert_eq!(nodes[1].member.driver.node().term() == term, is_stalled);
+    }
+}

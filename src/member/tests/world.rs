@@ -36,6 +36,8 @@ pub(super) struct TestWorld {
     pub(super) holds_writes: Cell<bool>,
     /// The members that accept no connections.
     pub(super) gone: Cell<&'static [MemberId]>,
+    /// A member that has stopped answering pings.
+    pub(super) silent: Cell<Option<MemberId>>,
     writes: RefCell<VecDeque<PendingLogWrite>>,
     jobs: RefCell<VecDeque<Job>>,
     pub(super) messages: RefCell<Vec<Message>>,
@@ -53,6 +55,7 @@ impl TestWorld {
             has_memory_pressure: Cell::default(),
             holds_writes: Cell::default(),
             gone: Cell::default(),
+            silent: Cell::default(),
             writes: RefCell::default(),
             jobs: RefCell::default(),
             messages: RefCell::default(),
@@ -147,7 +150,7 @@ impl World for TestWorld {
             age: Duration::from_secs(60),
             understands: None,
             priority: 1,
-            silence: Duration::ZERO,
+            silence: Duration::from_secs((self.silent.get() == Some(member)).into()),
             round_trip: Duration::ZERO,
             condition: Some(Condition {
                 is_serving: true,

@@ -11,9 +11,11 @@ use std::collections::BTreeMap;
 use raft::{Progress, StateRole};
 use urd_base::ids::{Index, MemberId};
 use urd_store::members::{Members, is_started};
+use urd_wal::disk::Disk;
 
 use super::node::RaftNode;
-use super::stall::Disks;
+use super::stall::{Disks, probe_follower_disks};
+use super::writes::LogWriter;
 use crate::condition::{Condition, Rank};
 
 /// How long a voter must have had the higher priority before the first transfer to it, in election
@@ -75,6 +77,10 @@ impl TransferReason {
         }
     }
 
+    fn is_optional(self) -> bool {
+        matches!(self, Self::Connectivity | Self::Priority)
+    }
+
     /// Election timeouts that must have passed since this member's last transfer. A failed one
     /// stops writes for one timeout.
     fn timeouts_since_last_transfer_min(self) -> u64 {
@@ -127,6 +133,7 @@ impl Leadership {
         &mut self,
         node: &mut RaftNode,
         disks: &mut Disks,
+        writer: &LogWriter<impl Disk>,
         members: &Members,
         now: u64,
     ) {
@@ -146,6 +153,11 @@ impl Leadership {
         if let Some(to) = self.update_higher_ranked(node, disks, members, now, election_ticks)
             && !node.is_transferring()
         {
+            // An idle disk may have stalled unnoticed. raft-rs completes a transfer only once the
+            // target has written this entry.
+            if self.higher_ranked[&to].0.is_optional() {
+                probe_follower_disks(node, writer);
+            }
             self.transfer(node, disks, to, now);
         }
     }
@@ -168,9 +180,8 @@ impl Leadership {
             // A transfer for connectivity or priority is not urgent. It waits until this leader has
             // committed an entry of its term (`leads`), and the target has started.
             let allows_optional = node.leads() && members.get(id).is_some_and(is_started);
-            let is_optional =
-                matches!(reason, TransferReason::Connectivity | TransferReason::Priority);
-            if !self.can_lead(id, progress, rank, node) || is_optional && !allows_optional {
+            if !self.can_lead(id, progress, rank, node) || reason.is_optional() && !allows_optional
+            {
                 continue;
             }
             // A leader commits with its followers' disks, but as a follower it would first have to

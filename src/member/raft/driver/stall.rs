@@ -178,7 +178,7 @@ impl Disks {
 
 /// On the leader, proposes an empty entry to find the followers with working disks: only they
 /// acknowledge it.
-fn probe_follower_disks(node: &mut RaftNode, writer: &LogWriter<impl Disk>) {
+pub(super) fn probe_follower_disks(node: &mut RaftNode, writer: &LogWriter<impl Disk>) {
     let leads = node.raw.raft.state == StateRole::Leader;
     if leads && !node.is_alone() && !node.is_transferring() && writer.has_space_for_entry(0) {
         // If raft drops this empty entry, ignore it: the next client write also shows which

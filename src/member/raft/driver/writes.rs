@@ -7,7 +7,7 @@ use urd_base::coverage::RarePath;
 use urd_base::ids::{Index, MemberId, Term};
 use urd_base::limits;
 use urd_wal::disk::Disk;
-use urd_wal::{CloseError, CompletedWrite, Log, WriteNumber};
+use urd_wal::{AcceptedWrite, CloseError, CompletedWrite, Log, WriteError, WriteNumber};
 
 use crate::raft::entry;
 use crate::raft::fatal::Fatal;
@@ -164,6 +164,20 @@ impl<D: Disk> LogWriter<D> {
         }
         // The log gives none if it ends with a marker already, or cannot write now.
         let marker = self.log.sync_marker()?;
+        Some(self.track_marker(marker, now_tick))
+    }
+
+    /// `None` if a write is in flight already, or none is possible.
+    pub(super) fn write_probe(&mut self, now_tick: u64) -> Option<PendingLogWrite> {
+        let marker = self.log.probe()?;
+        Some(self.track_marker(marker, now_tick))
+    }
+
+    fn track_marker(
+        &mut self,
+        marker: AcceptedWrite<impl Future<Output = Result<CompletedWrite, WriteError>> + 'static>,
+        now_tick: u64,
+    ) -> PendingLogWrite {
         self.record_write_begun(marker.number, now_tick);
         self.in_flight.push_back(InFlight {
             write: marker.number,
@@ -172,7 +186,7 @@ impl<D: Disk> LogWriter<D> {
             messages: Vec::new(),
         });
         // `bytes` counts only the data of entries, and a marker has none.
-        Some(PendingLogWrite { bytes: 0, done: Box::pin(marker.done) })
+        PendingLogWrite { bytes: 0, done: Box::pin(marker.done) }
     }
 
     fn record_write_begun(&mut self, write: WriteNumber, now_tick: u64) {
