@@ -16,7 +16,8 @@
 //!    the directory of each member that both know, and on their [`TermNonces`]. A member sends its
 //!    identity again when it changes.
 //! 4. **An empty directory never takes a member id that is known with another directory.** It
-//!    [replaces](rejoin) that member under a new id instead.
+//!    [replaces](rejoin) that member under a new id instead. The exception is an interrupted join
+//!    on which no quorum has depended.
 //! 5. **If two sides meet that could each have a quorum, one stops** ([`Encounters`]). A copy of
 //!    the data at another address stops nobody.
 //!

@@ -372,3 +372,29 @@ fn a_later_restore_of_any_backup_skips_further() {
         assert_eq!(at(restored, now + 1) - at(restored, now), 100_000);
     }
 }
+
+#[test]
+fn an_interrupted_join_may_be_repeated_if_no_quorum_has_depended_on_it() {
+    for (voters, is_learner, has_served, is_admitted) in [
+        (1, false, false, true),
+        (1, false, true, false),
+        (2, false, false, false),
+        (2, true, false, true),
+        (2, true, true, false),
+    ] {
+        let reply = |id| {
+            let Ok(AdmissionResponse::Running(mut member)) = running(id, &[(1, 7)]) else {
+                unreachable!()
+            };
+            member.members.truncate(1 + voters);
+            member.members[0].is_learner = is_learner;
+            member.members[0].client_urls = if has_served { urls(9) } else { Vec::new() };
+            Ok(AdmissionResponse::Running(member))
+        };
+        let mut own = newcomer(1, 10, false);
+        own.begin();
+        let step = own.receive((2..).take(voters).map(reply).collect(), Duration::ZERO, |_| None);
+        assert_eq!(matches!(step, NewcomerStep::Admitted(_)), is_admitted, "{step:?}");
+        assert_eq!(own.record().directory_id == DirectoryId(7), is_admitted);
+    }
+}

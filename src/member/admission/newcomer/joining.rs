@@ -84,6 +84,19 @@ impl Newcomer {
         } else {
             !known_disks.iter().all(is_own_disk)
         };
+        // A member that never got as far as serving has lost nothing that matters if it is a learner,
+        // or if the only other voter was in every quorum. That voter could not even remove it. So
+        // this directory continues the former one, like an older copy.
+        let voters = most_advanced.members.iter().filter(|member| !member.is_learner).count();
+        if let Some(&former_disk) = known_disks.first()
+            && ran_on_other_disk
+            && !has_run(own_member)
+            && (if own_member.is_learner { !may_replace_itself } else { voters == 2 })
+            && all_other_voters_respond(id, most_advanced, &members)
+        {
+            self.record.directory_id = former_disk;
+            return self.admit(id, most_advanced, &members);
+        }
         if ran_on_other_disk && may_replace_itself {
             return self.request_rejoin(
                 most_advanced,
