@@ -1,16 +1,16 @@
 //! The sending end of a snapshot transfer. Each transfer has a separate connection, so that neither
 //! entries nor heartbeats wait for it. The receiver acknowledges each chunk once it has processed
-//! it, and only then is the next one sent.
+//! it. Only then is the next one sent, unless the link is long enough to need a window.
 //!
-//! If the connection breaks, the sender makes another one and repeats the frame that had no
+//! If the connection breaks, the sender makes another one and repeats the frames that had no
 //! response.
 
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_lite::future::or;
 use urd_base::limits;
-use urd_base::race::after;
 
 use super::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter};
 use super::error::SnapshotError;
@@ -24,6 +24,10 @@ use super::snapshot_reader::resume_timeout_error;
 /// How long the sender of a snapshot waits until the receiver has installed it.
 const PEER_INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// One more chunk may be unacknowledged for each such part of the round trip.
+const ROUND_TRIP_PER_CHUNK: Duration = Duration::from_millis(10);
+const WINDOW_CHUNKS_MAX: usize = 16;
+
 /// The connection and the progress of a snapshot that is being sent to a peer.
 struct SnapshotSender<'a> {
     shared: &'a TransportState,
@@ -32,32 +36,51 @@ struct SnapshotSender<'a> {
     reader: PeerFrameReader,
     writer: PeerFrameWriter,
     acknowledged_chunks: u64,
+    /// The frames that have no response yet, and how many of them are on this connection.
+    unanswered: VecDeque<(PeerFrameKind, Bytes)>,
+    written: usize,
     /// How often the control connection had ended when this connection was made.
     disconnects: u64,
 }
 
-impl SnapshotSender<'_> {
+impl<'a> SnapshotSender<'a> {
     async fn write_frame(&self, kind: PeerFrameKind, body: &[u8]) -> Result<(), BrokenConnection> {
         let bytes = self.writer.write_frame(kind, body, limits::PEER_SNAPSHOT_STALL_MAX).await?;
         self.peer.traffic.borrow_mut().sent_bytes += bytes as u64;
         Ok(())
     }
 
-    /// The next frame other than a receipt. Each receipt starts the timeout again.
-    ///
-    /// The timeout allows for a slow disk, and there are no pings here. So only the control
+    /// The timeouts allow for a slow disk, and there are no pings here. So only the control
     /// connection shows a lost link soon.
+    fn until_link_is_lost<T>(
+        &self,
+    ) -> impl Future<Output = Result<T, BrokenConnection>> + use<'a, T> {
+        let Self { shared, peer, disconnects, .. } = *self;
+        async move {
+            while peer.traffic.borrow().disconnects == disconnects {
+                shared.host.sleep(limits::PEER_RETRY_MAX).await;
+            }
+            Err(BrokenConnection::ControlEnded)
+        }
+    }
+
+    /// Writes those of the first `count` unanswered frames that are not on this connection yet.
+    async fn write_unanswered(&mut self, count: usize) -> Result<(), BrokenConnection> {
+        while self.written < count {
+            let (kind, body) = &self.unanswered[self.written];
+            or(self.write_frame(*kind, body), self.until_link_is_lost()).await?;
+            self.written += 1;
+        }
+        Ok(())
+    }
+
+    /// The next frame other than a receipt. Each receipt starts the timeout again.
     async fn read_response(
         &mut self,
         timeout: Duration,
     ) -> Result<(PeerFrameKind, Bytes), BrokenConnection> {
         loop {
-            let control_ended = async {
-                while self.peer.traffic.borrow().disconnects == self.disconnects {
-                    self.shared.host.sleep(limits::PEER_RETRY_MAX).await;
-                }
-            };
-            let lost = after(control_ended, Err(BrokenConnection::ControlEnded));
+            let lost = self.until_link_is_lost();
             let (kind, body) = or(self.reader.read_frame(timeout), lost).await?;
             if kind != PeerFrameKind::Pong {
                 return Ok((kind, body));
@@ -65,20 +88,20 @@ impl SnapshotSender<'_> {
         }
     }
 
-    /// Sends a frame, and waits up to `timeout` for a response of kind `expected`. If the
-    /// connection breaks, reconnects with backoff and sends the frame again, provided that the
-    /// peer's release can resume a transfer.
-    async fn exchange(
-        &mut self,
-        kind: PeerFrameKind,
-        body: &[u8],
-        expected: PeerFrameKind,
-        timeout: Duration,
-    ) -> Result<(), SnapshotError> {
+    /// Sends the unanswered frames, and waits for the response to the oldest. If the connection
+    /// breaks, reconnects with backoff and sends that frame again, provided that the peer's release
+    /// can resume a transfer.
+    async fn exchange(&mut self) -> Result<(), SnapshotError> {
+        let (expected, timeout) = match self.unanswered[0].0 {
+            PeerFrameKind::End => (PeerFrameKind::Outcome, PEER_INSTALL_TIMEOUT),
+            _ => (PeerFrameKind::ChunkAck, limits::PEER_SNAPSHOT_STALL_MAX),
+        };
         let mut resume_deadline = None;
         let mut backoff = limits::PEER_RETRY_MIN;
         loop {
-            let written = self.write_frame(kind, body).await;
+            // A receiver that refuses to resume reads only one frame.
+            let count = if resume_deadline.is_some() { 1 } else { self.unanswered.len() };
+            let written = self.write_unanswered(count).await;
             // Read briefly even after a failed write: a receiver that rejects the snapshot sends
             // its reason before it closes.
             let timeout = if written.is_ok() { timeout } else { limits::PEER_RETRY_MIN };
@@ -91,9 +114,18 @@ impl SnapshotSender<'_> {
                         String::from_utf8_lossy(&body[1..]).into(),
                     ));
                 }
-                Ok((kind, _)) if kind == expected => return Ok(()),
-                Ok(_) => return Err(BrokenConnection::unexpected_frame().into()),
-                Err(broken) => written.err().unwrap_or(broken),
+                Ok((kind, _)) if kind != expected => {
+                    return Err(BrokenConnection::unexpected_frame().into());
+                }
+                read => match written.and(read) {
+                    Ok(_) => {
+                        self.unanswered.pop_front();
+                        self.written -= 1;
+                        self.acknowledged_chunks += 1;
+                        return Ok(());
+                    }
+                    Err(broken) => broken,
+                },
             };
             if !self.peer.can_resume_snapshot() {
                 return Err(broken.into());
@@ -139,6 +171,7 @@ impl SnapshotSender<'_> {
         let (reader, writer) = connect(self.shared, self.peer).await?;
         self.reader = reader;
         self.writer = writer;
+        self.written = 0;
         self.disconnects = self.peer.traffic.borrow().disconnects;
         let body = [&self.acknowledged_chunks.to_le_bytes()[..], &self.header].concat();
         self.write_frame(PeerFrameKind::Resume, &body).await.map_err(ConnectionEnd::from)
@@ -166,9 +199,13 @@ pub(super) async fn send(
         reader,
         writer,
         acknowledged_chunks: 0,
+        unanswered: VecDeque::new(),
+        written: 0,
         disconnects,
     };
     sender.write_frame(PeerFrameKind::Header, &sender.header).await?;
+    let further_chunks = peer.liveness.round_trip().div_duration_f32(ROUND_TRIP_PER_CHUNK);
+    let window = WINDOW_CHUNKS_MAX.min(1 + further_chunks as usize);
     loop {
         let chunk = match next_chunk().await {
             Ok(Some(chunk)) => chunk,
@@ -185,17 +222,17 @@ pub(super) async fn send(
             chunk.len() <= limits::PEER_SNAPSHOT_CHUNK_BYTES,
             "invariant: a chunk fits in a frame"
         );
-        sender
-            .exchange(
-                PeerFrameKind::Chunk,
-                &chunk,
-                PeerFrameKind::ChunkAck,
-                limits::PEER_SNAPSHOT_STALL_MAX,
-            )
-            .await?;
-        sender.acknowledged_chunks += 1;
+        sender.unanswered.push_back((PeerFrameKind::Chunk, chunk));
+        // The first chunk goes alone, since the receiver may reject the snapshot.
+        if sender.unanswered.len() >= window || sender.acknowledged_chunks == 0 {
+            sender.exchange().await?;
+        }
     }
-    sender.exchange(PeerFrameKind::End, &[], PeerFrameKind::Outcome, PEER_INSTALL_TIMEOUT).await?;
+    while !sender.unanswered.is_empty() {
+        sender.exchange().await?;
+    }
+    sender.unanswered.push_back((PeerFrameKind::End, Bytes::new()));
+    sender.exchange().await?;
     transfer.succeeded(shared.host.now());
     Ok(())
 }

@@ -41,7 +41,7 @@ fn silent_address() -> PeerAddress {
     listen(async |_stream| pending().await)
 }
 
-/// Copies both directions, with a `pause` after every 8 KiB or less.
+/// Copies both directions, with a `pause` before every 8 KiB or less.
 pub(super) async fn forward(client: impl ByteStream, to: &PeerAddress, pause: Duration) {
     async fn copy(
         mut from: impl AsyncRead + Unpin,
@@ -49,11 +49,12 @@ pub(super) async fn forward(client: impl ByteStream, to: &PeerAddress, pause: Du
         pause: Duration,
     ) {
         let mut buffer = vec![0; 8192];
-        while let Ok(read @ 1..) = from.read(&mut buffer).await
-            && to.write_all(&buffer[..read]).await.is_ok()
-        {
-            to.flush().await.ok();
+        while let Ok(read @ 1..) = from.read(&mut buffer).await {
             runtime::sleep(pause).await;
+            if to.write_all(&buffer[..read]).await.is_err() {
+                break;
+            }
+            to.flush().await.ok();
         }
     }
     let (from_server, to_server) = split(dialler(&host(), None).connect(to).await.unwrap());

@@ -88,7 +88,7 @@ fn a_snapshot_continues_where_its_connection_broke() {
                 panic!("{cut:?}: not exactly one complete transfer")
             };
             assert!(*received == (0..CHUNKS).map(chunk).collect::<Vec<_>>().concat(), "{cut:?}");
-            assert_eq!(cuts.load(SeqCst), usize::from(CHUNKS - 1) / 3, "{cut:?}");
+            assert!(cuts.load(SeqCst) >= usize::from(CHUNKS - 1) / 3, "{cut:?}");
         });
     }
 }
@@ -183,5 +183,35 @@ fn a_chunk_is_acknowledged_once_if_the_sender_reconnects_while_it_is_processed()
             }
             assert_eq!(kind, expected);
         }
+    });
+}
+
+#[test]
+fn a_long_link_has_several_chunks_under_way() {
+    run(async {
+        let one = Member::new(options(9, 1));
+        let two = Member::new(options(9, 2));
+        let real = two.address.clone();
+        let pause = Duration::from_millis(50);
+        let long =
+            networks::listen(async move |stream| networks::forward(stream, &real, pause).await);
+        introduce(&one, &two, &[undiallable(1), Peer { id: MemberId(2), addresses: vec![long] }]);
+        until_connected(&one, &two).await;
+        until("a pong", || {
+            one.transport.connection(MemberId(2)).is_some_and(|it| it.round_trip >= pause)
+        })
+        .await;
+        let asked = Cell::new(0);
+        let next = async || Ok(Some(Bytes::from(vec![asked.replace(asked.get() + 1)])));
+        let sending = one.transport.send_snapshot(MemberId(2), "hold".into(), next);
+        let receiving = async {
+            until("a transfer", || two.recorder.held_reader.borrow().is_some()).await;
+            let mut reader = two.recorder.held_reader.take().unwrap();
+            for number in 0..2 {
+                assert_eq!(reader.next().await.unwrap().unwrap(), [number][..]);
+            }
+            assert!(asked.get() > 2);
+        };
+        futures_lite::future::or(receiving, async { panic!("{:?}", sending.await) }).await;
     });
 }
