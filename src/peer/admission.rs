@@ -23,7 +23,7 @@ const UNLISTED_PEERS_MAX: usize = 32;
 /// How long a new process waits while this member asks who is at the recorded address. Earlier
 /// releases give up after 3 s.
 const ADDRESS_CHECK_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The most time that slow name lookups add to this. It spans a resolver's usual 5 s for a dead
+/// The longest wait with slow name lookups. It spans a resolver's usual 5 s for a dead
 /// name server.
 const ADDRESS_LOOKUP_MAX: Duration = Duration::from_secs(7);
 
@@ -56,7 +56,6 @@ impl RemotePeers {
         if identity.is_none() {
             self.check_hello(hello)?;
         }
-        let has_leader = identity.as_ref().is_some_and(HandshakeIdentity::has_leader);
         // A clone is refused before its identity is judged, so that it leaves no trace.
         let mut is_at_recorded_address = false;
         if hello.from == self.shared.options.member {
@@ -65,7 +64,7 @@ impl RemotePeers {
             return Err(self.refuse_clone(hello.from, process, identity.as_ref()));
         }
         if let Some(peer) = self.get(hello.from) {
-            if !self.counts_as(&peer, process, has_leader).await {
+            if !self.counts_as(&peer, process).await {
                 return Err(self.refuse_clone(peer.id, process, identity.as_ref()));
             }
             is_at_recorded_address = peer.occupant.borrow().is_at_recorded_address;
@@ -94,7 +93,7 @@ impl RemotePeers {
             tracing::info!(member = %hello.from, "accepting a member that was added while this one was away");
             self.add(hello.from, Vec::new(), Standing::Unlisted)
         });
-        if !self.counts_as(&peer, process, has_leader).await {
+        if !self.counts_as(&peer, process).await {
             return Err(self.refuse_clone(peer.id, process, Some(&identity)));
         }
         peer.record_disk(&self.shared, &identity).await;
@@ -137,14 +136,14 @@ impl RemotePeers {
     }
 
     /// Finds out whether `process` counts as `peer`.
-    async fn counts_as(&self, peer: &RemotePeer, process: ProcessId, has_leader: bool) -> bool {
+    async fn counts_as(&self, peer: &RemotePeer, process: ProcessId) -> bool {
         if peer.occupant.borrow().is(process) {
             return true;
         }
         let claimed_at = self.shared.host.now();
         let asking = Box::pin(peer.process_at_recorded_address(&self.shared));
-        let expired = self.address_check_expired(peer, has_leader);
-        let at_address = or(async { asking.await.ok() }, after(expired, None)).await;
+        let at_address =
+            or(async { asking.await.ok() }, after(self.address_check_expired(peer), None)).await;
         if let Some(at_address) = at_address {
             peer.found_at_recorded_address(at_address);
         } else if peer.is_connected() && !peer.occupant.borrow().is(process) {
@@ -182,27 +181,28 @@ impl RemotePeers {
 
     /// Waits for [`ADDRESS_CHECK_TIMEOUT`], plus the time that a lookup of the peer's names takes.
     /// Otherwise a slow resolver would make the real member seem gone, and let a clone in. If the
-    /// caller gives up meanwhile, its next attempt finds the verdict.
-    ///
-    /// The lookup is not worth the wait if it has failed before, or if the caller has a leader,
-    /// because a clone that the other members refuse has none.
-    async fn address_check_expired(&self, peer: &RemotePeer, caller_has_leader: bool) {
-        self.shared.host.sleep(ADDRESS_CHECK_TIMEOUT).await;
-        if caller_has_leader || peer.has_lookup_failed.get() {
-            return;
-        }
+    /// caller gives up meanwhile, its next attempt finds the verdict. All attempts share the time
+    /// for lookups, so a dead resolver causes one delay, and not one at every restart of the peer.
+    async fn address_check_expired(&self, peer: &RemotePeer) {
+        let host = &self.shared.host;
+        let began_at = host.now();
+        host.sleep(ADDRESS_CHECK_TIMEOUT).await;
+        let unresolved_since = peer.unresolved_since.get().unwrap_or(began_at);
+        peer.unresolved_since.set(Some(unresolved_since));
         let addresses = peer.addresses.borrow().clone();
         let lookups = async {
             let mut is_resolved = false;
             for address in &addresses {
-                if let PeerEndpoint::Tcp { host, port } = &address.endpoint {
-                    is_resolved |= self.shared.host.resolve(host, *port).await.is_ok();
+                if let PeerEndpoint::Tcp { host: name, port } = &address.endpoint {
+                    is_resolved |= host.resolve(name, *port).await.is_ok();
                 }
             }
             is_resolved
         };
-        let is_resolved = self.shared.host.within(ADDRESS_LOOKUP_MAX, lookups).await;
-        peer.has_lookup_failed.set(is_resolved != Some(true));
+        let expired = after(host.sleep_until(unresolved_since + ADDRESS_LOOKUP_MAX), false);
+        if or(expired, lookups).await {
+            peer.unresolved_since.set(None);
+        }
     }
 
     /// Whether the unknown sender of `hello` may have been added by an entry that this member

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Instant;
 
 use raft::eraftpb::{Message, MessageType};
 use tokio::sync::Notify;
@@ -52,8 +53,8 @@ pub(super) struct RemotePeer {
     has_identity_mismatch: Cell<bool>,
     pub(super) standing: Cell<Standing>,
     pub(super) occupant: RefCell<Occupant>,
-    /// The last check of the recorded address could not look it up.
-    pub(super) has_lookup_failed: Cell<bool>,
+    /// Since when the checks of the recorded address have been unable to look it up.
+    pub(super) unresolved_since: Cell<Option<Instant>>,
     pub(super) callbacks: Callbacks,
     wake_incoming_connections: Notify,
     pub(super) logged_errors: LoggedErrors,
@@ -75,7 +76,7 @@ impl RemotePeer {
             has_identity_mismatch: Cell::new(false),
             standing: Cell::new(standing),
             occupant: RefCell::default(),
-            has_lookup_failed: Cell::new(false),
+            unresolved_since: Cell::new(None),
             callbacks: Callbacks::default(),
             wake_incoming_connections: Notify::new(),
             logged_errors: LoggedErrors::default(),
@@ -100,13 +101,13 @@ impl RemotePeer {
         self.standing.set(Standing::Listed);
         if self.addresses.replace(addresses.to_vec()) != addresses {
             self.occupant.borrow_mut().is_at_recorded_address = false;
-            self.has_lookup_failed.set(false);
+            self.unresolved_since.set(None);
         }
     }
 
     /// Makes `process` count as the peer, and ends the connections with any other one.
     pub(super) fn found_at_recorded_address(&self, process: ProcessId) {
-        self.has_lookup_failed.set(false);
+        self.unresolved_since.set(None);
         self.occupant.borrow_mut().found_at_recorded_address(process, self.is_connected());
         self.wake_connections();
     }

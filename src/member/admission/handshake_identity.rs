@@ -161,10 +161,6 @@ impl HandshakeIdentity {
             standing,
         })
     }
-
-    pub fn has_leader(&self) -> bool {
-        self.standing.as_ref().is_some_and(|standing| standing.has_leader)
-    }
 }
 
 /// A member without a log id matches only an id that was assigned by an upgrade, because it may not
