@@ -141,6 +141,10 @@ fn conclude(
                 "the member was removed from the cluster: its next start has no data, and waits to be added"
             );
         }
+        Ok(MemberEnd::Removed) if config.auto_rejoin => tracing::warn!(
+            "the member has been permanently removed from the cluster, or replaced during a start without this data directory: \
+             to come back, move the directory away, and start it again"
+        ),
         // A removed member exits with 0, so that a service manager does not start it again.
         Ok(MemberEnd::Removed) => tracing::warn!(
             "the member has been permanently removed from the cluster: its data directory can be deleted; to come back, add \

@@ -381,11 +381,13 @@ fn an_interrupted_join_may_be_repeated_if_no_quorum_has_depended_on_it() {
         (2, false, false, false),
         (2, true, false, true),
         (2, true, true, false),
+        (3, false, false, true),
     ] {
         let reply = |id| {
             let Ok(AdmissionResponse::Running(mut member)) = running(id, &[(1, 7)]) else {
                 unreachable!()
             };
+            member.members.push(Member { id: 4, ..Member::default() });
             member.members.truncate(1 + voters);
             member.members[0].is_learner = is_learner;
             member.members[0].client_urls = if has_served { urls(9) } else { Vec::new() };

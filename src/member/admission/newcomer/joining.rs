@@ -84,17 +84,10 @@ impl Newcomer {
         } else {
             !known_disks.iter().all(is_own_disk)
         };
-        // A member that never got as far as serving has lost nothing that matters if it is a learner,
-        // or if the only other voter was in every quorum. That voter could not even remove it. So
-        // this directory continues the former one, like an older copy.
-        let voters = most_advanced.members.iter().filter(|member| !member.is_learner).count();
-        if let Some(&former_disk) = known_disks.first()
-            && ran_on_other_disk
-            && !has_run(own_member)
-            && (if own_member.is_learner { !may_replace_itself } else { voters == 2 })
-            && all_other_voters_respond(id, most_advanced, &members)
-        {
-            self.record.directory_id = former_disk;
+        let can_be_replaced = may_replace_itself && members.iter().any(|member| member.has_leader);
+        if !can_be_replaced && may_forget_its_disk(own_member, most_advanced, &members) {
+            // This directory continues any former one, like an older copy of it.
+            self.record.directory_id = *known_disks.first().unwrap_or(&self.record.directory_id);
             return self.admit(id, most_advanced, &members);
         }
         if ran_on_other_disk && may_replace_itself {
@@ -220,15 +213,39 @@ fn members_of_joinable_log(mut running: Vec<RunningMember>) -> Option<Vec<Runnin
     all_have_same_log.then_some(running)
 }
 
+/// Whether `own` has never served, and whatever it did during an interrupted join can be forgotten.
+/// A learner is in no quorum. With an even number of voters, any two quorums share another member
+/// too. The member list is recent enough if every quorum includes a responder.
+fn may_forget_its_disk(
+    own: &Member,
+    most_advanced: &RunningMember,
+    responders: &[RunningMember],
+) -> bool {
+    let voters = most_advanced.members.iter().filter(|voter| !voter.is_learner).count();
+    !has_run(own)
+        && (own.is_learner || voters % 2 == 0)
+        && silent_minority(most_advanced, responders).is_some()
+}
+
+/// The voters that are not among the `responders`. `None` if they are a quorum.
+fn silent_minority(
+    most_advanced: &RunningMember,
+    responders: &[RunningMember],
+) -> Option<Vec<MemberId>> {
+    let voters = most_advanced.members.iter().filter(|it| !it.is_learner).map(|it| MemberId(it.id));
+    let silent: Vec<_> =
+        voters.clone().filter(|id| responders.iter().all(|it| it.member != *id)).collect();
+    (2 * silent.len() <= voters.count()).then_some(silent)
+}
+
 /// Whether a member that none of the `responders` has met cannot have been in a quorum.
 /// A silent voter may have met it. However, if every quorum needs a responder, and those have met no
 /// silent voter, then only responders have been leaders.
 fn was_in_no_quorum(most_advanced: &RunningMember, responders: &[RunningMember]) -> bool {
-    let voters = || most_advanced.members.iter().filter(|voter| !voter.is_learner);
-    let silent = || voters().filter(|voter| responders.iter().all(|it| it.member.0 != voter.id));
-    let was_met =
-        |id| responders.iter().any(|it| it.handshake_identity.directory_ids.contains_key(&id));
-    2 * silent().count() <= voters().count() && !silent().any(|voter| was_met(MemberId(voter.id)))
+    let was_met = |id: &MemberId| {
+        responders.iter().any(|it| it.handshake_identity.directory_ids.contains_key(id))
+    };
+    silent_minority(most_advanced, responders).is_some_and(|silent| !silent.iter().any(was_met))
 }
 
 fn all_other_voters_respond(
