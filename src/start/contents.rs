@@ -106,6 +106,7 @@ pub fn create(
         remove_empty_directories(&config.data_dir);
     }
     created?;
+    leftovers::touch_checkpoint(&config.state_dir());
     if let Err(error) = etcd_paths::block_etcd_and_its_tools(&config.data_dir) {
         tracing::warn!(%error, "cannot create member/snap/.touch and the link member/snap/db");
     }

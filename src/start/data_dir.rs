@@ -18,9 +18,9 @@
 //! the log belongs to these ids. In a new cluster it also has the first members, with which the
 //! store begins ([`bootstrap`](super::bootstrap)).
 
-mod error;
+pub(super) mod error;
 pub(super) mod etcd_paths;
-mod files;
+pub(super) mod files;
 pub(super) mod flat;
 pub(super) mod found_log;
 mod identity;

@@ -10,8 +10,6 @@ use crate::segment::{LogFileName, list_in_order};
 /// The written segments outside the chain of links that ends in a given segment.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Unchained {
-    /// The index of the entry before the chain.
-    pub base_index: u64,
     pub earlier: Vec<SegmentId>,
     /// Whether one of the `earlier` segments has a flaw other than a missing end.
     pub has_damage: bool,
@@ -23,8 +21,7 @@ pub async fn unchained<D: ReadDisk>(
     disk: &D,
     last: SegmentId,
 ) -> Result<Option<Unchained>, OpenError> {
-    let mut found =
-        Unchained { base_index: 0, earlier: Vec::new(), has_damage: false, later: Vec::new() };
+    let mut found = Unchained { earlier: Vec::new(), has_damage: false, later: Vec::new() };
     let mut oldest_link = None;
     for file in list_in_order(disk).await?.iter().rev() {
         let LogFileName::Segment(id) = LogFileName::parse(&file.name) else { continue };
@@ -41,7 +38,7 @@ pub async fn unchained<D: ReadDisk>(
             found.has_damage |= !ends_cleanly(&segment);
         }
     }
-    Ok(oldest_link.map(|link| Unchained { base_index: link.last_index, ..found }))
+    Ok(oldest_link.map(|_| found))
 }
 
 fn ends_cleanly(segment: &SegmentScan) -> bool {

@@ -13,7 +13,8 @@ use urd_base::history::DirectoryId;
 use urd_base::random;
 use urd_member::admission::DirectoryIdentity;
 
-use crate::data_dir::{self, DataDirError, io_error};
+use crate::data_dir::error::{DataDirError, io_error};
+use crate::data_dir::files;
 
 /// In the order in which they are written and read.
 const FILE_NAMES: [&str; 2] = ["disk", "disk.copy"];
@@ -32,7 +33,7 @@ struct Contents<R> {
 pub fn read(state_dir: &Path) -> Result<Option<DirectoryIdentity>, DataDirError> {
     for name in FILE_NAMES {
         let path = state_dir.join(name);
-        let Some(bytes) = data_dir::read_if_exists(&path)? else { continue };
+        let Some(bytes) = files::read_if_exists(&path)? else { continue };
         // Check the format number without parsing the record, whose layout a newer release may have
         // changed.
         if let Some(Contents { format, .. }) = decode::<serde::de::IgnoredAny>(&bytes)
@@ -53,8 +54,8 @@ pub fn write(state_dir: &Path, record: &DirectoryIdentity) -> Result<(), DataDir
     let bytes = encode(record);
     for name in FILE_NAMES {
         if !fs::read(state_dir.join(name)).is_ok_and(|found| found == bytes) {
-            data_dir::create_private_dir(state_dir)?;
-            data_dir::replace(state_dir, name, &bytes)
+            files::create_private_dir(state_dir)?;
+            files::replace(state_dir, name, &bytes)
                 .or_else(|error| overwrite(state_dir, name, &bytes).map_err(|_| error))?;
         }
     }
@@ -86,13 +87,13 @@ pub(crate) fn random_directory_id(state_dir: &Path) -> Result<DirectoryId, DataD
 fn encode(record: &DirectoryIdentity) -> Vec<u8> {
     let contents = Contents { format: FORMAT, record };
     let line = serde_json::to_string(&contents).expect("invariant: numbers and maps are JSON");
-    data_dir::with_checksum(&line).into_bytes()
+    files::with_checksum(&line).into_bytes()
 }
 
 /// `None` if the checksum or the JSON is invalid.
 fn decode<R: for<'a> Deserialize<'a>>(bytes: &[u8]) -> Option<Contents<R>> {
     let (line, _) = str::from_utf8(bytes).ok()?.split_once('\n')?;
-    if bytes != data_dir::with_checksum(line).as_bytes() {
+    if bytes != files::with_checksum(line).as_bytes() {
         return None;
     }
     serde_json::from_str(line).ok()

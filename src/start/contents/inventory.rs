@@ -7,9 +7,7 @@ use urd_base::files::if_present;
 use urd_config::{Config, MEMBER, engine_dir, log_dir};
 use urd_member::repair::marker::Marker;
 
-use crate::admission::disk_file;
 use crate::data_dir::found_log::FoundLog;
-use crate::data_dir::log_owner::Pairing;
 use crate::data_dir::{
     CHECKPOINT_FILE, DataDir, DataDirError, DataDirLayout, MEMBERS, etcd_paths, flat, has_log,
     has_member, io_error, log_end, log_move, log_owner, names, nested,
@@ -84,13 +82,7 @@ impl Inventory {
             DataDirLayout::Moving => IdentityFile::Sound,
             _ => read_identity(data_dir, known_members.as_ref())?,
         };
-        let mut log = data_dir.find_log(config.wal_dir.as_deref());
-        // A restore has no `log-end`, so the one that it was laid over says nothing about it.
-        if matches!(log.pairing, Pairing::WholeCopies(_))
-            && disk_file::read(&state)?.is_none_or(|it| it.restored_from.is_some())
-        {
-            log.leftovers = None;
-        }
+        let log = data_dir.find_log(config.wal_dir.as_deref());
         Ok(Self {
             data_dir: config.data_dir.clone(),
             layout,
@@ -152,7 +144,7 @@ fn find_other_data(
     let found = find_etcd_data_or_misplaced_restore(path);
     let member_in = |state: PathBuf| Some(state).filter(|state| has_member(state));
     Ok(match layout {
-        DataDirLayout::Current => found,
+        DataDirLayout::Current => found.or(etcd_paths::find_overwritten_placeholder(path)),
         DataDirLayout::Nested => {
             // Only later releases put a token file (`urd-TOKEN.wal`) beside a log.
             let current_log = Some(log_dir(path, None))

@@ -220,7 +220,10 @@ fn a_nested_directory_is_moved_and_can_go_back() {
         assert_eq!(names_without_system_files(&site.path("data/member")).unwrap(), ["snap", "wal"]);
         assert!(!site.path("data/member/wal").is_symlink());
         assert_eq!(site.text("data/member/wal/SEGMENT"), "data/member/urd/wal/SEGMENT");
-        assert_eq!(site.text("data/member/snap/db"), "data/member/urd/tree/checkpoint");
+        assert_eq!(
+            site.text("data/member/snap/urd/tree/checkpoint"),
+            "data/member/urd/tree/checkpoint"
+        );
         site.move_back(None);
         assert_eq!(
             names_without_system_files(&site.path("data/member/urd/wal")).unwrap(),
@@ -385,4 +388,19 @@ fn etcds_default_directory_is_used_unless_urds_has_a_member() {
     assert_eq!(chosen(&Config { is_data_dir_given: true, ..config.clone() }), site.path("m.urd"));
     site.add("m.urd/member/");
     assert_eq!(chosen(&config), site.path("m.urd"));
+}
+
+#[test]
+fn a_database_that_is_copied_onto_the_link_is_neither_ignored_nor_harmful() {
+    let site = Site::nested();
+    site.start(None).unwrap();
+    fs::write(site.path("data/member/snap/db"), [0; 8192]).unwrap();
+    let placeholder = "data/member/snap/.touch/urd/tree/checkpoint";
+    assert!(site.refusal(None).contains(&format!("{placeholder} has other data")));
+    site.run(&format!("mv {placeholder} away"));
+    site.start(None).unwrap();
+    assert_eq!(
+        site.text("data/member/snap/urd/tree/checkpoint"),
+        "data/member/urd/tree/checkpoint"
+    );
 }

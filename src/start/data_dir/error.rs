@@ -51,13 +51,18 @@ pub enum DataDirError {
     )]
     OtherLog { owner: PathBuf, state: PathBuf },
     #[error(
-        "a copy was laid over other files of a member, and no complete copy can be told apart: {0} is one of the tokens of \
-         several starts. Move member/snap and member/wal (or the log in --wal-dir) away, and copy both again from one backup"
+        "a copy was laid over other files of a member, and the checkpoint in {0} does not belong to its log. Move \
+         member/snap and member/wal (or the log in --wal-dir) away, and copy both again from one backup"
     )]
     Overlaid(PathBuf),
     #[error(
-        "a copy was laid over later files of a member, and has replaced some of those in member/snap. To start with the data of \
-         that copy, and without the later writes, move these files out of {}: {}",
+        "a copy was laid over only one of member/snap and the log: {0} has no partner in the other. If that was an interrupted \
+         refresh of a backup, and a complete one has followed, move this file away. Otherwise copy both from one backup"
+    )]
+    PartlyOverlaid(PathBuf),
+    #[error(
+        "a copy was laid over a longer log, and has replaced files in member/snap. That log has later writes, or those of a \
+         drill or of the time before a restore. To start with the data of the copy alone, move these files out of {}: {}",
         log.display(),
         later_segments.join(" ")
     )]
@@ -82,7 +87,8 @@ pub enum DataDirError {
     MountPoint(PathBuf),
     #[error(
         "{} has the data of a member of Urd, and {} has other data. To restore a backup, move `member` away before you copy it in; \
-         to keep the member, move the other data away",
+         to keep the member, move the other data away. If a backup has both because it was refreshed in place, \
+         `urdutl snapshot restore --skip-hash-check` on its member/snap/db restores the newer ones",
         state.display(),
         other.display()
     )]

@@ -1,9 +1,9 @@
 //! etcd's files in `member`: finds etcd's data there, and provides the paths that etcd and scripts
 //! look for.
 //!
-//! - `snap/db` is a link to the checkpoint, because scripts test for it, measure it and pass it to
-//!   `etcdutl`. However, etcd's tools would turn an empty checkpoint into a database, so a member that
-//!   starts without a checkpoint links to a placeholder, which they refuse.
+//! - `snap/db` is a link, because scripts test for it and pass it to `etcdutl`. It leads to a
+//!   placeholder once the member has started: etcd's tools would turn an empty checkpoint into a
+//!   database, and copying a snapshot there would overwrite it.
 //! - `snap/.touch` is a directory. etcd writes a file with this name before it opens its data, and
 //!   exits if it cannot.
 
@@ -19,7 +19,8 @@ use urd_wal::is_owner_file;
 use super::error::DataDirError;
 use super::files::{create_private_dir, link, names, replace};
 
-/// Begins like a checkpoint of format 4, so that a copy of it is recognized as ours.
+const PAGE_BYTES: usize = 4096;
+/// Padded to a page, it looks like a checkpoint of format 4, so a copy of it is recognized as ours.
 const PLACEHOLDER: &[u8] =
     b"urd-tree\x04\0\0\0\nUrd's data are in member/snap/urd and in the log.\n";
 
@@ -57,7 +58,6 @@ pub fn is_urd_checkpoint(database: &Path) -> bool {
     if let Ok(target) = fs::read_link(database) {
         return target.ends_with(checkpoint_link_target());
     }
-    const PAGE_BYTES: usize = 4096;
     let mut head = Vec::new();
     // A checkpoint of release 0.1.0 has two meta pages, of which the first may be empty. A new
     // member's checkpoint has no bytes.
@@ -77,6 +77,18 @@ fn checkpoint_link_target() -> PathBuf {
     engine_dir(Path::new("urd")).join(CHECKPOINT_FILE)
 }
 
+/// Release 0.3.0 recognizes its link by the end of the target.
+fn placeholder_link_target() -> PathBuf {
+    Path::new(".touch").join(checkpoint_link_target())
+}
+
+/// The placeholder, if a database was copied onto it through the link.
+pub fn find_overwritten_placeholder(data_dir: &Path) -> Option<PathBuf> {
+    let path = snap_dir(data_dir).join(placeholder_link_target());
+    let is_larger = fs::metadata(&path).is_ok_and(|it| it.len() > PAGE_BYTES as u64);
+    (is_larger && !is_urd_checkpoint(&path)).then_some(path)
+}
+
 /// Makes etcd exit if it is started on this data directory. Also links `member/snap/db` to Urd's
 /// checkpoint, for scripts that look for etcd's database. The link replaces any file there, so the
 /// caller must have moved etcd's database away.
@@ -86,17 +98,13 @@ pub fn block_etcd_and_link_db(data_dir: &Path) -> Result<(), DataDirError> {
 
 /// Like [`block_etcd_and_link_db`], for a member whose files are in place.
 pub fn block_etcd_and_its_tools(data_dir: &Path) -> Result<(), DataDirError> {
-    let has_bytes =
-        |target: &Path| fs::metadata(snap_dir(data_dir).join(target)).is_ok_and(|it| it.len() > 0);
-    if has_bytes(&checkpoint_link_target()) {
-        return block_etcd_and_link_db(data_dir);
-    }
-    // Release 0.3.0 recognizes its link by the end of the target.
-    let placeholder = Path::new(".touch").join(checkpoint_link_target());
-    if !has_bytes(&placeholder) {
+    let placeholder = placeholder_link_target();
+    let mut page = PLACEHOLDER.to_vec();
+    page.resize(PAGE_BYTES, 0);
+    if !fs::read(snap_dir(data_dir).join(&placeholder)).is_ok_and(|found| found == page) {
         let directory = snap_dir(data_dir).join(parent(&placeholder));
         create_private_dir(&directory)?;
-        replace(&directory, CHECKPOINT_FILE, PLACEHOLDER)?;
+        replace(&directory, CHECKPOINT_FILE, &page)?;
     }
     block_etcd_and_link_db_to(data_dir, &placeholder)
 }

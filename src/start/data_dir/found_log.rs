@@ -27,17 +27,19 @@ impl FoundLog {
         let pairing = log_owner::pairing(state_dir, &directory);
         // Two copies of one run have the same token. A start after a crash skips the search, since
         // it has the longest log and the least time.
-        let may_have_leftovers = match pairing {
-            Pairing::Matching => !log_end::is_left_by_crash(state_dir),
-            Pairing::WholeCopies(_) => true,
-            _ => false,
+        let leftovers = match pairing {
+            Pairing::Matching if !log_end::is_left_by_crash(state_dir) => {
+                Leftovers::find(state_dir, &directory, false)
+            }
+            Pairing::WholeCopies(_) => Leftovers::find(state_dir, &directory, true),
+            _ => None,
         };
         Self {
             has_segments: has_log(&directory),
             is_unreadable: fs::read_dir(&directory)
                 .is_err_and(|it| it.kind() != io::ErrorKind::NotFound),
             default_log: Some(default_log).filter(|it| has_log(it)),
-            leftovers: may_have_leftovers.then(|| Leftovers::find(state_dir, &directory)).flatten(),
+            leftovers,
             state_dir: state_dir.to_owned(),
             directory,
             pairing,
@@ -47,7 +49,6 @@ impl FoundLog {
     /// Checks that the directory belongs to the member, and returns the names of the segments that
     /// do not. A directory with the member's token passes even if it has lost its segments.
     pub(crate) fn check(&self) -> Result<&[String], DataDirError> {
-        let overlaid = |file: &PathBuf| DataDirError::Overlaid(file.clone());
         match (&self.pairing, &self.leftovers) {
             (Pairing::NoTokens, _) => Ok(&[]),
             (Pairing::Foreign(owner), _) if self.has_segments => {
@@ -65,8 +66,8 @@ impl FoundLog {
                 log: self.directory.clone(),
                 later_segments: found.later_segments.clone(),
             }),
-            (Pairing::WholeCopies(surplus), None) => Err(overlaid(&surplus[0])),
-            (Pairing::PartialCopy(token), _) => Err(overlaid(token)),
+            (Pairing::WholeCopies(_), None) => Err(DataDirError::Overlaid(self.state_dir.clone())),
+            (Pairing::PartialCopy(token), _) => Err(DataDirError::PartlyOverlaid(token.clone())),
         }
     }
 

@@ -4,19 +4,28 @@
 //! The copy that was laid last has replaced the checkpoint and `log-end`. So it consists of the files
 //! that the checkpoint lists, and of the chain of segments that ends at `log-end`.
 
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use futures_lite::future::block_on;
 use urd_base::files::parent;
+use urd_base::limits::SEGMENT_BYTES;
 use urd_config::engine_dir;
+use urd_engine::CHECKPOINT_FILE;
+use urd_member::raft::Fatal;
+use urd_member::raft::replay::for_each_entry;
 use urd_store::Store;
+use urd_store::command::nonce_of;
 use urd_wal::chain::unchained;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 use urd_wal::salvage::file_name;
+use urd_wal::{Offline, SegmentId};
 
 use super::error::DataDirError;
 use super::files::{LEFTOVERS, create_private_dir, rename};
 use super::log_end;
+use crate::admission::disk_file;
 
 /// The files beside a complete copy of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,23 +40,62 @@ pub(crate) struct Leftovers {
 
 impl Leftovers {
     /// Reads the whole log. `None` if there is no complete copy, which opening the files explains.
-    pub(super) fn find(state_dir: &Path, log: &Path) -> Option<Self> {
-        let last = log_end::read(state_dir).ok()?.position.segment;
-        let found = block_on(unchained(&ReadOnlyDisk::new(log), last)).ok()??;
-        if !found.earlier.is_empty() {
-            let engine =
-                block_on(urd_engine::read(&ReadOnlyDisk::new(engine_dir(state_dir)))).ok()?;
-            // The log of a new cluster begins after index 1, without a checkpoint.
-            if Store::open(engine).ok()?.applied().0.max(1) < found.base_index {
-                return None;
-            }
+    pub(super) fn find(state_dir: &Path, log: &Path, has_several_tokens: bool) -> Option<Self> {
+        let end = log_end::read(state_dir).ok()?;
+        let last = end.position.segment;
+        let mut found = block_on(unchained(&ReadOnlyDisk::new(log), last)).ok()??;
+        // A running member may have begun its next segment during the copy. A later start would have
+        // begun a small one.
+        let next = SegmentId(last.0.saturating_add(1));
+        let next_bytes = fs::metadata(log.join(file_name(next))).map_or(0, |it| it.len());
+        if end.is_of_live_copy && found.later == [next] && next_bytes == u64::from(SEGMENT_BYTES) {
+            found.later.clear();
         }
-        Some(Self {
+        let leftovers = Self {
             earlier_segments: found.earlier.into_iter().map(file_name).collect(),
             has_damage: found.has_damage,
             later_segments: found.later.into_iter().map(file_name).collect(),
-        })
+        };
+        let is_single_copy = !has_several_tokens && leftovers.earlier_segments.is_empty();
+        (is_single_copy || leftovers.is_checkpoint_of_log(state_dir, log)?).then_some(leftovers)
     }
+
+    /// A tool that skips unchanged files can leave the checkpoint of another history, with equal
+    /// indexes and terms. Only its log id and its term nonces give it away.
+    fn is_checkpoint_of_log(&self, state_dir: &Path, log: &Path) -> Option<bool> {
+        let engine = block_on(urd_engine::read(&ReadOnlyDisk::new(engine_dir(state_dir)))).ok()?;
+        let store = Store::open(engine).ok()?;
+        // A restore has no `log-end`, so the one that it was laid over says nothing about it.
+        let record = disk_file::read(state_dir).ok()?.filter(|it| it.restored_from.is_none())?;
+        if store.members().log().is_some_and(|it| Some(it) != record.log) {
+            return Some(false);
+        }
+        let known_end = log_end::read(state_dir).ok()?;
+        let others = [&self.earlier_segments[..], &self.later_segments].concat();
+        let log =
+            block_on(Offline::open_reaching(ReadOnlyDisk::new(log).without(others), known_end))
+                .ok()?;
+        let entries = log.entries();
+        let mut logged = Vec::new();
+        for_each_entry(&entries, entries.first(), store.applied().0.min(entries.last()), |entry| {
+            logged.extend(nonce_of(&entry.data));
+            Ok::<_, Fatal>(())
+        })
+        .ok()?;
+        let newest =
+            store.members().recorded().nonces.last().filter(|it| it.index >= entries.first());
+        // A forced cluster has forgotten the nonces from before its branch.
+        let is_forced = store.members().recorded().nonces.is_empty();
+        // The log of a new cluster begins after index 1, without a checkpoint.
+        let has_gap = store.applied().0.max(1) + 1 < entries.first();
+        Some(!has_gap && (newest == logged.last() || is_forced))
+    }
+}
+
+/// Makes tools that go by modification times copy the checkpoint along with the log of this start.
+pub(crate) fn touch_checkpoint(state_dir: &Path) {
+    let checkpoint = File::open(engine_dir(state_dir).join(CHECKPOINT_FILE));
+    checkpoint.and_then(|file| file.set_modified(SystemTime::now())).ok();
 }
 
 /// Moves the store's unlisted files, and then `files`, to a subdirectory of where they are.

@@ -139,7 +139,7 @@ pub(crate) enum Pairing {
     Foreign(PathBuf),
     /// Both directories have the tokens of the same starts. These files are all but one pair.
     WholeCopies(Vec<PathBuf>),
-    /// One directory has several tokens, such as this one, and the other lacks some.
+    /// One directory has several tokens, and this one has no partner in the other.
     PartialCopy(PathBuf),
 }
 
@@ -157,17 +157,19 @@ pub(crate) fn pairing(state_dir: &Path, log: &Path) -> Pairing {
     let all_of_state =
         [state_token_files(&state_dir.join(LEFTOVERS)), state_files.clone()].concat();
     let all_of_log = [log_token_files(&log.join(LEFTOVERS)), log_files.clone()].concat();
-    let are_whole = state_files.iter().all(|own| all_of_log.iter().any(|it| are_pair(own, it)))
-        && log_files.iter().all(|own| all_of_state.iter().any(|it| are_pair(it, own)));
+    let unpaired = state_files
+        .iter()
+        .find(|own| !all_of_log.iter().any(|it| are_pair(own, it)))
+        .or(log_files.iter().find(|own| !all_of_state.iter().any(|it| are_pair(it, own))));
     let kept_pair = state_files
         .iter()
         .find_map(|own| Some([own, log_files.iter().find(|it| are_pair(own, it))?]));
     match kept_pair {
-        Some(kept) if are_whole => {
+        Some(kept) if unpaired.is_none() => {
             let surplus = state_files.iter().chain(&log_files).filter(|it| !kept.contains(it));
             Pairing::WholeCopies(surplus.cloned().collect())
         }
-        _ => Pairing::PartialCopy(second_token.clone()),
+        _ => Pairing::PartialCopy(unpaired.unwrap_or(second_token).clone()),
     }
 }
 

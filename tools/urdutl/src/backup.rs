@@ -1,6 +1,6 @@
 //! Opens a backup: a file of `etcdctl snapshot save`, or `member/snap/db` of a stopped member.
 //!
-//! In a member of Urd, `member/snap/db` is a link to the checkpoint. The checkpoint and the log are
+//! In a member of Urd, `member/snap/db` only stands for the member. The checkpoint and the log are
 //! converted to a snapshot in memory. A copy of `db` alone only lists other files. In earlier
 //! releases `db` had the data, but not the log.
 

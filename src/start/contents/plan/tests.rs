@@ -149,5 +149,5 @@ fn every_inventory_is_refused_or_safe() {
         6,
         "each step is taken, and some directory is ready"
     );
-    assert_eq!(outcomes.len() - 6, 11, "each refusal occurs");
+    assert_eq!(outcomes.len() - 6, 12, "each refusal occurs");
 }

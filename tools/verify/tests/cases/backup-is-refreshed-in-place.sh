@@ -35,4 +35,12 @@ for first_copy in stopped running; do
     ls "$T"/data/member/wal/.leftovers/*.segment >/dev/null || wrong "the old segments are not kept"
     serve && has_newest "the next start" && stop
 done
+
+# A drill on the backup leaves a checkpoint with the same indexes and terms, which the refresh skips.
+cp -a "$T/data" "$T/backup"
+serve --data-dir "$T/backup" && urdctl put key drill >/dev/null && urdctl defrag >/dev/null && stop
+serve && urdctl put key newer >/dev/null && urdctl put other 1 >/dev/null && stop
+tar -C "$T/data" --exclude member/snap/urd/tree -c . | tar -C "$T/backup" -x
+member --data-dir "$T/backup"
+! healthy && last_words | grep -q 'does not belong to its log' || wrong "a mixture is not refused: $(last_words)"
 right

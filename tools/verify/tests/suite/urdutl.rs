@@ -459,7 +459,7 @@ async fn data_of_a_newer_version_are_not_changed() {
         }
         bytes
     };
-    for kind in ["identity.json", "segment", "checkpoint"] {
+    for kind in ["identity.json", "segment", "snap/urd/tree/checkpoint"] {
         let changed = before.iter().filter(|(path, _)| path.to_string_lossy().ends_with(kind));
         changed.for_each(|(path, bytes)| std::fs::write(path, later(bytes)).expect("write"));
         let newer = files(&data);
