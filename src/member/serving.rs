@@ -112,7 +112,7 @@ impl fmt::Display for ServingState {
             Self::AwaitingLeader => "waiting for a leader: most members have to run",
             Self::CatchingUp => "catching up with the writes that were committed before this start",
             Self::Preparing => {
-                "publishing this member's URLs, comparing its data, or enabling authentication"
+                "publishing this member's URLs, comparing its data, enabling authentication, or awaiting its promotion"
             }
             Self::Serving => "serving clients",
             Self::Outvoted => {

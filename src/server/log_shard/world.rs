@@ -332,7 +332,11 @@ impl World for ServerWorld {
     }
 
     fn is_prepared(&self, view: &View) -> bool {
+        // Clients give up for good on a learner's refusal, so they wait for one that will be promoted.
+        let own = view.members().get(self.shared.identity.member);
+        let awaits_promotion = own.is_some_and(|it| it.is_learner && it.urd_auto_promote);
         self.has_passed_initial_check.get()
+            && (!awaits_promotion || self.shared.limits.learner_serves_clients)
             && lists_name_and_client_urls(view, &self.shared.startup.advertised)
             && !root_password::must_enable_auth(&self.shared, view)
     }
