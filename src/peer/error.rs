@@ -84,4 +84,8 @@ pub enum SnapshotError {
     Broken(String),
     #[error("cannot read the snapshot: {0}")]
     Source(String),
+    /// raft must not hear of this. It may be waiting for the later transfer under the same index, and
+    /// would replace that one too.
+    #[error("a later snapshot has replaced it")]
+    Replaced,
 }

@@ -56,6 +56,7 @@ pub(super) struct RemotePeer {
     /// Since when the checks of the recorded address have been unable to look it up.
     pub(super) unresolved_since: Cell<Option<Instant>>,
     pub(super) callbacks: Callbacks,
+    pub(super) snapshot_begun: Notify,
     wake_incoming_connections: Notify,
     pub(super) logged_errors: LoggedErrors,
 }
@@ -78,6 +79,7 @@ impl RemotePeer {
             occupant: RefCell::default(),
             unresolved_since: Cell::new(None),
             callbacks: Callbacks::default(),
+            snapshot_begun: Notify::new(),
             wake_incoming_connections: Notify::new(),
             logged_errors: LoggedErrors::default(),
         })

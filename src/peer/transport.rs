@@ -7,9 +7,11 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_lite::future::or;
 use raft::eraftpb::Message;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::limits;
+use urd_base::race::after;
 use urd_base::traffic::PeerTraffic;
 use urd_base::version::{SUPPORTED_VERSIONS, Version};
 use urd_client::tls::TlsIdentity;
@@ -144,8 +146,8 @@ impl PeerTransport {
         response.expect("invariant: each request that is not cancelled gets a response or an error")
     }
 
-    /// Sends a snapshot, and waits until the receiver has installed it. `next_chunk` is called for
-    /// each chunk, after the receiver has processed the one before.
+    /// Sends a snapshot, and waits until the receiver has installed it. It ends an earlier transfer to
+    /// that member, because the two would take the receiver from each other.
     pub async fn send_snapshot(
         &self,
         to: MemberId,
@@ -153,7 +155,9 @@ impl PeerTransport {
         next_chunk: impl AsyncFnMut() -> Result<Option<Bytes>, String>,
     ) -> Result<(), SnapshotError> {
         let peer = self.peers.get(to).ok_or(SnapshotError::UnknownPeer(to))?;
-        snapshot_sender::send(&self.shared, &peer, header, next_chunk).await
+        peer.snapshot_begun.notify_waiters();
+        let replaced = after(peer.snapshot_begun.notified(), Err(SnapshotError::Replaced));
+        or(replaced, snapshot_sender::send(&self.shared, &peer, header, next_chunk)).await
     }
 
     /// From now on, talks only to peers that understand `version`. Wakes the connections, which end

@@ -112,11 +112,12 @@ fn end_by_later_snapshot(is_killed: bool) {
         let mut abandoned = Box::pin(abandoned);
         let arrived = until("a chunk has arrived", || asked.get() == 2);
         futures_lite::future::or(async { drop(abandoned.as_mut().await) }, arrived).await;
-        if is_killed {
-            drop(abandoned);
-        }
+        let abandoned = (!is_killed).then_some(abandoned);
         let later = one.transport.send_snapshot(MemberId(2), "second".into(), async || Ok(None));
         assert_eq!(later.await, Ok(()));
+        if let Some(abandoned) = abandoned {
+            assert_eq!(abandoned.await, Err(SnapshotError::Replaced));
+        }
         until("both have ended", || two.recorder.snapshots.borrow().len() == 2).await;
         let snapshots = two.recorder.snapshots.borrow();
         assert!(snapshots.iter().all(|(_, header, data)| data.is_ok() == (header == "second")));

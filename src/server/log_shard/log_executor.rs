@@ -156,6 +156,7 @@ impl LogExecutor {
                 transport: Rc::clone(&transport),
                 disk: disk.clone(),
                 restarter: Arc::clone(&self.shared.restarter),
+                export_lock: tokio::sync::Mutex::default(),
             }),
             inbox,
             shared: Arc::clone(&self.shared),

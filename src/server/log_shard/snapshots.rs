@@ -25,7 +25,7 @@ use urd_base::random;
 use urd_member::raft::message::snapshot_message;
 use urd_member::repair::RepairCause;
 use urd_member::{MemberEvent, PeerEvent, snapshots};
-use urd_peer::{PeerTransport, SnapshotReader};
+use urd_peer::{PeerTransport, SnapshotError, SnapshotReader};
 use urd_runtime as runtime;
 use urd_shard::MemberShared;
 use urd_shard::mesh::inbox::{Inbox, LogSize};
@@ -68,6 +68,8 @@ pub struct SnapshotSender {
     /// The directory of the store.
     pub disk: runtime::Disk,
     pub restarter: Arc<Restarter>,
+    /// Makes transfers begin in the order in which raft has asked for them.
+    pub export_lock: Mutex<()>,
 }
 
 /// Chooses the sender's pauses.
@@ -171,11 +173,14 @@ impl SnapshotSender {
         runtime::spawn_local(async move {
             tracing::info!(%to, index, "sending a snapshot to a member that lags");
             let sent = match message.write_to_bytes() {
-                Err(error) => Err(format!("encode the announcement: {error}")),
+                Err(error) => Err(source_error(error)),
                 Ok(header) => self.stream(to, header.into(), view).await,
             };
             if let Err(error) = &sent {
                 tracing::warn!(%to, index, "the snapshot was not installed: {error}");
+            }
+            if sent == Err(SnapshotError::Replaced) {
+                return;
             }
             self.inbox.push_peer(PeerEvent::SnapshotSent {
                 to,
@@ -188,20 +193,22 @@ impl SnapshotSender {
 
     /// Sends `view` in a format that the receiver's release can read. `header` is raft's encoded
     /// `MsgSnapshot`.
-    async fn stream(&self, to: MemberId, header: Bytes, view: View) -> Result<(), String> {
-        let Self { inbox, transport, disk, restarter } = self;
+    async fn stream(&self, to: MemberId, header: Bytes, view: View) -> Result<(), SnapshotError> {
+        let Self { inbox, transport, disk, restarter, export_lock } = self;
         let version = transport.highest_version(to).unwrap_or(view.members().version());
         if SnapshotExport::needs_conversion(version) {
             tracing::info!(%to, "converting the snapshot for a member that runs an earlier release");
         }
-        let file_number = random::unpredictable().map_err(|error| error.to_string())?;
+        let file_number = random::unpredictable().map_err(source_error)?;
+        let exporting = export_lock.lock().await;
         let export = SnapshotExport::for_version(disk, &view, version, file_number).await;
+        drop(exporting);
         if let Err(EngineError::Damaged(damage)) = &export {
             // As after any failed read of the store, the process restarts at once to repair its
             // files.
             restarter.restart_after_failed_read(damage);
         }
-        let mut export = Some(export.map_err(|error| error.to_string())?);
+        let mut export = Some(export.map_err(source_error)?);
         // The export has all that the transfer needs, so do not hold the view for that long.
         drop(view);
         let mut chunk_started_at: Option<Instant> = None;
@@ -239,8 +246,12 @@ impl SnapshotSender {
                 damage.to_string()
             })
         };
-        transport.send_snapshot(to, header, next_chunk).await.map_err(|error| error.to_string())
+        transport.send_snapshot(to, header, next_chunk).await
     }
+}
+
+fn source_error(error: impl ToString) -> SnapshotError {
+    SnapshotError::Source(error.to_string())
 }
 
 #[cfg(test)]

@@ -174,7 +174,10 @@ impl MemberService {
                 .await;
         let mut export = export.expect("the files are sound");
         let next_chunk = async || snapshot.next_chunk(&mut export);
-        let is_installed = transport.send_snapshot(to, header.into(), next_chunk).await.is_ok();
+        let is_installed = match transport.send_snapshot(to, header.into(), next_chunk).await {
+            Err(urd_peer::SnapshotError::Replaced) => return,
+            sent => sent.is_ok(),
+        };
         self.events.borrow_mut().push(if is_installed {
             "installed snapshots"
         } else {
