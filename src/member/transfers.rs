@@ -34,7 +34,7 @@ impl Transfers {
         key: RequestKey,
         to: MemberId,
     ) {
-        let outcome = if !driver.node().leads() {
+        let outcome = if driver.node().leader() != Some(settings.member) {
             Err(Rejected::NotLeader.into())
         } else if to == settings.member {
             Ok(())

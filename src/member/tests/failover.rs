@@ -164,3 +164,18 @@ fn leadership_does_not_move_to_an_idle_follower_with_a_stalled_disk() {
         assert_eq!(nodes[1].member.driver.node().term() == term, is_stalled);
     }
 }
+
+#[test]
+fn a_leader_moves_leadership_on_before_its_first_commit() {
+    let mut nodes = led_by_1();
+    nodes[0].member.driver.transfer_leader(MemberId(2));
+    nodes[0].work();
+    for from in [0, 1, 2] {
+        deliver_from(&mut nodes, from);
+    }
+    assert!(!nodes[1].member.leads(), "it has committed nothing yet");
+    let request = ShardRequest::MoveLeader { key: 5, to: MemberId(3) };
+    nodes[1].receive(MemberEvent::Request { shard: 0, request });
+    tick(&mut nodes, 2);
+    assert!(nodes[2].member.leads());
+}
