@@ -4,6 +4,7 @@
 #   ./test.sh             formatting, lints, documentation and tests, as in CI
 #   ./test.sh long        long runs, and upgrades from releases before the previous one
 #   ./test.sh kubernetes  the Helm chart and a migration from etcd, under a real kubelet
+#   ./test.sh kernels     older kernels and power cuts, under qemu; takes --cuts N and --seed N
 #
 # A test that lacks root or an optional program prints that it is skipped. With CI=true it fails instead.
 set -euo pipefail
@@ -60,8 +61,18 @@ kubernetes)
     run tools/kubernetes/up --programs "$target/debug" tools/kubernetes/test-takeover "$etcd"
     run tools/kubernetes/up --programs "$target/debug" --kubeadm "$etcd" tools/kubernetes/test-kubeadm
     ;;
+kernels)
+    run tools/kernels/install
+    run cargo build --locked
+    for kernel in 5.10 6.1 6.12; do
+        run tools/kernels/run "$target/debug" cluster $kernel
+    done
+    run tools/kernels/run "$target/debug" power-cuts 5.10 xfs "${@:2}"
+    run tools/kernels/run "$target/debug" power-cuts 6.1 ext4 "${@:2}"
+    run tools/kernels/run "$target/debug" power-cuts 6.12 btrfs "${@:2}"
+    ;;
 *)
-    echo 'usage: ./test.sh [long | kubernetes]. For a quick check, run `cargo test --lib`.' >&2
+    echo 'usage: ./test.sh [long | kubernetes | kernels]. For a quick check, run `cargo test --lib`.' >&2
     exit 2
     ;;
 esac
