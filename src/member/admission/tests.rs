@@ -393,10 +393,17 @@ fn an_interrupted_join_may_be_repeated_if_no_quorum_has_depended_on_it() {
             member.members[0].client_urls = if has_served { urls(9) } else { Vec::new() };
             Ok(AdmissionResponse::Running(member))
         };
-        let mut own = newcomer(1, 10, false);
+        let mut plan = plan(1, false);
+        plan.bootstrap_peers.push(InitialMember { id: 4, name: String::new(), peer_urls: urls(4) });
+        let mut own = Newcomer::new(plan, DirectoryIdentity::new(DirectoryId(10)), 1);
         own.begin();
         let step = own.receive((2..).take(voters).map(reply).collect(), Duration::ZERO, |_| None);
         assert_eq!(matches!(step, NewcomerStep::Admitted(_)), is_admitted, "{step:?}");
         assert_eq!(own.record().directory_id == DirectoryId(7), is_admitted);
+        if voters > 1 {
+            let step =
+                after(false, [reply(2), if voters == 3 { reply(3) } else { Err(String::new()) }]);
+            assert_eq!(step, NewcomerStep::KnownWithOtherDisk(MemberId(1)), "a voter is silent");
+        }
     }
 }

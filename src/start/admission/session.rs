@@ -306,7 +306,8 @@ impl Session {
         }
         let text = format!(
             "--auto-rejoin cannot replace the former member yet: {}. That needs a leader. If a majority is lost for good, start \
-             a member that has data with --force-new-cluster",
+             a member that has data with --force-new-cluster. If this member has never run, start it once without \
+             --auto-rejoin",
             reasons.join("; ")
         );
         if warnings.admit(&text) {

@@ -215,7 +215,7 @@ fn members_of_joinable_log(mut running: Vec<RunningMember>) -> Option<Vec<Runnin
 
 /// Whether `own` has never served, and whatever it did during an interrupted join can be forgotten.
 /// A learner is in no quorum. With an even number of voters, any two quorums share another member
-/// too. The member list is recent enough if every quorum includes a responder.
+/// too. All voters must respond, because a silent leader may have a later member list.
 fn may_forget_its_disk(
     own: &Member,
     most_advanced: &RunningMember,
@@ -224,7 +224,7 @@ fn may_forget_its_disk(
     let voters = most_advanced.members.iter().filter(|voter| !voter.is_learner).count();
     !has_run(own)
         && (own.is_learner || voters % 2 == 0)
-        && silent_minority(most_advanced, responders).is_some()
+        && all_other_voters_respond(MemberId(own.id), most_advanced, responders)
 }
 
 /// The voters that are not among the `responders`. `None` if they are a quorum.
