@@ -325,7 +325,10 @@ fn continue_range_in_turn<N: Tasks>(
             return finish_range(&*node, &published, &request, tail, encoded, reply);
         }
         let has_memory = node.state().turns.memory().pressure() == MemoryPressure::Low;
-        let partial_scan = has_memory.then_some((scan, encoded));
+        // Large values overrun the slices. They are cheap to scan again, and costly to hold for
+        // every waiting call.
+        let is_small = encoded.payload_len() <= 2 * limits::RANGE_SLICE_BYTES;
+        let partial_scan = (has_memory && is_small).then_some((scan, encoded));
         read_in_parts(&node, &published, request, partial_scan, reply);
     });
 }
