@@ -220,9 +220,11 @@ fn admit(
     let record = starting.newcomer.record().clone();
     let own = admitted.identity.member;
     let timeline = record.log.map(|log| log.timeline);
+    // `--auto-rejoin` asks every voter, which helps unless all disks that were in use are gone.
+    let has_witness = site.machines.iter().any(|it| !it.directory.met.is_empty());
     if let Some(timeline) = timeline
         && site.links.used.contains(&(timeline, own))
-        && !site.manifest.rejoins
+        && !(site.manifest.rejoins && has_witness)
         && !starting.met.contains(&own)
         && site.bug.is_none()
     {
