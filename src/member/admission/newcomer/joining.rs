@@ -85,7 +85,9 @@ impl Newcomer {
             !known_disks.iter().all(is_own_disk)
         };
         let can_be_replaced = may_replace_itself && members.iter().any(|member| member.has_leader);
-        if !can_be_replaced && may_forget_its_disk(own_member, most_advanced, &members) {
+        let was_added = bootstrap_disk.is_none();
+        if was_added && !can_be_replaced && may_forget_its_disk(own_member, most_advanced, &members)
+        {
             // This directory continues any former one, like an older copy of it.
             self.record.directory_id = *known_disks.first().unwrap_or(&self.record.directory_id);
             return self.admit(id, most_advanced, &members);
