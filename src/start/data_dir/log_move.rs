@@ -26,8 +26,8 @@ pub(crate) fn inner_log_dir(state_dir: &Path) -> PathBuf {
 }
 
 /// The segments in the directory `log`, and last the token file, which names the log's owner.
-/// Callers remove files in this order and copy them in reverse, so that a kill never leaves
-/// segments without their owner.
+/// Callers remove files in this order and copy them in reverse, with a sync after each, so
+/// that a crash never leaves segments without their owner.
 fn log_file_names(log: &Path) -> Vec<String> {
     let segments = names(log).filter(|name| is_of_log(name));
     segments.chain(names(log).filter(|name| log_owner::is_log_token_file(name))).collect()
@@ -43,12 +43,9 @@ pub(crate) fn set_aside(log: &Path) -> Result<(), DataDirError> {
     let aside = log.join(format!(".replaced-{}", now.as_millis()));
     create_private_dir(&aside)?;
     for name in file_names {
-        let from = log.join(&name);
-        fs::rename(&from, aside.join(name)).map_err(|source| io_error("move", &from, source))?;
+        rename(&log.join(&name), &aside.join(name))?;
     }
-    sync(&aside)?;
-    sync(log)?;
-    tracing::warn!(aside = %aside.display(), "set the log of a former member aside: it can be deleted");
+    tracing::warn!(aside = %aside.display(), "set the log of a former member aside: keep it until you have checked the data");
     Ok(())
 }
 
@@ -56,6 +53,7 @@ pub(crate) fn set_aside(log: &Path) -> Result<(), DataDirError> {
 pub(crate) fn discard(log: &Path) {
     for name in log_file_names(log) {
         fs::remove_file(log.join(name)).ok();
+        sync(log).ok();
     }
 }
 
@@ -68,8 +66,9 @@ fn copy(from: &Path, to: &Path) -> Result<(), DataDirError> {
         let new = to.join(&name);
         let copied = fs::copy(from.join(&name), &new).and_then(|_| sync_path(&new));
         copied.map_err(|source| io_error("copy the log to", &new, source))?;
+        sync(to)?;
     }
-    sync(to)
+    Ok(())
 }
 
 /// Whether [`move_out_of_state_dir`] has anything to do.
