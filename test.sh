@@ -51,6 +51,7 @@ long)
     run tools/install-test-tools.sh
     run tools/released.sh first second third last
     cargo_test --tests -- --include-ignored long::
+    CUTS=all cargo_test --test suite -- --ignored power_cuts
     ;;
 kubernetes)
     run tools/install-test-tools.sh

@@ -147,6 +147,15 @@ cases! {
         rejoin_in_every_state,
         survivor_of_a_wiped_majority,
     }
+    power_cuts {
+        power_cut_in_a_bootstrap,
+        power_cut_in_a_first_start,
+        power_cut_in_a_join,
+        power_cut_in_a_layout_upgrade,
+        power_cut_in_a_restore,
+        power_cut_in_a_switch,
+        power_cut_in_an_automatic_restore,
+    }
     repair {
         initial_corrupt_check,
         lost_end_of_the_log,
@@ -234,8 +243,10 @@ fn run(name: &str) {
     // Fails with installation advice if etcdctl is missing.
     etcdctl_path();
     let case = scripts().find(|script| test_name(script) == name).expect("the case has a script");
+    // Checking every power cut takes thousands of starts.
+    let timeout = if std::env::var_os("CUTS").is_some() { "2h" } else { TIMEOUT };
     let output = Command::new("unshare")
-        .args(["--net", "timeout", TIMEOUT, "bash"])
+        .args(["--net", "timeout", timeout, "bash"])
         .arg(case)
         .env("URD", Program::Subject.path())
         .env("URD_THIRD_RELEASE", Program::ThirdRelease.path())
