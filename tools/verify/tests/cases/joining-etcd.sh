@@ -14,3 +14,7 @@ refuses() {
 }
 eventually refuses || wrong "$(last_words "$T/new.log")"
 [ ! -e "$T/data/member" ] || wrong "the refused start leaves a member"
+
+eventually etcdctl put key value >/dev/null && stop || wrong "etcd takes no write"
+serve --name old --data-dir "$T/old" --listen-peer-urls $OLD --peer-auto-tls
+[ "$(etcdctl get key --print-value-only)" = value ] || wrong "the takeover that the refusal advises lacks the key"

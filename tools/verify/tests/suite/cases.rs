@@ -156,6 +156,15 @@ cases! {
         power_cut_in_a_switch,
         power_cut_in_an_automatic_restore,
     }
+    remedies {
+        remedies_for_a_restore,
+        remedies_for_a_takeover,
+        remedies_for_damage,
+        remedies_for_earlier_layouts,
+        remedies_for_locks,
+        remedies_for_membership,
+        remedies_for_mixed_files,
+    }
     repair {
         initial_corrupt_check,
         lost_end_of_the_log,
