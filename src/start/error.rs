@@ -60,8 +60,9 @@ pub enum RunError {
     )]
     AlreadyBootstrapped(MemberId),
     #[error(
-        "the cluster runs, and this is not one of its members {cluster}: it was removed, or has joined under another id. Add it \
-         with `member add`, and start it with --initial-cluster-state=existing; or give all members --auto-rejoin"
+        "the cluster runs, and this is not one of its members {cluster}: it was removed, or has joined under another id. If the \
+         list has its peer URLs, run `member remove` for that id first. Add it with `member add`, and start it with \
+         --initial-cluster-state=existing"
     )]
     NotAMember { cluster: String },
     #[error(
@@ -106,8 +107,8 @@ pub enum RunError {
     Replay(Fatal),
     #[error(
         "{own} found data inconsistency with peers: its keys at revision {revision} differ from those of {members} \
-         (InitialCorruptCheck). Remove the member with the wrong data from the cluster and add it again with empty \
-         directories, or restore all members from the same backup"
+         (InitialCorruptCheck). Remove the member with the wrong data from the cluster, move its directories away and add it \
+         again, or restore all members from the same backup"
     )]
     OtherData { own: MemberId, members: String, revision: Revision },
     #[error("cannot repair this member's files: {0}")]
@@ -122,8 +123,8 @@ pub enum RunError {
     #[error("--migrate-from: {0}")]
     Migration(#[from] urd_client::StartError),
     #[error(
-        "this member has data of its own (revision {revision}), and --migrate-from begins with an empty cluster: leave it \
-         out, or start a new cluster with empty data directories"
+        "this member has data of its own (revision {revision}), and --migrate-from begins with an empty cluster: leave it out, or \
+         start a new cluster in other, empty data directories"
     )]
     NotEmpty { revision: Revision },
     #[error("write {path:?}: {source}")]

@@ -89,7 +89,9 @@ pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result
             "{location} has a backup, and no member has data. Restore it with --restore-from (the chart's value `restore`), or \
              begin an empty cluster with another prefix or directory"
         )),
-        Err(error) => Some(format!("cannot tell whether there is a backup: {error}")),
+        Err(error) => Some(format!(
+            "cannot tell whether there is a backup: {error}. Make the archive readable, or correct its location"
+        )),
     };
     // Another thread lists the archive, so that a signal can end the start meanwhile.
     match start.stop.run_on_thread(find_refusal)? {
@@ -128,7 +130,8 @@ fn open_backup(restore: &Restore) -> Result<Backup, RunError> {
         || *target != catalogue::RestoreTarget::Newest
     {
         return Err(RunError::Restore(format!(
-            "{location} is a snapshot: --restore-identity, --restore-timeline and --restore-to need an archive"
+            "{location} is a snapshot: --restore-identity, --restore-timeline and --restore-to need an archive. Leave them out to \
+             restore the snapshot"
         )));
     }
     let database = Database::open(Path::new(location));
@@ -145,7 +148,9 @@ fn from_archive(
     if let catalogue::RestoreTarget::Time(time) = wanted.target
         && time > UtcTime::now()
     {
-        return Err(RunError::Restore(format!("--restore-to {time} lies in the future")));
+        return Err(RunError::Restore(format!(
+            "--restore-to {time} lies in the future: leave the flag out to restore the newest state"
+        )));
     }
     // An archive may have several timelines, as after an earlier restore. This only logs which one
     // is taken: `restore` below chooses again, and reports any error.

@@ -147,8 +147,8 @@ fn conclude(
         ),
         // A removed member exits with 0, so that a service manager does not start it again.
         Ok(MemberEnd::Removed) => tracing::warn!(
-            "the member has been permanently removed from the cluster: its data directory can be deleted; to come back, add \
-             it as a new member"
+            "the member has been permanently removed from the cluster: keep its data directory until you have checked that the \
+             cluster serves its data; to come back, move the directory away, and add it as a new member"
         ),
         // A signal during the start is a clean stop: the log is not open yet, so nothing has to be
         // closed.

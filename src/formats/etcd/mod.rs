@@ -67,8 +67,8 @@ pub enum EtcdFileError {
     #[error("the revision would be beyond {0}, the highest that a restored store may have")]
     BumpTooFar(u64),
     #[error(
-        "no hash at the end of the file: cut short, or no snapshot. \
-         A database that was copied from a stopped member's data directory never has one: read it with --skip-hash-check"
+        "no hash at the end of the file: cut short, or no snapshot. A database that was copied from a stopped member's data \
+         directory never has one: read it with urdutl's --skip-hash-check"
     )]
     NoHash,
     #[error("damaged: its SHA-256 is {found}, the one at its end {expected}")]

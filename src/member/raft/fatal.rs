@@ -26,7 +26,8 @@ pub enum Fatal {
     /// Log and checkpoint do not belong together.
     #[error(
         "the log holds entries {first} to {last}, but {what} is {found}: the log or the checkpoint was lost or replaced by an \
-         older copy; put it back, or remove this member from the cluster and add it again with an empty data directory"
+         older copy; put it back. Otherwise move the data directory away, and restore a backup, or remove this member from the \
+         cluster and add it again"
     )]
     Gap {
         first: u64,
@@ -37,16 +38,17 @@ pub enum Fatal {
     },
     /// This member has lost entries that it had acknowledged.
     #[error(
-        "this member has acknowledged log entry {known} to leader {leader}, but its log ends with entry {last}: the log was \
-         lost or replaced by an older copy; remove this member from the cluster and add it again with an empty data directory"
+        "this member has acknowledged log entry {known} to leader {leader}, but its log ends with entry {last}: the log was lost \
+         or replaced by an older copy; remove this member from the cluster, move its data directory away, and add it again"
     )]
     Lost { leader: MemberId, known: u64, last: u64 },
     /// The leader has a different entry at a committed index. The text begins with etcd's words for
     /// a failed initial corruption check, since this error may come before that check.
     #[error(
         "found data inconsistency with peers: leader {leader} has a different log entry {index}, but entries up to {committed} \
-         are committed here: the two members have logs of different clusters, or a member runs on an older copy of its \
-         directory: see docs/histories.md"
+         are committed here: the two members have logs of different clusters, or a member runs on an older copy of its directory: \
+         see docs/histories.md. Remove the member with the wrong data from the cluster, move its directories away, and add it \
+         again"
     )]
     Diverged { leader: MemberId, index: u64, committed: u64 },
     #[error("unexpected error of raft-rs: {0}; this is a bug, please report it")]

@@ -22,12 +22,14 @@ pub enum DataDirError {
     #[error("{path}: format {found}, this binary reads format {known}: {NEWER}")]
     Newer { path: PathBuf, found: u64, known: u32 },
     #[error(
-        "{path}: {what}; restore the file from a backup, or move the data directory away and replace the member"
+        "{path}: {what}; restore the file from a backup, or move the data directory away, and then replace the member or restore \
+         a snapshot"
     )]
     Identity { path: PathBuf, what: String },
     #[error(
         "{0} holds a member's log or checkpoint, but member/snap has no identity.json for it. A member is `snap` and `wal` \
-         together: put both back from the same backup, or move these files away to begin without data"
+         together: move what is left of them away, including these files. Then put both back from the same backup, or begin \
+         without data"
     )]
     LogWithoutIdentity(PathBuf),
     #[error(
@@ -37,7 +39,9 @@ pub enum DataDirError {
     OnlyLink(PathBuf),
     #[error(
         "{} holds no log, but a member was started with this data directory: {}. A member is `snap` and `wal` together. If the \
-         log is lost, put both back from the same backup, or remove the member from its cluster and add it again without either",
+         log is lost, move member/snap away and keep it. Then put both back from the same backup, or remove the member from its \
+         cluster and add it again. As a last resort, `urdutl snapshot restore --skip-hash-check` on the old snap/db recovers the \
+         data up to the last checkpoint",
         directory.display(),
         missing_log_remedy(other)
     )]
@@ -57,7 +61,8 @@ pub enum DataDirError {
     Overlaid(PathBuf),
     #[error(
         "a copy was laid over only one of member/snap and the log: {0} has no partner in the other. If that was an interrupted \
-         refresh of a backup, and a complete one has followed, move this file away. Otherwise copy both from one backup"
+         refresh of a backup, and a complete one has followed, move this file away. Otherwise move member/snap and the log away, \
+         and copy both from one backup"
     )]
     PartlyOverlaid(PathBuf),
     #[error(
@@ -86,9 +91,10 @@ pub enum DataDirError {
     )]
     MountPoint(PathBuf),
     #[error(
-        "{} has the data of a member of Urd, and {} has other data. To restore a backup, move `member` away before you copy it in; \
-         to keep the member, move the other data away. If a backup has both because it was refreshed in place, \
-         `urdutl snapshot restore --skip-hash-check` on its member/snap/db restores the newer ones",
+        "{} has the data of a member of Urd, and {} has other data. To restore a backup, move `member` away before you copy it \
+         in; to keep the member, move the other data away (in member/snap and member/wal, only etcd's files: db, *.snap and \
+         0*.wal). If a backup has both because it was refreshed in place, `urdutl snapshot restore --skip-hash-check` on its \
+         member/snap/db restores the newer ones",
         state.display(),
         other.display()
     )]
@@ -97,8 +103,9 @@ pub enum DataDirError {
     Moving(PathBuf),
     #[error(
         "the end of the log is lost: {lost}. A file of the log was removed, overwritten or replaced by an older copy, and \
-         acknowledged writes are missing. Put the file back, or remove the member from its cluster and add it again with empty \
-         directories, or restore a backup. To start the last member of a cluster without these writes, remove {}",
+         acknowledged writes are missing. Put the file back. Otherwise move the member's directories away, and restore a backup, \
+         or remove the member from its cluster and add it again. To start the last member of a cluster without these writes, \
+         remove {}",
         record.display()
     )]
     LostLogEnd { record: PathBuf, lost: urd_wal::LostEnd },

@@ -303,7 +303,8 @@ impl Session {
             "No other member has these data"
         };
         RunError::Repair(format!(
-            "{damage}. {others}: {restore_advice}. To start and read what is left, remove {}",
+            "{damage}. {others}: move the data directory away, and {restore_advice}. If only values are damaged, the member may \
+             still start: to read what is left, remove {}",
             marker_pattern.display()
         ))
     }

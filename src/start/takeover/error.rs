@@ -25,8 +25,9 @@ pub enum TakeoverError {
     )]
     NoSpace { path: PathBuf, free: u64, needed: u64 },
     #[error(
-        "cannot take over the data of etcd: its database {path} is missing. Give the --data-dir that etcd had. To begin \
-         without data, remove the directory `member` and etcd's log in {log}"
+        "cannot take over the data of etcd: its database {path} is missing. Give the --data-dir that etcd had. To begin without \
+         data, move the directory `member` and etcd's log in {log} away. Keep that log, because it may have the only copy of some \
+         writes"
     )]
     NoDatabase { path: PathBuf, log: PathBuf },
     #[error(
@@ -34,9 +35,15 @@ pub enum TakeoverError {
          database is a backup, make a data directory from it with `urdutl snapshot restore --skip-hash-check`"
     )]
     NoLog(PathBuf),
-    #[error("cannot take over the data of etcd: the log in {0} does not name its member")]
+    #[error(
+        "cannot take over the data of etcd: the log in {0} does not name its member. Move the data directory and any --wal-dir \
+         away, and then restore a snapshot or replace the member"
+    )]
     NoOwner(PathBuf),
-    #[error("cannot take over the data of etcd, which are unchanged: {0}")]
+    #[error(
+        "cannot take over the data of etcd, which are unchanged: {0}. If files are damaged or lost, move the data directory and \
+         any --wal-dir away, and then restore a snapshot or replace the member"
+    )]
     Read(Box<ImportError>),
     #[error("cannot take over the data of etcd, which are unchanged: {0}")]
     Write(Box<NewMemberError>),

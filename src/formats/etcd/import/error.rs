@@ -33,8 +33,8 @@ pub enum ImportError {
     #[error(transparent)]
     Snapshot(#[from] snap::SnapFileError),
     #[error(
-        "the log begins with entry {first}, and there is no sound .snap file that it follows{}: v2's keys are lost. Copy the \
-         directory of another member",
+        "the log begins with entry {first}, and there is no sound .snap file that it follows{}: v2's keys are lost. `urdutl \
+         import` can read the directory of another member instead",
         damaged.as_ref().map_or(String::new(), |error| format!(" ({error})"))
     )]
     NoSnapshot { first: u64, damaged: Option<snap::SnapFileError> },
