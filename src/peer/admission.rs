@@ -34,15 +34,8 @@ pub(super) type Refused = (RefusalReason, String);
 
 /// The process whose connection was accepted.
 pub(super) enum Caller {
-    Member(CallingMember),
+    Member(Rc<RemotePeer>, ProcessId),
     NonMember,
-}
-
-pub(super) struct CallingMember {
-    pub(super) peer: Rc<RemotePeer>,
-    pub(super) process: ProcessId,
-    /// Set for a joiner without data, whose directory id the handshake has not recorded.
-    pub(super) unrecorded_ids: Option<HandshakeIdentity>,
 }
 
 impl RemotePeers {
@@ -104,8 +97,7 @@ impl RemotePeers {
             return Err(self.refuse_clone(peer.id, process, Some(&identity)));
         }
         peer.record_disk(&self.shared, &identity).await;
-        let unrecorded_ids = identity.awaits_first_snapshot().then(|| identity.ids());
-        Ok(Caller::Member(CallingMember { peer, process, unrecorded_ids }))
+        Ok(Caller::Member(peer, process))
     }
 
     /// Sends this member's identity, and reads the dialling member's process id and identity, if

@@ -9,10 +9,10 @@ use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_base::race::after;
 use urd_base::version::Feature;
-use urd_member::admission::{HandshakeIdentity, depends_on_disk};
+use urd_member::admission::HandshakeIdentity;
 use urd_member::raft::message;
 
-use super::admission::{Caller, CallingMember, Refused};
+use super::admission::{Caller, Refused};
 use super::connection::{
     BrokenConnection, FrameStream, PeerFrameReader, PeerFrameWriter, split_stream,
 };
@@ -121,7 +121,7 @@ impl RemotePeers {
         writer.write_frame(PeerFrameKind::Welcome, &welcome.encode(), stall_max).await?;
         let replies = ReplyQueue::new(hello.is_from_member());
         let _connection_guard = replies.connection_alive.subscribe();
-        let Caller::Member(caller) = caller else {
+        let Caller::Member(peer, process) = caller else {
             assert_eq!(
                 hello.purpose,
                 ConnectionPurpose::Request,
@@ -131,19 +131,18 @@ impl RemotePeers {
             let reading = self.serve_requests(None, &mut reader, &replies);
             return or(reading, replies.write_to(&writer, stall_max)).await;
         };
-        let peer = &caller.peer;
-        peer.check_occupant(caller.process)?;
+        peer.check_occupant(process)?;
         peer.supported_versions.set(Some(hello.supported_versions));
         match hello.purpose {
             ConnectionPurpose::Snapshot => {
-                accept_snapshot(&self.shared, peer, reader, writer).await
+                accept_snapshot(&self.shared, &peer, reader, writer).await
             }
             ConnectionPurpose::Callback => {
                 peer.callbacks.deliver((reader, writer));
                 Ok(())
             }
             ConnectionPurpose::Control | ConnectionPurpose::Bulk | ConnectionPurpose::Request => {
-                self.serve_member(hello, caller, (reader, writer), &replies).await
+                self.serve_member(hello, &peer, process, (reader, writer), &replies).await
             }
         }
     }
@@ -161,7 +160,8 @@ impl RemotePeers {
     async fn serve_member(
         &self,
         hello: &Hello,
-        CallingMember { peer, process, unrecorded_ids }: CallingMember,
+        peer: &RemotePeer,
+        process: ProcessId,
         (mut reader, writer): FrameStream,
         replies: &Rc<ReplyQueue>,
     ) -> Result<(), BrokenConnection> {
@@ -177,10 +177,7 @@ impl RemotePeers {
                 ConnectionPurpose::Request => {
                     self.serve_requests(Some(peer.id), &mut reader, replies).await
                 }
-                purpose => {
-                    self.receive_messages(&peer, unrecorded_ids, purpose, &mut reader, replies)
-                        .await
-                }
+                purpose => self.receive_messages(peer, purpose, &mut reader, replies).await,
             }
         };
         let serving = or(reading, replies.write_to(&writer, self.shared.options.stall_max));
@@ -211,7 +208,6 @@ impl RemotePeers {
     async fn receive_messages(
         &self,
         peer: &RemotePeer,
-        mut unrecorded_ids: Option<HandshakeIdentity>,
         purpose: ConnectionPurpose,
         reader: &mut PeerFrameReader,
         replies: &ReplyQueue,
@@ -233,9 +229,6 @@ impl RemotePeers {
                     if message.get_msg_type() == MessageType::MsgAppend {
                         peer.traffic.borrow_mut().received_appends += 1;
                     }
-                    if let Some(ids) = unrecorded_ids.take_if(|_| depends_on_disk(&message)) {
-                        self.accept_identity(peer, &ids).await?;
-                    }
                     if self.shared.passes_vote_floor(&message) {
                         self.shared.handler.message(message);
                     }
@@ -245,7 +238,10 @@ impl RemotePeers {
                     let identity = frame::decode_identity(&body)?;
                     let is_at_recorded_address = peer.occupant.borrow().is_at_recorded_address;
                     self.shared.records.meet(peer.id, &identity, is_at_recorded_address);
-                    self.accept_identity(peer, &identity).await?;
+                    if let Err(mismatch) = self.shared.compare_identity(peer.id, &identity) {
+                        peer.disconnect_for_mismatch(&self.shared, mismatch);
+                        return Err(BrokenConnection::IdentityMismatch);
+                    }
                 }
                 PeerFrameKind::Condition => {
                     peer.liveness.condition.set(Some(frame::decode_condition(&body)?))
@@ -254,19 +250,6 @@ impl RemotePeers {
                 _ => return Err(BrokenConnection::unexpected_frame()),
             }
         }
-    }
-
-    async fn accept_identity(
-        &self,
-        peer: &RemotePeer,
-        identity: &HandshakeIdentity,
-    ) -> Result<(), BrokenConnection> {
-        if let Err(mismatch) = self.shared.compare_identity(peer.id, identity) {
-            peer.disconnect_for_mismatch(&self.shared, mismatch);
-            return Err(BrokenConnection::IdentityMismatch);
-        }
-        peer.record_disk(&self.shared, identity).await;
-        Ok(())
     }
 
     /// Reads requests from a connection until it ends, and responds to them, not necessarily in

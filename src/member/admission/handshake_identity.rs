@@ -66,18 +66,6 @@ impl HandshakeIdentity {
         self.log.is_none() && standings.is_some_and(|(own, other)| own.descends_from(other))
     }
 
-    /// Whether the member has joined, and has not received its data yet.
-    #[must_use]
-    pub fn awaits_first_snapshot(&self) -> bool {
-        self.standing.as_ref().is_some_and(|standing| standing.seats.is_empty())
-    }
-
-    /// The part that stays true when the member makes progress.
-    #[must_use]
-    pub fn ids(&self) -> Self {
-        Self { log: self.log, directory_ids: self.directory_ids.clone(), ..Self::default() }
-    }
-
     /// Checks whether the two members may exchange messages. Both sides reach the same verdict.
     pub fn check(
         &self,

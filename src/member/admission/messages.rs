@@ -73,9 +73,6 @@ pub struct RunningMember {
     pub handshake_identity: HandshakeIdentity,
     #[serde(rename = "founding")]
     pub bootstrap: Option<BootstrapDecision>,
-    /// See [`DirectoryIdentity::met_without_data`].
-    #[serde(default)]
-    pub met_without_data: Vec<MemberId>,
     pub has_leader: bool,
     /// The member has stopped raft, so it is part of no quorum.
     #[serde(default)]
@@ -123,7 +120,6 @@ impl RunningMember {
             handshake_identity: record
                 .handshake_identity(identity.member, TermNonces::of(published)),
             bootstrap: record.bootstrap.clone(),
-            met_without_data: record.met_without_data.iter().copied().collect(),
             has_leader: published.leader.is_some(),
             is_superseded: record.encounters.superseded.is_some(),
             version: view.members().version().0,

@@ -9,10 +9,9 @@
 //!    agree on a random [`LogId`](urd_base::history::LogId) ([`bootstrap`]). A joining member
 //!    learns it from a running one ([`Newcomer`]). Only a log of an earlier release, or of etcd,
 //!    gets its id from an entry.
-//! 2. **A member durably records a peer's directory id before it accepts a message that
-//!    [depends on that directory](depends_on_disk).** This happens in the handshake, unless the peer
-//!    has no data yet. The leader also writes these ids to the log, for members that have never met
-//!    the peer.
+//! 2. **A member durably records a peer's directory id before it accepts a message from that
+//!    peer.** The leader also writes these ids to the log, for members that have never met the
+//!    peer.
 //! 3. **Two members exchange nothing unless their [`HandshakeIdentity`]s agree** on the log id, on
 //!    the directory of each member that both know, and on their [`TermNonces`]. A member sends its
 //!    identity again when it changes.
@@ -51,6 +50,6 @@ pub use self::newcomer::{
     AdmissionReply, Admitted, Newcomer, NewcomerPlan, NewcomerRole, NewcomerStep, Wait,
 };
 pub use self::nonces::TermNonces;
-pub use self::record::{DirectoryIdentity, depends_on_disk};
+pub use self::record::DirectoryIdentity;
 pub use self::sides::Encounters;
 pub use self::standing::{AddressHash, Standing, Whereabouts};

@@ -1,9 +1,8 @@
 //! The ids of a data directory, its log and its peers' directories, which are kept outside the
 //! store.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use raft::eraftpb::{Message, MessageType};
 use serde::{Deserialize, Serialize};
 use urd_base::history::{DirectoryId, LogId};
 use urd_base::ids::{MemberId, Revision};
@@ -31,9 +30,6 @@ pub struct DirectoryIdentity {
     /// members stay.
     #[serde(rename = "disks")]
     pub directory_ids: BTreeMap<MemberId, DirectoryId>,
-    /// The members that this one has met only before they had data. Earlier releases ignore this.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub met_without_data: BTreeSet<MemberId>,
     /// Describes the restored data in this directory, until its member is admitted.
     #[serde(rename = "seed")]
     pub restored_from: Option<DataFingerprint>,
@@ -57,7 +53,6 @@ impl DirectoryIdentity {
             directory_id,
             log: None,
             directory_ids: BTreeMap::new(),
-            met_without_data: BTreeSet::new(),
             restored_from: None,
             proposed_revision: None,
             bootstrap: None,
@@ -153,17 +148,9 @@ impl DirectoryIdentity {
 
     /// Records the directory id of `peer`, unless one is known. `handshake_identity` must have
     /// passed [`HandshakeIdentity::check`].
-    ///
-    /// A joiner without data may still start over on another directory, so only the meeting is
-    /// recorded. Call this again with its [`HandshakeIdentity::ids`] before a message that
-    /// [`depends_on_disk`].
     pub fn record_peer_disk(&mut self, peer: MemberId, handshake_identity: &HandshakeIdentity) {
-        let Some(directory_id) = handshake_identity.directory_ids.get(&peer) else { return };
-        if handshake_identity.awaits_first_snapshot() && !self.directory_ids.contains_key(&peer) {
-            self.met_without_data.insert(peer);
-        } else {
+        if let Some(directory_id) = handshake_identity.directory_ids.get(&peer) {
             self.directory_ids.entry(peer).or_insert(*directory_id);
-            self.met_without_data.remove(&peer);
         }
     }
 
@@ -199,19 +186,5 @@ impl DirectoryIdentity {
             store.skip_to_revision(revision);
         }
         self.bootstrap.as_ref().map_or(Ok(()), |bootstrap| store.record_bootstrap(bootstrap.log))
-    }
-}
-
-/// Whether raft may rely on the sender of `message` to remember a vote or entries.
-#[must_use]
-pub fn depends_on_disk(message: &Message) -> bool {
-    match message.get_msg_type() {
-        MessageType::MsgHeartbeatResponse
-        | MessageType::MsgRequestPreVoteResponse
-        | MessageType::MsgPropose
-        | MessageType::MsgReadIndex => false,
-        MessageType::MsgAppendResponse => !message.reject && message.index > 0,
-        MessageType::MsgRequestVoteResponse => !message.reject,
-        _ => true,
     }
 }

@@ -407,29 +407,3 @@ fn an_interrupted_join_may_be_repeated_if_no_quorum_has_depended_on_it() {
         }
     }
 }
-
-#[test]
-fn a_joiner_is_bound_to_its_directory_only_once_it_has_data() {
-    let joiner =
-        HandshakeIdentity { standing: Some(Box::default()), ..identity(Some(LOG), &[(1, 7)]) };
-    let mut record = DirectoryIdentity { log: Some(LOG), ..DirectoryIdentity::new(DirectoryId(2)) };
-    let reply = |record: &DirectoryIdentity| {
-        let own = MemberIdentity { cluster: ClusterId(9), member: MemberId(2) };
-        let published = Published::of_store(&store(None));
-        Ok(AdmissionResponse::Running(RunningMember::new(own, record, &published)))
-    };
-
-    record.record_peer_disk(MemberId(1), &joiner);
-    for rejoins in [false, true] {
-        let step = after(rejoins, [reply(&record), running(3, &[])]);
-        assert!(matches!(step, NewcomerStep::Admitted(_)), "{step:?}");
-    }
-    let step = after(false, [reply(&record), Err("silent".to_owned())]);
-    assert_eq!(step, NewcomerStep::Wait(Wait::SilentVoter));
-    let own = record.handshake_identity(MemberId(2), TermNonces::default());
-    assert_eq!(own.check(MemberId(2), MemberId(3), &identity(Some(LOG), &[(1, 10)])), Ok(()));
-
-    record.record_peer_disk(MemberId(1), &joiner.ids());
-    let step = after(false, [reply(&record), running(3, &[])]);
-    assert_eq!(step, NewcomerStep::KnownWithOtherDisk(MemberId(1)));
-}

@@ -209,11 +209,8 @@ impl DirectoryRecords for Roster {
             member.metrics.conflicts.end(peer);
         }
         self.record.borrow_mut().record_peer_disk(peer, handshake_identity);
-        let about_peer = |record: &DirectoryIdentity| {
-            (record.directory_ids.get(&peer).copied(), record.met_without_data.contains(&peer))
-        };
         let is_durable =
-            about_peer(&self.durable_record.borrow()) == about_peer(&self.record.borrow());
+            self.durable_record.borrow().directory_ids.get(&peer).copied() == self.disk_of(peer);
         Box::pin(async move { if is_durable { Ok(()) } else { self.persist_record().await } })
     }
 

@@ -103,10 +103,12 @@ impl Newcomer {
         }
         let can_record_disks = Version(most_advanced.version).has(Feature::Histories);
         let took_part_in_bootstrap = bootstrap_disk.is_some_and(is_own_disk);
-        let may_be_known_elsewhere = known_disks.is_empty()
+        if known_disks.is_empty()
             && !took_part_in_bootstrap
-            && !all_other_voters_respond(id, most_advanced, &members);
-        if may_be_known_elsewhere && self.plan.rejoins && can_record_disks {
+            && self.plan.rejoins
+            && can_record_disks
+            && !all_other_voters_respond(id, most_advanced, &members)
+        {
             // With `--auto-rejoin`, an empty directory may be a lost one; without it, the operator
             // asserts that it is new. The id seems unused, but a silent voter may know a former
             // disk of it, whose acknowledged entries are lost. So the leader must first write this
@@ -114,9 +116,6 @@ impl Newcomer {
             // majority of the voters has all committed entries.
             let request = RejoinRequest { member: id.0, is_first_disk: true, ..Default::default() };
             return self.request_rejoin(most_advanced, request);
-        }
-        if may_be_known_elsewhere && members.iter().any(|it| it.met_without_data.contains(&id)) {
-            return NewcomerStep::Wait(Wait::SilentVoter);
         }
         self.admit(id, most_advanced, &members)
     }

@@ -25,8 +25,6 @@ pub enum Wait {
     Snapshot,
     /// The members that ran do not respond any more.
     ClusterUnreachable,
-    /// A voter that does not respond may have counted on a former directory of this member.
-    SilentVoter,
 }
 
 /// Why a peer does not take part in the bootstrap.
@@ -75,10 +73,6 @@ impl fmt::Display for Wait {
                 "the running members have different histories: stop those whose data shall not count. See docs/histories.md",
             ),
             Self::ClusterUnreachable => f.write_str("no other member responds any more"),
-            Self::SilentVoter => f.write_str(
-                "this member has begun to join with another data directory, and a voter that does not respond may have counted \
-                 on it. Start that voter, or replace this member with `member remove` and `member add`",
-            ),
             Self::Snapshot => f.write_str("the members that respond have no data yet"),
         }
     }

@@ -3,7 +3,7 @@
 use raft::eraftpb::MessageType;
 use urd_base::ids::MemberId;
 use urd_member::PeerEvent;
-use urd_member::admission::{HandshakeIdentity, IdentityMismatch, TermNonces, depends_on_disk};
+use urd_member::admission::{HandshakeIdentity, IdentityMismatch, TermNonces};
 
 use super::checks::{Bug, Check, Violation};
 use super::network::{Packet, Transit};
@@ -13,14 +13,11 @@ use crate::simulator::world::{Effects, SentSnapshot};
 /// The identity that a machine's member presents, without the parts that the planted bug ignores.
 pub(super) fn handshake_identity(machine: &Machine, bug: Option<Bug>) -> Option<HandshakeIdentity> {
     let nonces = machine.process().map(|process| TermNonces::of(&process.published()));
-    let mut identity = machine
+    let identity = machine
         .directory
         .record
         .as_ref()?
         .handshake_identity(machine.id()?, nonces.unwrap_or_default());
-    if machine.process().is_some_and(|process| process.view.members().is_empty()) {
-        identity.standing = Some(Box::default());
-    }
     Some(match bug {
         Some(Bug::FollowAnyLeader | Bug::InstallAnySnapshot) => HandshakeIdentity::default(),
         Some(Bug::ForgetDisks) => {
@@ -117,11 +114,11 @@ fn connect(site: &mut DisasterSite, transit: &Transit) -> Option<usize> {
     if own != transit.to || !is_known {
         return None;
     }
-    let record = site.machines[to].directory.record.as_mut()?;
-    record.record_peer_disk(sender, &transit.handshake_identity);
-    if matches!(&transit.packet, Packet::Message(message, _) if depends_on_disk(message)) {
-        record.record_peer_disk(sender, &transit.handshake_identity.ids());
-    }
+    site.machines[to]
+        .directory
+        .record
+        .as_mut()?
+        .record_peer_disk(sender, &transit.handshake_identity);
     site.machines[to].directory.met.insert(sender);
     if present.check(sender, own, &own_identity).is_ok() {
         site.machines[from].directory.record.as_mut()?.record_peer_disk(own, &own_identity);
