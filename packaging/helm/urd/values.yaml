@@ -19,9 +19,12 @@ image:
   # Names of Secrets.
   pullSecrets: []
 
+# The image of a hook that runs only in an upgrade after `kubectl scale`. If this is empty, the hook never runs.
+kubectlImage: registry.k8s.io/kubectl:v1.34.0
+
 # A parent chart may set these.
 global:
-  # Replaces the registry in image.repository.
+  # Replaces the registry in image.repository and kubectlImage.
   imageRegistry: ""
   imagePullSecrets: []
   # The class of a new StatefulSet's claims if storage.className is empty.

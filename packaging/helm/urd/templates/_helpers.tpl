@@ -78,6 +78,12 @@ http{{ if include "urd.peerTls" . }}s{{ end }}
 {{- dig "data" "ETCD_INITIAL_CLUSTER" "" $found | splitList "," | compact | len -}}
 {{- end -}}
 
+{{/* "true" if a hook removes members before this upgrade. */}}
+{{- define "urd.removesMembersFirst" -}}
+{{- $isShrinking := lt (int .Values.members) (include "urd.membersBefore" . | int) -}}
+{{- if and (or .Values.removeMembersFirst $isShrinking) (not (include "urd.isImageOld" .)) }}true{{ end -}}
+{{- end -}}
+
 {{/* "true" if the image is of a release before 0.3.0. */}}
 {{- define "urd.isImageOld" -}}
 {{- if regexMatch "^v?0\\.[12]\\.0$" .Values.image.tag }}true{{ end -}}
@@ -158,11 +164,17 @@ imagePullSecrets:
 {{- end }}
 {{- end -}}
 
-{{- define "urd.image" -}}
-{{- $repository := .Values.image.repository -}}
-{{- with (.Values.global).imageRegistry -}}
-{{- $repository = print (trimSuffix "/" .) "/" (regexReplaceAll "^(localhost|[^/]*[.:][^/]*)/" $repository "") -}}
+{{/* Applies global.imageRegistry. The argument is a list: the context, and the name of an image. */}}
+{{- define "urd.inRegistry" -}}
+{{- $image := last . -}}
+{{- with ((first .).Values.global).imageRegistry -}}
+{{- $image = print (trimSuffix "/" .) "/" (regexReplaceAll "^(localhost|[^/]*[.:][^/]*)/" $image "") -}}
 {{- end -}}
+{{- $image -}}
+{{- end -}}
+
+{{- define "urd.image" -}}
+{{- $repository := include "urd.inRegistry" (list . .Values.image.repository) -}}
 {{- $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}{{ with .Values.image.digest }}@{{ . }}{{ end -}}
 {{- end -}}
 

@@ -92,6 +92,11 @@ renders 'ETCD_RESTORE_TO: "12345678"' --set backup.bucket=s3://b/p --set-json re
 renders urd-extra --set-json 'extraObjects=[{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "{{ .Release.Name }}-extra"}}]'
 renders runAsNonRoot --api-versions security.openshift.io/v1
 ! grep -q 65532 "$T/manifests" || wrong 'the pods have a user id on OpenShift'
+# Without a cluster to look at, as under Argo CD, there is nothing to repair. The hooks themselves run in tools/kubernetes/test-chart.
+renders urd-scale- --is-upgrade --set kubectlImage=r.example/kubectl:1
+! grep -qE 'helm.sh/hook|kind: Role|kubectl:1' "$T/manifests" || wrong 'an ordinary upgrade needs a hook, a Role or kubectl'
+renders --only-remove --is-upgrade --set removeMembersFirst=true,kubectlImage=
+[ "$(grep -c 'action: FailJob' "$T/manifests")" = 2 ] || wrong 'a Job retries after a later one has superseded it'
 renders urd-6=https --set members=7
 renders 'storageClassName: "fast"' --set global.defaultStorageClass=fast
 renders 'storageClassName: "own"' --set global.defaultStorageClass=fast,storage.className=own
