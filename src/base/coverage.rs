@@ -85,6 +85,8 @@ rare_paths! {
         StuckDisk: "A write to the log takes half an election timeout.",
         HeldMessage: "A message waits for the write of a vote or of a membership change.",
         LogOlderThanSnapshot: "A start finds that the log does not continue the checkpoint.",
+        RetainedSegment: "A trimmed segment stays for a member that lags.",
+        EntriesFromDisk: "A leader sends entries that it has read from its log.",
         UnwantedSnapshot: "A snapshot has arrived that raft does not want any more.",
         InstalledSnapshot: "A snapshot replaces the store.",
         AutoDisarm: "A member disarms the NOSPACE alarm.",

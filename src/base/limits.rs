@@ -71,14 +71,12 @@ pub const BATCH_BYTES_WORTH_A_WRITE: usize = 64 * 1024;
 /// covers a full batch of puts, 2,000 deleted keys, or 65,000 compared keys.
 pub const APPLY_WORK_PER_PASS: usize = 4 * MIB;
 
-/// Applied entries kept in memory for lagging members. A member that needs older ones is sent a
-/// snapshot.
+/// Applied entries kept in memory for lagging members. Older ones are read from the log.
 pub const WINDOW_ENTRIES_MAX: usize = 8192;
 /// Bytes of the applied entries that are kept in memory for lagging members.
-pub const WINDOW_BYTES_MAX: usize = 64 * MIB;
-/// Most bytes of entries kept in memory while a member is sent a snapshot, so that the member can
-/// catch up afterwards.
-pub const CATCH_UP_BYTES_MAX: usize = 512 * MIB;
+pub const WINDOW_BYTES_MAX: usize = 16 * MIB;
+/// Applied entries kept on disk for lagging members. Their locations take 32 MB of memory.
+pub const CATCH_UP_ENTRIES_MAX: usize = 2_000_000;
 
 /// Default of `--quota-backend-bytes`: etcd's 2 GiB.
 pub const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
@@ -233,8 +231,6 @@ const _: () = assert!(PEER_MESSAGE_BYTES_MAX < PEER_QUEUE_BYTES_MAX);
 // bytes, with its TTL up to 24.
 const _: () = assert!(LEASES_PER_EXPIRY * 10 + LEASE_CHECKPOINTS_PER_ENTRY * 24 < BATCH_BYTES);
 const _: () = assert!(BATCH_REQUESTS_WORTH_A_WRITE <= BATCH_REQUESTS_MAX);
-const _: () = assert!(WINDOW_BYTES_MAX > REQUEST_BYTES_MAX);
-const _: () = assert!(CATCH_UP_BYTES_MAX > WINDOW_BYTES_MAX);
 const _: () = assert!(REQUEST_BYTES_DEFAULT <= REQUEST_BYTES_MAX);
 const _: () =
     assert!(REQUEST_BYTES_MAX + REQUEST_OVERHEAD_BYTES + BATCH_BYTES <= SEGMENT_BYTES as usize / 2);

@@ -77,6 +77,7 @@ pub(super) fn config(
         compress_values: settings.read("compress-values", values::boolean)?,
         snapshot_count: settings.read_zero_as_default("snapshot-count", values::unsigned)?,
         snapshot_catchup_entries: snapshot_catchup_entries(settings)?,
+        snapshot_catchup_bytes: read_unsigned(settings, "snapshot-catchup-bytes")?,
         cors: settings.read("cors", values::origins)?,
         enable_grpc_gateway: settings.read("enable-grpc-gateway", values::boolean)?,
         enable_v2: settings.read("enable-v2", values::boolean)?,
@@ -406,5 +407,5 @@ fn parse_shard_count(text: &str) -> Result<NonZeroUsize, String> {
 
 fn snapshot_catchup_entries(settings: &FlagValues) -> Result<usize, ConfigFailure> {
     let entries: usize = read_unsigned(settings, "snapshot-catchup-entries")?;
-    Ok(entries.clamp(1, limits::WINDOW_ENTRIES_MAX))
+    Ok(entries.clamp(1, limits::CATCH_UP_ENTRIES_MAX))
 }

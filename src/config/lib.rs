@@ -171,9 +171,11 @@ pub struct Config {
     pub compress_values: bool,
     /// `--snapshot-count`: log entries after which a checkpoint begins.
     pub snapshot_count: u64,
-    /// `--snapshot-catchup-entries`: applied entries that stay in memory; 1 to
-    /// [`urd_base::limits::WINDOW_ENTRIES_MAX`].
+    /// `--snapshot-catchup-entries`: applied entries that stay for lagging members; 1 to
+    /// [`urd_base::limits::CATCH_UP_ENTRIES_MAX`].
     pub snapshot_catchup_entries: usize,
+    /// `--snapshot-catchup-bytes`: the disk space for those entries.
+    pub snapshot_catchup_bytes: u64,
     /// Origins whose web pages may use this member, or `*` for all. Not empty.
     pub cors: Vec<String>,
     pub enable_grpc_gateway: bool,

@@ -77,6 +77,7 @@ pub(super) const URD_ONLY_FLAGS: &str = "
     initial-root-password-file io leader-priority leader-silence-timeout learner-serves-clients memory-limit migrate-from
     migrate-from-cacert migrate-from-cert migrate-from-key migrate-from-password migrate-from-password-file migrate-from-user
     reinstate require-empty-archive reset-when-removed restore-from restore-identity restore-timeline restore-to scrub-interval shards
+    snapshot-catchup-bytes
     shed-clients shed-clients-delay survivor-file takeover-after takeover-cacert takeover-cert takeover-key takeover-password
     takeover-password-file takeover-user v2-history";
 
@@ -136,8 +137,10 @@ pub(super) const FLAGS: &[Flag] = &[
         "Disconnect a client that does not answer the ping within this time (0: never)."),
     used(Member, "quota-backend-bytes", Integer, "0",
         "Bytes of data at which puts are rejected and an alarm is raised (0: 2 GiB, negative: no quota)."),
-    used(Member, "snapshot-catchup-entries", Unsigned, "8192",
-        "Applied entries in memory for members that lag (at most 8192). Others get a snapshot."),
+    used(Member, "snapshot-catchup-entries", Unsigned, "2000000",
+        "Entries that are kept for a member that lags (at most 2000000). If it lacks more, it gets a snapshot."),
+    used(Member, "snapshot-catchup-bytes", Unsigned, "8589934592",
+        "Disk space for the entries that are kept for a member that lags, beyond those since the last checkpoint."),
     used(Member, "auto-disarm", Bool, "true",
         "Disarm the NOSPACE alarm once there is space again (false: only on request, as in etcd)."),
     used(Member, "compress-values", Bool, "true",

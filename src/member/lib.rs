@@ -246,6 +246,7 @@ impl<W: World> Member<W> {
             MemberEvent::Request { shard, request } => self.queue_request(shard, request),
             MemberEvent::Peer(event) => self.peer_events.push(event),
             MemberEvent::Written(written) => self.finish_log_write(written)?,
+            MemberEvent::LogRead(read) => driver.send_from_disk(read),
             MemberEvent::SegmentPrepared(prepared) => {
                 self.upkeep.space.finish_segment_preparation(world, driver.log(), prepared)
             }
@@ -350,6 +351,7 @@ impl<W: World> Member<W> {
         membership.fail_overdue_changes(now, world, settings);
         membership.raise_version(now, world, settings, driver);
         self.id_recorder.propose_missing_ids(world, driver);
+        upkeep.limit_retention(world, driver);
         upkeep.space.retry_waiting_writes(now, driver.log());
         if let Some(batch) = upkeep.quota.check(now, world, settings, driver) {
             self.proposals.push(now, BatchOwner::Quota, batch);

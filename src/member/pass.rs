@@ -19,7 +19,7 @@ use crate::serving::ServingFacts;
 use crate::slow::SlowEntry;
 use crate::stages::EntryStages;
 use crate::waiters::{BatchOwner, Proposal, ProposalPart, ReadPurpose};
-use crate::world::{Measurement, PeerEvent, RequestId, ShardResponse, World};
+use crate::world::{Measurement, MemberEvent, PeerEvent, RequestId, ShardResponse, World};
 
 /// How long a pass may spend on applying entries.
 const APPLY_TIME_PER_PASS: Duration = Duration::from_millis(5);
@@ -190,11 +190,14 @@ impl<W: World> Member<W> {
         Ok(())
     }
 
-    /// Prepares the next log segment. Unless an entry is partly applied, installs a snapshot or
-    /// starts the engine's jobs.
+    /// Prepares the next log segment, and reads entries for lagging followers. Unless an entry is
+    /// partly applied, installs a snapshot or starts the engine's jobs.
     fn start_background_work(&mut self, next_pass: &mut NextPass) -> Result<(), MemberFailure> {
         let Self { world, driver, upkeep, .. } = self;
         upkeep.space.prepare_segment(world, driver.log());
+        while let Some(read) = driver.next_log_read() {
+            world.spawn(async move { MemberEvent::LogRead(read.await) });
+        }
         if driver.store().is_applying() {
             return Ok(());
         }

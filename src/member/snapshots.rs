@@ -1,4 +1,4 @@
-//! Snapshots of other members, for a member that lags behind the leader's window of entries.
+//! Snapshots of other members, for a member that lags behind the leader's log.
 //!
 //! raft announces a snapshot by a message without data. The data themselves, the files of the view
 //! that was published when raft asked for it, are sent on a separate connection, so that neither

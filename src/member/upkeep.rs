@@ -68,6 +68,20 @@ impl<D: Disk> MemberUpkeep<D> {
         self.checkpoints.is_memory_full(&driver.statistics())
     }
 
+    /// The log that is kept for lagging members gives way to anything else that needs its space.
+    pub(super) fn limit_retention(&self, world: &impl World, driver: &mut MemberDriver<D>) {
+        let merge_lacks_space = self.merges_paused_until.is_some_and(|until| world.now() < until);
+        let report = driver.limit_retention(self.space.is_full() || merge_lacks_space);
+        for member in &report.overrun {
+            tracing::warn!(
+                %member,
+                "a member has not caught up after its snapshot, and will need another one. If this repeats, reduce the write \
+                 load, free disk space on the leader, or raise --snapshot-catchup-bytes"
+            );
+        }
+        world.measure(Measurement::Retention(&report));
+    }
+
     /// Starts the storage engine's due jobs, such as checkpoints. All applied entries must be
     /// published. If a compaction has to wait for lagging watchers, returns when to call again.
     pub(super) fn start_jobs(
@@ -163,6 +177,7 @@ impl<D: Disk> MemberUpkeep<D> {
     ) -> Result<(), MemberFailure> {
         let now = world.now();
         let kind = result.kind();
+        self.limit_retention(world, driver);
         match driver.finish_job(result) {
             Ok(_) if kind == JobKind::Checkpoint => {
                 world.measure(Measurement::Checkpoint(self.checkpoints.time_since_last_begun(now)));

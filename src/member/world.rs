@@ -24,7 +24,7 @@ use crate::condition::Condition;
 use crate::lease_request::{LeaseRequest, LeaseResponse};
 use crate::peer_request::{PeerRequest, PeerResponse};
 use crate::published::Published;
-use crate::raft::PendingLogWrite;
+use crate::raft::{EntriesFromDisk, PendingLogWrite, RetentionReport};
 use crate::settings::MemberSettings;
 use crate::slow::SlowEntry;
 use crate::stages::EntryStages;
@@ -104,6 +104,7 @@ pub enum MemberEvent<D: Disk> {
     },
     Peer(PeerEvent),
     Written(CompletedLogWrite),
+    LogRead(EntriesFromDisk),
     SegmentPrepared(PreparedSegment<D>),
     /// A background job of the storage engine other than a checkpoint has ended.
     JobDone(Box<urd_engine::JobResult>),
@@ -223,6 +224,7 @@ pub enum Measurement<'a> {
         changes: u64,
         ended: Option<Duration>,
     },
+    Retention(&'a RetentionReport),
     DefragmentationBegun,
     DefragmentationEnded(Duration),
     RequestsFailed(usize),

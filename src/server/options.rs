@@ -88,7 +88,11 @@ pub fn raft_options(config: &Config, member: MemberId) -> Result<raft::DriverOpt
                 / config.heartbeat_interval.as_nanos().max(1),
         )
         .unwrap_or(u64::MAX),
-        window_entries: config.snapshot_catchup_entries,
+        window_entries: config.snapshot_catchup_entries.min(limits::WINDOW_ENTRIES_MAX),
+        catch_up: raft::CatchUpLimits {
+            entries: config.snapshot_catchup_entries,
+            log_bytes: config.snapshot_catchup_bytes,
+        },
         flow: raft::Flow::default(),
     })
 }

@@ -38,6 +38,7 @@ use std::path::{Path, PathBuf};
 
 use urd_config::{log_dir, state_dir};
 pub use urd_store::storage::CHECKPOINT_FILE;
+pub use urd_wal::disk::free_bytes;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
 pub use self::error::DataDirError;
@@ -265,13 +266,6 @@ pub(super) fn read_identity(state_dir: &Path) -> Result<Option<StoredIdentity>, 
     let path = state_dir.join(IDENTITY);
     let Some(bytes) = read_if_exists(&path)? else { return Ok(None) };
     identity::parse(&path, &bytes).map(Some)
-}
-
-/// Free bytes in a directory's file system. Practically unlimited if the file system does not
-/// report them.
-pub fn free_bytes(directory: &Path) -> u64 {
-    let found = rustix::fs::statvfs(directory).ok().filter(|found| found.f_blocks > 0);
-    found.map_or(u64::MAX / 2, |found| found.f_bavail.saturating_mul(found.f_frsize))
 }
 
 #[cfg(test)]

@@ -90,6 +90,7 @@ pub use known_end::KnownEnd;
 pub use log::check::LogSummary;
 pub use log::offline::Offline;
 pub use log::read::LogEntries;
+pub use log::retained::RetentionLimits;
 pub use log::{AcceptedWrite, Log, Recovered};
 pub use options::LogOptions;
 pub use segment::{OWNER_PREFIX, OWNER_SUFFIX, PrepareSegment, PreparedSegment, is_owner_file};

@@ -13,6 +13,7 @@ pub(crate) mod check;
 mod fail_guard;
 pub(crate) mod offline;
 pub(crate) mod read;
+pub(crate) mod retained;
 mod space;
 
 use std::cell::Cell;
@@ -23,6 +24,7 @@ use std::rc::Rc;
 use urd_base::coverage::RarePath;
 
 use self::fail_guard::FailGuard;
+use self::retained::Retained;
 use self::space::SpaceWaiters;
 use crate::disk::{Disk, File};
 use crate::error::{AppendError, CloseError, LogFileError, OpenError, WriteError};
@@ -157,6 +159,7 @@ pub struct Log<D: Disk> {
     disk: D,
     options: LogOptions,
     locations: EntryLocations,
+    retained: Retained,
     hard_state: Option<Vec<u8>>,
     segments: VecDeque<Segment<D::File>>,
     last_frame_crc: u32,
@@ -231,6 +234,7 @@ impl<D: Disk> Log<D> {
             restart_write: WriteNumber(0),
             writes: WriteWindow::new(scan.end()),
             locations: scan.locations,
+            retained: Retained::default(),
             hard_state: scan.hard_state,
             files: Files::default(),
             next_id,
@@ -441,6 +445,7 @@ impl<D: Disk> Log<D> {
         if index > self.locations.last() + 1 {
             self.restart(index - 1);
         } else {
+            self.retained.take_entries(&self.locations, index);
             self.locations.trim(index);
         }
         assert!(self.locations.first() >= index, "invariant: no entry before {index} is left");
@@ -458,7 +463,9 @@ impl<D: Disk> Log<D> {
             }
             let Segment { header, origin, .. } =
                 self.segments.pop_front().expect("invariant: there are two");
-            self.files.to_recycle.push(Trimmed { id: header.id, bytes: header.bytes, origin });
+            let mut trimmed = Trimmed { header, origin, is_retained: false };
+            trimmed.is_retained = self.retained.take_segment(trimmed);
+            self.files.to_recycle.push(trimmed);
         }
         self.check_invariants();
     }
@@ -470,6 +477,7 @@ impl<D: Disk> Log<D> {
     /// 12).
     pub fn restart(&mut self, index: u64) {
         self.locations.restart(index);
+        self.retained.release_all();
         RarePath::LogRestart.mark_test_coverage();
         self.restart_pending = true;
     }
@@ -483,14 +491,16 @@ impl<D: Disk> Log<D> {
             Some(filling) => filling.filled_bytes < fill_target,
             None => self.files.ready.is_none(),
         };
-        let has_work =
-            next_needs_work || !self.files.to_recycle.is_empty() || !self.files.to_close.is_empty();
+        let has_work = next_needs_work
+            || !self.files.to_recycle.is_empty()
+            || !self.files.to_close.is_empty()
+            || !self.retained.released.is_empty();
         if self.files.is_preparing || self.has_failed.get() || !has_work {
             return None;
         }
         self.files.is_preparing = true;
         debug_assert!(
-            self.files.to_recycle.is_sorted_by_key(|trimmed| trimmed.id),
+            self.files.to_recycle.is_sorted_by_key(|trimmed| trimmed.header.id),
             "invariant: the oldest segment is recycled first, so that a crash leaves no gap"
         );
         let next = match self.files.filling.take() {
@@ -502,6 +512,7 @@ impl<D: Disk> Log<D> {
             disk: self.disk.clone(),
             to_close: std::mem::take(&mut self.files.to_close),
             to_recycle: std::mem::take(&mut self.files.to_recycle),
+            released: std::mem::take(&mut self.retained.released),
             spares: std::mem::take(&mut self.files.spares),
             next,
             fill_target,
@@ -524,7 +535,7 @@ impl<D: Disk> Log<D> {
     /// segment has space. Retry with [`prepare`](Log::prepare) after a pause, or after entries were
     /// trimmed.
     pub fn finish_preparation(&mut self, prepared: PreparedSegment<D>) -> Result<(), LogFileError> {
-        let PreparedSegment { next, spares, to_recycle, error } = prepared;
+        let PreparedSegment { next, spares, to_recycle, released, free_bytes, error } = prepared;
         debug_assert!(self.files.is_preparing, "invariant: this log has begun the work");
         self.files.is_preparing = false;
         match next {
@@ -533,6 +544,8 @@ impl<D: Disk> Log<D> {
             Some(NextSegment::Planned(_)) | None => {}
         }
         self.files.spares.extend(spares);
+        self.retained.released.extend(released);
+        self.retained.free_bytes = free_bytes.unwrap_or(self.retained.free_bytes);
         // Requeue the segments that could not be recycled at the front, since the oldest segment
         // must be recycled first.
         self.files.to_recycle.splice(0..0, to_recycle);
@@ -810,7 +823,10 @@ impl<D: Disk> Log<D> {
             "invariant: only what was written is durable"
         );
         debug_assert!(
-            self.files.to_recycle.iter().all(|trimmed| trimmed.id < self.segments[0].header.id),
+            self.files
+                .to_recycle
+                .iter()
+                .all(|trimmed| trimmed.header.id < self.segments[0].header.id),
             "invariant: only segments before the log are recycled"
         );
         debug_assert!(

@@ -547,8 +547,11 @@ pub(crate) async fn repair<D: Disk>(
     for segment in &scan.segments_after_gap {
         segment::retire(disk, segment.id(), Disposal::Remove).await?;
     }
-    for name in &scan.unused_files {
-        disk.remove(name).await.map_err(file_error(disk, "remove", name))?;
+    for (nth, name) in scan.unused_files.iter().enumerate() {
+        // A full disk needs space for the next segments at once. Gigabytes of retained ones can wait.
+        let removed =
+            if nth < 4 { disk.remove(name).await } else { disk.remove_gradually(name).await };
+        removed.map_err(file_error(disk, "remove", name))?;
     }
     Ok(SegmentId(scan.id_max.0 + 1))
 }

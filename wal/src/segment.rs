@@ -292,9 +292,10 @@ pub(crate) enum Disposal {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Trimmed {
-    pub(crate) id: SegmentId,
-    pub(crate) bytes: u32,
+    pub(crate) header: SegmentHeader,
     pub(crate) origin: SegmentOrigin,
+    /// Whether it becomes a spare that is still [read](crate::log::retained).
+    pub(crate) is_retained: bool,
 }
 
 /// Whether this process or an earlier one wrote a log segment. Only the files of this process may
@@ -316,6 +317,8 @@ pub struct PrepareSegment<D: Disk> {
     pub(crate) to_close: Vec<Rc<D::File>>,
     /// Trimmed segments to recycle or remove, oldest first.
     pub(crate) to_recycle: Vec<Trimmed>,
+    /// Retained segments that are no longer needed. Each is a spare once `to_recycle` is empty.
+    pub(crate) released: Vec<Trimmed>,
     /// Files outside the log that are kept for reuse as segments. This process created them all,
     /// with `segment_bytes` each.
     pub(crate) spares: Vec<SegmentId>,
@@ -333,14 +336,19 @@ pub struct PreparedSegment<D: Disk> {
     pub(crate) spares: Vec<SegmentId>,
     /// Trimmed log segments that could not be recycled or removed because of an error.
     pub(crate) to_recycle: Vec<Trimmed>,
+    pub(crate) released: Vec<Trimmed>,
+    pub(crate) free_bytes: Option<u64>,
     pub(crate) error: Option<LogFileError>,
 }
 
 impl<D: Disk> PrepareSegment<D> {
     /// Run this on a background task queue.
     pub async fn run(mut self) -> PreparedSegment<D> {
+        let begins_segment = matches!(self.next, Some(NextSegment::Planned(_)));
         let error = self.run_steps().await.err();
-        PreparedSegment { next: self.next, spares: self.spares, to_recycle: self.to_recycle, error }
+        let Self { disk, next, spares, to_recycle, released, .. } = self;
+        let free_bytes = if begins_segment { Some(disk.free_bytes().await) } else { None };
+        PreparedSegment { next, spares, to_recycle, released, free_bytes, error }
     }
 
     async fn run_steps(&mut self) -> FileResult<()> {
@@ -349,6 +357,14 @@ impl<D: Disk> PrepareSegment<D> {
         }
         if !self.to_recycle.is_empty() {
             self.recycle().await?;
+        }
+        while let Some(released) = self.released.pop() {
+            if self.can_reuse(released) && self.spares.len() < *SPARE_COUNT_BOUNDS.start() {
+                self.spares.push(released.header.id);
+            } else {
+                // After an error, the next `Log::open` removes the file.
+                self.disk.remove_gradually(&spare_name(released.header.id)).await.ok();
+            }
         }
         if let Some(next) = self.next.take() {
             self.next = Some(self.advance_next_segment(next).await?);
@@ -384,6 +400,10 @@ impl<D: Disk> PrepareSegment<D> {
             .await
     }
 
+    fn can_reuse(&self, trimmed: Trimmed) -> bool {
+        trimmed.header.bytes == self.segment_bytes && trimmed.origin == SegmentOrigin::ThisProcess
+    }
+
     /// Turns trimmed segments into spares, and removes the surplus.
     async fn recycle(&mut self) -> FileResult<()> {
         let spares_max =
@@ -393,15 +413,13 @@ impl<D: Disk> PrepareSegment<D> {
             self.disk.remove(&spare_name(spare)).await.ok();
         }
         while let Some(trimmed) = self.to_recycle.first().copied() {
-            let is_reusable =
-                trimmed.bytes == self.segment_bytes && trimmed.origin == SegmentOrigin::ThisProcess;
-            let is_needed = self.spares.len() < spares_max;
-            let disposal =
-                if is_reusable && is_needed { Disposal::KeepAsSpare } else { Disposal::Remove };
-            let applied = retire(&self.disk, trimmed.id, disposal).await?;
+            let is_needed =
+                trimmed.is_retained || (self.can_reuse(trimmed) && self.spares.len() < spares_max);
+            let disposal = if is_needed { Disposal::KeepAsSpare } else { Disposal::Remove };
+            let applied = retire(&self.disk, trimmed.header.id, disposal).await?;
             self.to_recycle.remove(0);
-            if applied == Disposal::KeepAsSpare {
-                self.spares.push(trimmed.id);
+            if applied == Disposal::KeepAsSpare && !trimmed.is_retained {
+                self.spares.push(trimmed.header.id);
             }
         }
         Ok(())

@@ -2,6 +2,7 @@
 
 mod apply_budget;
 mod applying;
+mod catch_up;
 mod checkpoints;
 mod clock;
 mod elections;
@@ -11,6 +12,7 @@ mod node;
 mod nonce_source;
 mod proposals;
 mod removal;
+mod retention;
 mod snapshots;
 mod speeds;
 mod stall;
@@ -26,10 +28,12 @@ use urd_base::coverage::RarePath;
 use urd_wal::disk::Disk;
 use urd_wal::{CloseError, CompletedWrite, Log, LogEntries, Recovered};
 
+pub use self::catch_up::EntriesFromDisk;
 pub use self::checkpoints::LogSize;
 pub(crate) use self::leadership::{PeerSurvey, ReachedPeer};
 pub use self::node::{FollowerProgress, RaftNode};
 pub use self::proposals::ProposeError;
+pub use self::retention::RetentionReport;
 pub use self::stall::Disks;
 pub use self::state::PreparedEntry;
 pub use self::writes::LogWriter;
@@ -41,6 +45,7 @@ use urd_store::members::{Member, Members};
 use urd_store::{EngineStatistics, Store, View};
 
 use self::applying::ApplyQueue;
+use self::catch_up::LogReaders;
 use self::checkpoints::LogSinceCheckpoint;
 use self::clock::Clock;
 use self::elections::ElectionTimeout;
@@ -48,7 +53,7 @@ use self::leadership::Leadership;
 use self::node::MembershipStage;
 use self::nonce_source::NonceSource;
 use self::removal::Removal;
-use self::snapshots::Retention;
+use self::retention::Retention;
 use self::state::AppliedState;
 use self::writes::Barriers;
 use super::cluster_changes::ClusterChanges;
@@ -74,6 +79,7 @@ pub struct Driver<D: Disk, P, R> {
     apply_queue: ApplyQueue,
     since_checkpoint: LogSinceCheckpoint,
     retention: Retention,
+    log_readers: LogReaders,
     pending_proposals: PendingProposals<P>,
     reads: ReadIndex<R>,
     cluster_changes: ClusterChanges,
@@ -183,7 +189,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             state: AppliedState::new(store, observer),
             apply_queue,
             since_checkpoint: LogSinceCheckpoint::new(checkpoint_index.next(), log_size),
-            retention: Retention::new(options.window_entries),
+            retention: Retention::new(options),
+            log_readers: LogReaders::new(),
             pending_proposals: PendingProposals::new(options.member, options.start_id),
             reads: ReadIndex::new(options.member, options.start_id, committed),
             cluster_changes,
@@ -224,6 +231,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             );
             self.node.forget_silent_leader_if_learner();
             self.repeat_late_read_index();
+            self.probe_lagging_followers();
             // The tick may have won an election.
             self.write_term_nonce();
             let members = self.state.store().members();

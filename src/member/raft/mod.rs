@@ -66,10 +66,11 @@
 //! snapshot. The log begins at index 2. So a member that joins later always gets a snapshot, which
 //! contains the first members.
 //!
-//! A follower that needs entries from before the window gets the newest published view as a
-//! snapshot. raft-rs only announces it; the caller transfers the data, and calls
+//! A follower that needs entries from before the window gets them from the log on disk. If that no
+//! longer has them, it gets the newest published view as a snapshot.
+//! raft-rs only announces it; the caller transfers the data, and calls
 //! [`Driver::install_snapshot`] at the receiver and [`Driver::report_snapshot`] at the sender. The
-//! leader keeps the entries after the snapshot in memory until the follower has acknowledged them.
+//! leader keeps the entries after the snapshot until the follower has acknowledged them.
 
 mod cluster_changes;
 mod conf_state;
@@ -94,9 +95,10 @@ mod window;
 mod tests;
 
 pub use driver::{
-    Disks, Driver, FollowerProgress, LogSize, LogWriter, PreparedEntry, ProposeError, RaftNode,
+    Disks, Driver, EntriesFromDisk, FollowerProgress, LogSize, LogWriter, PreparedEntry,
+    ProposeError, RaftNode, RetentionReport,
 };
 pub(crate) use driver::{PeerSurvey, ReachedPeer};
 pub use fatal::{Fatal, InvalidEntry};
-pub use options::{DriverOptions, Flow};
+pub use options::{CatchUpLimits, DriverOptions, Flow};
 pub use output::{DriverOutput, PendingLogWrite};

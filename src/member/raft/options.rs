@@ -26,7 +26,24 @@ pub struct DriverOptions {
     pub request_ticks: u64,
     /// Number of applied entries to keep in memory while another member lacks them.
     pub window_entries: usize,
+    pub catch_up: CatchUpLimits,
     pub flow: Flow,
+}
+
+/// Limits of the log that stays on disk for members that lag.
+#[derive(Clone, Copy, Debug)]
+pub struct CatchUpLimits {
+    /// `--snapshot-catchup-entries`.
+    pub entries: usize,
+    /// `--snapshot-catchup-bytes`.
+    pub log_bytes: u64,
+}
+
+impl CatchUpLimits {
+    #[must_use]
+    pub fn of_entries(entries: usize) -> Self {
+        Self { entries, log_bytes: u64::MAX }
+    }
 }
 
 /// Limits of raft's append messages and of the committed entries per `Ready`. Each allows at least

@@ -2,8 +2,9 @@
 //!
 //! Entries are added before they are durable, because raft-rs reads them back before
 //! `advance_append_async`. Applied entries are removed from the front when the window exceeds its
-//! limits. For an older entry, raft-rs gets `Compacted` and orders a snapshot for the follower that
-//! needs it.
+//! limits, but their terms stay as long as the log on disk has them. For such an entry, raft-rs gets
+//! `LogTemporarilyUnavailable` until the driver has read it. For a still older one it gets
+//! `Compacted`, and orders a snapshot for the follower that needs it.
 
 use std::collections::VecDeque;
 
@@ -18,6 +19,11 @@ pub(super) struct EntryWindow {
     /// Invariant: `entries[i].index == index_before_first + 1 + i`.
     index_before_first: u64,
     term_before_first: u64,
+    /// The first index and the term of each run of equal terms before the window. The first run
+    /// begins just before the oldest entry that can be read from disk. Empty if there is none.
+    earlier_terms: VecDeque<(u64, u64)>,
+    /// An index before the window and the entries from it on, while raft-rs sends them.
+    pub(super) from_disk: Option<(u64, Vec<Entry>)>,
     entries: VecDeque<Entry>,
     /// Bytes of data in `entries`.
     bytes: usize,
@@ -39,6 +45,7 @@ impl EntryWindow {
         self.index_before_first = index.0;
         self.term_before_first = term.0;
         self.entries.clear();
+        self.earlier_terms.clear();
         self.bytes = 0;
     }
 
@@ -72,6 +79,9 @@ impl EntryWindow {
         while (self.entries.len() > entries_max || self.bytes > bytes_max)
             && let Some(removed) = self.entries.pop_front_if(|front| front.index <= applied.0)
         {
+            if self.earlier_terms.back().is_none_or(|(_, term)| *term != self.term_before_first) {
+                self.earlier_terms.push_back((self.index_before_first, self.term_before_first));
+            }
             self.index_before_first = removed.index;
             self.term_before_first = removed.term;
             self.bytes -= removed.data.len();
@@ -79,9 +89,28 @@ impl EntryWindow {
         self.assert_consecutive();
     }
 
+    /// A follower needs a snapshot unless it has the log up to this index.
+    pub(super) fn last_unavailable(&self) -> Index {
+        Index(self.earlier_terms.front().map_or(self.index_before_first, |(index, _)| *index))
+    }
+
+    /// Stops offering the entries up to `last` from disk.
+    pub(super) fn forget_on_disk(&mut self, last: Index) {
+        if last.0 >= self.index_before_first {
+            self.earlier_terms.clear();
+        }
+        while self.earlier_terms.get(1).is_some_and(|(index, _)| *index <= last.0) {
+            self.earlier_terms.pop_front();
+        }
+        if let Some((index, _)) = self.earlier_terms.front_mut() {
+            *index = last.0.max(*index);
+        }
+    }
+
     #[cfg(test)]
     pub(super) fn remove_up_to(&mut self, last: Index) {
         self.shrink(last, 0, 0);
+        self.forget_on_disk(last);
     }
 
     /// The entries after `index`. Panics if one of them has already been dropped from memory.
@@ -111,6 +140,7 @@ impl EntryWindow {
         Term(self.term_before_first)
     }
 
+    #[cfg(test)]
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -161,6 +191,12 @@ impl Storage for EntryWindow {
         if low >= high {
             return Ok(Vec::new());
         }
+        if low <= self.index_before_first && low > self.last_unavailable().0 {
+            return match &self.from_disk {
+                Some((first, entries)) if *first == low => Ok(entries.clone()),
+                _ => Err(StorageError::LogTemporarilyUnavailable.into()),
+            };
+        }
         let first = self.position_of(low)?;
         let last = self.position_of(high - 1)?;
         let mut bytes_left = max_size.into().unwrap_or(u64::MAX);
@@ -183,11 +219,15 @@ impl Storage for EntryWindow {
         if index == self.index_before_first {
             return Ok(self.term_before_first);
         }
+        if index < self.index_before_first {
+            let run = self.earlier_terms.iter().rfind(|(first, _)| *first <= index);
+            return run.map(|(_, term)| *term).ok_or(StorageError::Compacted.into());
+        }
         Ok(self.entries[self.position_of(index)?].term)
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.index_before_first + 1)
+        Ok(self.last_unavailable().0 + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {

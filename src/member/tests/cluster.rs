@@ -86,6 +86,7 @@ impl Node {
             start_id: 1,
             request_ticks: 50,
             window_entries: limits::WINDOW_ENTRIES_MAX,
+            catch_up: crate::raft::CatchUpLimits::of_entries(limits::CATCH_UP_ENTRIES_MAX),
             flow: Flow::default(),
         };
         let driver = Driver::open(&options, log, &recovered, store).unwrap();

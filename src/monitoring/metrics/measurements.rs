@@ -63,6 +63,10 @@ impl Metrics {
             Measurement::LeasesRenewed(leases) => {
                 store.counts.leases_renewed.fetch_add(leases, Relaxed);
             }
+            Measurement::Retention(report) => {
+                server.retained_log_bytes.store(report.retained_bytes, Relaxed);
+                add(&server.catch_up_overruns, report.overrun.len());
+            }
             Measurement::EntryPrefetched => add(&server.entries_prefetched, 1),
             Measurement::Installing(is_installing) => {
                 server.is_installing_snapshot.store(is_installing.into(), Relaxed)

@@ -27,6 +27,8 @@ pub struct ServerMetrics {
     pub(super) read_indexes_repeated: AtomicU64,
     pub(super) is_installing_snapshot: AtomicU64,
     pub learners_promoted: AtomicU64,
+    pub(super) retained_log_bytes: AtomicU64,
+    pub(super) catch_up_overruns: AtomicU64,
     pub(super) quota_nearly_used: AtomicU64,
     /// Outcomes of health checks, by endpoint and check.
     checks: Mutex<BTreeMap<(&'static str, &'static str), CheckOutcomes>>,
@@ -70,6 +72,8 @@ impl ServerMetrics {
         let help = "Whether 80 % of the space quota are used.";
         let nearly_used = self.quota_nearly_used.load(Relaxed);
         page.gauge("urd_server_quota_nearly_used", help, nearly_used);
+        let help = "Disk space of the log that is kept only for members that lag.";
+        page.gauge("urd_server_retained_log_bytes", help, self.retained_log_bytes.load(Relaxed));
         let help = "Version of etcd whose API this member has.";
         page.info("etcd_server_version", help, &[("server_version", &ETCD_VERSION)]);
         let members = published.view.members();
@@ -112,6 +116,8 @@ impl ServerMetrics {
             ("urd_server_requests_applied_total", "Requests applied.", &self.requests_applied),
             ("urd_server_entries_touched_total", "Entries whose pages were prefetched because memory was short.",
                 &self.entries_prefetched),
+            ("urd_server_catch_up_overruns_total", "Snapshots after which the receiver has not caught up in time.",
+                &self.catch_up_overruns),
         ]);
     }
 

@@ -127,7 +127,7 @@ async fn run(
         log_end_recorder.update(member.driver().writer().log().durable_end(), has_ticked);
         inbox.log_size.set(LogSize {
             last_index: member.driver().node().last_index(),
-            window_bytes: member.driver().node().window_bytes(),
+            retained_bytes: member.driver().writer().log().retained_bytes(),
         });
         if next_pass.is_now {
             inbox.wake_after_polling_io();

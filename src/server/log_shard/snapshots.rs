@@ -6,7 +6,7 @@
 //! A snapshot shares the disk, the network and both ends' CPUs with writes. So the receiver pauses
 //! after each piece as long as the piece took. The sender sends a chunk when the receiver has
 //! written the one before, and then pauses [`SENDER_PAUSE_FACTOR`] times as long as that took. It
-//! does not pause while nobody writes, or while the entries after the snapshot fill their memory
+//! does not pause while nobody writes, or while the entries after the snapshot fill their
 //! budget faster than the snapshot is sent ([`Pace`]). Pauses never slow it below
 //! [`BYTES_PER_SECOND_MIN`].
 
@@ -20,7 +20,6 @@ use protobuf::Message as _;
 use raft::eraftpb::Message;
 use tokio::sync::{Mutex, oneshot};
 use urd_base::ids::{Index, MemberId};
-use urd_base::limits;
 use urd_base::random;
 use urd_member::raft::message::snapshot_message;
 use urd_member::repair::RepairCause;
@@ -45,11 +44,9 @@ const SENDER_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// Snapshots are never throttled below this rate (30 s a gigabyte): fault tolerance is reduced
 /// while a member waits for one.
 const BYTES_PER_SECOND_MIN: f64 = 36e6;
-/// Memory budget, beyond the usual window, for the raft entries that the leader retains while it
-/// sends a snapshot. The transfer is not throttled while the budget fills faster than the snapshot
-/// is sent. The value leaves a margin below [`limits::CATCH_UP_BYTES_MAX`], since more entries
-/// arrive while the follower catches up, and transfer times vary.
-const RETAINED_BYTES_BUDGET: usize = (limits::CATCH_UP_BYTES_MAX - limits::WINDOW_BYTES_MAX) / 2;
+/// The log that may pile up during a transfer, and that the receiver has to apply afterwards. The
+/// transfer is not throttled while this budget fills faster than the snapshot is sent.
+const RETAINED_BYTES_BUDGET: u64 = 256 << 20;
 
 /// Receives snapshots, one at a time.
 pub struct SnapshotReceiver {
@@ -86,14 +83,10 @@ impl Pace {
         took: Duration,
         sent_fraction: f64,
         last_index: Index,
-        window_bytes: usize,
+        retained_bytes: u64,
     ) -> Duration {
         let is_idle = self.previous_last_index == last_index;
         self.previous_last_index = last_index;
-        // During a transfer the leader keeps all entries after the snapshot, even beyond the usual
-        // limit `WINDOW_BYTES_MAX`. Hurry if that excess fills its budget faster than the snapshot
-        // is sent.
-        let retained_bytes = window_bytes.saturating_sub(limits::WINDOW_BYTES_MAX);
         let is_urgent = retained_bytes as f64 > sent_fraction * RETAINED_BYTES_BUDGET as f64;
         if is_idle || is_urgent {
             Duration::ZERO
@@ -224,9 +217,9 @@ impl SnapshotSender {
                 let time_at_min_rate =
                     Duration::from_secs_f64(sent_bytes as f64 / BYTES_PER_SECOND_MIN);
                 let pause_max = time_at_min_rate.saturating_sub(started_at.elapsed());
-                let LogSize { last_index, window_bytes } = inbox.log_size.get();
+                let LogSize { last_index, retained_bytes } = inbox.log_size.get();
                 runtime::sleep(
-                    pace.pause(took, sent_fraction, last_index, window_bytes).min(pause_max),
+                    pace.pause(took, sent_fraction, last_index, retained_bytes).min(pause_max),
                 )
                 .await;
             }
@@ -262,16 +255,15 @@ mod tests {
     fn a_snapshot_gives_way_to_writes_unless_entries_pile_up() {
         let mut pace = Pace::default();
         let took = Duration::from_millis(10);
-        let usual = limits::WINDOW_BYTES_MAX;
-        assert_eq!(pace.pause(took, 0.1, Index(5), usual), took * SENDER_PAUSE_FACTOR);
-        assert_eq!(pace.pause(took, 0.1, Index(5), usual), Duration::ZERO, "nobody writes");
-        assert_eq!(pace.pause(took * 100, 0.1, Index(6), usual), SENDER_PAUSE_MAX);
+        assert_eq!(pace.pause(took, 0.1, Index(5), 0), took * SENDER_PAUSE_FACTOR);
+        assert_eq!(pace.pause(took, 0.1, Index(5), 0), Duration::ZERO, "nobody writes");
+        assert_eq!(pace.pause(took * 100, 0.1, Index(6), 0), SENDER_PAUSE_MAX);
         // A tenth of the allowance is used up. That is fine with a fifth of the snapshot sent, not
         // with a twentieth.
-        let tenth = usual + RETAINED_BYTES_BUDGET / 10;
+        let tenth = RETAINED_BYTES_BUDGET / 10;
         assert_eq!(pace.pause(took, 0.2, Index(7), tenth), took * SENDER_PAUSE_FACTOR);
         assert_eq!(pace.pause(took, 0.05, Index(8), tenth), Duration::ZERO);
-        let all = limits::CATCH_UP_BYTES_MAX;
+        let all = 2 * RETAINED_BYTES_BUDGET;
         assert_eq!(pace.pause(took, 1.0, Index(9), all), Duration::ZERO);
     }
 }

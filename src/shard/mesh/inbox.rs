@@ -20,8 +20,8 @@ use crate::mesh::ToLog;
 #[derive(Clone, Copy, Default)]
 pub struct LogSize {
     pub last_index: Index,
-    /// The bytes of the entries in memory.
-    pub window_bytes: usize,
+    /// The disk space of the entries that are kept for lagging members.
+    pub retained_bytes: u64,
 }
 
 pub struct Inbox {

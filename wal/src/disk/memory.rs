@@ -452,10 +452,13 @@ impl State {
         self.files.get(inode).map_or(0, |content| content.visible.len() as u64)
     }
 
+    fn used_bytes(&self) -> u64 {
+        self.names.values().map(|inode| self.length(inode)).sum()
+    }
+
     /// Fails if the files would exceed the capacity after growing by `bytes`.
     fn check_space(&self, bytes: u64) -> io::Result<()> {
-        let used: u64 = self.names.values().map(|inode| self.length(inode)).sum();
-        if self.space.capacity.is_some_and(|capacity| used + bytes > capacity) {
+        if self.space.capacity.is_some_and(|capacity| self.used_bytes() + bytes > capacity) {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk is full"));
         }
         Ok(())
@@ -642,6 +645,11 @@ impl Disk for MemoryDisk {
             Ok(())
         };
         self.apply_to_directory(unlink).await
+    }
+
+    async fn free_bytes(&self) -> u64 {
+        let state = self.state.borrow();
+        state.space.capacity.unwrap_or(u64::MAX / 2).saturating_sub(state.used_bytes())
     }
 
     async fn sync_directory(&self) -> io::Result<()> {

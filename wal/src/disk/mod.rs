@@ -114,6 +114,9 @@ pub trait Disk: ReadDisk + Clone + 'static {
     }
 
     fn sync_directory(&self) -> impl Future<Output = io::Result<()>>;
+
+    /// The free space. Practically unlimited if it is not known.
+    fn free_bytes(&self) -> impl Future<Output = u64>;
 }
 
 pub trait File: 'static {
@@ -163,4 +166,11 @@ pub fn make_directory(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         synced => synced,
     }
+}
+
+/// Free bytes in a directory's file system. Practically unlimited if the file system does not
+/// report them.
+pub fn free_bytes(directory: &Path) -> u64 {
+    let found = rustix::fs::statvfs(directory).ok().filter(|found| found.f_blocks > 0);
+    found.map_or(u64::MAX / 2, |found| found.f_bavail.saturating_mul(found.f_frsize))
 }

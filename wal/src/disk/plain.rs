@@ -72,6 +72,10 @@ impl Disk for PlainDisk {
         fs::remove_file(self.path.join(name))
     }
 
+    async fn free_bytes(&self) -> u64 {
+        super::free_bytes(super::read_only::Directory::directory(self))
+    }
+
     async fn sync_directory(&self) -> io::Result<()> {
         urd_base::files::sync_path(&self.path)
     }

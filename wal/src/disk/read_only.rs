@@ -6,6 +6,7 @@
 use std::fs;
 use std::io;
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use urd_base::files::if_present;
@@ -56,7 +57,13 @@ impl<D: Directory> ReadDisk for D {
 
     async fn read(&self, name: &str, range: Range<u64>) -> io::Result<Vec<u8>> {
         let path = self.directory().join(name);
-        self.run(move || Ok(Mapped::open(&path, range)?.as_ref().to_vec())).await
+        // No mapping, because the log may reuse the file meanwhile.
+        let read = move || {
+            let mut bytes = vec![0; range.end.saturating_sub(range.start) as usize];
+            std::fs::File::open(path)?.read_exact_at(&mut bytes, range.start)?;
+            Ok(bytes)
+        };
+        self.run(read).await
     }
 
     fn compute<T: Send + 'static>(

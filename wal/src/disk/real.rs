@@ -227,6 +227,11 @@ impl<T: Threads> Disk for RealDisk<T> {
         self.shared.threads.run_in_order(move || gradual::remove(&path)).await
     }
 
+    async fn free_bytes(&self) -> u64 {
+        let path = self.shared.path.clone();
+        self.shared.threads.run(move || super::free_bytes(&path)).await
+    }
+
     async fn sync_directory(&self) -> io::Result<()> {
         let directory = Arc::clone(&self.shared.directory);
         self.shared.threads.run(move || directory.sync_all()).await

@@ -145,7 +145,7 @@ impl<D: ReadDisk> LogEntries<'_, D> {
 
 /// Returns the payload of the entry whose frame begins `bytes`. The frame was valid when it was
 /// written or when the log was opened, but may have been damaged since.
-fn verified_payload<'b>(
+pub(super) fn verified_payload<'b>(
     disk: &impl ReadDisk,
     index: u64,
     location: &EntryLocation,

@@ -9,6 +9,7 @@ mod layout;
 mod live_copy;
 mod offline;
 mod recovery_table;
+mod retained;
 
 use std::future::Future;
 

@@ -113,8 +113,8 @@ impl RaftNode {
         })
     }
 
-    /// Bytes of the raft entries in memory. They may exceed `WINDOW_BYTES_MAX` while a follower
-    /// catches up after a snapshot.
+    /// Bytes of the raft entries in memory.
+    #[cfg(test)]
     pub fn window_bytes(&self) -> usize {
         self.raw.store().bytes()
     }

@@ -47,6 +47,7 @@ struct Running {
 pub(super) struct Group {
     /// Number of applied entries that a member keeps in memory.
     window_entries: usize,
+    catch_up_entries: usize,
     first: Vec<Member>,
     nodes: BTreeMap<u64, Node>,
     /// Messages in flight, in the order in which they were sent.
@@ -98,8 +99,17 @@ impl Group {
 
     /// A new cluster whose members keep `window_entries` applied entries in memory.
     pub(super) fn with_window(count: u64, window_entries: usize) -> Self {
+        Self::with_retention(count, window_entries, window_entries)
+    }
+
+    pub(super) fn with_retention(
+        count: u64,
+        window_entries: usize,
+        catch_up_entries: usize,
+    ) -> Self {
         let mut group = Self {
             window_entries,
+            catch_up_entries,
             first: (1..=count).map(first_member).collect(),
             nodes: BTreeMap::new(),
             network: VecDeque::new(),
@@ -156,6 +166,7 @@ impl Group {
             start_id: node.starts,
             request_ticks: 50,
             window_entries: self.window_entries,
+            catch_up: crate::raft::CatchUpLimits::of_entries(self.catch_up_entries),
             flow: Flow::default(),
         };
         let driver = GroupDriver::open(&options, log, &recovered, store).expect("a driver");
@@ -299,6 +310,10 @@ impl Group {
             else {
                 return;
             };
+            running.driver.limit_retention(false);
+            while let Some(read) = running.driver.next_log_read() {
+                running.driver.send_from_disk(block_on(read));
+            }
             if let Some(prepare) = running.driver.log().prepare() {
                 let prepared = block_on(prepare.run());
                 // On a full disk, the log refuses later writes.

@@ -47,6 +47,7 @@ fn options_of(start: u64) -> DriverOptions {
         start_id: start,
         request_ticks: 50,
         window_entries: limits::WINDOW_ENTRIES_MAX,
+        catch_up: crate::raft::CatchUpLimits::of_entries(limits::CATCH_UP_ENTRIES_MAX),
         flow: Flow::default(),
     }
 }

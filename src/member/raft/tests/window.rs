@@ -1,4 +1,4 @@
-//! Which applied entries the members keep in memory.
+//! Which applied entries the members keep, in memory and on disk.
 
 use raft::eraftpb::{Entry, Message, MessageType};
 use urd_base::ids::MemberId;
@@ -8,11 +8,12 @@ use crate::raft::Fatal;
 
 /// The window's limit. A sixteenth of it is two entries.
 const WINDOW_ENTRIES: usize = 32;
+const CATCH_UP_ENTRIES: usize = 400;
 const VALUE_BYTES: usize = 1000;
 
 /// Three members, of which the first leads.
 fn elected_group() -> Group {
-    let mut group = Group::with_window(3, WINDOW_ENTRIES);
+    let mut group = Group::with_retention(3, WINDOW_ENTRIES, CATCH_UP_ENTRIES);
     (0..20).for_each(|_| group.tick(1));
     group.deliver(0, 0, usize::MAX);
     group
@@ -54,6 +55,36 @@ fn a_follower_keeps_what_a_third_member_lacks_and_sends_it_as_the_next_leader() 
     group.settle();
     group.check_equal();
     assert!(!group.output.contains("snapshot"), "{}", group.output);
+}
+
+#[test]
+fn any_leader_sends_missed_entries_from_disk_until_they_exceed_the_limit() {
+    for (leader, missed) in [(1, 300), (2, 300), (1, 500), (2, 500)] {
+        let mut group = elected_group();
+        put(&mut group, 5);
+        group.crash(3);
+        for _ in 0..missed / 100 {
+            put(&mut group, 100);
+            group.checkpoint(1);
+            group.checkpoint(2);
+            group.driver(1).transfer_leader(MemberId(leader));
+            group.work(1);
+            group.deliver(0, 0, usize::MAX);
+        }
+        assert!(group.driver(leader).node().leads());
+        assert!(kept_values(&mut group, leader) <= WINDOW_ENTRIES);
+        let retains = |group: &mut Group, id| {
+            let log = group.driver(id).log();
+            log.first_retained() < log.first_index()
+        };
+        assert_eq!([1, 2].map(|id| retains(&mut group, id)), [missed < CATCH_UP_ENTRIES; 2]);
+
+        group.start(3);
+        group.settle();
+        group.check_equal();
+        assert_eq!(group.output.contains("snapshot"), missed > CATCH_UP_ENTRIES);
+        assert_eq!([1, 2].map(|id| retains(&mut group, id)), [false; 2]);
+    }
 }
 
 /// Members 1 and 2 have started on older copies of their directories, and have elected a leader.

@@ -314,6 +314,7 @@ impl SimulatedMember {
                 settings.window_entries
             },
             flow: self.flow(),
+            catch_up: settings.catch_up(),
         }
     }
 

@@ -1,6 +1,7 @@
 //! The settings of a run, drawn from its seed.
 
 use fastrand::Rng;
+use urd_member::raft::CatchUpLimits;
 
 use super::scale::Scale;
 use super::sequel::Sequel;
@@ -367,6 +368,15 @@ impl Settings {
             settings.sharpen(canary);
         }
         settings
+    }
+
+    /// In half of the seeds, a member that lags behind the window gets a snapshot.
+    pub(super) fn catch_up(&self) -> CatchUpLimits {
+        let mut rng = Rng::with_seed(self.seed ^ 0xca7c);
+        CatchUpLimits {
+            entries: self.window_entries + *pick(&mut rng, &[0, 0, 100, 100_000]),
+            log_bytes: u64::from(self.segment_bytes) * *pick(&mut rng, &[0, 2, 1000, 1000]),
+        }
     }
 
     /// Many clients write large values, with a small quota.

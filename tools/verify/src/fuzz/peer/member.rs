@@ -70,6 +70,7 @@ impl FuzzedMember {
             start_id: 1,
             request_ticks: REQUEST_TICKS,
             window_entries: urd_base::limits::WINDOW_ENTRIES_MAX,
+            catch_up: urd_member::raft::CatchUpLimits::of_entries(0),
             flow: Flow::default(),
         };
         let driver = Driver::open(&options, log, &recovered, store).expect("a driver");

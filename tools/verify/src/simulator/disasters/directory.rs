@@ -127,6 +127,7 @@ impl MachineDirectory {
             start_id: random,
             request_ticks: settings.patience / settings.tick,
             window_entries: settings.window_entries,
+            catch_up: settings.catch_up(),
             flow: Flow { message_bytes: u64::from(settings.segment_bytes) / 32, ..Flow::default() },
         };
         let entries = AppliedEntries::default();

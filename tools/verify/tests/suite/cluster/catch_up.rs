@@ -59,3 +59,23 @@ async fn a_member_rejoins_after_a_kill_during_its_snapshot() {
     cluster.restart(&follower);
     cluster.assert_equal().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_catches_up_from_the_log_on_disk() {
+    if only_urd("it keeps entries only in memory") {
+        return;
+    }
+    let mut cluster = Cluster::start_on_disk(&[]);
+    let follower = cluster.follower().await;
+    cluster.kill(&follower);
+    let leader = cluster.wait_for_leader().await;
+    let mut client = cluster.client(&leader).await;
+    // More than the window in memory, a segment, and the interval of checkpoints.
+    let value = incompressible(512 << 10);
+    for nth in 0..160 {
+        client.put(put_request(&format!("large/{nth}"), &value)).await.expect("put");
+    }
+    cluster.restart(&follower);
+    cluster.assert_equal().await;
+    assert!(!cluster.log(&follower).contains("receiving a snapshot"));
+}
