@@ -76,6 +76,24 @@ random_id! {
     DirectoryId
 }
 
+impl DirectoryId {
+    /// The upper 16 bits count a member's attempts to join, from a random start.
+    const ATTEMPT: u64 = 1 << 48;
+
+    /// The id of the directory on which a member starts over after an interrupted join.
+    #[must_use]
+    pub fn successor(self) -> Self {
+        Self(self.0.wrapping_add(Self::ATTEMPT))
+    }
+
+    /// Whether `other` was abandoned for this directory, directly or not.
+    #[must_use]
+    pub fn succeeds(self, other: Self) -> bool {
+        let distance = self.0.wrapping_sub(other.0);
+        distance.cast_signed() > 0 && distance.is_multiple_of(Self::ATTEMPT)
+    }
+}
+
 impl Timeline {
     /// The timeline of restored data until their members have formed a cluster, and have agreed on
     /// a random one.

@@ -129,6 +129,8 @@ pub enum Feature {
     Histories,
     /// Process ids in the handshake, and connecting to a peer at its request.
     Callbacks,
+    /// A member that starts over after an interrupted join gets the successor of its directory id.
+    RepeatedJoins,
 }
 
 impl Feature {
@@ -152,6 +154,7 @@ impl Feature {
             Self::Failover => Version(11),
             Self::Histories => Version(12),
             Self::Callbacks => Version(13),
+            Self::RepeatedJoins => Version(13),
         }
     }
 }

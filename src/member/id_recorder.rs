@@ -55,10 +55,11 @@ impl IdRecorder {
             return None;
         }
         let ids = members.iter().map(|member| MemberId(member.id));
-        let without_recorded_disk =
-            ids.filter(|id| !members.recorded().directory_ids.contains_key(id));
-        let new_disks: Vec<(MemberId, DirectoryId)> =
-            without_recorded_disk.filter_map(|id| Some((id, world.disk_of(id)?))).collect();
+        let recorded = &members.recorded().directory_ids;
+        let new_disks: Vec<(MemberId, DirectoryId)> = ids
+            .filter_map(|id| Some((id, world.disk_of(id)?)))
+            .filter(|(id, disk)| recorded.get(id).is_none_or(|it| disk.succeeds(*it)))
+            .collect();
         if members.log().is_some() {
             if new_disks.is_empty() {
                 return None;

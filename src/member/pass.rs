@@ -366,6 +366,7 @@ impl<W: World> Member<W> {
             term: self.driver.node().term(),
             leader,
             committed: self.driver.node().committed(),
+            last_index: self.driver.node().last_index(),
             sizes: self.driver.statistics(),
             is_disk_full: self.upkeep.space.is_full(),
             refuses_growth: self.health.refuses_growth,

@@ -15,6 +15,7 @@ pub struct Published {
     pub term: Term,
     pub leader: Option<MemberId>,
     pub committed: Index,
+    pub last_index: Index,
     pub serving: ServingState,
     pub sizes: EngineStatistics,
     /// Whether the disk has no free space for the log or the next checkpoint. With a full log, this
@@ -44,6 +45,7 @@ impl Published {
             term: store.term(),
             leader: None,
             committed: store.applied(),
+            last_index: store.applied(),
             serving: ServingState::default(),
             sizes: store.statistics(),
             is_disk_full: false,

@@ -67,7 +67,8 @@ pub enum RunError {
     NotAMember { cluster: String },
     #[error(
         "--force-new-cluster: a majority of this cluster runs, so there would be two clusters that take writes. Start this member \
-         without the flag; or, to go on with its data alone, stop the other members first"
+         without the flag; or, to go on with its data alone, stop the other members first. If this is a copy for a drill, start its \
+         original first"
     )]
     MajorityRuns,
     #[error(

@@ -52,7 +52,7 @@ pub struct Identify {
     /// one, its history stays.
     #[prost(fixed64, tag = "2")]
     after: u64,
-    /// Directory ids by member. A member that already has one keeps it.
+    /// Directory ids by member. A member that already has one keeps it, unless this succeeds it.
     #[prost(btree_map = "fixed64, fixed64", tag = "3")]
     directory_ids: BTreeMap<u64, u64>,
     #[prost(message, optional, tag = "4")]
@@ -129,7 +129,7 @@ impl Identify {
             )?;
         }
         for (member, directory_id) in self.directory_ids() {
-            if !recorded.directory_ids.contains_key(&member) {
+            if recorded.directory_ids.get(&member).is_none_or(|it| directory_id.succeeds(*it)) {
                 record_directory_id(engine, member, directory_id)?;
             }
         }

@@ -86,7 +86,11 @@ impl HandshakeIdentity {
         let mut verdict = Ok(());
         for (&member, &peer_knows) in &peer_identity.directory_ids {
             let Some(&self_knows) = self.directory_ids.get(&member) else { continue };
-            if self_knows == peer_knows {
+            // Others may not know yet that a member has started over, but it must not go back.
+            if self_knows == peer_knows
+                || (member != own_id && peer_knows.succeeds(self_knows))
+                || (member != peer_id && self_knows.succeeds(peer_knows))
+            {
                 continue;
             }
             if member == own_id {

@@ -74,6 +74,9 @@ pub struct RunningMember {
     #[serde(rename = "founding")]
     pub bootstrap: Option<BootstrapDecision>,
     pub has_leader: bool,
+    /// The end of its log. Earlier releases do not send it.
+    #[serde(default)]
+    pub last_index: u64,
     /// The member has stopped raft, so it is part of no quorum.
     #[serde(default)]
     pub is_superseded: bool,
@@ -120,6 +123,7 @@ impl RunningMember {
             handshake_identity: record
                 .handshake_identity(identity.member, TermNonces::of(published)),
             bootstrap: record.bootstrap.clone(),
+            last_index: published.last_index.0,
             has_leader: published.leader.is_some(),
             is_superseded: record.encounters.superseded.is_some(),
             version: view.members().version().0,

@@ -7,6 +7,7 @@
 //! before anything is sent.
 
 mod joining;
+mod repeated_join;
 mod wait;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use urd_base::ids::{ClusterId, MemberId};
 use urd_base::random::SplitMix64;
 use urd_store::members::Member;
 
+use self::repeated_join::RepeatedJoin;
 pub use self::wait::Wait;
 use super::bootstrap::{Ballot, BootstrapDecision, Vote};
 use super::messages::{AdmissionRequest, AdmissionResponse, BootstrapPeer, RunningMember};
@@ -124,6 +126,7 @@ pub struct Newcomer {
     /// Peers that have reported that they do not run raft. A restorer does not wait for them again.
     known_not_running: BTreeSet<MemberId>,
     has_met_cluster: bool,
+    repeated_join: RepeatedJoin,
 }
 
 impl Newcomer {
@@ -149,6 +152,7 @@ impl Newcomer {
             quorum_replied_at: None,
             known_not_running: BTreeSet::new(),
             has_met_cluster: false,
+            repeated_join: RepeatedJoin::default(),
         }
     }
 

@@ -146,11 +146,14 @@ impl DirectoryIdentity {
         HandshakeIdentity { standing, ..self.handshake_identity(own, TermNonces::of(published)) }
     }
 
-    /// Records the directory id of `peer`, unless one is known. `handshake_identity` must have
-    /// passed [`HandshakeIdentity::check`].
+    /// Records the directory id of `peer`. `handshake_identity` must have passed
+    /// [`HandshakeIdentity::check`].
     pub fn record_peer_disk(&mut self, peer: MemberId, handshake_identity: &HandshakeIdentity) {
         if let Some(directory_id) = handshake_identity.directory_ids.get(&peer) {
-            self.directory_ids.entry(peer).or_insert(*directory_id);
+            let known = self.directory_ids.entry(peer).or_insert(*directory_id);
+            if directory_id.succeeds(*known) {
+                *known = *directory_id;
+            }
         }
     }
 
@@ -170,7 +173,11 @@ impl DirectoryIdentity {
             *self = Self { encounters: self.encounters.clone(), ..Self::new(self.directory_id) };
         }
         self.log = Some(log);
-        self.directory_ids.extend(&recorded.directory_ids);
+        for (&member, &directory_id) in &recorded.directory_ids {
+            if !self.directory_ids.get(&member).is_some_and(|known| known.succeeds(directory_id)) {
+                self.directory_ids.insert(member, directory_id);
+            }
+        }
     }
 
     /// Writes the bootstrap decision into the initial store. A store without members is left

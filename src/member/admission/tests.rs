@@ -407,3 +407,38 @@ fn an_interrupted_join_may_be_repeated_if_no_quorum_has_depended_on_it() {
         }
     }
 }
+
+#[test]
+fn a_third_voter_starts_over_once_the_others_have_all_that_it_has_acknowledged() {
+    let reply = |id, (term, applied, last_index)| {
+        let Ok(AdmissionResponse::Running(mut member)) = running(id, &[(1, 7)]) else {
+            unreachable!()
+        };
+        member.handshake_identity.nonces = nonces(applied, term, &[]);
+        let member = RunningMember { has_leader: true, last_index, version: 13, ..member };
+        Ok(AdmissionResponse::Running(member))
+    };
+    let mut own = newcomer(1, 10, false);
+    let mut attempt = |leader, follower| {
+        own.begin();
+        own.receive(vec![reply(2, leader), reply(3, follower)], Duration::ZERO, |_| None)
+    };
+    for follower in [(4, 20, 20), (5, 18, 18), (5, 19, 20)] {
+        assert_eq!(attempt((5, 20, 20), follower), NewcomerStep::Wait(Wait::LaggingVoters));
+    }
+    // Later writes do not postpone it.
+    assert!(matches!(attempt((5, 28, 30), (5, 20, 25)), NewcomerStep::Admitted(_)));
+    assert_eq!(own.record().directory_id, DirectoryId(7).successor());
+}
+
+#[test]
+fn an_abandoned_directory_is_refused_by_those_who_know_its_successor() {
+    let (old, new) = (u64::MAX, DirectoryId(u64::MAX).successor().successor().0);
+    for (peer, known, presented, agrees) in
+        [(1, old, new, true), (1, new, old, false), (3, old, new, true), (3, new, old, true)]
+    {
+        let [own, other] = [known, presented].map(|disk| identity(Some(LOG), &[(1, disk)]));
+        assert_eq!(own.check(MemberId(2), MemberId(peer), &other).is_ok(), agrees);
+        assert_eq!(other.check(MemberId(peer), MemberId(2), &own).is_ok(), agrees);
+    }
+}

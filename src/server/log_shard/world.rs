@@ -91,7 +91,8 @@ struct AuthSummary {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct RecordedSummary {
     has_log_id: bool,
-    directory_ids: usize,
+    /// A checksum.
+    directory_ids: u64,
     newest_nonce: Option<TermNonce>,
 }
 
@@ -102,7 +103,7 @@ impl LastPublished {
         Self {
             recorded: RecordedSummary {
                 has_log_id: recorded.log.is_some(),
-                directory_ids: recorded.directory_ids.len(),
+                directory_ids: recorded.directory_ids.values().fold(0, |sum, id| sum ^ id.0),
                 newest_nonce: recorded.nonces.last().copied(),
             },
             logged_nonce: published.unapplied_nonces.last().or(recorded.nonces.last()).copied(),

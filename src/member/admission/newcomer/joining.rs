@@ -7,6 +7,7 @@ use urd_base::ids::MemberId;
 use urd_base::version::{Feature, Version};
 use urd_store::members::{Member, has_run};
 
+use super::repeated_join::Forgetting;
 use super::wait::{Absence, Wait};
 use super::{Admitted, Newcomer, NewcomerRole, NewcomerStep};
 use crate::admission::handshake_identity::{describe_log, may_be_same_log};
@@ -30,8 +31,10 @@ impl Newcomer {
             .directory_ids
             .get(&own_identity.member)
             .is_some_and(|it| *it != self.record.directory_id);
-        if has_same_data && !knows_other_disk {
-            return None;
+        if has_same_data {
+            const REMEDY: &str = "it knows this member with another data directory. Move this one away, and replace the member \
+                with `member remove` and `member add`; or stop all members, and restore all again";
+            return knows_other_disk.then(|| Absence::Other(REMEDY.to_owned()));
         }
         let log = describe_log(member.handshake_identity.log);
         Some(Absence::Other(format!(
@@ -84,13 +87,29 @@ impl Newcomer {
         } else {
             !known_disks.iter().all(is_own_disk)
         };
-        let can_be_replaced = may_replace_itself && members.iter().any(|member| member.has_leader);
+        let has_successors = Version(most_advanced.version).has(Feature::RepeatedJoins);
+        // Before that version, only a replacement shuts out the former directory.
+        let prefers_replacement =
+            !has_successors && may_replace_itself && members.iter().any(|it| it.has_leader);
         let was_added = bootstrap_disk.is_none();
-        if was_added && !can_be_replaced && may_forget_its_disk(own_member, most_advanced, &members)
+        let newest_disk =
+            known_disks.iter().copied().reduce(|a, b| if b.succeeds(a) { b } else { a });
+        if let Some(former) = newest_disk
+            && ran_on_other_disk
+            && was_added
+            && !prefers_replacement
         {
-            // This directory continues any former one, like an older copy of it.
-            self.record.directory_id = *known_disks.first().unwrap_or(&self.record.directory_id);
-            return self.admit(id, most_advanced, &members);
+            match self.repeated_join.judge(own_member, most_advanced, &members) {
+                Forgetting::Safe => {
+                    self.record.directory_id =
+                        if has_successors { former.successor() } else { former };
+                    return self.admit(id, most_advanced, &members);
+                }
+                Forgetting::Later if !may_replace_itself => {
+                    return NewcomerStep::Wait(Wait::LaggingVoters);
+                }
+                Forgetting::Later | Forgetting::Unsafe => {}
+            }
         }
         if ran_on_other_disk && may_replace_itself {
             return self.request_rejoin(
@@ -213,20 +232,6 @@ fn members_of_joinable_log(mut running: Vec<RunningMember>) -> Option<Vec<Runnin
     let all_have_same_log =
         running.iter().all(|one| running.iter().all(|other| have_same_log(one, other)));
     all_have_same_log.then_some(running)
-}
-
-/// Whether `own` has never served, and whatever it did during an interrupted join can be forgotten.
-/// A learner is in no quorum. With an even number of voters, any two quorums share another member
-/// too. All voters must respond, because a silent leader may have a later member list.
-fn may_forget_its_disk(
-    own: &Member,
-    most_advanced: &RunningMember,
-    responders: &[RunningMember],
-) -> bool {
-    let voters = most_advanced.members.iter().filter(|voter| !voter.is_learner).count();
-    !has_run(own)
-        && (own.is_learner || voters % 2 == 0)
-        && all_other_voters_respond(MemberId(own.id), most_advanced, responders)
 }
 
 /// The voters that are not among the `responders`. `None` if they are a quorum.

@@ -25,6 +25,8 @@ pub enum Wait {
     Snapshot,
     /// The members that ran do not respond any more.
     ClusterUnreachable,
+    /// A quorum may still depend on a former directory of this member.
+    LaggingVoters,
 }
 
 /// Why a peer does not take part in the bootstrap.
@@ -66,13 +68,17 @@ impl fmt::Display for Wait {
                 Ok(())
             }
             Self::DifferentBackups => f.write_str(
-                "the members were restored from different backups, with different --bump-revision, or only some by \
+                "the members were restored from different backups, with different tools or --bump-revision, or only some by \
                  --restore-from: restore all from the same one, in the same way",
             ),
             Self::DifferentLogs => f.write_str(
                 "the running members have different histories: stop those whose data shall not count. See docs/histories.md",
             ),
             Self::ClusterUnreachable => f.write_str("no other member responds any more"),
+            Self::LaggingVoters => f.write_str(
+                "this member has begun to join with another data directory, and can start over once the other voters have \
+                 caught up with a leader. If they cannot, replace it with `member remove` and `member add`",
+            ),
             Self::Snapshot => f.write_str("the members that respond have no data yet"),
         }
     }

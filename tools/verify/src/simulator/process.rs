@@ -135,6 +135,7 @@ impl Process {
             term: driver.node().term(),
             leader: None,
             committed: driver.node().committed(),
+            last_index: driver.node().last_index(),
             serving: ServingState::default(),
             sizes: driver.statistics(),
             is_disk_full: false,
