@@ -106,11 +106,22 @@ pub struct TakeoverReport {
     pub roll_call: Revision,
     /// The number by which a [`SwitchOrder`] names this process. Carriers of 0.3.0 have none.
     pub ticket: Option<u32>,
+    /// The raft term in which the member has changed to its program, or 0. Carriers of 0.3.0 do not
+    /// report it.
+    pub switch_term: Option<u64>,
 }
 
 impl TakeoverReport {
     pub fn new(runs: MemberProgram, version: String, checks: Vec<TakeoverCheck>) -> Self {
-        Self { runs, version, checks, is_prepared: false, roll_call: Revision(0), ticket: None }
+        Self {
+            runs,
+            version,
+            checks,
+            is_prepared: false,
+            roll_call: Revision(0),
+            ticket: None,
+            switch_term: None,
+        }
     }
 
     pub fn is_ready(&self) -> bool {

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use tonic::{Code, Status};
 use urd_base::ids::{MemberId, Term};
-use urd_base::takeover::MemberProgram;
 use urd_base::throttle::Throttle;
 use urd_client::CALL_TIMEOUT;
 use urd_config::Config;
@@ -15,6 +14,7 @@ use super::decision::{Advice, Decider, Initiative, Observation, ObservedMember, 
 use super::peers;
 use super::session::{CarrierSession, ClusterKeys, LocalReport, client_endpoints};
 use crate::member_list::peer_urls;
+use crate::takeover::last_switch::LastSwitch;
 
 /// The pause between two rounds, and the one while the member waits for the others to be prepared.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -33,6 +33,7 @@ pub(super) struct Agent {
     config: Config,
     decider: Decider,
     started_at: Instant,
+    fork_warnings: Throttle,
     session: Option<CarrierSession>,
     /// The member that has answered the last read, with its term.
     last_responder_and_term: Option<(MemberId, Term)>,
@@ -48,6 +49,7 @@ impl Agent {
             config: config.clone(),
             decider: Decider::new(RandomState::new().hash_one(()), initiative),
             started_at: Instant::now(),
+            fork_warnings: Throttle::starting_at(Instant::now(), WARNING_INTERVAL),
             session: None,
             last_responder_and_term: None,
             committed_term: Term(0),
@@ -58,6 +60,8 @@ impl Agent {
     /// Publishes this member's report, and returns its next step. May also give an order.
     pub(super) fn poll_cluster(&mut self, mut local: LocalReport) -> Advice {
         local.report.ticket = Some(self.decider.ticket());
+        local.report.switch_term =
+            Some(LastSwitch::read(&self.config.data_dir, local.report.runs).term);
         let timeout = if local.report.is_prepared { TIMEOUT_WHILE_PREPARED } else { CALL_TIMEOUT };
         let keys = self
             .read_and_publish(&local, timeout)
@@ -74,9 +78,17 @@ impl Agent {
             is_cluster_up: keys.is_some(),
             // A restore drops the client URLs, and publishing them takes a quorum.
             is_unused_restore: !local.members.iter().any(has_run),
-            has_revert_key: keys.is_some_and(|it| it.last_ordered == Some(MemberProgram::Etcd)),
+            applied_term: local.applied_term,
         };
         let advice = self.decider.decide(&seen, self.started_at.elapsed());
+        if advice == Advice::StayApart && self.fork_warnings.admit() {
+            tracing::error!(
+                "most members run {}, but may have started on older copies, so this member does not follow them. To continue \
+                 with their data, move this member's directory away, and replace it with `member remove` and `member add`. To \
+                 continue with its data, stop all members, and start this one with --force-new-cluster",
+                local.report.runs.other()
+            );
+        }
         if let Some((order, session)) = self.decider.take_order_to_give().zip(self.session.as_ref())
         {
             tracing::info!("ordering the switch to {}", order.program);

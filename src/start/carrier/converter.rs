@@ -15,6 +15,7 @@ use super::child::RunningEtcd;
 use super::session::LocalReport;
 use crate::data_dir::free_bytes;
 use crate::takeover::ahead::{ConversionProgress, LiveConversion};
+use crate::takeover::last_switch::LastSwitch;
 use crate::takeover::{self, TakeoverError};
 
 /// Interval at which the facts are read.
@@ -46,6 +47,7 @@ pub(super) struct Converter<'a> {
     config: &'a Config,
     /// The report with the checks that do not change.
     report: TakeoverReport,
+    last_switch: LastSwitch,
     etcd_facts: Option<EtcdFacts>,
     conversion: Option<LiveConversion>,
     failure: Option<Failure>,
@@ -57,6 +59,7 @@ impl<'a> Converter<'a> {
     pub(super) fn new(config: &'a Config, report: TakeoverReport) -> Self {
         Self {
             config,
+            last_switch: LastSwitch::read(&config.data_dir, report.runs),
             report,
             etcd_facts: None,
             conversion: None,
@@ -205,6 +208,10 @@ impl<'a> Converter<'a> {
             members: facts.members.clone(),
             report,
             orders: facts.orders.clone(),
+            applied_term: self
+                .conversion
+                .as_ref()
+                .map_or(0, |it| self.last_switch.term_at(it.revision())),
         })
     }
 }

@@ -5,7 +5,8 @@
 //!
 //! 1. It has an order, and a majority of the voters is prepared or has switched. The order is a
 //!    [`SwitchOrder`] with its ticket, or its own `--takeover-after`.
-//! 2. A majority runs the other program, so this member is late.
+//! 2. A majority runs the other program, and has switched with all of this member's writes, so
+//!    this member is late.
 //! 3. Neither program has a majority, so the members that run etcd join those that run Urd. If the
 //!    last order was for etcd, they repeat it once the cluster works again.
 //!
@@ -39,8 +40,8 @@ pub(super) struct Observation<'a> {
     /// Whether the member's data were restored, and have had no quorum since. Its peers may still run
     /// the former cluster.
     pub(super) is_unused_restore: bool,
-    /// Whether the key of release 0.3.0 says that etcd was ordered last.
-    pub(super) has_revert_key: bool,
+    /// The term of the member's last applied entry, or a lower bound of it.
+    pub(super) applied_term: u64,
 }
 
 pub(super) struct ObservedMember {
@@ -69,6 +70,8 @@ fn is_majority(members: &[ObservedMember], counts: impl Fn(&ObservedMember) -> b
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Advice {
     Stay,
+    /// The majority runs the other program, perhaps with another history.
+    StayApart,
     /// Do all that shortens the switch, and then set [`TakeoverReport::is_prepared`].
     Prepare,
     Switch(Reason),
@@ -169,6 +172,7 @@ impl Decider {
         }
         let reason = reason_to_follow(seen).filter(|_| own.is_ready() && !seen.is_unused_restore);
         match (self.outnumbered.has_held(reason.is_some(), now, SETTLING_TIME), reason) {
+            (true, Some(Reason::Late)) if !is_continued_by_others(seen) => Advice::StayApart,
             (true, Some(reason)) => Advice::Switch(reason),
             _ if obeys => Advice::Prepare,
             _ => Advice::Stay,
@@ -197,9 +201,7 @@ impl Decider {
         let was_ordered = |program| seen.orders.iter().any(|it| it.program == program);
         let is_ready = |member: &ObservedMember| member.reports(TakeoverReport::is_ready);
         match self.initiative {
-            Some(Initiative::TakeOverAfter(delay))
-                if !was_ordered(Etcd) && !seen.has_revert_key =>
-            {
+            Some(Initiative::TakeOverAfter(delay)) if !was_ordered(Etcd) => {
                 let are_ready = seen.members.iter().all(is_ready);
                 let has_lapsed = self.some_unready.has_held(!are_ready, now, SETTLING_TIME);
                 let counts = are_ready || self.all_ready.0.is_some() && !has_lapsed;
@@ -216,6 +218,15 @@ impl Decider {
             _ => false,
         }
     }
+}
+
+/// Whether this member has applied nothing since its own switch, or another one has switched after
+/// its last entry.
+fn is_continued_by_others(seen: &Observation<'_>) -> bool {
+    let is_after =
+        |it: &TakeoverReport| it.switch_term.is_none_or(|term| term >= seen.applied_term);
+    let has_left_after = |it: &TakeoverReport| it.runs != seen.own.runs && is_after(it);
+    is_after(seen.own) || seen.members.iter().any(|it| it.reports(has_left_after))
 }
 
 fn reason_to_follow(seen: &Observation<'_>) -> Option<Reason> {

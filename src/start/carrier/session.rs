@@ -6,7 +6,7 @@ use futures_lite::future::block_on;
 use tonic::{Code, Status};
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::{LeaseId, MemberId, Revision, Term};
-use urd_base::takeover::{MemberProgram, SwitchOrder, TakeoverKeys, TakeoverReport};
+use urd_base::takeover::{SwitchOrder, TakeoverKeys, TakeoverReport};
 use urd_base::tls;
 use urd_base::url::Url;
 use urd_client::{Client, SourceCluster};
@@ -24,6 +24,7 @@ pub(super) struct LocalReport {
     pub(super) members: Vec<pb::Member>,
     pub(super) report: TakeoverReport,
     pub(super) orders: Vec<SwitchOrder>,
+    pub(super) applied_term: u64,
 }
 
 /// The client URLs of all members, this member's first.
@@ -37,7 +38,6 @@ pub(super) fn client_endpoints(local: &LocalReport) -> Vec<Url> {
 
 /// The cluster's keys, as of one linearizable read.
 pub(super) struct ClusterKeys {
-    pub(super) last_ordered: Option<MemberProgram>,
     roll_call: Revision,
     own_report: Option<TakeoverReport>,
     /// The report of each member, if it has one, in the order of [`LocalReport::members`].
@@ -90,7 +90,6 @@ impl CarrierSession {
         let report_of = |id| serde_json::from_slice(&find_key(keys.report(id))?.value).ok();
         let header = response.header.unwrap_or_default();
         Ok(ClusterKeys {
-            last_ordered: find_key(keys.order()).and_then(|it| MemberProgram::of_order(&it.value)),
             roll_call: Revision(find_key(keys.roll_call()).map_or(0, |it| it.mod_revision)),
             own_report: report_of(local.identity.member),
             reports: local.members.iter().map(|member| report_of(MemberId(member.id))).collect(),

@@ -110,8 +110,12 @@ impl RevertWatch {
         size: Measurement,
         is_prepared: bool,
     ) -> LocalReport {
-        let flags_outcome =
-            etcd_version.clone().map(|it| format!("the carried etcd {it} accepts them"));
+        // etcd would get the arguments of this process, and remove all other members.
+        let flags_outcome = if self.setup.config.force_new_cluster {
+            Err("restart this member without --force-new-cluster".to_owned())
+        } else {
+            etcd_version.clone().map(|it| format!("the carried etcd {it} accepts them"))
+        };
         let mut checks = vec![
             TakeoverCheck::new("flags", flags_outcome),
             checks::space_for_etcd(&self.setup.config, size.bytes),
@@ -126,6 +130,7 @@ impl RevertWatch {
                 is_prepared,
                 ..TakeoverReport::new(MemberProgram::Urd, urd_version, checks)
             },
+            applied_term: view.term().0,
             orders: view.auth().roles().filter_map(|it| SwitchOrder::of_role(it.name())).collect(),
         }
     }

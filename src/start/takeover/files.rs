@@ -9,6 +9,7 @@
 //! | `urd.reverting` | Urd's files while etcd's files are moved to their places |
 //! | `urd.reverted` | Urd's files after a revert, until the next take-over |
 //! | `.has-run-urd` | nothing. It outlasts the kept files, and disables `--takeover-after` |
+//! | `.last-switch` | the [term and revision](super::last_switch) at the last switch |
 //!
 //! A take-over is decided when `snap` becomes `etcd/snap`, and the way back when `snap/urd` becomes
 //! `urd.reverting`. All later steps can be repeated. The caller has locked the data directory.

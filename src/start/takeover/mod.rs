@@ -57,6 +57,7 @@
 pub(super) mod ahead;
 pub(super) mod error;
 mod files;
+pub(crate) mod last_switch;
 mod raft_end;
 pub mod revert;
 
@@ -69,6 +70,7 @@ use raft::eraftpb::HardState;
 use urd_base::identity::InitialMember;
 use urd_base::ids::MemberId;
 use urd_base::limits;
+use urd_base::takeover::MemberProgram;
 use urd_config::Config;
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::history::{self, Taken};
@@ -86,6 +88,7 @@ use urd_system::stop::Stop;
 use self::ahead::LiveConversion;
 pub use self::error::TakeoverError;
 use self::files::TakeOverPaths;
+use self::last_switch::LastSwitch;
 use self::raft_end::RaftEnd;
 use crate::admission::disk_file;
 use crate::data_dir::{DataDirError, etcd_paths, free_bytes, has_log, log_owner};
@@ -264,7 +267,10 @@ impl<'a> LockedEtcdData<'a> {
         });
         let entries = entries.collect::<Result<Vec<_>, _>>()?;
         let hard_state = HardState { commit: etcd_hard_state.commit, ..hard_state };
-        Ok(new_member.finish_with(Some(store), &hard_state, &entries)?)
+        let switch =
+            LastSwitch { to: MemberProgram::Urd, term: end.term, revision: store.revision() };
+        new_member.finish_with(Some(store), &hard_state, &entries)?;
+        Ok(switch.write(&self.config.data_dir)?)
     }
 
     /// Builds the member that Urd's own restore would have made, with etcd's ids and members.

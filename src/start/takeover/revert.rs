@@ -15,6 +15,7 @@ use futures_lite::future::block_on;
 use raft::eraftpb::{Entry, HardState};
 use thiserror::Error;
 use urd_base::ids::{Index, MemberId, Term};
+use urd_base::takeover::MemberProgram;
 use urd_config::Config;
 use urd_formats::etcd::import::EtcdFiles;
 use urd_formats::etcd::new_member::{self, RaftState};
@@ -26,6 +27,7 @@ use urd_wal::Offline;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
 use super::files::TakeOverPaths;
+use super::last_switch::LastSwitch;
 use super::raft_end::RaftEnd;
 use crate::admission::disk_file;
 use crate::bootstrap;
@@ -178,6 +180,8 @@ impl Revert {
         // The revision makes a carrier of 0.3.0 ignore the order that is still in the keys.
         raft_state.write(&state)?;
         replace(&state, REVERTED_REVISION_FILE, format!("{revision}\n").as_bytes())?;
+        LastSwitch { to: MemberProgram::Etcd, term: raft_state.term, revision }
+            .write(&self.paths.data_dir)?;
         self.paths.switch_to_etcd()?;
         Ok(self.paths.reverted_urd_dir())
     }

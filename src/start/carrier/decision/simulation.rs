@@ -119,7 +119,7 @@ impl Cluster {
             members: &members,
             is_cluster_up: serving.is_some(),
             is_unused_restore: false,
-            has_revert_key: false,
+            applied_term: 0,
         };
         carrier.advice = carrier.decider.decide(&seen, self.now);
         if let Some(order) = carrier.decider.take_order_to_give() {
@@ -289,7 +289,40 @@ fn a_restored_member_does_not_follow_its_former_cluster() {
             members,
             is_cluster_up: true,
             is_unused_restore,
-            has_revert_key: false,
+            applied_term: 0,
+        };
+        let mut decider = Decider::new(1, None);
+        decider.decide(&seen, Duration::ZERO);
+        assert_eq!(decider.decide(&seen, SETTLING_TIME), expected);
+    }
+}
+
+#[test]
+fn a_member_does_not_follow_a_majority_on_older_copies() {
+    let report = |runs, term| TakeoverReport {
+        switch_term: Some(term),
+        ..TakeoverReport::new(runs, String::new(), Vec::new())
+    };
+    let own = &report(Urd, 5);
+    for (applied_term, others_switch_term, expected) in [
+        (6, 0, Advice::StayApart),
+        (6, 4, Advice::StayApart),
+        (6, 6, Advice::Switch(Reason::Late)),
+        (5, 0, Advice::Switch(Reason::Late)),
+    ] {
+        let other = report(Etcd, others_switch_term);
+        let members = &[own, &other, &other].map(|it| ObservedMember {
+            is_voter: true,
+            report: Some(it.clone()),
+            responds_as: Some(it.runs),
+        });
+        let seen = Observation {
+            own,
+            orders: &[],
+            members,
+            is_cluster_up: true,
+            is_unused_restore: false,
+            applied_term,
         };
         let mut decider = Decider::new(1, None);
         decider.decide(&seen, Duration::ZERO);
