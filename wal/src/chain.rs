@@ -3,25 +3,31 @@
 use crate::disk::ReadDisk;
 use crate::error::OpenError;
 use crate::format::SegmentId;
+use crate::known_end::KnownEnd;
 use crate::recover::scan_segment;
-use crate::scan::{SegmentScan, TrailingBytes};
+use crate::scan::{Link, SegmentScan, TrailingBytes};
 use crate::segment::{LogFileName, list_in_order};
 
 /// The written segments outside the chain of links that ends in a given segment.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct Unchained {
     pub earlier: Vec<SegmentId>,
     /// Whether one of the `earlier` segments has a flaw other than a missing end.
     pub has_damage: bool,
     pub later: Vec<SegmentId>,
+    /// Whether the `later` segments branch off before the chain's end, so that they are of another
+    /// history. Otherwise they may continue the chain.
+    pub has_fork: bool,
 }
 
-/// Follows the links backwards from the segment `last`. `None` if that has no write.
+/// Follows the links backwards from the segment of the known end. `None` if that has no write.
 pub async fn unchained<D: ReadDisk>(
     disk: &D,
-    last: SegmentId,
+    KnownEnd { position, is_of_live_copy }: KnownEnd,
 ) -> Result<Option<Unchained>, OpenError> {
-    let mut found = Unchained { earlier: Vec::new(), has_damage: false, later: Vec::new() };
+    let last = position.segment;
+    let mut found = Unchained::default();
+    let mut next_link: Option<Link> = None;
     let mut oldest_link = None;
     for file in list_in_order(disk).await?.iter().rev() {
         let LogFileName::Segment(id) = LogFileName::parse(&file.name) else { continue };
@@ -29,7 +35,14 @@ pub async fn unchained<D: ReadDisk>(
         if segment.link.is_none() && segment.marker_after_end.is_none() {
             continue;
         }
+        if let Some(link) = next_link.filter(|_| id == last) {
+            let end = segment.end_position();
+            let is_at_end = link.previous_end == end && link.previous_crc == segment.last_crc();
+            let has_grown = is_of_live_copy && link.previous_end > end;
+            found.has_fork = link.previous_end.segment <= last && !is_at_end && !has_grown;
+        }
         if id > last {
+            next_link = segment.link;
             found.later.push(id);
         } else if id == last || oldest_link.is_some_and(|link| segment.cut_at_link(link)) {
             oldest_link = segment.link;

@@ -10,7 +10,8 @@ use urd_system::FileError;
 #[derive(Debug, Error)]
 pub enum DataDirError {
     #[error(
-        "data directory {0} is in use by another server: stop that one, or choose another --data-dir"
+        "data directory {0} is in use by another server: stop that one, or choose another --data-dir. To back up a running \
+         member, use `urdctl snapshot save`"
     )]
     InUse(PathBuf),
     #[error(
@@ -40,7 +41,7 @@ pub enum DataDirError {
     #[error(
         "{} holds no log, but a member was started with this data directory: {}. A member is `snap` and `wal` together. If the \
          log is lost, move member/snap away and keep it. Then put both back from the same backup, or remove the member from its \
-         cluster and add it again. As a last resort, `urdutl snapshot restore --skip-hash-check` on the old snap/db recovers the \
+         cluster and add it again. As a last resort, `urdutl snapshot restore --without-log` on the old snap/db recovers the \
          data up to the last checkpoint",
         directory.display(),
         missing_log_remedy(other)

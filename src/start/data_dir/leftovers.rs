@@ -30,11 +30,12 @@ use crate::admission::disk_file;
 /// The files beside a complete copy of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Leftovers {
-    /// The names of the segments before the copy's log. Its checkpoint makes them unnecessary.
+    /// The names of the segments before the copy's log, which its checkpoint makes unnecessary, and
+    /// of those from a history that has branched off it, as in a drill.
     pub(crate) earlier_segments: Vec<String>,
     /// Whether damage may be what has cut these segments off.
     pub(crate) has_damage: bool,
-    /// The names of the segments after the copy's log.
+    /// The names of the segments that may continue the copy's log.
     pub(crate) later_segments: Vec<String>,
 }
 
@@ -43,13 +44,17 @@ impl Leftovers {
     pub(super) fn find(state_dir: &Path, log: &Path, has_several_tokens: bool) -> Option<Self> {
         let end = log_end::read(state_dir).ok()?;
         let last = end.position.segment;
-        let mut found = block_on(unchained(&ReadOnlyDisk::new(log), last)).ok()??;
+        let mut found = block_on(unchained(&ReadOnlyDisk::new(log), end)).ok()??;
         // A running member may have begun its next segment during the copy. A later start would have
         // begun a small one.
         let next = SegmentId(last.0.saturating_add(1));
         let next_bytes = fs::metadata(log.join(file_name(next))).map_or(0, |it| it.len());
         if end.is_of_live_copy && found.later == [next] && next_bytes == u64::from(SEGMENT_BYTES) {
             found.later.clear();
+        }
+        // The segment with the proof of the fork comes last, in case the move is interrupted.
+        if has_several_tokens && found.has_fork {
+            found.earlier.append(&mut found.later);
         }
         let leftovers = Self {
             earlier_segments: found.earlier.into_iter().map(file_name).collect(),

@@ -130,6 +130,10 @@ impl LogEndFile {
     /// Opens or creates the file, and records that the log is durable up to `end`.
     pub fn create(state_dir: &Path, end: LogPosition) -> io::Result<Self> {
         let path = state_dir.join(LOG_END);
+        // A backup that consists of hard links must keep its own end.
+        if fs::metadata(&path).is_ok_and(|file| file.nlink() > 1) {
+            fs::remove_file(&path)?;
+        }
         let file = File::options().write(true).create(true).truncate(false).open(path)?;
         let created = Self { recorded_id: file_id(&file.metadata()?), file };
         created.write(end)?;

@@ -164,8 +164,12 @@ pub(crate) fn pairing(state_dir: &Path, log: &Path) -> Pairing {
     let kept_pair = state_files
         .iter()
         .find_map(|own| Some([own, log_files.iter().find(|it| are_pair(own, it))?]));
+    // Among several whole copies, the token of an interrupted refresh is only another leftover. The
+    // caller still checks that checkpoint and log fit together.
+    let has_partner = |own: &PathBuf| all_of_state.iter().any(|it| are_pair(it, own));
+    let are_logs_whole = log_files.len() > 1 && log_files.iter().all(has_partner);
     match kept_pair {
-        Some(kept) if unpaired.is_none() => {
+        Some(kept) if unpaired.is_none() || are_logs_whole => {
             let surplus = state_files.iter().chain(&log_files).filter(|it| !kept.contains(it));
             Pairing::WholeCopies(surplus.cloned().collect())
         }

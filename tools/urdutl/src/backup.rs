@@ -20,34 +20,41 @@ use crate::member::{Directories, OfflineMember, check_store};
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MissingLog {
     Refuse,
+    /// Accepts a lone checkpoint file of an earlier release, as `--skip-hash-check` always has.
+    RefuseForMember,
     Warn,
 }
 
 /// Opens a backup, or a member's data, as an etcd database.
 pub(crate) fn open(file: &Path, missing_log: MissingLog) -> Result<Database, Failure> {
-    let not_etcd_error = match Database::open(file) {
-        Err(error @ EtcdFileError::NotEtcd(_)) => error,
-        opened => return opened.map_err(|error| file_failure(file, error)),
-    };
     let directory = urd_base::files::parent(file);
     let data_dir = directory.join("../..");
-    // `scp -r` replaces the link by a copy of its target.
+    // `scp -r` replaces the link by a copy of its target, and `rsync -r` leaves it out.
     let is_member_link = file.ends_with("db") && is_beside_member(directory);
+    let not_etcd_error = match Database::open(file) {
+        Err(error @ EtcdFileError::NotEtcd(_)) => error,
+        Err(error) if is_member_link && !file.exists() => error,
+        opened => return opened.map_err(|error| file_failure(file, error)),
+    };
     let directories = Directories { data_dir, wal_dir: None };
     let member = if is_member_link { Some(OfflineMember::open(&directories)?) } else { None };
     let has_log = |member: &OfflineMember| member.log_dir.read_dir().is_ok_and(|it| it.count() > 0);
     let mut store = match member.as_ref() {
         Some(member) if has_log(member) => member.recovered_store()?,
-        Some(member) => accept_without_log(file, member.checkpoint_store()?, missing_log)?,
+        Some(member) => {
+            accept_without_log(file, member.checkpoint_store()?, missing_log == MissingLog::Warn)?
+        }
         None => {
             // A copy of a checkpoint file has all data only if an earlier release wrote it.
             // Otherwise it only lists other files.
             let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             let disk = ReadOnlyDisk::new(directory);
             match block_on(storage::read_checkpoint_file(&disk, name))? {
-                CheckpointFile::Whole(engine) => {
-                    accept_without_log(file, Store::open(*engine)?, missing_log)?
-                }
+                CheckpointFile::Whole(engine) => accept_without_log(
+                    file,
+                    Store::open(*engine)?,
+                    missing_log != MissingLog::Refuse,
+                )?,
                 CheckpointFile::List => return Err(manifest_only_failure(file)),
                 CheckpointFile::Unknown => return Err(file_failure(file, not_etcd_error)),
             }
@@ -65,20 +72,17 @@ fn is_beside_member(snap: &Path) -> bool {
     ["urd", "../urd"].iter().any(|state| snap.join(state).exists())
 }
 
-fn accept_without_log(
-    file: &Path,
-    store: Store,
-    missing_log: MissingLog,
-) -> Result<Store, Failure> {
+fn accept_without_log(file: &Path, store: Store, is_allowed: bool) -> Result<Store, Failure> {
     let file = file.display();
     let revision = store.view().revision();
     let text = format!(
         "{file} is a checkpoint of Urd at revision {revision}, and lacks the later writes, which are in the member's log"
     );
-    if missing_log == MissingLog::Refuse {
+    if !is_allowed {
         return Err(Failure::Unusable(format!(
             "{text}. For a backup, use `etcdctl snapshot save`, or copy member/snap and member/wal of a stopped member. \
-             `snapshot restore --skip-hash-check` restores this file as it is"
+             If the member has run with --wal-dir, make member/wal a link to that directory. `snapshot restore --without-log` \
+             restores this file as it is"
         )));
     }
     complain(&format!("warning: {text}"));

@@ -49,6 +49,9 @@ pub(crate) struct RestoreArgs {
     /// Do not compare the file with the hash at its end. A copy of a member's database has none
     #[arg(long)]
     skip_hash_check: bool,
+    /// Restore a member of Urd whose log is lost. The writes since its last checkpoint are missing
+    #[arg(long)]
+    without_log: bool,
     /// Add this to the newest revision, so that clients never see a revision from after the backup
     /// again
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
@@ -132,7 +135,13 @@ fn restore_backup(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
     let target = args.target.resolve()?;
     let data_dir = target.data_dir.display().to_string();
     let to_failure = |error| file_failure(&args.file, error);
-    let missing_log = if args.skip_hash_check { MissingLog::Warn } else { MissingLog::Refuse };
+    let missing_log = if args.without_log {
+        MissingLog::Warn
+    } else if args.skip_hash_check {
+        MissingLog::RefuseForMember
+    } else {
+        MissingLog::Refuse
+    };
     let database = backup::open(&args.file, missing_log)?;
     let checks_hash = !args.skip_hash_check;
     if checks_hash && !has_hash(&database) {

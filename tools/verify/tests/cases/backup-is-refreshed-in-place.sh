@@ -36,6 +36,18 @@ for first_copy in stopped running; do
     serve && has_newest "the next start" && stop
 done
 
+# A drill on the backup of a running member leaves segments with higher numbers than the member's own.
+serve && urdctl put key old >/dev/null
+copy_running() { kill -STOP "$original" && cp -a "$T/data/." "$T/backup"; kill -CONT "$original"; }
+original=$pid && copy_running
+for _ in 1 2; do
+    member --data-dir "$T/backup" --listen-client-urls http://127.0.0.1:2479 --listen-peer-urls http://127.0.0.1:2480
+    C=2479 healthy && stop || wrong "no drill: $(last_words)"
+done
+urdctl put key new >/dev/null && pid=$original && stop
+cp -a "$T/data/." "$T/backup" && rm -r "$T/data" && mv "$T/backup" "$T/data"
+serve && has_newest "the backup after a drill" && stop
+
 # A drill on the backup leaves a checkpoint with the same indexes and terms, which the refresh skips.
 cp -a "$T/data" "$T/backup"
 serve --data-dir "$T/backup" && urdctl put key drill >/dev/null && urdctl defrag >/dev/null && stop

@@ -22,7 +22,10 @@ serves value
 
 reset_to stopped && rm -r "$MEMBER/wal"
 refused 'holds no log'
-mv "$T/data" "$T/rest" && restore --skip-hash-check "$T/rest/member/snap/db"
+mv "$T/data" "$T/rest"
+! "${URD%/*}/urdutl" snapshot restore --skip-hash-check "$T/rest/member/snap/db" --data-dir "$T/data" 2>"$T/out" &&
+    grep -q -- --without-log "$T/out" || wrong "a restore drops the log without being asked"
+restore --without-log "$T/rest/member/snap/db"
 serves value
 
 # The log of a restored member does not reach back to its first write.

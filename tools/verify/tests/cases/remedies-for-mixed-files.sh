@@ -53,8 +53,6 @@ serves new
 
 # One refresh of a backup is interrupted after `snap`, and the next one is complete.
 mv "$T/data" "$T/newest" && reset_to old && cp -a "$T/new/member/snap" "$MEMBER" && cp -a "$T/newest/." "$T/data"
-refused 'has no partner in the other.*move this file away'
-move_away "$(printed '/[^" ]+(?= has no partner)')"
 serves new
 
 reset_to new && cp -a "$T/old/member/wal" "$MEMBER"
