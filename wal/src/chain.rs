@@ -33,13 +33,16 @@ pub async fn unchained<D: ReadDisk>(
         let LogFileName::Segment(id) = LogFileName::parse(&file.name) else { continue };
         let mut segment = scan_segment(disk, file, id)?;
         if segment.link.is_none() && segment.marker_after_end.is_none() {
+            // No later start writes to a segment that a stopped member has left empty.
+            let is_linked = next_link.is_some_and(|link| link.previous_end.segment == id);
+            found.has_fork |= is_linked && id > last && !is_of_live_copy;
             continue;
         }
         if let Some(link) = next_link.filter(|_| id == last) {
             let end = segment.end_position();
             let is_at_end = link.previous_end == end && link.previous_crc == segment.last_crc();
             let has_grown = is_of_live_copy && link.previous_end > end;
-            found.has_fork = link.previous_end.segment <= last && !is_at_end && !has_grown;
+            found.has_fork |= link.previous_end.segment <= last && !is_at_end && !has_grown;
         }
         if id > last {
             next_link = segment.link;

@@ -60,8 +60,8 @@ impl Agent {
     /// Publishes this member's report, and returns its next step. May also give an order.
     pub(super) fn poll_cluster(&mut self, mut local: LocalReport) -> Advice {
         local.report.ticket = Some(self.decider.ticket());
-        local.report.switch_term =
-            Some(LastSwitch::read(&self.config.data_dir, local.report.runs).term);
+        let last_switch = LastSwitch::read(&self.config.data_dir, local.report.runs);
+        local.report.switch_term = Some(last_switch.term);
         let timeout = if local.report.is_prepared { TIMEOUT_WHILE_PREPARED } else { CALL_TIMEOUT };
         let keys = self
             .read_and_publish(&local, timeout)
@@ -79,6 +79,8 @@ impl Agent {
             // A restore drops the client URLs, and publishing them takes a quorum.
             is_unused_restore: !local.members.iter().any(has_run),
             applied_term: local.applied_term,
+            has_later_revert: keys
+                .is_some_and(|it| it.revert_ordered_at > Some(last_switch.revision)),
         };
         let advice = self.decider.decide(&seen, self.started_at.elapsed());
         if advice == Advice::StayApart && self.fork_warnings.admit() {

@@ -42,6 +42,8 @@ pub(super) struct Observation<'a> {
     pub(super) is_unused_restore: bool,
     /// The term of the member's last applied entry, or a lower bound of it.
     pub(super) applied_term: u64,
+    /// Whether the cluster's keys show a revert that was ordered after this member's last switch.
+    pub(super) has_later_revert: bool,
 }
 
 pub(super) struct ObservedMember {
@@ -226,7 +228,11 @@ fn is_continued_by_others(seen: &Observation<'_>) -> bool {
     let is_after =
         |it: &TakeoverReport| it.switch_term.is_none_or(|term| term >= seen.applied_term);
     let has_left_after = |it: &TakeoverReport| it.runs != seen.own.runs && is_after(it);
-    is_after(seen.own) || seen.members.iter().any(|it| it.reports(has_left_after))
+    // The former etcd does not report, so its data are the only evidence.
+    let has_no_carriers = !seen.members.iter().any(|it| it.reports(|it| it.runs == Etcd));
+    is_after(seen.own)
+        || seen.members.iter().any(|it| it.reports(has_left_after))
+        || seen.own.runs == Urd && has_no_carriers && seen.has_later_revert
 }
 
 fn reason_to_follow(seen: &Observation<'_>) -> Option<Reason> {

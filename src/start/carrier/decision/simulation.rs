@@ -120,6 +120,7 @@ impl Cluster {
             is_cluster_up: serving.is_some(),
             is_unused_restore: false,
             applied_term: 0,
+            has_later_revert: false,
         };
         carrier.advice = carrier.decider.decide(&seen, self.now);
         if let Some(order) = carrier.decider.take_order_to_give() {
@@ -290,6 +291,7 @@ fn a_restored_member_does_not_follow_its_former_cluster() {
             is_cluster_up: true,
             is_unused_restore,
             applied_term: 0,
+            has_later_revert: false,
         };
         let mut decider = Decider::new(1, None);
         decider.decide(&seen, Duration::ZERO);
@@ -323,6 +325,7 @@ fn a_member_does_not_follow_a_majority_on_older_copies() {
             is_cluster_up: true,
             is_unused_restore: false,
             applied_term,
+            has_later_revert: false,
         };
         let mut decider = Decider::new(1, None);
         decider.decide(&seen, Duration::ZERO);

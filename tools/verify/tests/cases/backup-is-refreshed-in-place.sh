@@ -4,10 +4,11 @@
 . "$(dirname "$0")/preamble.sh"
 PATH=$(dirname "$URD"):$PATH
 segments() { ls "$1/member/wal" | grep segment; }
-# Writes until the member has trimmed every segment of the backup.
+# Writes until the member has trimmed every segment of the backup. After a restart, that includes the small segment that continues them.
 outdate_backup() {
+    local old=$({ segments "$T/backup"; find "$T/data/member/wal" -name '*.segment' -size -5M -printf '%f\n'; } | sort -u)
     for _ in {1..400}; do
-        [ -n "$(comm -12 <(segments "$T/data") <(segments "$T/backup"))" ] || return 0
+        [ -n "$(comm -12 <(segments "$T/data") <(echo "$old"))" ] || return 0
         head -c 1400000 /dev/urandom | urdctl put filler >/dev/null || wrong "a put fails"
     done
     wrong "the log is not trimmed"
