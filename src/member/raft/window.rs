@@ -323,6 +323,10 @@ mod tests {
         let mut window = window();
         window.append(&[entry(1, 1, 1), entry(2, 1, 1), entry(3, 1, 1)]);
         window.shrink(Index(2), 0, 0);
+        assert_eq!((window.first_index().unwrap(), window.term(1).unwrap()), (1, 1));
+        let on_disk = window.entries(2, 4, None, context()).unwrap_err();
+        assert_eq!(on_disk, raft::Error::Store(StorageError::LogTemporarilyUnavailable));
+        window.forget_on_disk(Index(2));
         assert_eq!(window.first_index().unwrap(), 3);
         assert_eq!(window.term(2).unwrap(), 1, "the base keeps its term");
         let old = window.entries(2, 4, None, context()).unwrap_err();

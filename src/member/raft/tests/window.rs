@@ -83,6 +83,7 @@ fn any_leader_sends_missed_entries_from_disk_until_they_exceed_the_limit() {
         group.settle();
         group.check_equal();
         assert_eq!(group.output.contains("snapshot"), missed > CATCH_UP_ENTRIES);
+        put(&mut group, 1);
         assert_eq!([1, 2].map(|id| retains(&mut group, id)), [false; 2]);
     }
 }
