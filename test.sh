@@ -4,7 +4,7 @@
 #   ./test.sh             formatting, lints, documentation and tests, as in CI
 #   ./test.sh long        long runs, and upgrades from releases before the previous one
 #   ./test.sh kubernetes  the Helm chart and a migration from etcd, under a real kubelet
-#   ./test.sh kernels     older kernels and power cuts, under qemu; takes --cuts N and --seed N
+#   ./test.sh kernels     older kernels, arm64 and power cuts, under qemu; takes --cuts N and --seed N
 #
 # A test that lacks root or an optional program prints that it is skipped. With CI=true it fails instead.
 set -euo pipefail
@@ -71,6 +71,8 @@ kernels)
     run tools/kernels/run "$target/debug" power-cuts 5.10 xfs "${@:2}"
     run tools/kernels/run "$target/debug" power-cuts 6.1 ext4 "${@:2}"
     run tools/kernels/run "$target/debug" power-cuts 6.12 btrfs "${@:2}"
+    run tools/kernels/build-arm64
+    run tools/kernels/run "$target/arm64/aarch64-unknown-linux-gnu/debug" cluster 6.1-arm64
     ;;
 *)
     echo 'usage: ./test.sh [long | kubernetes | kernels]. For a quick check, run `cargo test --lib`.' >&2
