@@ -85,9 +85,9 @@ impl Agent {
         let advice = self.decider.decide(&seen, self.started_at.elapsed());
         if advice == Advice::StayApart && self.fork_warnings.admit() {
             tracing::error!(
-                "most members run {}, but may have started on older copies, so this member does not follow them. To continue \
-                 with their data, move this member's directory away, and replace it with `member remove` and `member add`. To \
-                 continue with its data, stop all members, and start this one with --force-new-cluster",
+                "most members run {}, and nothing shows that they have this member's writes, so it does not follow them. If they \
+                 were put back on older copies, stop this member and keep its data. Otherwise stop it and switch it by hand: see \
+                 docs/exchange.md",
                 local.report.runs.other()
             );
         }

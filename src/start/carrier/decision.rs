@@ -74,6 +74,8 @@ pub(super) enum Advice {
     Stay,
     /// The majority runs the other program, perhaps with another history.
     StayApart,
+    /// Its reports show that it has another history.
+    Stop,
     /// Do all that shortens the switch, and then set [`TakeoverReport::is_prepared`].
     Prepare,
     Switch(Reason),
@@ -116,6 +118,7 @@ pub(super) struct Decider {
     ordered: Since,
     confirmed: Since,
     outnumbered: Since,
+    forked: Since,
     all_ready: Since,
     some_unready: Since,
 }
@@ -133,6 +136,7 @@ impl Decider {
             ordered: Since::default(),
             confirmed: Since::default(),
             outnumbered: Since::default(),
+            forked: Since::default(),
             all_ready: Since::default(),
             some_unready: Since::default(),
         }
@@ -173,8 +177,13 @@ impl Decider {
             return Advice::Switch(Reason::Ordered);
         }
         let reason = reason_to_follow(seen).filter(|_| own.is_ready() && !seen.is_unused_restore);
+        let is_apart = reason == Some(Reason::Late) && !is_continued_by_others(seen);
+        let has_reports = is_majority(seen.members, |it| it.reports(|it| it.runs != own.runs));
+        if self.forked.has_held(is_apart && has_reports, now, SETTLING_TIME) {
+            return Advice::Stop;
+        }
         match (self.outnumbered.has_held(reason.is_some(), now, SETTLING_TIME), reason) {
-            (true, Some(Reason::Late)) if !is_continued_by_others(seen) => Advice::StayApart,
+            (true, _) if is_apart => Advice::StayApart,
             (true, Some(reason)) => Advice::Switch(reason),
             _ if obeys => Advice::Prepare,
             _ => Advice::Stay,

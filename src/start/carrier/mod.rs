@@ -21,6 +21,7 @@
 //! `decision` has the rules, also for members that are late.
 
 mod agent;
+mod apart;
 mod checks;
 mod child;
 mod converter;
@@ -81,6 +82,7 @@ impl Carrier {
     /// Runs etcd or Urd, and switches between them, until a signal or until the program ends.
     pub fn run(mut self, serve: steps::Serve<'_>) -> Result<ExitCode, CarrierError> {
         let stop = Stop::on_signals().map_err(SystemError::Signals)?;
+        apart::check(&self.0.config)?;
         // Data converted while etcd was running. Urd's startup completes the conversion.
         let mut converted_data = None;
         let mut initiative = None;
@@ -115,7 +117,7 @@ impl Carrier {
                     let revert_result = with_urd::revert(&self.0.config, committed_term);
                     restart(&stop, revert_result.as_ref().err().map(|error| error as _))
                 }
-                _ => Ok(ExitCode::SUCCESS),
+                _ => apart::check(&self.0.config).map(|()| ExitCode::SUCCESS),
             },
         }
     }

@@ -12,11 +12,11 @@ use urd_config::Config;
 use urd_system::stop::{POLL_INTERVAL, Stop};
 
 use super::agent::{Agent, SWITCH_DELAY, pause_after};
-use super::checks;
 use super::converter::Converter;
 use super::decision::{Advice, Initiative, Reason};
 use super::session::LocalReport;
 use super::setup::{CarrierError, CarrierSetup};
+use super::{apart, checks};
 use crate::takeover;
 use crate::takeover::ahead::{ConversionProgress, LiveConversion};
 
@@ -78,6 +78,11 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierE
             return Ok(EtcdEnd::Ended(code));
         }
         let advice = shared.lock().advice;
+        if advice == Advice::Stop {
+            apart::record(config);
+            child.kill().map_err(etcd_error)?;
+            return Err(apart::refusal(config));
+        }
         if let Advice::Switch(reason) = advice
             && !stop.must_stop()
             && let Some(converted_data) = converter.take_if_caught_up()

@@ -13,11 +13,11 @@ use urd_store::View;
 use urd_system::stop::{POLL_INTERVAL, Stop};
 
 use super::agent::{Agent, SWITCH_DELAY, pause_after};
-use super::checks;
 use super::decision::{Advice, Initiative};
 use super::etcd_size::{EtcdSize, Measurement};
 use super::session::LocalReport;
 use super::setup::CarrierSetup;
+use super::{apart, checks};
 use crate::steps;
 use crate::takeover::revert::{self, Revert, RevertOptions, RevertedMember};
 
@@ -86,6 +86,10 @@ impl RevertWatch {
             ));
             ordered_at =
                 (advice == Advice::Prepare).then(|| ordered_at.unwrap_or_else(Instant::now));
+            if advice == Advice::Stop {
+                apart::record(&self.setup.config);
+                return self.stop.request();
+            }
             if let Advice::Switch(reason) = advice {
                 // Let Urd run until the other members have reached the same decision.
                 sleep(SWITCH_DELAY);

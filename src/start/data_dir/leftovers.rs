@@ -114,8 +114,8 @@ pub(crate) fn set_aside(state_dir: &Path, files: &[PathBuf]) -> Result<(), DataD
         rename(&file, &aside.join(file.file_name().unwrap_or_default()))?;
     }
     tracing::warn!(
-        "this data directory was copied over an earlier copy: using the newer one. The other files are in the subdirectories \
-         {LEFTOVERS}, which you may delete"
+        "this data directory was copied over another copy: using the one on top. The other files are in the subdirectories \
+         {LEFTOVERS}: keep them until you have checked the data"
     );
     Ok(())
 }

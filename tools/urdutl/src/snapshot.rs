@@ -49,7 +49,7 @@ pub(crate) struct RestoreArgs {
     /// Do not compare the file with the hash at its end. A copy of a member's database has none
     #[arg(long)]
     skip_hash_check: bool,
-    /// Restore a member of Urd whose log is lost. The writes since its last checkpoint are missing
+    /// Restore a member of Urd from its last checkpoint alone. All later writes are missing
     #[arg(long)]
     without_log: bool,
     /// Add this to the newest revision, so that clients never see a revision from after the backup

@@ -307,8 +307,8 @@ fn a_member_does_not_follow_a_majority_on_older_copies() {
     };
     let own = &report(Urd, 5);
     for (applied_term, others_switch_term, expected) in [
-        (6, 0, Advice::StayApart),
-        (6, 4, Advice::StayApart),
+        (6, 0, Advice::Stop),
+        (6, 4, Advice::Stop),
         (6, 6, Advice::Switch(Reason::Late)),
         (5, 0, Advice::Switch(Reason::Late)),
     ] {
