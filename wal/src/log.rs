@@ -494,7 +494,8 @@ impl<D: Disk> Log<D> {
         let has_work = next_needs_work
             || !self.files.to_recycle.is_empty()
             || !self.files.to_close.is_empty()
-            || !self.retained.released.is_empty();
+            || !self.retained.released.is_empty()
+            || self.retained.needs_free_bytes;
         if self.files.is_preparing || self.has_failed.get() || !has_work {
             return None;
         }
@@ -516,6 +517,7 @@ impl<D: Disk> Log<D> {
             spares: std::mem::take(&mut self.files.spares),
             next,
             fill_target,
+            measures_space: std::mem::take(&mut self.retained.needs_free_bytes),
             segment_bytes: self.options.segment_bytes,
         })
     }

@@ -325,6 +325,7 @@ pub struct PrepareSegment<D: Disk> {
     pub(crate) next: Option<NextSegment<D::File>>,
     /// The offset up to which this job fills a new file with zeros.
     pub(crate) fill_target: u32,
+    pub(crate) measures_space: bool,
     pub(crate) segment_bytes: u32,
 }
 
@@ -344,10 +345,11 @@ pub struct PreparedSegment<D: Disk> {
 impl<D: Disk> PrepareSegment<D> {
     /// Run this on a background task queue.
     pub async fn run(mut self) -> PreparedSegment<D> {
-        let begins_segment = matches!(self.next, Some(NextSegment::Planned(_)));
+        let measures_space =
+            self.measures_space || matches!(self.next, Some(NextSegment::Planned(_)));
         let error = self.run_steps().await.err();
         let Self { disk, next, spares, to_recycle, released, .. } = self;
-        let free_bytes = if begins_segment { Some(disk.free_bytes().await) } else { None };
+        let free_bytes = if measures_space { Some(disk.free_bytes().await) } else { None };
         PreparedSegment { next, spares, to_recycle, released, free_bytes, error }
     }
 
@@ -358,13 +360,9 @@ impl<D: Disk> PrepareSegment<D> {
         if !self.to_recycle.is_empty() {
             self.recycle().await?;
         }
-        while let Some(released) = self.released.pop() {
-            if self.can_reuse(released) && self.spares.len() < *SPARE_COUNT_BOUNDS.start() {
-                self.spares.push(released.header.id);
-            } else {
-                // After an error, the next `Log::open` removes the file.
-                self.disk.remove_gradually(&spare_name(released.header.id)).await.ok();
-            }
+        for released in self.released.drain(..) {
+            // After an error, the next `Log::open` removes the file.
+            self.disk.remove_gradually(&spare_name(released.header.id)).await.ok();
         }
         if let Some(next) = self.next.take() {
             self.next = Some(self.advance_next_segment(next).await?);

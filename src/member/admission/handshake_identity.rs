@@ -203,6 +203,13 @@ impl IdentityMismatch {
                 "members {own} and {peer} may have different histories: {own} knows member {member} with the disk {here}, and \
                  {peer} with the disk {other}"
             ),
+            Self::Disk { member, known, found } if known.succeeds(found) => {
+                return format!(
+                    "member {member} runs on the disk {found} of an interrupted join, but has since started over on the disk \
+                     {known}. Start it on that newer data directory, or move the present one away and start it empty. See \
+                     docs/histories.md"
+                );
+            }
             Self::Disk { member, known, found } => {
                 return format!(
                     "member {member} has the disk {found}, and is known with the disk {known}. It has lost its votes and entries, \

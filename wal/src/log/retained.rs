@@ -1,6 +1,6 @@
 //! Keeps trimmed entries readable, for members that lag.
 //!
-//! Their segments leave the log as spares, which are not reused until their entries are released.
+//! Their segments leave the log as spares, which are removed once their entries are released.
 //! Recovery ignores spares, so retained entries can neither slow down nor prevent a restart, and
 //! they do not survive one.
 
@@ -33,8 +33,9 @@ pub(super) struct Retained {
     locations: EntryLocations,
     payload_bytes: u64,
     segments: VecDeque<Trimmed>,
-    /// The free space when the last segment was begun.
+    /// Measured for each new segment, and after each [`Log::retain`] that leaves files.
     pub(super) free_bytes: u64,
+    pub(super) needs_free_bytes: bool,
     pub(super) released: Vec<Trimmed>,
 }
 
@@ -107,6 +108,7 @@ impl<D: Disk> Log<D> {
     pub fn retain(&mut self, limits: RetentionLimits) {
         self.retained.limits = limits;
         self.retained.release_surplus();
+        self.retained.needs_free_bytes = !self.retained.segments.is_empty();
     }
 
     /// The first entry that [`Log::read_in_background`] can read.

@@ -37,7 +37,7 @@ fn needed_entries_stay_until_they_are_released() {
 
     log.retain(RetentionLimits { first_needed: 21, ..FROM_THIRD });
     prepare(&mut log);
-    assert_eq!((readable(&log), log.retained_bytes(), spares(&disk).len()), (vec![20], 0, 2));
+    assert_eq!((readable(&log), log.retained_bytes(), spares(&disk).len()), (vec![20], 0, 0));
 }
 
 #[test]
@@ -53,6 +53,18 @@ fn each_limit_releases_the_oldest_entries() {
     small_disk.set_capacity(14 * segment_bytes);
     let retained_segments = trimmed_log(&small_disk, FROM_THIRD).retained_bytes() / segment_bytes;
     assert!((1..=5).contains(&retained_segments), "{retained_segments}");
+}
+
+#[test]
+fn an_idle_log_gives_way_when_something_else_fills_the_disk() {
+    let disk = MemoryDisk::new(BLOCK);
+    let mut log = trimmed_log(&disk, FROM_THIRD);
+    disk.set_capacity(0);
+    for _ in 0..5 {
+        log.retain(FROM_THIRD);
+        prepare(&mut log);
+    }
+    assert!(spares(&disk).is_empty());
 }
 
 #[test]

@@ -26,13 +26,17 @@ const WINDOW_ENTRIES_MAX_ALONE: usize = 64;
 /// member has lost entries.
 const REPLICATED_DIVISOR: usize = 16;
 /// A snapshot counts as at least this large, because it also interrupts the receiver's work.
-const SNAPSHOT_COST_MIN: u64 = 64 << 20;
+const SNAPSHOT_COST_MIN: u64 = 4 << 20;
+/// The receiver of a snapshot counts as absent after this many request timeouts of silence.
+const RECEIVER_SILENCE_MAX: u64 = 4;
 
 pub(super) struct Retention {
     window_entries_max: usize,
     limits: CatchUpLimits,
     /// Followers that catch up after a snapshot, each with the index of that snapshot.
     pub(super) catching_up: BTreeMap<MemberId, Index>,
+    /// The last tick at which one of them was active.
+    receiver_active_at: u64,
     /// No member will catch up with the entries up to this index. The leader sends it in a
     /// heartbeat's `index`, which raft does not use. A value that is too high can only cause a
     /// snapshot.
@@ -55,6 +59,7 @@ impl Retention {
             window_entries_max: options.window_entries,
             limits: options.catch_up,
             catching_up: BTreeMap::new(),
+            receiver_active_at: 0,
             needed_after: Index(0),
             inherited: Index(0),
         }
@@ -150,10 +155,22 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub(crate) fn limit_retention(&mut self, lacks_space: bool) -> RetentionReport {
         let applied = self.applied();
         let snapshot_cost = self.statistics().bytes.max(SNAPSHOT_COST_MIN);
-        let Self { retention, node, writer, .. } = self;
+        let untrimmed_bytes = self.log_since_checkpoint().bytes as u64;
+        let Self { retention, node, writer, clock, .. } = self;
+        let mut receivers =
+            retention.catching_up.keys().filter_map(|it| node.raw.raft.prs().get(it.0));
+        if retention.catching_up.is_empty()
+            || receivers.any(|it| it.recent_active || it.state == ProgressState::Snapshot)
+        {
+            retention.receiver_active_at = clock.now_tick;
+        }
+        let silence_max = clock.request_timeout_ticks.saturating_mul(RECEIVER_SILENCE_MAX);
+        if clock.now_tick - retention.receiver_active_at > silence_max {
+            retention.forget_snapshot_receivers();
+        }
         // Another snapshot would not help the receiver of one, so only space limits its entries.
         let (entries, payload_bytes) = if retention.catching_up.is_empty() {
-            (retention.limits.entries, snapshot_cost)
+            (retention.limits.entries, snapshot_cost.saturating_sub(untrimmed_bytes))
         } else {
             (limits::CATCH_UP_ENTRIES_MAX, u64::MAX)
         };

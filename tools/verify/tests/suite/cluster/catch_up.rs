@@ -67,12 +67,16 @@ async fn a_member_catches_up_from_the_log_on_disk() {
     }
     let mut cluster = Cluster::start_on_disk(&[]);
     let follower = cluster.follower().await;
-    cluster.kill(&follower);
     let leader = cluster.wait_for_leader().await;
     let mut client = cluster.client(&leader).await;
     // More than the window in memory, a segment, and the interval of checkpoints.
     let value = incompressible(512 << 10);
-    for nth in 0..160 {
+    for nth in 0..180 {
+        // The database is larger than what the follower misses, so a snapshot would cost more.
+        if nth == 30 {
+            cluster.assert_equal().await;
+            cluster.kill(&follower);
+        }
         client.put(put_request(&format!("large/{nth}"), &value)).await.expect("put");
     }
     cluster.restart(&follower);
