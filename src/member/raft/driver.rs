@@ -471,6 +471,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let (held_messages, messages): (Vec<_>, Vec<_>) =
             messages.into_iter().partition(|message| barriers.awaited_write(message).is_some());
         self.retention.route_messages(messages, &self.state, output);
+        if let Some(last) = ready.committed_entries().last() {
+            self.retention.last_delivered = Index(last.index);
+        }
         self.apply_queue.extend(ready.take_committed_entries(), applied);
         for state in ready.take_read_states() {
             self.confirm_read_index(&state)?;

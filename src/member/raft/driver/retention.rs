@@ -43,6 +43,8 @@ pub(super) struct Retention {
     needed_after: Index,
     /// What a new leader assumes of the followers that have not responded to it yet.
     inherited: Index,
+    /// The last committed entry that raft-rs has put into a `Ready`.
+    pub(super) last_delivered: Index,
 }
 
 /// The result of [`Driver::limit_retention`].
@@ -62,6 +64,7 @@ impl Retention {
             receiver_active_at: 0,
             needed_after: Index(0),
             inherited: Index(0),
+            last_delivered: Index(0),
         }
     }
 
@@ -130,8 +133,8 @@ impl Retention {
     pub(super) fn drop_old_entries(&mut self, node: &mut RaftNode, state: &AppliedState) {
         let applied = state.published().applied().min(state.store().applied());
         // Entries that were applied ahead of the disk stay: raft-rs reads them until they are
-        // durable.
-        let applied = applied.min(Index(node.raw.raft.raft_log.applied));
+        // durable, and once more to deliver them as committed.
+        let applied = applied.min(Index(node.raw.raft.raft_log.applied)).min(self.last_delivered);
         self.update_needed(node);
         let is_alone = node.is_alone();
         let window = node.raw.mut_store();

@@ -39,6 +39,11 @@ fn nothing_is_violated_by_some_more_seeds() {
 }
 
 #[test]
+fn entries_that_are_applied_ahead_of_the_disk_stay_until_raft_delivers_them() {
+    seeds(152, 153);
+}
+
+#[test]
 fn nothing_is_violated_by_what_once_went_wrong_in_etcd() {
     for scenario in scenarios::ALL {
         let mut settings = scenario.settings(0);
