@@ -72,6 +72,13 @@ pub enum RunError {
     )]
     MajorityRuns,
     #[error(
+        "most members seem to have started on copies from before this member's last switch between etcd and Urd. To continue with \
+         their data, move this member's directory away, and replace it with `member remove` and `member add`. To drop their writes \
+         and continue with its data, stop all members, and start this one with --force-new-cluster. If they have their newest data \
+         again, remove {0}"
+    )]
+    Apart(std::path::PathBuf),
+    #[error(
         "--survivor-file names this member, and it has no leader: its next start continues the cluster alone"
     )]
     Survivor,

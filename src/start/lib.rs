@@ -19,6 +19,7 @@
 //! A member that carries etcd may run that etcd first ([`carrier`]).
 
 pub mod admission;
+mod apart;
 pub mod bootstrap;
 pub mod carrier;
 mod claim;

@@ -29,7 +29,7 @@ use crate::repair::restart::Restarter;
 use crate::repair::session::{self, RepairEnd};
 use crate::takeover::ahead::LiveConversion;
 use crate::takeover::{self, LockedEtcdData};
-use crate::{contents, restoring, survivor};
+use crate::{apart, contents, restoring, survivor};
 
 /// A member that is ready to be served. Its data directory is locked, but its checkpoint and log
 /// are not open yet.
@@ -283,6 +283,7 @@ fn open_data_dir<'a>(
     restarter: &Restarter,
 ) -> Result<(DataDir, DataStep<'a>), RunError> {
     let mut data_dir = lock_data_dir(config, stop)?;
+    apart::check(config)?;
     // A killed process may have left a take-over from etcd, or a revert to it, half done.
     takeover::finish_interrupted(config)?;
     if contents::is_of_etcd(config, &data_dir) {

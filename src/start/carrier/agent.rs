@@ -79,8 +79,8 @@ impl Agent {
             // A restore drops the client URLs, and publishing them takes a quorum.
             is_unused_restore: !local.members.iter().any(has_run),
             applied_term: local.applied_term,
-            has_later_revert: keys
-                .is_some_and(|it| it.revert_ordered_at > Some(last_switch.revision)),
+            has_later_order: keys
+                .is_some_and(|it| it.other_ordered_at > Some(last_switch.revision)),
         };
         let advice = self.decider.decide(&seen, self.started_at.elapsed());
         if advice == Advice::StayApart && self.fork_warnings.admit() {

@@ -42,8 +42,9 @@ pub(super) struct Observation<'a> {
     pub(super) is_unused_restore: bool,
     /// The term of the member's last applied entry, or a lower bound of it.
     pub(super) applied_term: u64,
-    /// Whether the cluster's keys show a revert that was ordered after this member's last switch.
-    pub(super) has_later_revert: bool,
+    /// Whether the cluster's keys show an order for the other program from after this member's last
+    /// switch.
+    pub(super) has_later_order: bool,
 }
 
 pub(super) struct ObservedMember {
@@ -176,15 +177,14 @@ impl Decider {
         if is_wait_over || is_confirmed && !seen.members.iter().any(|it| it.reports(is_preparing)) {
             return Advice::Switch(Reason::Ordered);
         }
-        let reason = reason_to_follow(seen).filter(|_| own.is_ready() && !seen.is_unused_restore);
+        let reason = reason_to_follow(seen).filter(|_| !seen.is_unused_restore);
         let is_apart = reason == Some(Reason::Late) && !is_continued_by_others(seen);
-        let has_reports = is_majority(seen.members, |it| it.reports(|it| it.runs != own.runs));
-        if self.forked.has_held(is_apart && has_reports, now, SETTLING_TIME) {
+        if self.forked.has_held(is_apart && has_report_of_other_program(seen), now, SETTLING_TIME) {
             return Advice::Stop;
         }
         match (self.outnumbered.has_held(reason.is_some(), now, SETTLING_TIME), reason) {
             (true, _) if is_apart => Advice::StayApart,
-            (true, Some(reason)) => Advice::Switch(reason),
+            (true, Some(reason)) if own.is_ready() => Advice::Switch(reason),
             _ if obeys => Advice::Prepare,
             _ => Advice::Stay,
         }
@@ -237,11 +237,14 @@ fn is_continued_by_others(seen: &Observation<'_>) -> bool {
     let is_after =
         |it: &TakeoverReport| it.switch_term.is_none_or(|term| term >= seen.applied_term);
     let has_left_after = |it: &TakeoverReport| it.runs != seen.own.runs && is_after(it);
-    // The former etcd does not report, so its data are the only evidence.
-    let has_no_carriers = !seen.members.iter().any(|it| it.reports(|it| it.runs == Etcd));
+    // Members without a carrier do not report, so their data are the only evidence.
     is_after(seen.own)
         || seen.members.iter().any(|it| it.reports(has_left_after))
-        || seen.own.runs == Urd && has_no_carriers && seen.has_later_revert
+        || !has_report_of_other_program(seen) && seen.has_later_order
+}
+
+fn has_report_of_other_program(seen: &Observation<'_>) -> bool {
+    seen.members.iter().any(|it| it.reports(|it| it.runs != seen.own.runs))
 }
 
 fn reason_to_follow(seen: &Observation<'_>) -> Option<Reason> {

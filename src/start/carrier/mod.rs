@@ -21,7 +21,6 @@
 //! `decision` has the rules, also for members that are late.
 
 mod agent;
-mod apart;
 mod checks;
 mod child;
 mod converter;
@@ -50,7 +49,7 @@ use self::setup::CarrierSetup;
 use self::with_etcd::EtcdEnd;
 use crate::data_dir::{DataDir, has_log};
 use crate::error::RunError;
-use crate::{contents, steps, takeover};
+use crate::{apart, contents, steps, takeover};
 
 /// The name of the carried etcd, beside this binary.
 const CARRIED_ETCD_NAME: &str = "carried-etcd";
@@ -117,7 +116,7 @@ impl Carrier {
                     let revert_result = with_urd::revert(&self.0.config, committed_term);
                     restart(&stop, revert_result.as_ref().err().map(|error| error as _))
                 }
-                _ => apart::check(&self.0.config).map(|()| ExitCode::SUCCESS),
+                _ => Ok(apart::check(&self.0.config).map(|()| ExitCode::SUCCESS)?),
             },
         }
     }

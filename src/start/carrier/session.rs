@@ -6,7 +6,7 @@ use futures_lite::future::block_on;
 use tonic::{Code, Status};
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::{LeaseId, MemberId, Revision, Term};
-use urd_base::takeover::{MemberProgram, SwitchOrder, TakeoverKeys, TakeoverReport};
+use urd_base::takeover::{SwitchOrder, TakeoverKeys, TakeoverReport};
 use urd_base::tls;
 use urd_base::url::Url;
 use urd_client::{Client, SourceCluster};
@@ -38,8 +38,8 @@ pub(super) fn client_endpoints(local: &LocalReport) -> Vec<Url> {
 
 /// The cluster's keys, as of one linearizable read.
 pub(super) struct ClusterKeys {
-    /// The revision at which a revert was ordered, if that was the last order.
-    pub(super) revert_ordered_at: Option<Revision>,
+    /// The revision at which the other program was ordered, if that was the last order.
+    pub(super) other_ordered_at: Option<Revision>,
     roll_call: Revision,
     own_report: Option<TakeoverReport>,
     /// The report of each member, if it has one, in the order of [`LocalReport::members`].
@@ -92,8 +92,8 @@ impl CarrierSession {
         let report_of = |id| serde_json::from_slice(&find_key(keys.report(id))?.value).ok();
         let header = response.header.unwrap_or_default();
         Ok(ClusterKeys {
-            revert_ordered_at: find_key(keys.order())
-                .filter(|it| it.value == MemberProgram::Etcd.order())
+            other_ordered_at: find_key(keys.order())
+                .filter(|it| it.value == local.report.runs.other().order())
                 .map(|it| Revision(it.mod_revision)),
             roll_call: Revision(find_key(keys.roll_call()).map_or(0, |it| it.mod_revision)),
             own_report: report_of(local.identity.member),

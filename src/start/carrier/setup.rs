@@ -22,13 +22,6 @@ pub(super) struct CarrierSetup {
 
 #[derive(Debug, Error)]
 pub enum CarrierError {
-    #[error(
-        "most members have started on copies from before this member's last switch between etcd and Urd, and lack its later \
-         writes. To continue with their data, move this member's directory away, and replace it with `member remove` and `member \
-         add`. To continue with its data, stop all members, and start this one with --force-new-cluster. If they have their newest \
-         data again, remove {0}"
-    )]
-    Apart(PathBuf),
     #[error(transparent)]
     Run(#[from] RunError),
     #[error("cannot run the carried etcd {}: {source}", path.display())]

@@ -12,13 +12,13 @@ use urd_config::Config;
 use urd_system::stop::{POLL_INTERVAL, Stop};
 
 use super::agent::{Agent, SWITCH_DELAY, pause_after};
+use super::checks;
 use super::converter::Converter;
 use super::decision::{Advice, Initiative, Reason};
 use super::session::LocalReport;
 use super::setup::{CarrierError, CarrierSetup};
-use super::{apart, checks};
-use crate::takeover;
 use crate::takeover::ahead::{ConversionProgress, LiveConversion};
+use crate::{apart, takeover};
 
 /// Interval at which certificates are checked again after they have passed.
 const CERTIFICATES_INTERVAL: Duration = Duration::from_secs(600);
@@ -81,7 +81,7 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierE
         if advice == Advice::Stop {
             apart::record(config);
             child.kill().map_err(etcd_error)?;
-            return Err(apart::refusal(config));
+            return Err(apart::refusal(config).into());
         }
         if let Advice::Switch(reason) = advice
             && !stop.must_stop()

@@ -13,13 +13,13 @@ use urd_store::View;
 use urd_system::stop::{POLL_INTERVAL, Stop};
 
 use super::agent::{Agent, SWITCH_DELAY, pause_after};
+use super::checks;
 use super::decision::{Advice, Initiative};
 use super::etcd_size::{EtcdSize, Measurement};
 use super::session::LocalReport;
 use super::setup::CarrierSetup;
-use super::{apart, checks};
-use crate::steps;
 use crate::takeover::revert::{self, Revert, RevertOptions, RevertedMember};
+use crate::{apart, steps};
 
 /// The text that failed probes show while the data are converted back.
 const STATUS: &str = "converting the data back for etcd";

@@ -58,8 +58,7 @@ pub enum DataDirError {
     #[error(
         "a copy was laid over other files of a member, and the checkpoint in {0} does not belong to its log. Move \
          member/snap and member/wal (or the log in --wal-dir) away, and copy both again from one backup. If the last refresh of \
-         your only backup was interrupted, `urdutl snapshot restore --without-log` recovers its checkpoint. To recover the log too, \
-         move log-end and all but one matching pair of paired-* and urd-*.wal out of a copy of it"
+         your only backup was interrupted, move log-end and all but one matching pair of paired-* and urd-*.wal out of a copy of it"
     )]
     Overlaid(PathBuf),
     #[error(

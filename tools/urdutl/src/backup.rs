@@ -40,9 +40,12 @@ pub(crate) fn open(file: &Path, missing_log: MissingLog) -> Result<Database, Fai
     let member = if is_member_link { Some(OfflineMember::open(&directories)?) } else { None };
     let has_log = |member: &OfflineMember| member.log_dir.read_dir().is_ok_and(|it| it.count() > 0);
     let mut store = match member.as_ref() {
-        Some(member) if has_log(member) && missing_log != MissingLog::Warn => {
-            member.recovered_store()?
-        }
+        Some(member) if has_log(member) => match member.recovered_store() {
+            Err(_) if missing_log == MissingLog::Warn => {
+                accept_without_log(file, member.checkpoint_store()?, true)?
+            }
+            recovered => recovered?,
+        },
         Some(member) => {
             accept_without_log(file, member.checkpoint_store()?, missing_log == MissingLog::Warn)?
         }

@@ -49,7 +49,8 @@ pub(crate) struct RestoreArgs {
     /// Do not compare the file with the hash at its end. A copy of a member's database has none
     #[arg(long)]
     skip_hash_check: bool,
-    /// Restore a member of Urd from its last checkpoint alone. All later writes are missing
+    /// Restore a member of Urd even if its log is lost or unusable. The writes since its last
+    /// checkpoint are then missing, which may be all
     #[arg(long)]
     without_log: bool,
     /// Add this to the newest revision, so that clients never see a revision from after the backup

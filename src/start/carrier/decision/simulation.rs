@@ -1,6 +1,8 @@
 //! Runs the deciders of a cluster against a model of its store, with kills, partitions, late members,
 //! restores, and applications that delete or roll back keys.
 
+use urd_base::takeover::TakeoverCheck;
+
 use super::*;
 
 const TICK: Duration = Duration::from_millis(500);
@@ -120,7 +122,7 @@ impl Cluster {
             is_cluster_up: serving.is_some(),
             is_unused_restore: false,
             applied_term: 0,
-            has_later_revert: false,
+            has_later_order: false,
         };
         carrier.advice = carrier.decider.decide(&seen, self.now);
         if let Some(order) = carrier.decider.take_order_to_give() {
@@ -291,7 +293,7 @@ fn a_restored_member_does_not_follow_its_former_cluster() {
             is_cluster_up: true,
             is_unused_restore,
             applied_term: 0,
-            has_later_revert: false,
+            has_later_order: false,
         };
         let mut decider = Decider::new(1, None);
         decider.decide(&seen, Duration::ZERO);
@@ -305,13 +307,15 @@ fn a_member_does_not_follow_a_majority_on_older_copies() {
         switch_term: Some(term),
         ..TakeoverReport::new(runs, String::new(), Vec::new())
     };
-    let own = &report(Urd, 5);
     for (applied_term, others_switch_term, expected) in [
         (6, 0, Advice::Stop),
         (6, 4, Advice::Stop),
         (6, 6, Advice::Switch(Reason::Late)),
         (5, 0, Advice::Switch(Reason::Late)),
     ] {
+        // A member stops even if it could not switch.
+        let checks = (others_switch_term == 4).then(|| TakeoverCheck::new("", Err(String::new())));
+        let own = &TakeoverReport { checks: Vec::from_iter(checks), ..report(Urd, 5) };
         let other = report(Etcd, others_switch_term);
         let members = &[own, &other, &other].map(|it| ObservedMember {
             is_voter: true,
@@ -325,7 +329,7 @@ fn a_member_does_not_follow_a_majority_on_older_copies() {
             is_cluster_up: true,
             is_unused_restore: false,
             applied_term,
-            has_later_revert: false,
+            has_later_order: false,
         };
         let mut decider = Decider::new(1, None);
         decider.decide(&seen, Duration::ZERO);

@@ -17,10 +17,10 @@ end_members TERM 0 1 2
 rm -r "$T"/m[01] && mv "$T"/copies/* "$T"
 carry 01
 eventually ctl put key other || wrong "the copies do not serve"
-for start in first second; do
-    : >"$T/m2.log" && carry 2
+for start in carry carry start_members; do
+    : >"$T/m2.log" && $start 2
     eventually has_ended && logs 2 'have started on copies' ||
-        wrong "the $start start is not refused: $(last_words "$T/m2.log")"
+        wrong "$start is not refused: $(last_words "$T/m2.log")"
 done
 
 end_members TERM 0 1

@@ -1,4 +1,4 @@
-//! Keeps a member stopped once its majority has started on copies from before a switch.
+//! Keeps a member stopped once its carrier has found the majority on copies from before a switch.
 //!
 //! If it kept running, a later loss of quorum could bring both histories under one program.
 
@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use urd_base::files::remove_if_present;
 use urd_config::{Config, snap_dir};
 
-use super::setup::CarrierError;
 use crate::data_dir::replace;
+use crate::error::RunError;
 
 /// In `member/snap`, so that it goes away with the data.
 const MARKER: &str = ".apart";
@@ -23,12 +23,12 @@ pub(super) fn record(config: &Config) {
     }
 }
 
-pub(super) fn refusal(config: &Config) -> CarrierError {
-    CarrierError::Apart(marker(config))
+pub(super) fn refusal(config: &Config) -> RunError {
+    RunError::Apart(marker(config))
 }
 
 /// Fails if the member is marked, unless the operator forces a cluster with its data.
-pub(super) fn check(config: &Config) -> Result<(), CarrierError> {
+pub(super) fn check(config: &Config) -> Result<(), RunError> {
     if config.force_new_cluster {
         remove_if_present(&marker(config)).ok();
     }
