@@ -30,6 +30,8 @@ for lost in members disk; do
 done
 
 end_members KILL 2 3 4
+# Without the id of its log, m0 cannot show that it continues this cluster, and would yield to a leader.
+eventually eval 'metric 1 etcd_server_has_leader | grep -q " 0$"' || wrong "m1 keeps a leader without a majority"
 start_members 0 --force-new-cluster
 eventually at 0 put key alone >/dev/null 2>&1 || wrong "it is refused without a majority: $(last_words "$T/m0.log")"
 right

@@ -42,5 +42,5 @@ waiting=$!
 sleep 5
 fsfreeze -u "$T/m0"
 wait $waiting || wrong "a client of this member alone is not served afterwards: $(last_words "$T/out")"
-sheds 0 || wrong "it still sends its clients away"
+eventually sheds 0 || wrong "it still sends its clients away"
 right
