@@ -25,7 +25,8 @@ fn put(group: &mut Group, count: usize) {
         group.put(1, "key", &"v".repeat(VALUE_BYTES));
         group.deliver(0, 0, usize::MAX);
     }
-    (0..2).for_each(|_| group.tick(1));
+    let leader = group.driver(1).node().leader().expect("a leader");
+    (0..2).for_each(|_| group.tick(leader.0));
     group.deliver(0, 0, usize::MAX);
 }
 
