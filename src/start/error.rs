@@ -75,7 +75,7 @@ pub enum RunError {
         "most members seem to have started on copies from before this member's last switch between etcd and Urd. To continue with \
          their data, move this member's directory away, and replace it with `member remove` and `member add`. To drop their writes \
          and continue with its data, stop all members, and start this one with --force-new-cluster. If they have their newest data \
-         again, remove {0}"
+         again, remove {0}. If no member was put back, remove that file and switch this member by hand: see docs/exchange.md"
     )]
     Apart(std::path::PathBuf),
     #[error(

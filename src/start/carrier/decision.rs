@@ -179,7 +179,13 @@ impl Decider {
         }
         let reason = reason_to_follow(seen).filter(|_| !seen.is_unused_restore);
         let is_apart = reason == Some(Reason::Late) && !is_continued_by_others(seen);
-        if self.forked.has_held(is_apart && has_report_of_other_program(seen), now, SETTLING_TIME) {
+        // After a later order, a few reports may be from members that were late themselves.
+        let is_proven = if seen.has_later_order {
+            is_majority(seen.members, |it| it.reports(|it| it.runs != own.runs))
+        } else {
+            has_report_of_other_program(seen)
+        };
+        if self.forked.has_held(is_apart && is_proven, now, SETTLING_TIME) {
             return Advice::Stop;
         }
         match (self.outnumbered.has_held(reason.is_some(), now, SETTLING_TIME), reason) {
@@ -237,10 +243,11 @@ fn is_continued_by_others(seen: &Observation<'_>) -> bool {
     let is_after =
         |it: &TakeoverReport| it.switch_term.is_none_or(|term| term >= seen.applied_term);
     let has_left_after = |it: &TakeoverReport| it.runs != seen.own.runs && is_after(it);
-    // Members without a carrier do not report, so their data are the only evidence.
+    // The former etcd does not report, so its data are the only evidence. An order for Urd is none,
+    // because members on older copies are likely to get one.
     is_after(seen.own)
         || seen.members.iter().any(|it| it.reports(has_left_after))
-        || !has_report_of_other_program(seen) && seen.has_later_order
+        || seen.own.runs == Urd && !has_report_of_other_program(seen) && seen.has_later_order
 }
 
 fn has_report_of_other_program(seen: &Observation<'_>) -> bool {
