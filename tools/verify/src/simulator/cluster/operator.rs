@@ -47,7 +47,10 @@ impl SimulatedCluster {
             OperatorStep::Waiting(CHECKS_MAX) => self.operator.step = OperatorStep::Idle,
             OperatorStep::Waiting(checks) => {
                 self.operator.step = OperatorStep::Waiting(checks + 1);
-                if self.has_space() && !self.settings.space.auto_disarm {
+                // A compaction keeps the deletions of its own revision, as in etcd. With long keys
+                // they can fill much of the quota, until a further write makes them history.
+                let has_waited = checks + 1 == CHECKS_MAX;
+                if (self.has_space() || has_waited) && !self.settings.space.auto_disarm {
                     self.disarm(&alarms);
                 }
             }
