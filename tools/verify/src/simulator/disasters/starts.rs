@@ -231,6 +231,9 @@ fn admit(
         site.count("disks that nobody could know");
         site.checks.excuse(timeline);
     }
+    // The leader may count on entries of the abandoned directory, as with an old copy.
+    site.has_old_copies |=
+        record.directory_ids.get(&own).is_some_and(|it| record.directory_id.succeeds(*it));
     if record.bootstrap.as_ref().is_some_and(|bootstrap| bootstrap.restored_from.is_some()) {
         site.count("restored clusters");
     }

@@ -42,6 +42,10 @@ fn run(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
     };
     let RunningMachine { process, jobs, .. } = &mut **running;
     process.set_clock(clock);
+    if site.has_old_copies {
+        // A crash forgets that the last entries were committed, so old copies can replace them.
+        directory.hashes.retain(|revision, _| *revision <= process.view.revision().0);
+    }
     if site.now.is_multiple_of(TICK) {
         process.tick(false);
     }
