@@ -147,7 +147,10 @@ impl Retention {
             window.shrink(applied, WINDOW_ENTRIES_MAX_ALONE, WINDOW_BYTES_MAX_ALONE);
             window.forget_on_disk(applied);
         } else {
-            window.shrink(applied, self.window_entries_max, limits::WINDOW_BYTES_MAX);
+            // The disk may have no room for the entries after a snapshot.
+            let entries_max =
+                if self.catching_up.is_empty() { self.window_entries_max } else { usize::MAX };
+            window.shrink(applied, entries_max, limits::WINDOW_BYTES_MAX);
         }
     }
 }
@@ -196,6 +199,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
                 return false;
             }
             progress.state != ProgressState::Replicate
+                || applied.0.saturating_sub(progress.matched) > retention.window_entries_max as u64
                 || Index(progress.matched) < window.index_before_first()
         });
         let retained_bytes = writer.log.retained_bytes();

@@ -96,6 +96,13 @@ mod tests {
     }
 
     #[test]
+    fn a_member_catches_up_after_its_snapshot_although_the_disk_retains_nothing() {
+        for seed in [2186, 3724] {
+            run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+        }
+    }
+
+    #[test]
     fn a_seed_gives_the_same_run_every_time() {
         assert_eq!(history(0, None), history(0, None));
     }
