@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # The data directory lacks a part of the member, mixes the files of several copies, or has those of another user.
-. "$(dirname "$0")/remedies.bash"
+# The directory in memory is closed to other users.
+URD_TEST_MEMORY= . "$(dirname "$0")/remedies.bash"
 put_both_back() { must cp -a "$T"/new/member/{snap,wal} "$MEMBER"; }
 for value in old new; do
     serve "${FIRST[@]}" && put $value && must urdctl snapshot save "$T/$value.db" && stop
