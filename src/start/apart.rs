@@ -29,8 +29,11 @@ pub(super) fn refusal(config: &Config) -> RunError {
 
 /// Fails if the member is marked, unless the operator forces a cluster with its data.
 pub(super) fn check(config: &Config) -> Result<(), RunError> {
-    if config.force_new_cluster {
-        remove_if_present(&marker(config)).ok();
-    }
-    if marker(config).exists() { Err(refusal(config)) } else { Ok(()) }
+    let is_apart = marker(config).exists() && !config.force_new_cluster;
+    if is_apart { Err(refusal(config)) } else { Ok(()) }
+}
+
+/// Call this once nothing can refuse `--force-new-cluster` any more.
+pub(super) fn clear(config: &Config) {
+    remove_if_present(&marker(config)).ok();
 }

@@ -235,6 +235,9 @@ fn start(
         None => Listeners::open(config, &certificates, stop)?,
     };
     create_member(config, &mut data_dir, &claim)?;
+    if force_new_cluster {
+        apart::clear(config);
+    }
 
     let member = PreparedMember {
         config: config.clone(),

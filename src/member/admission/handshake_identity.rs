@@ -66,6 +66,15 @@ impl HandshakeIdentity {
         self.log.is_none() && standings.is_some_and(|(own, other)| own.descends_from(other))
     }
 
+    fn fork(&self, other: &Self) -> Option<Index> {
+        let under_etcd = |one: &Self, other: &Self| {
+            one.standing.as_ref()?.last_etcd_entry?.fork(&one.nonces, &other.nonces)
+        };
+        let forks =
+            [self.nonces.fork(&other.nonces), under_etcd(self, other), under_etcd(other, self)];
+        forks.into_iter().flatten().min()
+    }
+
     /// Checks whether the two members may exchange messages. Both sides reach the same verdict.
     pub fn check(
         &self,
@@ -79,7 +88,7 @@ impl HandshakeIdentity {
         {
             return Err(IdentityMismatch::History { own: self.log, other: peer_identity.log });
         }
-        if let Some(index) = self.nonces.fork(&peer_identity.nonces) {
+        if let Some(index) = self.fork(peer_identity) {
             return Err(IdentityMismatch::Fork { index });
         }
         // Do not return early on a `Disk` mismatch, because a `Split` takes precedence.

@@ -49,7 +49,7 @@ pub use self::messages::{AdmissionRequest, AdmissionResponse, BootstrapPeer, Run
 pub use self::newcomer::{
     AdmissionReply, Admitted, Newcomer, NewcomerPlan, NewcomerRole, NewcomerStep, Wait,
 };
-pub use self::nonces::TermNonces;
+pub use self::nonces::{LastEtcdEntry, TermNonces};
 pub use self::record::DirectoryIdentity;
 pub use self::sides::Encounters;
 pub use self::standing::{AddressHash, Standing, Whereabouts};

@@ -8,12 +8,38 @@
 //! - A term has one leader, and so one nonce.
 //! - Members that have applied an index have the same entry there.
 //! - A leader has all entries that were committed before its term, so its nonce comes after them.
+//!
+//! The terms that etcd leads have no nonce, so a member that comes from etcd shows its
+//! [`LastEtcdEntry`] instead.
 
 use serde::{Deserialize, Serialize};
 use urd_base::ids::Index;
 use urd_store::history::TermNonce;
 
 use crate::published::Published;
+
+/// The last entry that a member had applied at its takeover, in a term that etcd has led.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastEtcdEntry {
+    pub index: u64,
+    pub term: u64,
+}
+
+impl LastEtcdEntry {
+    /// An index at which the log of `other` has forked from this member's, whose nonces are `own`.
+    ///
+    /// A revert drops all nonces, so Urd has led every term from the oldest nonce of `other` to its
+    /// last applied entry. In a common log, that period lies wholly before or after this entry.
+    pub(super) fn fork(self, own: &TermNonces, other: &TermNonces) -> Option<Index> {
+        let mut applied = other.newest.iter().filter(|nonce| nonce.index <= other.applied);
+        let first = applied.next()?;
+        let last = applied.next_back().unwrap_or(first);
+        let is_before = other.applied < self.index && last.term < self.term;
+        let has_skipped_it = own.newest.is_empty() && first.index <= own.applied;
+        let is_after = first.index > self.index && first.term > self.term && !has_skipped_it;
+        (!is_before && !is_after).then_some(Index(self.index.max(first.index)))
+    }
+}
 
 /// The newest nonces in a member's store and log. A member without a store has none, and agrees
 /// with everyone.

@@ -12,7 +12,7 @@ use urd_store::{Checked, Store};
 
 use super::bootstrap::{BootstrapDecision, Vote};
 use super::handshake_identity::HandshakeIdentity;
-use super::nonces::TermNonces;
+use super::nonces::{LastEtcdEntry, TermNonces};
 use super::sides::Encounters;
 use super::standing::Whereabouts;
 use crate::published::Published;
@@ -44,6 +44,9 @@ pub struct DirectoryIdentity {
     /// Earlier releases ignore this field, and do not write it.
     #[serde(default)]
     pub encounters: Encounters,
+    /// Set from a takeover until `log` is. Earlier releases ignore it too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_etcd_entry: Option<LastEtcdEntry>,
 }
 
 impl DirectoryIdentity {
@@ -58,6 +61,7 @@ impl DirectoryIdentity {
             bootstrap: None,
             bootstrap_vote: None,
             encounters: Encounters::default(),
+            last_etcd_entry: None,
         }
     }
 
@@ -142,7 +146,8 @@ impl DirectoryIdentity {
         published: &Published,
         whereabouts: Whereabouts,
     ) -> HandshakeIdentity {
-        let standing = Some(Box::new(self.encounters.standing(own, published, whereabouts)));
+        let standing = self.encounters.standing(own, published, whereabouts, self.last_etcd_entry);
+        let standing = Some(Box::new(standing));
         HandshakeIdentity { standing, ..self.handshake_identity(own, TermNonces::of(published)) }
     }
 
@@ -173,6 +178,7 @@ impl DirectoryIdentity {
             *self = Self { encounters: self.encounters.clone(), ..Self::new(self.directory_id) };
         }
         self.log = Some(log);
+        self.last_etcd_entry = None;
         for (&member, &directory_id) in &recorded.directory_ids {
             if !self.directory_ids.get(&member).is_some_and(|known| known.succeeds(directory_id)) {
                 self.directory_ids.insert(member, directory_id);

@@ -28,6 +28,7 @@ use urd_base::ids::MemberId;
 use urd_store::members::{Member, is_started};
 
 use super::handshake_identity::{HandshakeIdentity, IdentityMismatch};
+use super::nonces::LastEtcdEntry;
 use super::standing::{AddressHash, Seat, Standing, Whereabouts};
 use crate::published::Published;
 use crate::supersession::{Supersession, SupersessionCause};
@@ -89,6 +90,7 @@ impl Encounters {
         member: MemberId,
         published: &Published,
         whereabouts: Whereabouts,
+        last_etcd_entry: Option<LastEtcdEntry>,
     ) -> Standing {
         let members = published.view.members();
         let seat = |listed: &Member| {
@@ -111,6 +113,7 @@ impl Encounters {
             whereabouts,
             generation: members.generation(),
             timeline: members.history().map(|history| history.timeline),
+            last_etcd_entry,
             is_superseded: self.superseded.is_some(),
             ancestors: branches.map(|it| it.parent).chain(self.overruled.iter().copied()).collect(),
             removed: members.removed().to_vec(),

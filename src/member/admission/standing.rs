@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! standing   member | flags | advertised address | verified address | generation | timeline
-//!            | ancestors | removed ids | seats
+//!            | index and term of the last etcd entry | ancestors | removed ids | seats
 //! flags      1 has a leader, 2 has caught up, 4 is superseded, 8 has a host name
 //! seat       id | address | flags (1 voter, 2 started) | sighted generation
 //! ```
@@ -15,6 +15,8 @@ use urd_base::history::Timeline;
 use urd_base::ids::MemberId;
 use urd_base::numbers::{ByteReader, put_numbers};
 use urd_base::random::SplitMix64;
+
+use super::nonces::LastEtcdEntry;
 
 /// The maximum length of each encoded list.
 const ITEMS_MAX: usize = 512;
@@ -68,6 +70,8 @@ pub struct Standing {
     /// See [`Members::generation`](urd_store::members::Members::generation).
     pub(super) generation: u64,
     pub(super) timeline: Option<Timeline>,
+    /// Only until the log has an id.
+    pub(super) last_etcd_entry: Option<LastEtcdEntry>,
     pub(super) is_superseded: bool,
     /// The timelines from which this one descends, and those that an operator has overruled by
     /// forcing it.
@@ -77,7 +81,7 @@ pub struct Standing {
 }
 
 impl Standing {
-    pub(super) const BYTES_MAX: usize = 8 * (9 + 6 * ITEMS_MAX);
+    pub(super) const BYTES_MAX: usize = 8 * (11 + 6 * ITEMS_MAX);
 
     pub(super) fn seat(&self, id: MemberId) -> Option<&Seat> {
         self.seats.iter().find(|seat| seat.id == id)
@@ -126,6 +130,7 @@ impl Standing {
         put_numbers(out, &[self.member.0, own_flags]);
         put_numbers(out, &[advertised, verified].map(|address| address.map_or(0, |it| it.0)));
         put_numbers(out, &[self.generation, self.timeline.map_or(0, |it| it.0)]);
+        put_numbers(out, &self.last_etcd_entry.map_or([0, 0], |it| [it.index, it.term]));
         put_list(out, &self.ancestors, |timeline| [timeline.0]);
         put_list(out, &self.removed, |id| [id.0]);
         put_list(out, &self.seats, |it| {
@@ -136,6 +141,7 @@ impl Standing {
     pub(super) fn decode(reader: &mut ByteReader<'_>) -> Option<Self> {
         let unless_zero = |number: u64| (number != 0).then_some(number);
         let [member, flags, advertised, verified, generation, timeline] = reader.numbers()?;
+        let [index, term] = reader.numbers()?;
         let [advertised, verified] =
             [advertised, verified].map(|address| unless_zero(address).map(AddressHash));
         Some(Self {
@@ -146,6 +152,7 @@ impl Standing {
             whereabouts: Whereabouts { advertised, verified, has_host_name: flags & 8 != 0 },
             generation,
             timeline: Timeline::unless_zero(timeline),
+            last_etcd_entry: unless_zero(index).map(|index| LastEtcdEntry { index, term }),
             ancestors: read_list(reader, |[timeline]| Timeline(timeline))?,
             removed: read_list(reader, |[id]| MemberId(id))?,
             seats: read_list(reader, |[id, address, flags, sighted]| Seat {

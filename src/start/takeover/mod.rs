@@ -78,7 +78,7 @@ use urd_formats::etcd::import::{Continuation, EtcdFiles, ImportError};
 use urd_formats::etcd::wal::EtcdLog;
 use urd_formats::etcd::wal::message::Owner;
 use urd_formats::etcd::{EtcdFileError, restore};
-use urd_member::admission::{DirectoryIdentity, Encounters};
+use urd_member::admission::{DirectoryIdentity, Encounters, LastEtcdEntry};
 use urd_member::raft::entry;
 use urd_store::Store;
 use urd_store::history::Recorded;
@@ -246,7 +246,12 @@ impl<'a> LockedEtcdData<'a> {
             vote: etcd_hard_state.vote,
             last: last_entry,
         };
-        record_restored_timeline(&source, &new_member)?;
+        let applied =
+            LastEtcdEntry { index: store.view().applied().0, term: store.view().term().0 };
+        let is_of_etcd = applied.term > RaftEnd::last_term_of_urd(&self.paths.reverted_urd_dir());
+        if store.members().get(own_id).is_some() {
+            record_lineage(&source, &new_member, is_of_etcd.then_some(applied))?;
+        }
         self.restore_directory_identity(&end, &new_member, &mut store)?;
         if store.members().get(own_id).is_none() && !store.members().is_removed(own_id) {
             tracing::warn!("etcd had not joined its cluster yet: this member begins without data");
@@ -378,14 +383,21 @@ impl<'a> LockedEtcdData<'a> {
     }
 }
 
-/// If etcd's files were restored from a snapshot of Urd, records that they continue its cluster.
-/// The former members would otherwise take this member for one with foreign data, and supersede it.
-fn record_restored_timeline(source: &EtcdFiles, member: &NewMember) -> Result<(), TakeoverError> {
+/// Records where etcd's log ends, and the cluster that it continues if it was restored from a
+/// snapshot of Urd. The former members would otherwise take this member for one with foreign data,
+/// and supersede it.
+fn record_lineage(
+    source: &EtcdFiles,
+    member: &NewMember,
+    last_etcd_entry: Option<LastEtcdEntry>,
+) -> Result<(), TakeoverError> {
     let taken = Taken::read(&source.database)
         .map_err(|error| ImportError::database(&source.path, error))?;
-    let Some(taken) = taken else { return Ok(()) };
     let record = DirectoryIdentity {
-        encounters: Encounters::after_restoring(taken.history.timeline),
+        encounters: taken
+            .map(|it| Encounters::after_restoring(it.history.timeline))
+            .unwrap_or_default(),
+        last_etcd_entry,
         ..DirectoryIdentity::of_running(
             None,
             MemberId(source.log.owner.member),

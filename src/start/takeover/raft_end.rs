@@ -37,6 +37,12 @@ impl RaftEnd {
         replace(state, REVERTED_AT_FILE, self.to_line().as_bytes())
     }
 
+    /// The term of the last entry at the revert. 0 if the member was not reverted.
+    pub(super) fn last_term_of_urd(reverted: &Path) -> u64 {
+        let line = fs::read_to_string(reverted.join(REVERTED_AT_FILE)).unwrap_or_default();
+        line.split_whitespace().next_back().and_then(|term| term.parse().ok()).unwrap_or(0)
+    }
+
     /// The identity in the `reverted` files. `None` if the raft state has changed since the revert.
     pub(super) fn former_directory_identity(
         &self,

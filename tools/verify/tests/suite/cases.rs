@@ -58,6 +58,7 @@ cases! {
         carrier_obeys_only_root,
         carrier,
         carriers_on_older_copies,
+        takeover_on_older_copies,
     }
     config {
         configuration_file_of_older_sample,
