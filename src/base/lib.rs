@@ -34,6 +34,7 @@ pub mod go;
 pub mod history;
 pub mod identity;
 pub mod ids;
+pub mod io_scheduler;
 pub mod limits;
 pub mod manual;
 pub mod mutex;

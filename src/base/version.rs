@@ -35,7 +35,7 @@
 //!     and the handshake, and replacing a member in one entry. For migrations: the source's
 //!     history, and the takeover that begins a timeline.
 //! 13. Process ids in the handshake, and callbacks for members that can connect in only one
-//!     direction.
+//!     direction. Repeated joins, and snapshots that continue after a failed transfer.
 //!
 //! # How to add a feature
 //!
@@ -131,6 +131,8 @@ pub enum Feature {
     Callbacks,
     /// A member that starts over after an interrupted join gets the successor of its directory id.
     RepeatedJoins,
+    /// A snapshot begins with a list of its files, and omits those that the receiver has.
+    SnapshotOffers,
 }
 
 impl Feature {
@@ -155,6 +157,7 @@ impl Feature {
             Self::Histories => Version(12),
             Self::Callbacks => Version(13),
             Self::RepeatedJoins => Version(13),
+            Self::SnapshotOffers => Version(13),
         }
     }
 }

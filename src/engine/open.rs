@@ -11,6 +11,7 @@ use crate::directory::{
     open_manifest_and_files, parse_file_name, remove_if,
 };
 use crate::engine::Engine;
+use crate::offer::RECEIVED_PREFIX;
 
 /// Opens the newest checkpoint for writing, and deletes the files that it does not list. Without a
 /// checkpoint, creates an empty manifest file and returns an empty engine.
@@ -41,6 +42,7 @@ pub async fn open<D: Disk>(disk: &D) -> Result<Engine, EngineError> {
     remove_if(disk, |name| {
         file_number(name).is_some_and(|number| !listed.contains(&number))
             || name.strip_prefix(CHECKPOINT_FILE).is_some_and(|rest| rest.starts_with('.'))
+                && !name.starts_with(RECEIVED_PREFIX)
     })
     .await?;
     Ok(engine)

@@ -13,6 +13,7 @@ use crate::blob::{Blob, BlobStorage, PAGE_BYTES};
 use crate::damage::Damage;
 use crate::directory::{self, EngineError};
 use crate::manifest::{FORMAT, Manifest};
+use crate::offer::{self, OfferedFile, remove_received_files};
 use crate::open::read_named;
 use crate::output::{BlobOwner, FileRole, FileSource, OutputFile};
 use crate::reader::EngineSnapshot;
@@ -26,6 +27,10 @@ const MAGIC: [u8; 8] = *b"urd-data";
 const CHUNK_HEADER_BYTES: usize = 32;
 /// The file kind of the manifest in a chunk's header. Data files have 0 to 2.
 const MANIFEST_ROLE: u32 = 3;
+/// The kind of the chunk with an [`offer`]. Its offset is the estimated size of the snapshot.
+const OFFER_ROLE: u32 = 4;
+/// The receiver syncs after this much, which is about what the socket buffers meanwhile.
+const SYNC_BYTES: usize = 4 << 20;
 /// Size limit of a received manifest, which is held in memory. It has one bit per key change, so
 /// eight billion changes fit.
 const MANIFEST_BYTES_MAX: usize = 1 << 30;
@@ -42,6 +47,9 @@ pub struct EngineExport {
     chunk_data_bytes: usize,
     sent_bytes: u64,
     estimated_bytes: u64,
+    owes_offer: bool,
+    /// The reply to the offer: 1 for each file that the receiver has.
+    present_files: Vec<u8>,
 }
 
 /// A position in the stream of a snapshot's files, as a chunk's header has it.
@@ -61,10 +69,20 @@ impl ChunkPosition {
     }
 
     /// Whether a chunk at this position continues the file of the previous chunk, or begins the
-    /// next file. `previous_end` is `None` for the first chunk.
-    fn follows(self, previous_end: Option<Self>) -> bool {
-        let next_file_number = previous_end.map_or(0, |end| end.file_number + 1);
-        previous_end == Some(self) || (self.file_number == next_file_number && self.offset == 0)
+    /// next file that is needed. `previous_end` is `None` for the first chunk.
+    fn follows(self, previous_end: Option<Self>, offered: &[OfferedFile]) -> bool {
+        let next = previous_end.map_or(0, |end| end.file_number + 1);
+        let present = offered.iter().skip(next as usize).take_while(|it| it.is_present).count();
+        previous_end == Some(self)
+            || (self.offset == 0 && (next..=next + present as u64).contains(&self.file_number))
+    }
+
+    fn chunk_with(self, data: &[u8]) -> Vec<u8> {
+        let mut chunk = Vec::with_capacity(CHUNK_HEADER_BYTES + data.len());
+        chunk.extend(MAGIC.into_iter().chain(FORMAT.to_le_bytes()).chain(self.role.to_le_bytes()));
+        put_numbers(&mut chunk, &[self.file_number, self.offset]);
+        chunk.extend_from_slice(data);
+        chunk
     }
 }
 
@@ -107,6 +125,8 @@ impl EngineExport {
             chunk_data_bytes: CHUNK_BYTES - PAGE_BYTES,
             sent_bytes: 0,
             estimated_bytes,
+            owes_offer: false,
+            present_files: Vec::new(),
         }
     }
 
@@ -116,6 +136,18 @@ impl EngineExport {
         let chunk_data_bytes =
             bytes.clamp(PAGE_BYTES, self.chunk_data_bytes).next_multiple_of(PAGE_BYTES);
         Self { chunk_data_bytes, ..self }
+    }
+
+    /// Begins the stream with a list of its files, to which the receiver may reply.
+    pub fn with_offer(self) -> Self {
+        Self { owes_offer: true, ..self }
+    }
+
+    /// Takes the result of [`EngineImport::reply`], and omits the files that it names.
+    pub fn take_reply(&mut self, reply: &[u8]) {
+        if self.sent_bytes == 0 {
+            self.present_files = reply.to_vec();
+        }
     }
 
     /// Estimated size of the whole exported snapshot.
@@ -134,15 +166,16 @@ impl EngineExport {
     /// # Errors
     /// A file is damaged. The stream cannot go on.
     pub fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, Box<Damage>> {
+        if std::mem::take(&mut self.owes_offer) {
+            let position =
+                ChunkPosition { role: OFFER_ROLE, file_number: 0, offset: self.estimated_bytes };
+            return Ok(Some(position.chunk_with(&offer::encode(&self.manifest))));
+        }
         if !self.refill()? {
             return Ok(None);
         }
-        let ChunkPosition { role, file_number, offset } = self.position;
         let bytes = self.unsent.len().min(self.chunk_data_bytes);
-        let mut chunk = Vec::with_capacity(CHUNK_HEADER_BYTES + bytes);
-        chunk.extend(MAGIC.into_iter().chain(FORMAT.to_le_bytes()).chain(role.to_le_bytes()));
-        put_numbers(&mut chunk, &[file_number, offset]);
-        chunk.extend_from_slice(&self.unsent.make_contiguous()[..bytes]);
+        let chunk = self.position.chunk_with(&self.unsent.make_contiguous()[..bytes]);
         self.unsent.drain(..bytes);
         self.position.offset += bytes as u64;
         self.sent_bytes += bytes as u64;
@@ -162,15 +195,19 @@ impl EngineExport {
                 break;
             };
             output.number = file_number;
-            if let Some((offset, piece)) = output.next_piece(self.chunk_data_bytes)? {
+            let id = &mut self.manifest.files[file_number as usize].id;
+            if self.present_files.get(file_number as usize) == Some(&1) {
+                id.number = file_number;
+                self.sent_bytes += id.bytes;
+            } else if let Some((offset, piece)) = output.next_piece(self.chunk_data_bytes)? {
                 self.position = ChunkPosition { role: output.role as u32, file_number, offset };
                 self.unsent = piece.into();
+                continue;
             } else {
-                self.manifest.files[file_number as usize].id =
-                    output.file_id().expect("invariant: it is complete");
-                self.outputs.pop_front();
-                self.position.file_number += 1;
+                *id = output.file_id().expect("invariant: it is complete");
             }
+            self.outputs.pop_front();
+            self.position.file_number += 1;
         }
         Ok(!self.unsent.is_empty())
     }
@@ -185,6 +222,10 @@ pub struct EngineImport<D: Disk> {
     /// The end of the last received chunk. `None` before the first one.
     received_end: Option<ChunkPosition>,
     received_manifest: Vec<u8>,
+    offered: Vec<OfferedFile>,
+    unsynced_bytes: usize,
+    received_bytes: u64,
+    estimated_bytes: u64,
 }
 
 impl<D: Disk> EngineImport<D> {
@@ -196,16 +237,35 @@ impl<D: Disk> EngineImport<D> {
 
     pub async fn begin(disk: D) -> Result<Self, EngineError> {
         let staging = Staging::begin(disk).await?;
-        Ok(Self { staging, file: None, received_end: None, received_manifest: Vec::new() })
+        Ok(Self {
+            staging,
+            file: None,
+            received_end: None,
+            received_manifest: Vec::new(),
+            offered: Vec::new(),
+            unsynced_bytes: 0,
+            received_bytes: 0,
+            estimated_bytes: 0,
+        })
     }
 
-    /// Writes the next received chunk of a snapshot, and syncs its file. An error removes all files
-    /// received so far.
+    /// The reply to the last chunk. Empty unless that was an offer.
+    pub fn reply(&self) -> Vec<u8> {
+        let offered = if self.received_end.is_none() { &self.offered[..] } else { &[] };
+        offered.iter().map(|file| u8::from(file.is_present)).collect()
+    }
+
+    /// The bytes that are here, and the estimated size of the snapshot, which is 0 without an offer.
+    pub fn progress(&self) -> (u64, u64) {
+        (self.received_bytes, self.estimated_bytes)
+    }
+
+    /// Writes the next received chunk of a snapshot. An error removes all files received so far.
     pub async fn write(mut self, chunk: &[u8]) -> Result<Self, EngineError> {
         match self.write_chunk(chunk).await {
             Ok(()) => Ok(self),
             Err(failure) => {
-                self.discard().await;
+                self.discard_all().await;
                 Err(failure)
             }
         }
@@ -221,27 +281,36 @@ impl<D: Disk> EngineImport<D> {
             return Err(format!("their format is {format}, {NEWER}"));
         }
         let data = input.unread;
+        if position.role == OFFER_ROLE && self.received_end.is_none() {
+            return Ok((position, data));
+        }
         let is_known_kind = format == FORMAT && position.role <= MANIFEST_ROLE;
         let has_whole_pages = !data.is_empty() && data.len().is_multiple_of(PAGE_BYTES);
-        if !is_known_kind || !has_whole_pages || !position.follows(self.received_end) {
+        if !is_known_kind || !has_whole_pages || !position.follows(self.received_end, &self.offered)
+        {
             return Err("a chunk does not follow the one before".to_owned());
         }
         Ok((position, data))
     }
 
-    /// Writes a chunk to its data file, and syncs that. Chunks of the manifest, which comes last,
-    /// are collected in memory.
+    /// Writes a chunk to its data file. The manifest, which comes last, is collected in memory.
     async fn write_chunk(&mut self, chunk: &[u8]) -> Result<(), EngineError> {
         let (ChunkPosition { role, file_number, offset }, data) =
             self.parse_chunk(chunk).map_err(EngineError::Refused)?;
+        if role == OFFER_ROLE {
+            self.offered = offer::accept(&self.staging.disk, data).await?;
+            self.received_bytes =
+                self.offered.iter().filter(|it| it.is_present).map(|it| it.bytes).sum();
+            self.estimated_bytes = offset;
+            return Ok(());
+        }
+        if offset == 0 {
+            self.complete_file().await?;
+        }
+        self.received_bytes += data.len() as u64;
         self.received_end =
             Some(ChunkPosition { role, file_number, offset: offset + data.len() as u64 });
         let disk = &self.staging.disk;
-        if offset == 0
-            && let Some((file, name)) = self.file.take()
-        {
-            file.close().await.map_err(EngineError::of(disk, "close", &name))?;
-        }
         // The only valid kind after those of the data files is the manifest.
         let Some(role) = FileRole::ALL.get(role as usize) else {
             self.received_manifest.extend_from_slice(data);
@@ -260,7 +329,31 @@ impl<D: Disk> EngineImport<D> {
         let piece = std::iter::once((offset, data.to_vec()));
         // `usize::MAX`: do not sync on the way.
         file.write_pieces(piece, usize::MAX).await.map_err(&io_error)?;
-        file.sync().await.map_err(&io_error)
+        self.unsynced_bytes += data.len();
+        if self.unsynced_bytes >= SYNC_BYTES {
+            self.unsynced_bytes = 0;
+            file.sync().await.map_err(&io_error)?;
+        }
+        Ok(())
+    }
+
+    /// Makes the current file durable, and keeps it for later transfers if it was offered.
+    async fn complete_file(&mut self) -> Result<(), EngineError> {
+        let Some(((file, name), end)) = self.file.take().zip(self.received_end) else {
+            return Ok(());
+        };
+        let disk = &self.staging.disk;
+        let io_error = EngineError::of(disk, "write", &name);
+        self.unsynced_bytes = 0;
+        file.sync().await.and(file.close().await).map_err(&io_error)?;
+        match self.kept_name(end.file_number) {
+            Some(kept) => disk.rename(&name, kept).await.map_err(&io_error),
+            None => Ok(()),
+        }
+    }
+
+    fn kept_name(&self, file_number: u64) -> Option<&str> {
+        self.offered.get(file_number as usize)?.kept_as.as_deref()
     }
 
     /// Makes the received snapshot durable, and verifies all of it. After an error its files are
@@ -269,7 +362,7 @@ impl<D: Disk> EngineImport<D> {
         match self.stage_and_verify().await {
             Ok(()) => Ok(StagedStore(self.staging)),
             Err(failure) => {
-                self.discard().await;
+                self.discard_all().await;
                 Err(match failure {
                     EngineError::Damaged(damage) => EngineError::Refused(damage.to_string()),
                     failure => failure,
@@ -294,16 +387,29 @@ impl<D: Disk> EngineImport<D> {
         if !manifest.files.iter().map(|file| file.id.number).eq(0..data_file_count) {
             return Err(EngineError::Refused("the manifest lists other files".to_owned()));
         }
-        for file in &mut manifest.files {
-            file.id.number += self.staging.first_file_number;
-        }
         let disk = &self.staging.disk;
+        for file in &mut manifest.files {
+            let kept = self.kept_name(file.id.number);
+            file.id.number += self.staging.first_file_number;
+            if let Some(kept) = kept {
+                let renamed = disk.rename(kept, &file.role.file_name(file.id.number)).await;
+                renamed.map_err(EngineError::of(disk, "rename", kept))?;
+            }
+        }
+        // A sender without an offer has not used the files of earlier transfers.
+        remove_received_files(disk).await;
         directory::write_temporary_manifest(disk, STAGED_MANIFEST, manifest).await?;
         let snapshot = read_named(disk, STAGED_MANIFEST).await?.snapshot();
         Ok(disk.compute(move || snapshot.check()).await?)
     }
 
-    /// Abandons the import, and removes the files received so far.
+    /// A kept file may be the damaged one, or take the space that is missing.
+    async fn discard_all(self) {
+        remove_received_files(&self.staging.disk).await;
+        self.discard().await;
+    }
+
+    /// Abandons the import. Complete files that were offered stay for the next one.
     pub async fn discard(self) {
         if let Some((file, _)) = self.file {
             file.close().await.ok();

@@ -28,6 +28,8 @@ const FULL_DISK_INTERVAL: Duration = Duration::from_secs(2);
 /// Proposals are throttled when the changes in memory exceed this multiple of the size that
 /// triggers a checkpoint.
 const THROTTLE_FACTOR: f64 = 2.5;
+/// Jobs become urgent at this fraction of the limits at which proposals are throttled.
+const URGENT_RATIO: f64 = 0.7;
 /// The longest pause between throttled proposals, reached when unwritten changes or sorted runs are
 /// at twice their limit.
 const THROTTLE_PAUSE_MAX: Duration = Duration::from_millis(200);
@@ -116,6 +118,18 @@ impl Checkpoints {
     /// further entry may add to them.
     pub(super) fn is_memory_full(&self, sizes: &EngineStatistics) -> bool {
         self.memory_to_limit_ratio(sizes) >= 2.0
+    }
+
+    /// Whether the engine's jobs lag so far that proposals would soon be throttled, or that a
+    /// restart would replay more log than usual.
+    pub(super) fn is_behind(
+        &self,
+        log_since_checkpoint: LogSize,
+        sizes: &EngineStatistics,
+    ) -> bool {
+        self.memory_to_limit_ratio(sizes).max(sizes.runs as f64 / self.bounds.runs as f64)
+            > URGENT_RATIO
+            || log_since_checkpoint.bytes >= self.bounds.log_bytes
     }
 
     fn memory_to_limit_ratio(&self, sizes: &EngineStatistics) -> f64 {

@@ -64,6 +64,11 @@ impl<W: World> Member<W> {
         self.publish();
         self.respond(results, &mut next_pass)?;
         self.start_background_work(&mut next_pass)?;
+        self.upkeep.update_urgency(
+            &self.world,
+            &self.driver,
+            self.stopping.is_at_last_checkpoint(),
+        );
         next_pass.is_now |= self.has_due_proposals()?;
         next_pass.no_later_than(self.late_write_at());
         next_pass.no_later_than(self.commit_notices.due_at());

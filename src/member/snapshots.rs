@@ -14,8 +14,8 @@
 //!    the checkpoint in one step.
 //! 4. The driver installs store and message. Only then the sender is informed.
 //!
-//! A transfer survives a broken connection. One that fails leaves nothing behind, and raft requests
-//! another one.
+//! A transfer survives a broken connection. One that fails keeps its complete files, and raft
+//! requests another one.
 //!
 //! Views of the former data stay readable. Watchers continue from the new data by revision, or get
 //! the error that their revision was compacted.
@@ -134,26 +134,27 @@ impl<D: Disk> Snapshots<D> {
 }
 
 /// Receives the snapshot that `message` announces into files beside the store's, and verifies it.
-/// `pause` is called after each chunk, so that the caller can leave the disk to other writes.
+/// `next_chunk` takes the reply to the chunk before. `progress` gets [`SnapshotImport::progress`].
 ///
 /// # Errors
 /// The transfer broke, the disk failed, or the snapshot is not the announced one.
 pub async fn receive<D: Disk>(
     disk: D,
     message: Message,
-    mut next_chunk: impl AsyncFnMut() -> Result<Option<Bytes>, String>,
-    mut pause: impl AsyncFnMut(),
+    mut next_chunk: impl AsyncFnMut(Vec<u8>) -> Result<Option<Bytes>, String>,
+    mut progress: impl FnMut(u64, u64),
 ) -> Result<ArrivedSnapshot<D>, String> {
     let metadata = message.get_snapshot().get_metadata();
     tracing::info!(from = %MemberId(message.from), index = metadata.index, "receiving a snapshot");
     let mut import = SnapshotImport::new(disk);
     loop {
-        match next_chunk().await {
+        match next_chunk(import.reply()).await {
             // A failed `SnapshotImport::write` deletes the received files itself, so its error
             // needs no cleanup.
             Ok(Some(chunk)) => {
                 import = import.write(&chunk).await.map_err(|error| error.to_string())?;
-                pause().await;
+                let (done, total) = import.progress();
+                progress(done, total);
             }
             Ok(None) => break,
             Err(error) => {

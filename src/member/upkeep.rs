@@ -36,6 +36,7 @@ pub(super) struct MemberUpkeep<D> {
     /// `None` if no compaction runs.
     compaction_start_times: Option<CompactionStartTimes>,
     pub(super) defragmentation: Defragmenter,
+    are_jobs_urgent: bool,
 }
 
 /// When the first and the latest job of a compaction began, for the metrics.
@@ -59,6 +60,7 @@ impl<D: Disk> MemberUpkeep<D> {
             wants_checkpoint: false,
             merges_paused_until: None,
             compaction_start_times: None,
+            are_jobs_urgent: false,
             defragmentation: Defragmenter::new(defragmentation_requests),
         }
     }
@@ -80,6 +82,25 @@ impl<D: Disk> MemberUpkeep<D> {
             );
         }
         world.measure(Measurement::Retention(&report));
+    }
+
+    /// The engine's jobs give way to the log only while neither memory, disk space nor the operator
+    /// waits for them.
+    pub(super) fn update_urgency(
+        &mut self,
+        world: &impl World,
+        driver: &MemberDriver<D>,
+        is_stopping: bool,
+    ) {
+        let engine = driver.store().engine();
+        let are_urgent = engine.has_jobs()
+            && (is_stopping
+                || self.space.is_full()
+                || engine.is_defragmenting()
+                || self.checkpoints.is_behind(driver.log_since_checkpoint(), &driver.statistics()));
+        if std::mem::replace(&mut self.are_jobs_urgent, are_urgent) != are_urgent {
+            world.set_jobs_urgent(are_urgent);
+        }
     }
 
     /// Starts the storage engine's due jobs, such as checkpoints. All applied entries must be

@@ -315,6 +315,9 @@ pub trait World: 'static {
         None
     }
 
+    /// Says whether the engine's jobs must run at full speed, even if that delays the log.
+    fn set_jobs_urgent(&self, _are_urgent: bool) {}
+
     fn measure(&self, measurement: Measurement<'_>);
 }
 

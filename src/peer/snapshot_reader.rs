@@ -29,8 +29,8 @@ struct SnapshotConnection {
     /// Position in the whole snapshot, counted in chunks from 0, of the next chunk that arrives on
     /// this connection.
     next_chunk_index: u64,
-    /// Whether the last chunk that arrived on this connection is not acknowledged yet.
-    owes_ack: bool,
+    /// The body of the acknowledgement that the last chunk on this connection still needs.
+    owed_ack: Option<Vec<u8>>,
     /// False if the sender runs an earlier release, which accepts no receipts on this connection.
     sends_receipts: bool,
 }
@@ -45,8 +45,10 @@ pub(super) struct ResumableSnapshot {
 impl SnapshotConnection {
     /// Acknowledges this connection's last chunk, unless that is done, and reads the next frame.
     async fn read_frame(&mut self) -> Result<(PeerFrameKind, Bytes), BrokenConnection> {
-        if std::mem::take(&mut self.owes_ack) {
-            self.writer.write_frame(PeerFrameKind::ChunkAck, &[], limits::PEER_STALL_MAX).await?;
+        if let Some(reply) = self.owed_ack.take() {
+            self.writer
+                .write_frame(PeerFrameKind::ChunkAck, &reply, limits::PEER_STALL_MAX)
+                .await?;
         }
         loop {
             let frame = self.reader.read_frame_or_owe_receipt(limits::PEER_SNAPSHOT_STALL_MAX);
@@ -91,6 +93,13 @@ pub struct SnapshotReader {
 }
 
 impl SnapshotReader {
+    /// Adds `reply` to the acknowledgement of the last chunk. It is lost if the connection breaks.
+    pub fn set_reply(&mut self, reply: Vec<u8>) {
+        if let Some(body) = &mut self.connection.owed_ack {
+            *body = reply;
+        }
+    }
+
     /// The next chunk as it was sent, or `None` after the last one. Call it once the chunk before
     /// is processed.
     ///
@@ -106,7 +115,7 @@ impl SnapshotReader {
                     if self.connection.next_chunk_index <= self.chunks_received =>
                 {
                     self.connection.next_chunk_index += 1;
-                    self.connection.owes_ack = true;
+                    self.connection.owed_ack = Some(Vec::new());
                     // Skip duplicates: after a reconnect, the sender repeats a chunk whose
                     // acknowledgement was lost.
                     if self.connection.next_chunk_index > self.chunks_received {

@@ -1,6 +1,6 @@
 //! The sending end of a snapshot transfer. Each transfer has a separate connection, so that neither
 //! entries nor heartbeats wait for it. The receiver acknowledges each chunk once it has processed
-//! it. Only then is the next one sent, unless the link is long enough to need a window.
+//! it, and [`WINDOW_CHUNKS`] may be unacknowledged.
 //!
 //! If the connection breaks, the sender makes another one and repeats the frames that had no
 //! response.
@@ -24,9 +24,8 @@ use super::snapshot_reader::resume_timeout_error;
 /// How long the sender of a snapshot waits until the receiver has installed it.
 const PEER_INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// One more chunk may be unacknowledged for each such part of the round trip.
-const ROUND_TRIP_PER_CHUNK: Duration = Duration::from_millis(10);
-const WINDOW_CHUNKS_MAX: usize = 16;
+/// Enough for 270 MB per second over a round trip of 30 ms.
+const WINDOW_CHUNKS: usize = 16;
 
 /// The connection and the progress of a snapshot that is being sent to a peer.
 struct SnapshotSender<'a> {
@@ -88,10 +87,10 @@ impl<'a> SnapshotSender<'a> {
         }
     }
 
-    /// Sends the unanswered frames, and waits for the response to the oldest. If the connection
+    /// Sends the unanswered frames, and returns the response to the oldest. If the connection
     /// breaks, reconnects with backoff and sends that frame again, provided that the peer's release
     /// can resume a transfer.
-    async fn exchange(&mut self) -> Result<(), SnapshotError> {
+    async fn exchange(&mut self) -> Result<Bytes, SnapshotError> {
         let (expected, timeout) = match self.unanswered[0].0 {
             PeerFrameKind::End => (PeerFrameKind::Outcome, PEER_INSTALL_TIMEOUT),
             _ => (PeerFrameKind::ChunkAck, limits::PEER_SNAPSHOT_STALL_MAX),
@@ -118,11 +117,11 @@ impl<'a> SnapshotSender<'a> {
                     return Err(BrokenConnection::unexpected_frame().into());
                 }
                 read => match written.and(read) {
-                    Ok(_) => {
+                    Ok((_, reply)) => {
                         self.unanswered.pop_front();
                         self.written -= 1;
                         self.acknowledged_chunks += 1;
-                        return Ok(());
+                        return Ok(reply);
                     }
                     Err(broken) => broken,
                 },
@@ -183,7 +182,7 @@ pub(super) async fn send(
     shared: &TransportState,
     peer: &RemotePeer,
     header: Bytes,
-    mut next_chunk: impl AsyncFnMut() -> Result<Option<Bytes>, String>,
+    mut next_chunk: impl AsyncFnMut(Bytes) -> Result<Option<Bytes>, String>,
 ) -> Result<(), SnapshotError> {
     let transfer = CountedTransfer::begin(
         &peer.traffic,
@@ -204,10 +203,9 @@ pub(super) async fn send(
         disconnects,
     };
     sender.write_frame(PeerFrameKind::Header, &sender.header).await?;
-    let further_chunks = peer.liveness.round_trip().div_duration_f32(ROUND_TRIP_PER_CHUNK);
-    let window = WINDOW_CHUNKS_MAX.min(1 + further_chunks as usize);
+    let mut reply = Bytes::new();
     loop {
-        let chunk = match next_chunk().await {
+        let chunk = match next_chunk(std::mem::take(&mut reply)).await {
             Ok(Some(chunk)) => chunk,
             Ok(None) => break,
             Err(text) => {
@@ -223,8 +221,10 @@ pub(super) async fn send(
             "invariant: a chunk fits in a frame"
         );
         sender.unanswered.push_back((PeerFrameKind::Chunk, chunk));
-        // The first chunk goes alone, since the receiver may reject the snapshot.
-        if sender.unanswered.len() >= window || sender.acknowledged_chunks == 0 {
+        // The first chunk goes alone, since the receiver may reject the snapshot or reply.
+        if sender.acknowledged_chunks == 0 {
+            reply = sender.exchange().await?;
+        } else if sender.unanswered.len() >= WINDOW_CHUNKS {
             sender.exchange().await?;
         }
     }
@@ -241,8 +241,10 @@ async fn connect(
     shared: &TransportState,
     peer: &RemotePeer,
 ) -> Result<(PeerFrameReader, PeerFrameWriter), ConnectionEnd> {
-    let (stream, _) = Box::pin(peer.connect(shared, ConnectionPurpose::Snapshot)).await?;
-    Ok(stream)
+    let ((mut reader, writer), _) =
+        Box::pin(peer.connect(shared, ConnectionPurpose::Snapshot)).await?;
+    reader.body_bytes_max = limits::PEER_SNAPSHOT_CHUNK_BYTES;
+    Ok((reader, writer))
 }
 
 impl From<ConnectionEnd> for SnapshotError {

@@ -537,7 +537,7 @@ fn a_snapshot_arrives_completely_or_fails() {
         let send = async |header: &'static str, cut: usize| {
             let mut left = chunks.iter();
             let mut sent = 0;
-            let next = async || {
+            let next = async |_| {
                 sent += 1;
                 if sent > cut { Err("no more".to_owned()) } else { Ok(left.next().cloned()) }
             };
@@ -558,7 +558,7 @@ fn a_snapshot_arrives_completely_or_fails() {
         until("the receiver notices", || !two.recorder.snapshots.borrow().is_empty()).await;
         assert_eq!(two.recorder.snapshots.borrow()[0].2, Err(broken.unwrap_err()));
 
-        let unknown = one.transport.send_snapshot(MemberId(7), Bytes::new(), async || Ok(None));
+        let unknown = one.transport.send_snapshot(MemberId(7), Bytes::new(), async |_| Ok(None));
         assert_eq!(unknown.await, Err(SnapshotError::UnknownPeer(MemberId(7))));
     });
 }

@@ -147,12 +147,13 @@ impl PeerTransport {
     }
 
     /// Sends a snapshot, and waits until the receiver has installed it. It ends an earlier transfer to
-    /// that member, because the two would take the receiver from each other.
+    /// that member, because the two would take the receiver from each other. The second call of
+    /// `next_chunk` gets the receiver's reply to the first chunk, and the others get no bytes.
     pub async fn send_snapshot(
         &self,
         to: MemberId,
         header: Bytes,
-        next_chunk: impl AsyncFnMut() -> Result<Option<Bytes>, String>,
+        next_chunk: impl AsyncFnMut(Bytes) -> Result<Option<Bytes>, String>,
     ) -> Result<(), SnapshotError> {
         let peer = self.peers.get(to).ok_or(SnapshotError::UnknownPeer(to))?;
         peer.snapshot_begun.notify_waiters();

@@ -6,11 +6,13 @@
 
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use urd_base::error::Unavailable;
+use urd_base::io_scheduler::copy_step;
 use urd_base::limits::SNAPSHOT_STALL_MAX;
 use urd_base::race::after;
 use urd_formats::etcd::export::{EtcdExport, ExportPlan, STORAGE_VERSION};
@@ -85,9 +87,10 @@ async fn measure<N: Tasks>(
     reply: &dyn Reply,
 ) -> Result<EtcdExport, Status> {
     loop {
-        let is_measured;
-        (plan, is_measured) =
-            node.compute(with_owned_state(plan, |plan| plan.step(SNAPSHOT_STEP_RECORDS))).await;
+        let (is_measured, wait);
+        let step = |plan: &mut ExportPlan| copy_step(|| plan.step(SNAPSHOT_STEP_RECORDS));
+        (plan, (is_measured, wait)) = node.compute(with_owned_state(plan, step)).await;
+        wait_for_disk(node, wait).await;
         let is_measured = fail_if_damaged(node, is_measured)?;
         if reply.cancelled() {
             return Err(CANCELLED);
@@ -108,10 +111,13 @@ async fn send<N: Tasks>(
     stream: &mut dyn ReplyStream,
     share: &Share,
 ) -> Result<(), Option<Status>> {
-    let encode_next = |export: EtcdExport| node.compute(with_owned_state(export, next_message));
+    let encode_next = |export: EtcdExport| {
+        node.compute(with_owned_state(export, |it| copy_step(|| next_message(it))))
+    };
     let mut next_encoding = Box::pin(encode_next(export));
     loop {
-        let (export, message) = next_encoding.await;
+        let (export, (message, wait)) = next_encoding.await;
+        wait_for_disk(node, wait).await;
         let Some(message) = fail_if_damaged(node, message)? else { return Ok(()) };
         // Another thread encodes the next message while this one waits for the client, and for its
         // turn among the large reads.
@@ -119,6 +125,12 @@ async fn send<N: Tasks>(
         wait_for_capacity(node, stream).await?;
         node.state().turns.wait_for_turn(share).await;
         stream.send(message);
+    }
+}
+
+async fn wait_for_disk(node: &impl Tasks, wait: Duration) {
+    if !wait.is_zero() {
+        node.sleep(wait).await;
     }
 }
 

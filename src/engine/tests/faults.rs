@@ -123,6 +123,54 @@ fn a_power_cut_in_a_transfer_leaves_the_old_data_or_the_new() {
     }
 }
 
+/// Returns the number of chunks that were sent.
+async fn transfer_with_offer(
+    source: &Engine,
+    disk: &MemoryDisk,
+    has_reply: bool,
+) -> Result<usize, EngineError> {
+    let mut export = EngineExport::new(&source.snapshot()).with_offer();
+    let mut import = EngineImport::begin(disk.clone()).await?;
+    let mut chunks = 0;
+    while let Some(chunk) = export.next_chunk()? {
+        import = import.write(&chunk).await?;
+        if has_reply {
+            export.take_reply(&import.reply());
+        }
+        chunks += 1;
+    }
+    import.finish().await?.install().await?;
+    Ok(chunks)
+}
+
+#[test]
+fn a_transfer_uses_the_files_of_an_interrupted_one() {
+    let [source, other, target] = [3, 2, 1].map(|rounds| {
+        let disk = MemoryDisk::new(512);
+        let model = until_crash(&disk, rounds).0[0].clone();
+        (open_small(&disk).unwrap(), [model], disk)
+    });
+    let mut fewest_chunks = usize::MAX;
+    for step in 0.. {
+        let disk = target.2.copy();
+        disk.crash_at(step);
+        if block_on(poll_once(transfer_with_offer(&source.0, &disk, true))).is_some() {
+            break;
+        }
+        for ((sender, model, _), has_reply) in [(&source, true), (&source, false), (&other, true)] {
+            for disk in [disk.after_kill(step), disk.after_crash(Survival::Sectors, step)] {
+                open_small(&disk).unwrap();
+                let chunks = block_on(transfer_with_offer(sender, &disk, has_reply)).unwrap();
+                fewest_chunks = fewest_chunks.min(chunks);
+                let engine = open_small(&disk).unwrap();
+                assert!(has_either(&engine, model), "{step}");
+                assert_eq!(disk.names().len() as u64, engine.statistics().files + 1, "{step}");
+            }
+        }
+    }
+    assert_eq!(fewest_chunks, 2, "the offer and the manifest");
+}
+
 #[test]
 fn a_full_disk_loses_nothing() {
     let disk = MemoryDisk::new(512);

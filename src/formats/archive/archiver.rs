@@ -149,8 +149,8 @@ impl ArchiverThread {
                 is_ending,
             };
             let entries = self.queue.take();
-            let has_new_entries = !entries.is_empty();
-            let has_unfinished_base = uploader.step(&input, entries);
+            let (has_unfinished_base, wait) =
+                urd_base::io_scheduler::copy_step(|| uploader.step(&input, entries));
             // Until the member has data, the uploader has not adopted the saved progress, so do not
             // overwrite it.
             if input.view.applied().0 > 0 {
@@ -166,17 +166,9 @@ impl ArchiverThread {
                     return uploader.close(&input);
                 }
             }
-            let step_time = started.elapsed() - input.now;
             // Drop the view before the pause: it keeps the store's old files on disk.
             drop(input);
-            // While a base is being written and entries arrive, rest as long as the step took.
-            self.queue.pause(if !has_unfinished_base {
-                PAUSE_MAX
-            } else if has_new_entries {
-                step_time.min(PAUSE_MAX)
-            } else {
-                Duration::ZERO
-            });
+            self.queue.pause(if has_unfinished_base { wait } else { PAUSE_MAX });
         }
     }
 

@@ -29,7 +29,7 @@ pub(crate) async fn accept_snapshot(
         reader,
         writer,
         next_chunk_index: 0,
-        owes_ack: false,
+        owed_ack: None,
         sends_receipts: peer.supports(Feature::Callbacks),
     };
     match (kind, body.split_first_chunk()) {

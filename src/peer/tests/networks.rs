@@ -76,7 +76,7 @@ pub(super) async fn exchange_everything(one: &Member, two: &Member) {
         let response = sender.transport.request(MemberId(to), ECHO, "hello".into(), PATIENCE);
         assert_eq!(response.await.unwrap(), "hello");
         let mut chunk = Some(Bytes::from("data"));
-        let next = async || Ok(chunk.take());
+        let next = async |_| Ok(chunk.take());
         assert_eq!(sender.transport.send_snapshot(MemberId(to), "take".into(), next).await, Ok(()));
     }
 }

@@ -82,7 +82,7 @@ fn a_snapshot_continues_where_its_connection_broke() {
             let addresses = vec![relay(&two.address, cut, &cuts)];
             introduce(&one, &two, &[undiallable(1), Peer { id: MemberId(2), addresses }]);
             let mut chunks = (0..CHUNKS).map(chunk);
-            let next = async || Ok(chunks.next());
+            let next = async |_| Ok(chunks.next());
             assert_eq!(one.transport.send_snapshot(MemberId(2), "take".into(), next).await, Ok(()));
             let [(_, _, Ok(received))] = &two.recorder.snapshots.borrow()[..] else {
                 panic!("{cut:?}: not exactly one complete transfer")
@@ -102,7 +102,7 @@ fn end_by_later_snapshot(is_killed: bool) {
     run(async {
         let (one, two) = pair();
         let asked = Cell::new(0);
-        let abandoned = one.transport.send_snapshot(MemberId(2), "first".into(), async || {
+        let abandoned = one.transport.send_snapshot(MemberId(2), "first".into(), async |_| {
             if asked.replace(asked.get() + 1) == 0 {
                 Ok(Some(chunk(0)))
             } else {
@@ -113,7 +113,7 @@ fn end_by_later_snapshot(is_killed: bool) {
         let arrived = until("a chunk has arrived", || asked.get() == 2);
         futures_lite::future::or(async { drop(abandoned.as_mut().await) }, arrived).await;
         let abandoned = (!is_killed).then_some(abandoned);
-        let later = one.transport.send_snapshot(MemberId(2), "second".into(), async || Ok(None));
+        let later = one.transport.send_snapshot(MemberId(2), "second".into(), async |_| Ok(None));
         assert_eq!(later.await, Ok(()));
         if let Some(abandoned) = abandoned {
             assert_eq!(abandoned.await, Err(SnapshotError::Replaced));
@@ -133,7 +133,7 @@ fn a_restarted_receiver_refuses_to_continue() {
         introduce(&one, &two, &[undiallable(1), Peer { id: MemberId(2), addresses }]);
         let restarted = Member::new(options(9, 2));
         let mut chunks = (0..CHUNKS).map(chunk);
-        let next = async || {
+        let next = async |_| {
             let chunk = chunks.next();
             if chunk.as_ref().is_some_and(|chunk| chunk[0] == 1) {
                 introduce(&one, &restarted, &[undiallable(1), restarted.peer(2)]);
@@ -203,7 +203,7 @@ fn a_long_link_has_several_chunks_under_way() {
         })
         .await;
         let asked = Cell::new(0);
-        let next = async || Ok(Some(Bytes::from(vec![asked.replace(asked.get() + 1)])));
+        let next = async |_| Ok(Some(Bytes::from(vec![asked.replace(asked.get() + 1)])));
         let sending = one.transport.send_snapshot(MemberId(2), "hold".into(), next);
         let receiving = async {
             until("a transfer", || two.recorder.held_reader.borrow().is_some()).await;

@@ -87,7 +87,7 @@ fn members_talk_and_send_snapshots_over_tls() {
         talk(&one, &two).await;
         let chunk = Bytes::from(vec![7; limits::PEER_SNAPSHOT_CHUNK_BYTES]);
         let left = Cell::new(3);
-        let next = async || match left.replace(left.get().max(1) - 1) {
+        let next = async |_| match left.replace(left.get().max(1) - 1) {
             0 => Ok(None),
             _ => Ok(Some(chunk.clone())),
         };

@@ -20,7 +20,7 @@ use urd_base::limits;
 use urd_member::{Member, MemberEnd, MemberFailure};
 use urd_runtime as runtime;
 use urd_shard::mesh::ToShard;
-use urd_shard::mesh::inbox::{Inbox, LogSize};
+use urd_shard::mesh::inbox::Inbox;
 use urd_shard::mesh::port::post_to_all;
 use urd_system::stop::Stop;
 
@@ -125,10 +125,6 @@ async fn run(
         }
         let next_pass = member.pass()?;
         log_end_recorder.update(member.driver().writer().log().durable_end(), has_ticked);
-        inbox.log_size.set(LogSize {
-            last_index: member.driver().node().last_index(),
-            retained_bytes: member.driver().writer().log().retained_bytes(),
-        });
         if next_pass.is_now {
             inbox.wake_after_polling_io();
         }

@@ -14,6 +14,7 @@ use raft::eraftpb::Message;
 use urd_api::v2;
 use urd_base::history::DirectoryId;
 use urd_base::ids::{MemberId, Revision};
+use urd_base::io_scheduler::{self, LogWindow};
 use urd_base::version::Version;
 use urd_member::condition::Condition;
 use urd_member::peer_request::{PeerRequest, PeerResponse};
@@ -57,6 +58,7 @@ pub struct ServerWorld {
     /// Whether the initial corruption check has passed, or is skipped.
     pub has_passed_initial_check: Rc<Cell<bool>>,
     pub last_published: Cell<LastPublished>,
+    pub log_window: RefCell<LogWindow>,
     /// The learners as of the last membership change, to count promotions.
     pub known_learners: RefCell<Vec<MemberId>>,
 }
@@ -342,7 +344,16 @@ impl World for ServerWorld {
             && !root_password::must_enable_auth(&self.shared, view)
     }
 
+    fn set_jobs_urgent(&self, are_urgent: bool) {
+        io_scheduler::set_engine_urgent(are_urgent);
+    }
+
     fn measure(&self, measurement: Measurement<'_>) {
+        if let Measurement::LogWrite { took, bytes } = measurement
+            && let Some(window) = self.log_window.borrow_mut().record(Instant::now(), bytes, took)
+        {
+            io_scheduler::observe(window);
+        }
         let slow_apply_threshold = self.shared.monitors.slow.apply;
         if let Measurement::Applied { applied, took } = measurement
             && took > slow_apply_threshold

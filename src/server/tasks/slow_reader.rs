@@ -5,19 +5,13 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::thread;
-use std::time::{Duration, Instant};
 
 use memmap2::MmapMut;
+use urd_base::io_scheduler::{self, IoClass};
 
 /// Size of one read of a scrub. It is small, because a write to the log may have to wait for one
 /// read.
 const READ_BYTES: usize = 128 << 10;
-/// The shortest pause after a read. It limits the rate to 32 MB per second.
-const PAUSE_MIN: Duration = Duration::from_millis(4);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// The pause after a read, as a multiple of the read's duration. So a slow or busy disk gets fewer
-/// reads.
-const PAUSE_FACTOR: u32 = 9;
 const PAGE_BYTES: u64 = 4096;
 
 pub(crate) struct SlowReader {
@@ -56,11 +50,10 @@ impl SlowReader {
         if !self.offset.is_multiple_of(READ_BYTES as u64) {
             return Ok(0);
         }
-        let started_at = Instant::now();
         let bytes = self.file.read_at(&mut self.buffer, self.offset)?;
         out.extend_from_slice(&self.buffer[..bytes]);
         self.offset += bytes as u64;
-        thread::sleep((started_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX));
+        thread::sleep(io_scheduler::reserve(IoClass::Scrub, bytes as u64));
         Ok(bytes)
     }
 }

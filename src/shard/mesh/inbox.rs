@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use slab::Slab;
 use tokio::sync::oneshot;
-use urd_base::ids::Index;
 use urd_base::signal::Signal;
 use urd_member::peer_request::PeerResponse;
 use urd_member::{MemberEvent, PeerEvent, Ticket};
@@ -15,14 +14,6 @@ use urd_runtime as runtime;
 use urd_system::memory_pressure::Prefetcher;
 
 use crate::mesh::ToLog;
-
-/// The size of the raft log, from which the sender of a snapshot computes its pauses.
-#[derive(Clone, Copy, Default)]
-pub struct LogSize {
-    pub last_index: Index,
-    /// The disk space of the entries that are kept for lagging members.
-    pub retained_bytes: u64,
-}
 
 pub struct Inbox {
     events: RefCell<VecDeque<MemberEvent<runtime::Disk>>>,
@@ -33,8 +24,6 @@ pub struct Inbox {
     pub snapshot_outcome: RefCell<Option<oneshot::Sender<Result<(), String>>>>,
     /// Whether raft's clock has ticked since the last pass.
     pub has_ticked: Cell<bool>,
-    /// The size of the raft log after the last pass.
-    pub log_size: Cell<LogSize>,
     /// The durable end of each segment of the log, as of the last raft tick.
     pub durable_segment_ends: RefCell<Vec<urd_wal::LogPosition>>,
     pub prefetcher: Prefetcher,
@@ -48,7 +37,6 @@ impl Inbox {
             response_senders: RefCell::default(),
             snapshot_outcome: RefCell::default(),
             has_ticked: Cell::new(false),
-            log_size: Cell::default(),
             durable_segment_ends: RefCell::default(),
             prefetcher,
         }

@@ -443,9 +443,11 @@ impl RepairServices for RepairPeers {
             }
         };
         let message = urd_member::raft::message::snapshot_message(&header, peer, self.own_id)?;
-        let next_chunk = async || reader.next().await.map_err(|error| error.to_string());
-        // No pauses between the chunks: this member serves no clients.
-        let arrived = snapshots::receive(self.disk.clone(), message, next_chunk, async || {}).await;
+        let next_chunk = async |reply| {
+            reader.set_reply(reply);
+            reader.next().await.map_err(|error| error.to_string())
+        };
+        let arrived = snapshots::receive(self.disk.clone(), message, next_chunk, |_, _| {}).await;
         // Report the outcome to the sender, if it is still connected.
         reader.finish(arrived.as_ref().map(drop).map_err(String::clone)).await.ok();
         if arrived.is_err() {

@@ -9,7 +9,7 @@ mod directory;
 mod receive;
 mod send;
 
-pub use urd_engine::{CHECKPOINT_FILE, EngineError};
+pub use urd_engine::{CHECKPOINT_FILE, EngineError, remove_received_files};
 
 pub use self::directory::{open, open_in_steps, read};
 pub use self::receive::SnapshotImport;

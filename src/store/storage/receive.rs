@@ -31,7 +31,7 @@ impl<D: Disk> SnapshotImport<D> {
         Self { disk, conversion_step_bytes, importer: None }
     }
 
-    /// Writes the next chunk of the received snapshot to disk, and flushes it. The first chunk
+    /// Writes the next chunk of the received snapshot to disk. The first chunk
     /// decides the format: the engine's files, or the B+tree of an earlier release.
     pub async fn write(mut self, chunk: &[u8]) -> Result<Self, EngineError> {
         let disk = self.disk.clone();
@@ -49,6 +49,22 @@ impl<D: Disk> SnapshotImport<D> {
         Ok(self)
     }
 
+    /// The reply to the last chunk, for its sender.
+    pub fn reply(&self) -> Vec<u8> {
+        match &self.importer {
+            Some(Importer::Files(import)) => import.reply(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// The bytes that are here, and the estimated size of the snapshot. 0 means unknown.
+    pub fn progress(&self) -> (u64, u64) {
+        match &self.importer {
+            Some(Importer::Files(import)) => import.progress(),
+            _ => (0, 0),
+        }
+    }
+
     /// Makes the snapshot durable, after converting it if it is an earlier release's tree. Fails if
     /// it is incomplete or unreadable.
     pub async fn finish(self) -> Result<StagedStore<D>, EngineError> {
@@ -60,7 +76,7 @@ impl<D: Disk> SnapshotImport<D> {
         }
     }
 
-    /// Removes the files of a snapshot that was received in part.
+    /// Removes the files of a snapshot that was received in part, except those that the next one can use.
     pub async fn discard(self) {
         match self.importer {
             Some(Importer::Files(import)) => import.discard().await,

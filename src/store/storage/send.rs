@@ -38,6 +38,9 @@ impl SnapshotExport {
         version: Version,
         file_number: u64,
     ) -> Result<Self, EngineError> {
+        if version.has(Feature::SnapshotOffers) {
+            return Ok(Self(Exporter::Files(Box::new(view.export().with_offer()))));
+        }
         if !Self::needs_conversion(version) {
             return Ok(Self::of(view));
         }
@@ -51,6 +54,13 @@ impl SnapshotExport {
             Exporter::Files(export) => Exporter::Files(Box::new(export.in_chunks_of(bytes))),
             Exporter::Tree(export) => Exporter::Tree(Box::new(export.in_chunks_of(bytes))),
         })
+    }
+
+    /// Takes the receiver's reply to the last chunk.
+    pub fn take_reply(&mut self, reply: &[u8]) {
+        if let Exporter::Files(export) = &mut self.0 {
+            export.take_reply(reply);
+        }
     }
 
     /// The fraction of the snapshot that has been sent, 0 to 1.

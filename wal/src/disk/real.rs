@@ -20,6 +20,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rustix::fs::OFlags;
+use urd_base::io_scheduler::{self, IoClass};
 
 use super::buffer::Buffers;
 pub use super::buffer::RealBuffer;
@@ -133,12 +134,15 @@ impl<T: Threads> File for RealFile<T> {
         self.disk.shared.threads.write(Arc::clone(&self.file), offset, buffer).await
     }
 
-    /// Uses the helper thread's io_uring where possible.
+    /// Uses the helper thread's io_uring where possible. Each piece waits for its turn there.
     async fn write_pieces(
         &self,
         pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
         bytes_per_sync: usize,
     ) -> io::Result<()> {
+        let pieces = pieces.inspect(|(_, bytes)| {
+            std::thread::sleep(io_scheduler::reserve(IoClass::Engine, bytes.len() as u64));
+        });
         let has_ring = self.disk.uses_ring();
         let write = move |file: &fs::File| {
             if has_ring && ring::is_available() {

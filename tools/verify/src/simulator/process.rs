@@ -425,8 +425,8 @@ impl Process {
                 snapshot.sender.read_failed(damage);
             }
             let mut stream = stream.ok()?.in_chunks_of(chunk_bytes);
-            let next = async || snapshot.next_chunk(&mut stream);
-            let received = snapshots::receive(disk, message, next, async || {}).await;
+            let next = async |reply: Vec<u8>| snapshot.next_chunk(&mut stream, &reply);
+            let received = snapshots::receive(disk, message, next, |_, _| {}).await;
             received.ok().map(|arrived| MemberEvent::SnapshotArrived(Box::new(arrived)))
         });
         let job = SimulatedJob { future, receives_from: Some(from) };

@@ -155,8 +155,8 @@ impl RepairServices for Mailbox {
         let received = snapshots::receive(
             disk,
             message,
-            async || transfer.snapshot.next_chunk(&mut stream),
-            async || {},
+            async |reply| transfer.snapshot.next_chunk(&mut stream, &reply),
+            |_, _| {},
         )
         .await;
         transfer.is_taken = received.is_ok();

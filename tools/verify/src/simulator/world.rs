@@ -66,7 +66,12 @@ pub(super) struct OutgoingSnapshot {
 
 impl OutgoingSnapshot {
     /// Reads the next chunk. The sender records damage, and goes on.
-    pub(super) fn next_chunk(&self, export: &mut SnapshotExport) -> Result<Option<Bytes>, String> {
+    pub(super) fn next_chunk(
+        &self,
+        export: &mut SnapshotExport,
+        reply: &[u8],
+    ) -> Result<Option<Bytes>, String> {
+        export.take_reply(reply);
         let chunk = export.next_chunk().map_err(|damage| damage.to_string());
         chunk.inspect_err(|damage| self.sender.record_damage(damage))
     }

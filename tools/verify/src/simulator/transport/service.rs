@@ -173,7 +173,7 @@ impl MemberService {
             SnapshotExport::for_version(&scratch, &snapshot.view, SUPPORTED_VERSIONS.highest, 0)
                 .await;
         let mut export = export.expect("the files are sound");
-        let next_chunk = async || snapshot.next_chunk(&mut export);
+        let next_chunk = async |reply: Bytes| snapshot.next_chunk(&mut export, &reply);
         let is_installed = match transport.send_snapshot(to, header.into(), next_chunk).await {
             Err(urd_peer::SnapshotError::Replaced) => return,
             sent => sent.is_ok(),
@@ -193,9 +193,13 @@ impl MemberService {
     async fn install(&self, message: Message, reader: &mut SnapshotReader) -> Result<(), String> {
         let _receiving = self.snapshot_lock.lock().await;
         let sent = SentSnapshot::by(&message);
-        let next_chunk = async || reader.next().await.map_err(|error| error.to_string());
-        let pause = async || self.host.sleep(DISK_TIME).await;
-        let arrived = snapshots::receive(self.disk.clone(), message, next_chunk, pause).await?;
+        let next_chunk = async |reply| {
+            reader.set_reply(reply);
+            let chunk = reader.next().await.map_err(|error| error.to_string());
+            self.host.sleep(DISK_TIME).await;
+            chunk
+        };
+        let arrived = snapshots::receive(self.disk.clone(), message, next_chunk, |_, _| {}).await?;
         let (sender, outcome) = oneshot::channel();
         self.snapshot_outcome.set(Some(sender));
         self.push(move |process| {
