@@ -151,7 +151,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    fn launch(&mut self, nth: usize) -> io::Result<()> {
+    /// Starts member `nth` without waiting for it.
+    pub fn launch(&mut self, nth: usize) -> io::Result<()> {
         self.members[nth].launch(&self.program.path, &self.flags)
     }
 
@@ -172,6 +173,10 @@ impl Cluster {
 
     pub fn program(&self) -> &Program {
         &self.program
+    }
+
+    pub fn member(&mut self, nth: usize) -> &mut MemberProcess {
+        &mut self.members[nth]
     }
 
     pub fn data_dir(&self, nth: usize) -> &Path {

@@ -1,5 +1,5 @@
-//! What `compare`, `failover`, `figures`, `regress` and `sustain` share. They measure whole
-//! servers: etcd, Urd and earlier versions of Urd.
+//! What `compare`, `failover`, `figures`, `operate`, `regress` and `sustain` share. They measure
+//! whole servers: etcd, Urd and earlier versions of Urd.
 //!
 //! | module | contents |
 //! |---|---|
