@@ -8,6 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use arc_swap::ArcSwap;
 use prost::Message;
 use urd_base::ids::MemberId;
+use urd_base::progress::{OperationKind, Progress};
+use urd_proto::urdpb::Operation;
 
 /// The status that a member reports to its peers. A field is zero if the sender's release does not
 /// have it yet.
@@ -57,6 +59,20 @@ pub struct MemberReport {
     pub damage: String,
     #[prost(message, optional, tag = "22")]
     pub upkeep: Option<UpkeepReport>,
+    #[prost(message, repeated, tag = "23")]
+    pub operations: Vec<Operation>,
+}
+
+pub fn operation_message((kind, progress): &(OperationKind, Progress)) -> Operation {
+    Operation {
+        kind: kind.name().to_owned(),
+        peer: kind.peer().map_or(0, |peer| peer.0),
+        phase: progress.phase.name().to_owned(),
+        done_bytes: progress.done_bytes,
+        total_bytes: progress.total_bytes().unwrap_or(0),
+        bytes_per_second: progress.bytes_per_second,
+        remaining_seconds: progress.remaining_seconds().unwrap_or(0),
+    }
 }
 
 /// The state of a member's work in the background. Times are seconds of Unix time; 0 means never.

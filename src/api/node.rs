@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use urd_base::coverage::RarePath;
 use urd_base::error::{Error, Rejected, Unavailable};
 use urd_base::ids::{LeaseId, MemberId, Revision};
+use urd_base::progress::Operations;
 use urd_base::race::after;
 use urd_base::traffic::PeerTraffic;
 use urd_member::defragmentation::DefragmentationStatus;
@@ -221,6 +222,9 @@ pub trait HostUpkeep {
         0
     }
     fn snapshot_ended(&self, _number: u64) {}
+    fn operations(&self) -> Operations {
+        Operations::default()
+    }
     /// Counts a health check's result in the metrics. `check` names a check of `/livez` or
     /// `/readyz`, and is empty for `/health`.
     fn count_check(&self, _endpoint: &'static str, _check: &'static str, _passes: bool) {}

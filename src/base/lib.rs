@@ -3,7 +3,7 @@
 //! - [`ids`], [`identity`], [`history`]: revisions, indexes, member and cluster ids, origins,
 //!   timelines and directory ids
 //! - [`error`], [`limits`], [`version`]: request errors, limits, and versions with their features
-//! - [`url`], [`values`], [`go`], [`rfc3339`]: text as etcd and Go parse and print it
+//! - [`url`], [`values`], [`go`], [`rfc3339`], [`size`]: text as etcd and Go parse and print it
 //! - [`numbers`]: little-endian numbers and varints
 //! - [`source`], [`credentials`], [`tls`], [`pem`]: client and TLS settings, and the system's CAs
 //! - [`takeover`]: the keys that coordinate a switch between etcd and Urd
@@ -12,6 +12,7 @@
 //! - [`files`], [`ownership`]: blocking file operations, and hints for "permission denied"
 //! - [`thread`], [`mutex`], [`queue`], [`waker`], [`signal`], [`race`]: threads and synchronization
 //! - [`durations`], [`traffic`], [`throttle`]: histograms, peer counters and rate-limited warnings
+//! - [`progress`]: bytes done, rate and remaining time of long operations
 //! - [`coverage`], [`random`], [`scripts`]: coverage marks, random numbers and test scripts
 //!
 //! # What it may know
@@ -42,12 +43,14 @@ pub mod numbers;
 pub mod output;
 pub mod ownership;
 pub mod pem;
+pub mod progress;
 pub mod queue;
 pub mod race;
 pub mod random;
 pub mod rfc3339;
 pub mod scripts;
 pub mod signal;
+pub mod size;
 pub mod source;
 pub mod takeover;
 pub mod thread;

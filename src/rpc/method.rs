@@ -101,6 +101,7 @@ methods! {
     MigrationRelease Unary "/urdpb.Migration/Release"
     Scrub Unary "/urdpb.Repair/Scrub"
     RepairHashKv Unary "/urdpb.Repair/HashKV"
+    Progress Unary "/urdpb.Repair/Progress"
     HealthCheck Unary "/grpc.health.v1.Health/Check"
     HealthList Unary "/grpc.health.v1.Health/List"
     HealthWatch Answers "/grpc.health.v1.Health/Watch"

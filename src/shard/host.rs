@@ -11,6 +11,7 @@ use urd_api::samples::LoadSample;
 use urd_api::shard::{HostUpkeep, Publication, ShardHost, WatcherProgress};
 use urd_api::state::ShardState;
 use urd_base::ids::{MemberId, Revision};
+use urd_base::progress::Operations;
 use urd_base::traffic::PeerTraffic;
 use urd_member::ShardRequest;
 use urd_member::defragmentation::DefragmentationStatus;
@@ -198,6 +199,10 @@ impl HostUpkeep for ServerHost {
 
     fn count_check(&self, endpoint: &'static str, check: &'static str, passes: bool) {
         self.shared.metrics.health_checked(endpoint, check, passes);
+    }
+
+    fn operations(&self) -> Operations {
+        self.shared.metrics.operations.clone()
     }
 
     fn member_reports(&self) -> Arc<Vec<Reported>> {

@@ -57,6 +57,7 @@ const FILES: &[(&str, &str, &str)] = &[
     script!("majority.js"),
     script!("members.js"),
     script!("metrics.js"),
+    script!("operations.js"),
     script!("overview.js"),
     script!("permissions.js"),
     script!("plot.js"),

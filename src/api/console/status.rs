@@ -16,6 +16,7 @@ use http::{Request, Response, StatusCode};
 use serde_json::{Value, json};
 use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
+use urd_proto::urdpb::Operation;
 use urd_rpc::responses;
 
 use crate::busiest::{BusiestRates, Sampler};
@@ -142,6 +143,19 @@ fn report_json(report: &MemberReport) -> Value {
         "has_leader": report.leader != 0,
         "damaged": !report.damage.is_empty(),
         "upkeep": report.upkeep.as_ref().map(upkeep_json),
+        "operations": report.operations.iter().map(operation_json).collect::<Value>(),
+    })
+}
+
+fn operation_json(operation: &Operation) -> Value {
+    json!({
+        "kind": operation.kind,
+        "peer": (operation.peer != 0).then(|| MemberId(operation.peer).to_string()),
+        "phase": operation.phase,
+        "done_bytes": operation.done_bytes,
+        "total_bytes": operation.total_bytes,
+        "bytes_per_second": operation.bytes_per_second,
+        "remaining_seconds": operation.remaining_seconds,
     })
 }
 

@@ -93,6 +93,7 @@ fn required_credentials(method: Method, message: &Bytes) -> Need {
         | Method::LeaseRevoke
         | Method::LeaseTimeToLive
         | Method::MemberList
+        | Method::Progress
         | Method::Status => Need::User,
         Method::Alarm => match decode::<AlarmRequest>(message) {
             Ok(request) if request.action() != AlarmAction::Get => Need::Root,

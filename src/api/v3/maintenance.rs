@@ -2,6 +2,7 @@
 //! [`Downgrade`](super::downgrade).
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -17,7 +18,9 @@ use urd_proto::etcdserverpb::{
     DowngradeInfo, HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest,
     MoveLeaderResponse, StatusRequest, StatusResponse,
 };
-use urd_proto::urdpb::{ScrubRequest, ScrubResponse};
+use urd_proto::urdpb::{
+    MemberProgress, ProgressRequest, ProgressResponse, ScrubRequest, ScrubResponse,
+};
 use urd_rpc::encoded::Encoded;
 use urd_rpc::fair::Share;
 use urd_rpc::method::Method;
@@ -35,10 +38,11 @@ use crate::node::{
 use crate::scrubs::ScrubState;
 
 const DEFRAGMENTATION_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SCRUB_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Serves `Defragment`, `Hash`, `HashKV`, `MoveLeader` and `Scrub`, each in a separate task, since
-/// they take long.
+/// Serves `Defragment`, `Hash`, `HashKV`, `MoveLeader`, `Progress` and `Scrub`, each in a separate
+/// task, since they take long.
 pub(super) fn call<N: ApiNode>(
     node: &Rc<N>,
     method: Method,
@@ -50,6 +54,7 @@ pub(super) fn call<N: ApiNode>(
         Method::Hash => hash(&**node, decode(&message)?, reply).await,
         Method::HashKv | Method::RepairHashKv => hash_kv(&**node, decode(&message)?, reply).await,
         Method::MoveLeader => move_leader(&**node, decode(&message)?).await,
+        Method::Progress => progress(&**node, decode(&message)?, reply).await,
         _ => scrub(&**node, decode(&message)?, reply).await,
     });
 }
@@ -148,6 +153,41 @@ async fn defragment<N: MaintenanceAccess>(
         }
     }
     Err(CANCELLED)
+}
+
+/// `Progress`: the running operations of all members. They come through the peer connections,
+/// because a member that waits for a snapshot admits no clients.
+async fn progress<N: MaintenanceAccess>(
+    node: &N,
+    _: ProgressRequest,
+    reply: &dyn Reply,
+) -> Result<Encoded, Status> {
+    // The cached reports may be of any age. Reading them requests new ones.
+    let cached = node.upkeep().member_reports();
+    let reports = loop {
+        node.sleep(REPORT_POLL_INTERVAL).await;
+        let reports = node.upkeep().member_reports();
+        if !Arc::ptr_eq(&reports, &cached) {
+            break reports;
+        }
+        if reply.cancelled() {
+            return Err(CANCELLED);
+        }
+        if node.is_draining() {
+            return Err(Unavailable::Stopped.into());
+        }
+    };
+    let published = node.published();
+    let members = published.view.members().iter().filter_map(|member| {
+        let (operations, error) = match &reports.iter().find(|it| it.member.0 == member.id)?.report
+        {
+            Ok(report) => (report.operations.clone(), String::new()),
+            Err(error) => (Vec::new(), error.clone()),
+        };
+        Some(MemberProgress { id: member.id, name: member.name.clone(), operations, error })
+    });
+    let members = members.collect();
+    Ok(Encoded::new(&ProgressResponse { header: Some(node.header(&published)), members }))
 }
 
 /// `Scrub`: responds after a complete scrub, or as soon as damage is known. Concurrent calls share

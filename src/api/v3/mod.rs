@@ -128,6 +128,7 @@ fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
         | Method::HashKv
         | Method::MoveLeader
         | Method::Scrub
+        | Method::Progress
         | Method::RepairHashKv => maintenance::call(node, method, message, reply),
         Method::Snapshot => snapshot::snapshot(node, &message, reply),
         Method::Downgrade => downgrade::downgrade(node, message, reply),
@@ -194,7 +195,11 @@ fn is_allowed_in_role(node: &impl ApiNode, call: &Call) -> bool {
 /// and Urd's service `Repair`.
 fn is_allowed_on_learner(method: Method, message: &bytes::Bytes) -> bool {
     match method {
-        Method::Status | Method::Snapshot | Method::Scrub | Method::RepairHashKv => true,
+        Method::Status
+        | Method::Snapshot
+        | Method::Scrub
+        | Method::Progress
+        | Method::RepairHashKv => true,
         Method::Range => decode::<RangeRequest>(message).is_ok_and(|range| range.serializable),
         _ => false,
     }

@@ -14,6 +14,7 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use urd_base::error::Unavailable;
 use urd_base::io_scheduler::copy_step;
 use urd_base::limits::SNAPSHOT_STALL_MAX;
+use urd_base::progress::{OperationKind, Tracker};
 use urd_base::race::after;
 use urd_formats::etcd::export::{EtcdExport, ExportPlan, STORAGE_VERSION};
 use urd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
@@ -54,13 +55,14 @@ pub(super) fn snapshot<N: MaintenanceAccess>(node: &Rc<N>, message: &Bytes, repl
         SnapshotInProgress { node: Rc::clone(node), snapshot_id: node.upkeep().snapshot_begun() };
     node.spawn(async move {
         let node = &*metrics_guard.node;
+        let tracker = node.upkeep().operations().begin(OperationKind::Backup);
         let export = match measure(node, plan, &*reply).await {
             Ok(export) => export,
             Err(status) => return reply.fail(status),
         };
         let share = reply.scheduler_share();
         let mut stream = reply.stream();
-        match send(node, export, &mut *stream, &share).await {
+        match send(node, export, &mut *stream, &share, &tracker).await {
             Ok(()) => stream.finish(Status::OK),
             Err(Some(status)) => stream.finish(status),
             Err(None) => {}
@@ -110,7 +112,10 @@ async fn send<N: Tasks>(
     export: EtcdExport,
     stream: &mut dyn ReplyStream,
     share: &Share,
+    tracker: &Tracker,
 ) -> Result<(), Option<Status>> {
+    let mut blob_bytes = export.next_bytes().unwrap_or(0) as u64;
+    tracker.start(blob_bytes + export.remaining_after_next());
     let encode_next = |export: EtcdExport| {
         node.compute(with_owned_state(export, |it| copy_step(|| next_message(it))))
     };
@@ -119,12 +124,15 @@ async fn send<N: Tasks>(
         let (export, (message, wait)) = next_encoding.await;
         wait_for_disk(node, wait).await;
         let Some(message) = fail_if_damaged(node, message)? else { return Ok(()) };
+        let next_blob_bytes = export.next_bytes().unwrap_or(0) as u64;
         // Another thread encodes the next message while this one waits for the client, and for its
         // turn among the large reads.
         next_encoding = Box::pin(encode_next(export));
         wait_for_capacity(node, stream).await?;
         node.state().turns.wait_for_turn(share).await;
         stream.send(message);
+        tracker.advance(blob_bytes);
+        blob_bytes = next_blob_bytes;
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use urd_base::ids::Index;
+use urd_base::progress::Operations;
 use urd_store::Damage;
 
 use super::file_name::Moment;
@@ -36,9 +37,15 @@ pub struct ArchiveStatus {
     complete_until_ms: AtomicU64,
     /// The first value of `complete_until_ms`.
     started_ms: AtomicU64,
+    /// Where the upload of a base reports its progress.
+    pub(super) operations: Operations,
 }
 
 impl ArchiveStatus {
+    pub fn new(operations: Operations) -> Self {
+        Self { operations, ..Self::default() }
+    }
+
     /// While nothing is restorable, the archive's age counts from `time`.
     pub(super) fn start(&self, time: UtcTime) {
         self.started_ms.store(time.0, Relaxed);

@@ -7,11 +7,13 @@
 //! without a key, which only counts as a revision. A key may name a lease that is gone; then it has
 //! none.
 
+use std::cell::Cell;
 use std::io;
 
 use prost::Message;
 use urd_base::ids::{Index, LeaseId, Revision, Term};
 use urd_base::limits::RECEIVED_NUMBER_MAX;
+use urd_base::progress::Tracker;
 use urd_engine::Engine;
 use urd_proto::authpb::{Role, User};
 use urd_proto::etcdserverpb::AlarmMember;
@@ -24,6 +26,8 @@ use super::buckets::{self, ChangeKey, EtcdLease, KeyValue, auth, meta, refused};
 
 /// The lowest raft index of a restored store. Index 1 means a new cluster without data.
 const INDEX_MIN: u64 = 2;
+/// Progress is reported in steps of this size, since each report reads the clock.
+const PROGRESS_STEP_BYTES: u64 = 64 << 10;
 
 /// Builds a store from the contents of an etcd database. `after_change` is called after each
 /// change, so that the caller can write a checkpoint to free memory.
@@ -33,6 +37,16 @@ const INDEX_MIN: u64 = 2;
 pub fn build(
     database: &Database,
     bump: u64,
+    after_change: impl FnMut(&mut Engine) -> io::Result<()>,
+) -> Result<Store, EtcdFileError> {
+    build_with_progress(database, bump, &Tracker::default(), after_change)
+}
+
+/// Like [`build`], and reports the bytes of the written changes to `tracker`.
+pub fn build_with_progress(
+    database: &Database,
+    bump: u64,
+    tracker: &Tracker,
     mut after_change: impl FnMut(&mut Engine) -> io::Result<()>,
 ) -> Result<Store, EtcdFileError> {
     let mut position = position(database)?;
@@ -43,12 +57,28 @@ pub fn build(
         position.compacted = Some(position.revision);
     }
     let bucket = database.bucket(buckets::KEY.as_bytes())?;
+    // The changes are read twice. The first pass checks them, and gives the total for the second.
+    let has_begun = Cell::new(false);
+    let unreported_bytes = &Cell::new(0);
     let changes = || {
+        let is_writing = has_begun.replace(true);
+        if is_writing {
+            tracker.start(unreported_bytes.take());
+        }
         let entries = bucket.into_iter().flat_map(|bucket| bucket.entries());
+        let entries = entries.inspect(move |entry| {
+            let bytes = entry.as_ref().map_or(0, |(key, value)| key.len() + value.len());
+            unreported_bytes.update(|it| it + bytes as u64);
+            if is_writing && unreported_bytes.get() >= PROGRESS_STEP_BYTES {
+                tracker.advance(unreported_bytes.take());
+            }
+        });
         entries.filter_map(|entry| entry.and_then(|(key, value)| change(key, value)).transpose())
     };
     let after_change = |engine: &mut Engine| after_change(engine).map_err(EtcdFileError::Write);
-    Ok(contents(database)?.build(&position, changes, Engine::new(), after_change)?)
+    let store = contents(database)?.build(&position, changes, Engine::new(), after_change)?;
+    tracker.advance(unreported_bytes.get());
+    Ok(store)
 }
 
 /// Builds a store in memory from the contents of an etcd database, without a bump of its revision.

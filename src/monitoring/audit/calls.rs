@@ -62,6 +62,7 @@ fn is_change(method: Method) -> bool {
         | Method::LeaseLeases
         | Method::MemberList
         | Method::Status
+        | Method::Progress
         | Method::Hash
         | Method::HashKv | Method::RepairHashKv
         | Method::Snapshot

@@ -20,6 +20,7 @@ mod measurements;
 mod memory;
 mod migration;
 mod observers;
+mod operations;
 mod page;
 mod peers;
 mod process;
@@ -40,6 +41,7 @@ use urd_api::limits::ServiceLimits;
 use urd_api::scrubs::Scrubs;
 use urd_api::v2::V2Tally;
 use urd_base::identity::MemberIdentity;
+use urd_base::progress::Operations;
 use urd_base::traffic::PeerTraffic;
 use urd_formats::archive::ArchiveStatus;
 use urd_member::published::Published;
@@ -58,6 +60,7 @@ pub struct Metrics {
     features: Vec<features::ShownFeatureGate>,
     pub migration: migration::MigrationMetrics,
     pub observers: observers::Observers,
+    pub operations: Operations,
     /// The traffic with each peer, updated every
     /// [`PEER_COUNT_INTERVAL`](urd_base::limits::PEER_COUNT_INTERVAL).
     pub peers: ArcSwap<Vec<PeerTraffic>>,
@@ -72,14 +75,16 @@ pub struct Metrics {
 
 impl Metrics {
     pub fn new(shards: usize, features: Vec<features::ShownFeatureGate>) -> Self {
+        let operations = Operations::default();
         Self {
             applies: applies::ApplyDurations::default(),
-            archive: Arc::default(),
+            archive: Arc::new(ArchiveStatus::new(operations.clone())),
             clients: clients::ClientMetrics::new(shards),
             disk: disk::DiskMetrics::default(),
             features,
             migration: migration::MigrationMetrics::default(),
             observers: observers::Observers::default(),
+            operations,
             peers: ArcSwap::default(),
             reads: reads::ReadMetrics::new(shards),
             scrubs: Arc::default(),
@@ -109,6 +114,7 @@ impl Metrics {
         self.disk.render(&mut page, identity.member, published);
         self.snapshots.render(&mut page);
         scrubs::render(&mut page, &self.scrubs);
+        operations::render(&mut page, &self.operations.running());
         history::render(&mut page, &self.conflicts, published);
         archive::render(&mut page, &self.archive);
         observers::render(&mut page, &self.observers);

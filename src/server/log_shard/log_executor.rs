@@ -103,9 +103,7 @@ impl LogExecutor {
         let startup_view = needs_initial_check.then(|| driver.publish());
         let initial_check =
             run_initial_check(&local_shard, &comparer, startup_view, &has_passed_initial_check);
-        if shared.limits.console {
-            spawn::console_tasks(&shared, &transport);
-        }
+        spawn::reporting_tasks(&shared, &transport);
 
         let world = ServerWorld {
             has_passed_initial_check: Rc::clone(&has_passed_initial_check),
@@ -156,6 +154,7 @@ impl LogExecutor {
                 transport: Rc::clone(&transport),
                 disk: disk.clone(),
                 restarter: Arc::clone(&self.shared.restarter),
+                operations: self.shared.metrics.operations.clone(),
                 export_lock: tokio::sync::Mutex::default(),
             }),
             inbox,

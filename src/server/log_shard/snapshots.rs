@@ -15,6 +15,7 @@ use protobuf::Message as _;
 use raft::eraftpb::Message;
 use tokio::sync::{Mutex, oneshot};
 use urd_base::ids::{Index, MemberId};
+use urd_base::progress::{OperationKind, Operations};
 use urd_base::{io_scheduler, random};
 use urd_member::raft::message::snapshot_message;
 use urd_member::repair::RepairCause;
@@ -47,6 +48,7 @@ pub struct SnapshotSender {
     /// The directory of the store.
     pub disk: runtime::Disk,
     pub restarter: Arc<Restarter>,
+    pub operations: Operations,
     /// Makes transfers begin in the order in which raft has asked for them.
     pub export_lock: Mutex<()>,
 }
@@ -111,14 +113,18 @@ impl SnapshotReceiver {
     ) -> Result<(), String> {
         let started_at = Instant::now();
         let mut waited = Duration::ZERO;
+        let kind = OperationKind::SnapshotReceive(MemberId(message.from));
+        let tracker = self.shared.metrics.operations.begin(kind);
+        tracker.start(0);
         let next_chunk = async |reply| {
             let asked_at = Instant::now();
             reader.set_reply(reply);
             let chunk = reader.next().await.map_err(|error| error.to_string());
             waited += asked_at.elapsed();
-            chunk
+            chunk.inspect(|chunk| tracker.count_chunk(chunk.as_deref()))
         };
-        let arrived = snapshots::receive(self.disk.clone(), message, next_chunk, |_, _| {}).await?;
+        let progress = |done, total| tracker.correct(done, total);
+        let arrived = snapshots::receive(self.disk.clone(), message, next_chunk, progress).await?;
         self.shared.metrics.snapshot_saved(started_at.elapsed(), started_at.elapsed() - waited);
         let (sender, outcome) = oneshot::channel();
         let former_sender = self.inbox.snapshot_outcome.replace(Some(sender));
@@ -159,6 +165,7 @@ impl SnapshotSender {
     /// `MsgSnapshot`.
     async fn stream(&self, to: MemberId, header: Bytes, view: View) -> Result<(), SnapshotError> {
         let Self { transport, disk, restarter, export_lock, .. } = self;
+        let tracker = self.operations.begin(OperationKind::SnapshotSend(to));
         let version = transport.highest_version(to).unwrap_or(view.members().version());
         if SnapshotExport::needs_conversion(version) {
             tracing::info!(%to, "converting the snapshot for a member that runs an earlier release");
@@ -175,6 +182,7 @@ impl SnapshotSender {
         let mut export = Some(export.map_err(source_error)?);
         // The export has all that the transfer needs, so do not hold the view for that long.
         drop(view);
+        tracker.start(0);
         let next_chunk = async |reply: Bytes| {
             // The export moves to the reading thread and back for each chunk.
             let mut source = export.take().ok_or("the chunk before has failed")?;
@@ -186,6 +194,11 @@ impl SnapshotSender {
                 (source, chunk)
             };
             let (source, chunk) = disk.compute(read_chunk).await;
+            if let Ok(chunk) = &chunk {
+                tracker.count_chunk(chunk.as_deref());
+                let (done, total) = source.progress();
+                tracker.correct(done, total);
+            }
             export = Some(source);
             chunk.map_err(|damage| {
                 // Only this transfer has met the damage, so the member serves on. The scrubber

@@ -1,15 +1,15 @@
-//! Asks the other members for [reports](MemberReport) while somebody looks at the console, and for
-//! each sample of the load.
+//! Asks the other members for [reports](MemberReport) while somebody looks at the console, for
+//! `urdctl progress`, and for each sample of the load. The same timer logs this member's progress.
 
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message as _;
-use urd_api::member_report::{MemberReport, Reported, UpkeepReport};
+use urd_api::member_report::{MemberReport, Reported, UpkeepReport, operation_message};
 use urd_base::ids::MemberId;
 use urd_member::peer_request::PeerRequestKind;
 use urd_peer::PeerTransport;
@@ -17,15 +17,18 @@ use urd_runtime as runtime;
 use urd_shard::MemberShared;
 use urd_system::clock::unix_nanoseconds;
 
-/// Interval at which the log shard checks whether the web console has asked for the members' status
-/// reports.
-const INTERVAL: Duration = Duration::from_millis(250);
+/// Interval at which the log shard checks whether somebody has asked for the members' status
+/// reports. It is a multiple of the scrubber's interval, so it adds no wakeups.
+const INTERVAL: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 pub async fn run(shared: Arc<MemberShared>, transport: Rc<PeerTransport>) {
     loop {
         runtime::tick(INTERVAL).await;
-        // The console sets this flag each time that it reads the reports.
+        for line in shared.metrics.operations.take_log_lines(Instant::now()) {
+            tracing::info!("{line}");
+        }
+        // Each read of the reports sets this flag.
         if shared.console.member_reports.is_wanted.swap(false, Relaxed) {
             refresh(&shared, &transport).await;
         }
@@ -74,6 +77,7 @@ pub fn own_report(shared: &MemberShared) -> MemberReport {
         is_disk_full: published.is_disk_full,
         damage: shared.metrics.scrubs.get().damage.unwrap_or_default(),
         upkeep: Some(upkeep_report(shared)),
+        operations: shared.metrics.operations.running().iter().map(operation_message).collect(),
     }
 }
 

@@ -16,6 +16,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures_util::future::join3;
 use urd_api::node::StateAccess;
 use urd_base::ids::MemberId;
+use urd_base::progress::{OperationKind, Tracker};
 use urd_config::Config;
 use urd_engine::{CHECKPOINT_FILE, StoredFile};
 use urd_member::repair::{DamagedMember, RepairCause};
@@ -152,14 +153,16 @@ impl Scrubber {
     /// result under `scrub_number`, and returns the time at which it ended.
     async fn scrub(&self, scrub_number: u64) -> SystemTime {
         tracing::info!("scrubbing the files");
+        let tracker = self.shard.host().shared.metrics.operations.begin(OperationKind::Scrub);
         let mut read_bytes = 0;
-        let mut outcome = self.scrub_store(&mut read_bytes).await;
+        let mut outcome = self.scrub_store(&mut read_bytes, &tracker).await;
         if outcome.is_ok() {
-            outcome = self.scrub_log(&mut read_bytes).await;
+            outcome = self.scrub_log(&mut read_bytes, &tracker).await;
         }
         match outcome {
             Err(damage) => self.restarter().record_damage(RepairCause::Damaged, &damage),
             Ok(()) => {
+                tracker.begin_verifying();
                 self.compare_data().await;
                 self.record_clean_scrub().await;
             }
@@ -182,7 +185,7 @@ impl Scrubber {
 
     /// Verifies each file of the store, and adds the bytes read to `read_bytes`. The error
     /// describes the first damage.
-    async fn scrub_store(&self, read_bytes: &mut u64) -> Result<(), String> {
+    async fn scrub_store(&self, read_bytes: &mut u64, tracker: &Tracker) -> Result<(), String> {
         let listed_files = || self.shard.published().view.snapshot().files();
         let mut files_to_verify = Vec::new();
         // The manifest exists only after the first checkpoint.
@@ -190,12 +193,17 @@ impl Scrubber {
             files_to_verify.push(StoredFile::manifest());
         }
         files_to_verify.extend(listed_files());
+        let engine_dir = self.config.engine_dir();
+        let paths: Vec<_> = files_to_verify.iter().map(|it| engine_dir.join(&it.name)).collect();
+        let measure = move || paths.iter().flat_map(fs::metadata).map(|it| it.len()).sum::<u64>();
+        tracker.start(self.pool.run(measure).await + self.log_bytes());
         for file in files_to_verify {
-            let path = self.config.engine_dir().join(&file.name);
+            let path = engine_dir.join(&file.name);
             let is_manifest = file.name == CHECKPOINT_FILE;
             let file_to_verify = file.clone();
+            let tracker = tracker.clone();
             let verified = self.pool.run(move || {
-                verify_file(&path, |name, reader| {
+                verify_file(&path, tracker, |name, reader| {
                     // The trailer at the end of the file has the length of its data, which the
                     // verification needs first.
                     let last_chunk =
@@ -222,14 +230,21 @@ impl Scrubber {
         Ok(())
     }
 
+    fn log_bytes(&self) -> u64 {
+        self.inbox.durable_segment_ends.borrow().iter().map(|end| u64::from(end.offset)).sum()
+    }
+
     /// Verifies the durable part of each log segment, and adds the bytes read to `read_bytes`. The
     /// error describes the first damage.
-    async fn scrub_log(&self, read_bytes: &mut u64) -> Result<(), String> {
+    async fn scrub_log(&self, read_bytes: &mut u64, tracker: &Tracker) -> Result<(), String> {
         let segment_ends = || self.inbox.durable_segment_ends.borrow().clone();
+        // The log has changed since the scrub began, and merges may have deleted files.
+        tracker.correct(*read_bytes, *read_bytes + self.log_bytes());
         for end in segment_ends() {
             let path = self.config.log_dir().join(salvage::file_name(end.segment));
+            let tracker = tracker.clone();
             let verified = self.pool.run(move || {
-                verify_file(&path, |name, reader| {
+                verify_file(&path, tracker, |name, reader| {
                     salvage::verify(name, end, |out| reader.read(out)).map_err(|it| it.to_string())
                 })
             });
@@ -322,10 +337,11 @@ impl Scrubber {
 /// description of the damage.
 fn verify_file(
     path: &Path,
+    tracker: Tracker,
     verify: impl FnOnce(&str, &mut SlowReader) -> Result<(), String>,
 ) -> Result<u64, String> {
     let name = path.display().to_string();
-    match SlowReader::open(path) {
+    match SlowReader::open(path, tracker) {
         Ok(mut reader) => verify(&name, &mut reader).map(|()| reader.offset),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Err(format!("{name} is missing")),
         Err(error) if error.raw_os_error() == Some(libc::EIO) => Err(format!("{name}: {error}")),

@@ -8,6 +8,7 @@ use std::thread;
 
 use memmap2::MmapMut;
 use urd_base::io_scheduler::{self, IoClass};
+use urd_base::progress::Tracker;
 
 /// Size of one read of a scrub. It is small, because a write to the log may have to wait for one
 /// read.
@@ -19,18 +20,19 @@ pub(crate) struct SlowReader {
     /// The read buffer. It is a mapping, because direct reads need aligned memory.
     buffer: MmapMut,
     pub(crate) offset: u64,
+    tracker: Tracker,
 }
 
 impl SlowReader {
     /// Opens a file to read it from the disk, bypassing the page cache where the file system allows
     /// that.
-    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path, tracker: Tracker) -> io::Result<Self> {
         let mut buffer = MmapMut::map_anon(READ_BYTES)?;
         let direct = File::options().read(true).custom_flags(libc::O_DIRECT).open(path);
         // Try one read: some file systems accept `O_DIRECT` when opening, and refuse it only when
         // reading.
         let direct = direct.and_then(|file| file.read_at(&mut buffer, 0).map(|_| file));
-        Ok(Self { file: direct.or_else(|_| File::open(path))?, buffer, offset: 0 })
+        Ok(Self { file: direct.or_else(|_| File::open(path))?, buffer, offset: 0, tracker })
     }
 
     /// Reads the chunk that contains the file's last page. The chunk begins at an aligned offset,
@@ -53,6 +55,7 @@ impl SlowReader {
         let bytes = self.file.read_at(&mut self.buffer, self.offset)?;
         out.extend_from_slice(&self.buffer[..bytes]);
         self.offset += bytes as u64;
+        self.tracker.advance(bytes as u64);
         thread::sleep(io_scheduler::reserve(IoClass::Scrub, bytes as u64));
         Ok(bytes)
     }

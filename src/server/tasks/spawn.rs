@@ -42,9 +42,11 @@ pub fn periodic_corruption_checks(
     runtime::spawn_local(scrubber.run()).detach();
 }
 
-/// Starts the tasks of the web console: one samples the metrics for its graphs, and one collects
-/// the status of all members.
-pub fn console_tasks(shared: &Arc<MemberShared>, transport: &Rc<PeerTransport>) {
-    runtime::spawn_local(sampling::run(Arc::clone(shared), Rc::clone(transport))).detach();
+/// Starts the tasks that sample the metrics for the web console's graphs, and collect the status of
+/// all members.
+pub fn reporting_tasks(shared: &Arc<MemberShared>, transport: &Rc<PeerTransport>) {
+    if shared.limits.console {
+        runtime::spawn_local(sampling::run(Arc::clone(shared), Rc::clone(transport))).detach();
+    }
     runtime::spawn_local(member_reports::run(Arc::clone(shared), Rc::clone(transport))).detach();
 }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use urd_base::ids::{Index, MemberId};
 use urd_base::limits;
+use urd_base::progress::{self, OperationKind, Operations};
 use urd_base::throttle::Throttle;
 use urd_config::Config;
 use urd_formats::archive;
@@ -443,11 +444,25 @@ impl RepairServices for RepairPeers {
             }
         };
         let message = urd_member::raft::message::snapshot_message(&header, peer, self.own_id)?;
+        let operations = Operations::default();
+        let tracker = operations.begin(OperationKind::SnapshotReceive(peer));
+        tracker.start(0);
         let next_chunk = async |reply| {
             reader.set_reply(reply);
-            reader.next().await.map_err(|error| error.to_string())
+            let chunk = reader.next().await.map_err(|error| error.to_string());
+            chunk.inspect(|chunk| tracker.count_chunk(chunk.as_deref()))
         };
-        let arrived = snapshots::receive(self.disk.clone(), message, next_chunk, |_, _| {}).await;
+        let log_progress = async {
+            loop {
+                runtime::sleep(progress::LOG_INTERVAL / 10).await;
+                for line in operations.take_log_lines(Instant::now()) {
+                    tracing::info!("{line}");
+                }
+            }
+        };
+        let progress = |done, total| tracker.correct(done, total);
+        let receive = snapshots::receive(self.disk.clone(), message, next_chunk, progress);
+        let arrived = futures_lite::future::or(receive, log_progress).await;
         // Report the outcome to the sender, if it is still connected.
         reader.finish(arrived.as_ref().map(drop).map_err(String::clone)).await.ok();
         if arrived.is_err() {

@@ -63,10 +63,12 @@ impl SnapshotExport {
         }
     }
 
-    /// The fraction of the snapshot that has been sent, 0 to 1.
-    pub fn progress(&self) -> f64 {
+    /// The bytes that were sent or skipped, and the estimated size of the snapshot.
+    pub fn progress(&self) -> (u64, u64) {
         match &self.0 {
-            Exporter::Files(export) => export.progress(),
+            Exporter::Files(export) => {
+                ((export.progress() * export.bytes() as f64).round() as u64, export.bytes())
+            }
             Exporter::Tree(export) => export.progress(),
         }
     }

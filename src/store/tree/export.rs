@@ -50,10 +50,9 @@ impl Export {
         Export { chunk_bytes: bytes.clamp(CHUNK_NUMBER_BYTES + 1, CHUNK_BYTES), ..self }
     }
 
-    /// The approximate fraction of the pages that has been exported.
-    pub(crate) fn progress(&self) -> f64 {
-        self.exported_pages as f64
-            / self.tree.meta.end_page.0.max(self.exported_pages).max(1) as f64
+    /// The bytes that were exported, and the approximate size of all pages.
+    pub(crate) fn progress(&self) -> (u64, u64) {
+        (self.exported_pages * PAGE_BYTES as u64, self.tree.meta.end_page.0 * PAGE_BYTES as u64)
     }
 
     /// The exported tree's next chunk, of [`CHUNK_BYTES`] at most; `None` after the last one. It

@@ -26,8 +26,9 @@ pub mod process;
 pub mod progress;
 pub mod report;
 pub mod server;
-pub mod size;
 pub mod target;
 pub mod tls;
+
+pub use urd_base::size;
 
 pub use urd_runtime as runtime;

@@ -4,10 +4,12 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::thread;
 
+use urd_base::progress::Tracker;
 use urd_formats::etcd::history::{self, Taken};
 use urd_formats::etcd::snapshot::{DatabaseStatus, has_hash, verify};
 use urd_formats::etcd::{EtcdFileError, restore};
 use urd_start::new_member::{NewMember, NewMemberError};
+use urd_tools::progress::ProgressLine;
 use urd_tools::size::show_size;
 
 use crate::backup::{self, MissingLog, file_failure};
@@ -149,14 +151,19 @@ fn restore_backup(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
         return Err(to_failure(EtcdFileError::NoHash));
     }
     let member = NewMember::begin(target)?;
+    let tracker = Tracker::default();
+    let bar = ProgressLine::of_bytes(tracker.clone());
     // Verify the backup in a second thread, since hashing it takes about as long as building the
     // store.
-    let (checked, store) = thread::scope(|scope| {
+    let (checked, store, written) = thread::scope(|scope| {
         let check = scope.spawn(|| if checks_hash { verify(&database) } else { database.check() });
         let store = member.build(|write| {
-            restore::build(&database, args.bump_revision, write).map_err(to_failure)
+            restore::build_with_progress(&database, args.bump_revision, &tracker, write)
+                .map_err(to_failure)
         });
-        (check.join().expect("invariant: a check does not panic"), store)
+        let written = tracker.progress();
+        tracker.begin_verifying();
+        (check.join().expect("invariant: a check does not panic"), store, written)
     });
     // Report a damaged backup first, since the damage explains any error in building the store.
     checked.map_err(to_failure)?;
@@ -166,6 +173,7 @@ fn restore_backup(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
     let revision = store.view().revision();
     let keys = store.view().live_keys();
     member.finish(store)?;
+    bar.finish(written);
     Ok(writeln!(out, "restored revision {revision} with {keys} keys to {data_dir}")?)
 }
 

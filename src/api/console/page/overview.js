@@ -6,6 +6,7 @@ import { button, h, say } from "./dom.js";
 import { explain, loginForm } from "./failure.js";
 import { bytes, duration, number, plural, rate, span } from "./format.js";
 import { headline, memberTable, problems } from "./members.js";
+import { operations } from "./operations.js";
 import { Plot, TimeAxis, shownSpan } from "./plot.js";
 import { HOUR, RECENT, STAGES } from "./samples.js";
 import { follow, refresh, session } from "./session.js";
@@ -260,6 +261,7 @@ export function open(content) {
   });
   const [requests, stages, data, most] = [load(point, choices), latencies(point), space(), busiest()];
   const background = upkeep();
+  const running = operations();
   const time = h("p", { class: "muted time" }, "\u00a0");
   const figures = h(
     "div",
@@ -267,7 +269,7 @@ export function open(content) {
     h("div", {}, requests.element, stages.element, time),
     h("div", {}, data.element, most.element),
   );
-  content.append(h("div", { class: "lead" }, title, detail, list), place, background.element, figures);
+  content.append(h("div", { class: "lead" }, title, detail, list), place, running.element, background.element, figures);
 
   function cluster(status) {
     if (!status.members) {
@@ -297,6 +299,7 @@ export function open(content) {
     const samples = session.samples.last(seconds);
     figures.hidden = background.element.hidden = !status;
     for (const part of [members.element, background.element, figures]) part.classList.toggle("stale", Boolean(error));
+    running.update((!error && status?.members) || []);
     place.hidden = !status && !error;
     if (!status) {
       if (error) place.replaceChildren(explain(error, refresh));

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use urd_base::progress::Tracker;
 use urd_engine::EngineExport;
 
 use super::storage::{FileTransfer, TransferProgress};
@@ -27,6 +28,7 @@ pub(super) struct BaseUpload {
     has_failed_permanently: bool,
     last_progress_at: Duration,
     part_failures: u32,
+    tracker: Tracker,
 }
 
 impl BaseUpload {
@@ -35,8 +37,10 @@ impl BaseUpload {
         owner: ArchiveOwner,
         export: EngineExport,
         transfer: Box<dyn FileTransfer>,
+        tracker: Tracker,
         now: Duration,
     ) -> Self {
+        tracker.start(export.bytes());
         Self {
             file,
             export: Some(export),
@@ -46,6 +50,7 @@ impl BaseUpload {
             has_failed_permanently: false,
             last_progress_at: now,
             part_failures: 0,
+            tracker,
         }
     }
 
@@ -65,6 +70,7 @@ impl BaseUpload {
             Ok(TransferProgress::PartInFlight) => Ok(None),
             Ok(TransferProgress::FileStored(file_bytes)) => Ok(Some(file_bytes)),
             Ok(TransferProgress::PartAccepted) => {
+                self.tracker.advance(self.next_part.len() as u64);
                 self.next_part.clear();
                 self.has_begun_sending_part = false;
                 self.last_progress_at = now;

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use urd_base::ids::MemberId;
+use urd_base::progress::OperationKind;
 use urd_store::Checked;
 
 use super::base::BaseUpload;
@@ -177,7 +178,9 @@ impl Uploader {
     ) -> Result<(), ArchiveFileError> {
         let export = input.view.export();
         let transfer = self.storage.begin(&base, export.bytes())?;
-        self.base_upload = Some(BaseUpload::new(base, self.owner(), export, transfer, input.now));
+        let tracker = self.status.operations.begin(OperationKind::ArchiveBase);
+        self.base_upload =
+            Some(BaseUpload::new(base, self.owner(), export, transfer, tracker, input.now));
         Ok(())
     }
 

@@ -34,6 +34,8 @@ pub(crate) const MIGRATION_RELEASE: Method<urdpb::ReleaseRequest, urdpb::Release
     urd_method("/urdpb.Migration/Release", Effect::Change);
 pub(crate) const SCRUB: Method<urdpb::ScrubRequest, urdpb::ScrubResponse> =
     urd_method("/urdpb.Repair/Scrub", Effect::Change);
+pub(crate) const PROGRESS: Method<urdpb::ProgressRequest, urdpb::ProgressResponse> =
+    urd_method("/urdpb.Repair/Progress", Effect::Read);
 pub(crate) const REPAIR_HASH_KV: Method<pb::HashKvRequest, pb::HashKvResponse> =
     urd_method("/urdpb.Repair/HashKV", Effect::Read);
 

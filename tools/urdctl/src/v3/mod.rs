@@ -1,5 +1,5 @@
-//! The v3 command line: all commands of etcdctl 3.7, and `history`, `revert`, `scrub`, `migrate`
-//! and `takeover`.
+//! The v3 command line: all commands of etcdctl 3.7, and `history`, `revert`, `scrub`, `progress`,
+//! `migrate` and `takeover`.
 //!
 //! Each command or group has a file with its arguments, calls and output. Errors have the words and
 //! exit codes of etcdctl. [`client`] is the connection, [`methods`] has the calls, [`mod@print`]
@@ -35,6 +35,7 @@ mod migrate;
 mod move_leader;
 mod offline;
 mod print;
+mod progress;
 mod queue;
 mod resuming_watch;
 mod revert;
@@ -95,6 +96,7 @@ enum Commands {
     Alarm(alarm::AlarmCommand),
     Defrag(defrag::DefragArgs),
     Scrub(scrub::ScrubArgs),
+    Progress(progress::ProgressArgs),
     /// Print the health, the status, or a hash of the data of each endpoint
     Endpoint(endpoint::EndpointArgs),
     MoveLeader(move_leader::MoveLeaderArgs),
@@ -181,6 +183,7 @@ async fn dispatch(global: &Global, command: Commands) -> Result<(), Failure> {
         Commands::Lease(command) => lease::run(global, command).await,
         Commands::Alarm(command) => alarm::run(global, command).await,
         Commands::Scrub(args) => scrub::run(global, args).await,
+        Commands::Progress(_) => progress::run(global).await,
         Commands::Defrag(args) => defrag::run(global, args).await,
         Commands::Endpoint(args) => endpoint::run(global, args).await,
         Commands::MoveLeader(args) => move_leader::run(global, args).await,

@@ -5,17 +5,17 @@
 
 mod checker;
 mod file;
-mod progress;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
+use urd_base::progress::{OperationPhase, Tracker};
 use urd_proto::etcdserverpb as pb;
+use urd_tools::progress::ProgressLine;
 
 use self::file::SnapshotFileWriter;
-use self::progress::DownloadProgress;
 use super::client::{Client, error_text};
 use super::global::Global;
 use super::interrupts::Interrupts;
@@ -72,8 +72,9 @@ pub(crate) async fn run(global: &Global, command: SnapshotCommand) -> Result<(),
 /// Returns the server's etcd version, which is empty if it sends none.
 async fn save(client: &Client, partial_path: &Path, path: &Path) -> Result<String, Failure> {
     let mut file = SnapshotFileWriter::create(partial_path)?;
+    let tracker = Tracker::default();
+    let bar = ProgressLine::of_bytes(tracker.clone());
     let mut stream = client.stream(&SNAPSHOT, tokio_stream::once(pb::SnapshotRequest {})).await?;
-    let mut progress = DownloadProgress::new();
     let mut version = String::new();
     while let Some(chunk) =
         stream.message().await.map_err(|status| Failure::error(error_text(&status)))?
@@ -81,11 +82,17 @@ async fn save(client: &Client, partial_path: &Path, path: &Path) -> Result<Strin
         if !chunk.version.is_empty() {
             version = chunk.version;
         }
-        progress.add(chunk.blob.len() as u64, chunk.remaining_bytes);
+        let bytes = chunk.blob.len() as u64;
+        if tracker.progress().phase == OperationPhase::Preparing {
+            tracker.start(chunk.remaining_bytes.saturating_add(bytes));
+        }
+        tracker.advance(bytes);
         file.write(chunk.blob).await?;
     }
-    progress.end();
+    let downloaded = tracker.progress();
+    tracker.begin_verifying();
     file.finish().await?;
+    bar.finish(downloaded);
     fs::rename(partial_path, path).map_err(|error| {
         Failure::error(format!(
             "could not rename {} to {} ({error})",

@@ -1,13 +1,14 @@
 //! Output formats of `-w`.
 //!
 //! [`simple`] and [`fields`] have code for each kind of response. [`json`] and protobuf print any
-//! message. [`table`] supports four responses. An unsupported format is refused with etcdctl's exit
+//! message. [`table`] supports five responses. An unsupported format is refused with etcdctl's exit
 //! code.
 
 pub(crate) mod endpoints;
 mod fields;
 mod format;
 mod json;
+mod progress;
 mod simple;
 mod table;
 
@@ -15,6 +16,7 @@ pub(crate) use format::{Format, NamedResponse, Printer, hex_escaped};
 
 use prost::Message;
 use urd_proto::etcdserverpb as pb;
+use urd_proto::urdpb::MemberProgress;
 
 use self::endpoints::{EndpointHash, EndpointStatus, Health};
 use self::format::Header;
@@ -166,6 +168,16 @@ impl Printer {
             Format::Fields => print(fields::hashes(*self, endpoints)),
             Format::Json => print(json::hashes(endpoints)),
             Format::Table => print(table::hashes(endpoints).with_borders()),
+            Format::Protobuf => Err(unsupported_format("protobuf")),
+        }
+    }
+
+    pub(crate) fn print_progress(&self, members: &[MemberProgress]) -> Result<(), Failure> {
+        match self.format {
+            Format::Simple => print(progress::table(members).comma_separated()),
+            Format::Table => print(progress::table(members).with_borders()),
+            Format::Json => print(progress::json(members)),
+            Format::Fields => Err(unsupported_format("fields")),
             Format::Protobuf => Err(unsupported_format("protobuf")),
         }
     }

@@ -100,6 +100,8 @@ fn of(method: Method) -> Vec<DescribedRequest> {
         | Method::MigrationRelease
         | Method::RepairHashKv
         | Method::Scrub => Vec::new(),
+        // etcd does not have this method. `urdctl::progress` tests it.
+        Method::Progress => Vec::new(),
         // etcd has no reflection. The case `reflection` tests it.
         Method::Reflection | Method::ReflectionAlpha => Vec::new(),
         Method::HealthCheck | Method::HealthList | Method::HealthWatch => {

@@ -6,6 +6,7 @@
 //! - [`streaming`]: commands that run until interrupted: watch, lock, elect, lease keep-alive,
 //!   make-mirror
 //! - [`history_and_revert`]: history, revert
+//! - [`progress`]: the progress of long operations
 //! - [`snapshot_and_check`]: snapshot save, check
 //! - [`tls_and_login`]: TLS and logins, also of `benchmark` and `localcluster`
 //! - [`users`]: users and roles, compared with etcdctl 3.7
@@ -15,6 +16,7 @@ mod failover;
 mod flags;
 mod history_and_revert;
 mod lockstep;
+mod progress;
 mod snapshot_and_check;
 mod streaming;
 mod tls_and_login;
