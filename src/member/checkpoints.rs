@@ -132,6 +132,11 @@ impl Checkpoints {
             || log_since_checkpoint.bytes >= self.bounds.log_bytes
     }
 
+    /// Whether more changes are in memory than a checkpoint usually writes.
+    pub(super) fn is_large(&self, sizes: &EngineStatistics) -> bool {
+        sizes.unwritten_bytes + sizes.flushing_bytes > self.bounds.log_bytes as u64
+    }
+
     fn memory_to_limit_ratio(&self, sizes: &EngineStatistics) -> f64 {
         let bytes = (sizes.unwritten_bytes + sizes.flushing_bytes) as f64;
         bytes / self.bounds.heap_bytes as f64 / THROTTLE_FACTOR

@@ -66,7 +66,7 @@ impl Health {
         let lacks_reserve = |id: &MemberId| match survey.reached.get(id) {
             Some(peer) => peer.condition.is_some_and(|it| it.lacks_reserve),
             // The survey lists all members but this one.
-            None => upkeep.space.lacks_reserve(),
+            None => upkeep.lacks_reserve(driver),
         };
         let reached_voters = reached().count() as u32;
         let reached_without_reserve = reached().filter(lacks_reserve).count() as u32;
@@ -87,7 +87,7 @@ impl Health {
                 && self.serving.may_serve()
                 && driver.node().can_read()
                 && !delays_clients,
-            lacks_reserve: upkeep.space.lacks_reserve(),
+            lacks_reserve: upkeep.lacks_reserve(driver),
             disk: driver.disks().state(),
             reached_voters,
         };

@@ -61,6 +61,10 @@ impl<W: World> Member<W> {
         self.reads.request_index(&self.world, &self.settings, &mut self.driver);
         self.queue_own_proposals(&mut next_pass)?;
         self.replicate(&mut results, &mut next_pass)?;
+        // Large puts could fill the log before the next tick.
+        if self.upkeep.lacks_reserve(&self.driver) != self.health.condition.lacks_reserve {
+            self.update_condition();
+        }
         self.publish();
         self.respond(results, &mut next_pass)?;
         self.start_background_work(&mut next_pass)?;

@@ -70,6 +70,13 @@ impl<D: Disk> MemberUpkeep<D> {
         self.checkpoints.is_memory_full(&driver.statistics())
     }
 
+    /// Whether more data could leave no space for deletions. A log without a next segment gets one
+    /// only from a checkpoint, so that checkpoint must stay small enough to fit.
+    pub(super) fn lacks_reserve(&self, driver: &MemberDriver<impl Disk>) -> bool {
+        self.space.lacks_reserve()
+            || self.space.is_log_full() && self.checkpoints.is_large(&driver.statistics())
+    }
+
     /// The log that is kept for lagging members gives way to anything else that needs its space.
     pub(super) fn limit_retention(&self, world: &impl World, driver: &mut MemberDriver<D>) {
         let merge_lacks_space = self.merges_paused_until.is_some_and(|until| world.now() < until);

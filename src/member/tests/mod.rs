@@ -115,6 +115,22 @@ fn an_append_without_space_delays_later_ones_unless_the_disk_is_full() {
 }
 
 #[test]
+fn puts_stop_before_they_fill_the_last_segment_beside_a_slow_checkpoint() {
+    let mut node = Node::new(1, 1);
+    node.disk.set_capacity(0);
+    node.work();
+    let bounds = crate::WorkBounds { log_bytes: 20_000, ..Default::default() };
+    node.member.upkeep.checkpoints = crate::checkpoints::Checkpoints::new(u64::MAX, bounds, 1);
+    node.world().holds_jobs.set(true);
+    let put = PutRequest { key: "key".into(), value: vec![0; 15_000].into(), ..Default::default() };
+    let refuses_after = [1, 2].map(|_| {
+        node.propose(&Command::Put(put.clone()));
+        node.member.health.refuses_growth
+    });
+    assert_eq!(refuses_after, [false, true]);
+}
+
+#[test]
 fn either_a_stuck_disk_or_a_lack_of_space_sheds_clients_that_wait() {
     let sheds = |condition, waited| {
         let Member { world, settings, driver, upkeep, health, .. } = &mut Node::new(2, 3).member;

@@ -34,6 +34,7 @@ pub(super) struct TestWorld {
     pub(super) has_memory_pressure: Cell<bool>,
     /// Whether log writes stay in flight.
     pub(super) holds_writes: Cell<bool>,
+    pub(super) holds_jobs: Cell<bool>,
     /// The members that accept no connections.
     pub(super) gone: Cell<&'static [MemberId]>,
     /// A member that has stopped answering pings.
@@ -54,6 +55,7 @@ impl TestWorld {
             now: Cell::new(Instant::now()),
             has_memory_pressure: Cell::default(),
             holds_writes: Cell::default(),
+            holds_jobs: Cell::default(),
             gone: Cell::default(),
             silent: Cell::default(),
             writes: RefCell::default(),
@@ -76,7 +78,7 @@ impl TestWorld {
                 CompletedLogWrite { result: block_on(done), bytes, begun: now, ended: now };
             return Some(MemberEvent::Written(written));
         }
-        self.jobs.borrow_mut().pop_front().map(block_on)
+        self.jobs.borrow_mut().pop_front_if(|_| !self.holds_jobs.get()).map(block_on)
     }
 }
 
