@@ -284,7 +284,10 @@ impl Membership {
                 world.connection(member)?.understands
             }
         };
-        let due_version = self.upgrade.due_version(now, driver.members(), highest_version_of);
+        let mut due_version = self.upgrade.due_version(now, driver.members(), highest_version_of);
+        if due_version.is_none() && world.comes_from_etcd() {
+            due_version = Upgrade::version_after_takeover(driver.members(), highest_version_of);
+        }
         if let Some(version) = due_version
             && driver.raise_version(version).is_ok()
         {

@@ -309,6 +309,10 @@ pub trait World: 'static {
     fn has_conflict_with(&self, _member: MemberId) -> bool {
         false
     }
+    /// Whether this member has taken over etcd's log, which has no id yet.
+    fn comes_from_etcd(&self) -> bool {
+        false
+    }
     /// The verdict in this member's [`Encounters`](crate::admission::Encounters). Each pass begins
     /// by asking for it.
     fn supersession(&self) -> Option<Supersession> {

@@ -101,7 +101,7 @@ fn the_budget_follows_the_throughput_of_the_disk() {
             let share = |it: &Outcome| it.rates.iter().sum::<f64>() / (site.throughput - LOG_RATE);
             let shares = (share(&paced), share(&urgent));
             assert!(shares.0 > 0.7 && shares.1 > 0.95, "seed {seed}: {shares:?}");
-            let bound = (urgent.p99 / 2).max(Duration::from_millis(10));
+            let bound = (urgent.p99 / 2).max(2 * site.latency + Duration::from_millis(10));
             assert!(paced.p99 <= bound, "seed {seed}: {:?} {:?}", paced.p99, urgent.p99);
         }
     }

@@ -67,9 +67,8 @@ impl HandshakeIdentity {
     }
 
     fn fork(&self, other: &Self) -> Option<Index> {
-        let under_etcd = |one: &Self, other: &Self| {
-            one.standing.as_ref()?.last_etcd_entry?.fork(&one.nonces, &other.nonces)
-        };
+        let under_etcd =
+            |one: &Self, other: &Self| one.standing.as_ref()?.last_etcd_entry?.fork(&other.nonces);
         let forks =
             [self.nonces.fork(&other.nonces), under_etcd(self, other), under_etcd(other, self)];
         forks.into_iter().flatten().min()

@@ -26,17 +26,16 @@ pub struct LastEtcdEntry {
 }
 
 impl LastEtcdEntry {
-    /// An index at which the log of `other` has forked from this member's, whose nonces are `own`.
+    /// An index at which the log of `other` has forked from this member's.
     ///
     /// A revert drops all nonces, so Urd has led every term from the oldest nonce of `other` to its
     /// last applied entry. In a common log, that period lies wholly before or after this entry.
-    pub(super) fn fork(self, own: &TermNonces, other: &TermNonces) -> Option<Index> {
+    pub(super) fn fork(self, other: &TermNonces) -> Option<Index> {
         let mut applied = other.newest.iter().filter(|nonce| nonce.index <= other.applied);
         let first = applied.next()?;
         let last = applied.next_back().unwrap_or(first);
         let is_before = other.applied < self.index && last.term < self.term;
-        let has_skipped_it = own.newest.is_empty() && first.index <= own.applied;
-        let is_after = first.index > self.index && first.term > self.term && !has_skipped_it;
+        let is_after = first.index > self.index && first.term > self.term;
         (!is_before && !is_after).then_some(Index(self.index.max(first.index)))
     }
 }

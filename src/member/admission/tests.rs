@@ -446,13 +446,10 @@ fn an_abandoned_directory_is_refused_by_those_who_know_its_successor() {
 #[test]
 fn terms_of_etcd_lie_before_or_after_those_of_urd() {
     let urd = nonces(50, 9, &[(20, 4, 7), (30, 6, 8), (51, 9, 9)]);
-    let has_forked = |index, term, applied| {
-        super::LastEtcdEntry { index, term }.fork(&nonces(applied, 9, &[]), &urd).is_some()
-    };
-    assert!(!has_forked(15, 3, 19), "it has missed the takeover");
-    assert!(!has_forked(51, 7, 99), "the other has missed a revert");
-    for (index, term, applied) in [(15, 3, 20), (15, 4, 15), (20, 3, 20), (50, 7, 99), (51, 6, 51)]
-    {
-        assert!(has_forked(index, term, applied), "{index} {term} {applied}");
+    let has_forked = |index, term| LastEtcdEntry { index, term }.fork(&urd).is_some();
+    assert!(!has_forked(15, 3), "it has missed the takeover");
+    assert!(!has_forked(51, 7), "the other has missed a revert");
+    for (index, term) in [(15, 4), (20, 3), (50, 7), (51, 6)] {
+        assert!(has_forked(index, term), "{index} {term}");
     }
 }

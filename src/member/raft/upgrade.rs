@@ -7,6 +7,9 @@
 //! A voter that has never started has no binary to go back to, and a new cluster must not wait for
 //! it. It counts with [`PREVIOUS_RELEASE`], so that it can still join with that release. With an
 //! older one it is refused before it gets an entry.
+//!
+//! After a takeover, no member has a binary of Urd to go back to either. The log then gets its
+//! history at once, since only that tells it from another takeover of copies of the same data.
 
 use std::time::{Duration, Instant};
 
@@ -24,6 +27,19 @@ pub(crate) struct Upgrade {
 }
 
 impl Upgrade {
+    /// The version that a cluster which has come from etcd takes without its absent members.
+    pub(crate) fn version_after_takeover(
+        members: &Members,
+        highest_version_of: impl Fn(MemberId) -> Option<Version>,
+    ) -> Option<Version> {
+        let version = Feature::Histories.needs();
+        let mut connected = members.iter().filter_map(|it| highest_version_of(MemberId(it.id)));
+        let is_due = members.version() < version
+            && members.has_majority(|id| highest_version_of(id).is_some())
+            && connected.all(|it| it >= version);
+        is_due.then_some(version)
+    }
+
     #[must_use]
     pub(crate) fn new(wait: Duration) -> Self {
         Self { wait, common_version: None }

@@ -88,8 +88,7 @@ struct AuthSummary {
     revision: u64,
 }
 
-/// How much the store records of its history. Nothing is ever taken back, so equal summaries mean
-/// equal records.
+/// How much the store records of its history. Equal summaries mean equal records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct RecordedSummary {
     has_log_id: bool,
@@ -204,6 +203,9 @@ impl World for ServerWorld {
             log_leader(&published, shared.identity.member);
         }
         if current.recorded != previous.recorded {
+            if previous.recorded.has_log_id && !current.recorded.has_log_id {
+                self.roster.forget_log_id();
+            }
             self.roster.adopt_ids(view.members().recorded());
         }
         // Resend the handshake identity when it changes, because peers use it to detect diverged
@@ -328,6 +330,10 @@ impl World for ServerWorld {
 
     fn has_conflict_with(&self, member: MemberId) -> bool {
         self.shared.metrics.conflicts.contains(member)
+    }
+
+    fn comes_from_etcd(&self) -> bool {
+        self.roster.comes_from_etcd()
     }
 
     fn supersession(&self) -> Option<Supersession> {

@@ -93,6 +93,16 @@ impl Roster {
         Rc::clone(self).persist_in_background();
     }
 
+    /// For a member that has missed a revert, and has installed a snapshot from after the next
+    /// takeover. That log will get another id.
+    pub fn forget_log_id(&self) {
+        self.record.borrow_mut().log = None;
+    }
+
+    pub fn comes_from_etcd(&self) -> bool {
+        self.record.borrow().last_etcd_entry.is_some()
+    }
+
     pub fn supersession(&self) -> Option<Supersession> {
         self.record.borrow().encounters.superseded
     }

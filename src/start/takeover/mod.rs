@@ -248,7 +248,10 @@ impl<'a> LockedEtcdData<'a> {
         };
         let applied =
             LastEtcdEntry { index: store.view().applied().0, term: store.view().term().0 };
-        let is_of_etcd = applied.term > RaftEnd::last_term_of_urd(&self.paths.reverted_urd_dir());
+        // The operator may have deleted the reverted files, and an interrupted takeover the record.
+        let last_term_of_urd = RaftEnd::last_term_of_urd(&self.paths.reverted_urd_dir())
+            .max(LastSwitch::read(&self.config.data_dir, MemberProgram::Etcd).term);
+        let is_of_etcd = applied.term > last_term_of_urd;
         if store.members().get(own_id).is_some() {
             record_lineage(&source, &new_member, is_of_etcd.then_some(applied))?;
         }

@@ -1,6 +1,6 @@
 #!/bin/bash
-# After a takeover, two members go back to etcd on copies from before it, and are taken over again. The third has another history,
-# although theirs has no id yet. It stays apart, and they keep serving.
+# After a takeover, two members go back to etcd on copies from before it, and are taken over again. The third has another history.
+# It stays apart, and they keep serving.
 . "$(dirname "$0")/preamble.sh"
 start_etcd() { URD=${ETCD:-etcd} start_members "$1"; }
 put() { eventually at 0 put key "$1" >/dev/null 2>&1 || wrong "no put of '$1': $(last_words "$T/m0.log")"; }
@@ -18,6 +18,7 @@ rm -r "$T"/m[01] && mv "$T"/copies/* "$T"
 start_etcd 01 && put other && end_members KILL 0 1
 start_members 01
 for n in {1..40}; do put other$n; done
+eventually eval 'curl -sm 5 127.0.0.1:$C/version | grep -q urdcluster.:12' || wrong "their log gets no id"
 start_members 2
 eventually logs 2 'different histories' || wrong "the fork is not found: $(last_words "$T/m2.log")"
 put last && has 1 last || wrong "the majority does not serve"
