@@ -23,7 +23,7 @@ use urd_tools::grpc::unary::{self, framed};
 use urd_tools::members;
 use urd_tools::runtime::{self, Executor, Timer};
 
-use crate::{MEMBERS, Result};
+use crate::plan::{MEMBERS, Result};
 
 pub const RANGE: &str = "/etcdserverpb.KV/Range";
 pub const COMPACT: &str = "/etcdserverpb.KV/Compact";

@@ -7,6 +7,7 @@
 extern crate urd_tools;
 
 mod clients;
+mod plan;
 mod run;
 mod site;
 mod steps;
@@ -20,12 +21,9 @@ use urd_benches::cargo;
 use urd_benches::cluster::Program;
 use urd_benches::table::Table;
 
+use crate::plan::{Plan, Result, Server, Step};
 use crate::run::{FIGURES, Run};
-use crate::steps::Step;
 
-type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
-
-const MEMBERS: usize = 3;
 /// The number of compactions within `--duration`.
 const COMPACTIONS: u32 = 60;
 
@@ -99,31 +97,6 @@ enum Scenario {
     Tenth,
     /// All faults at 50 million values of 64 bytes and 1,000 puts/s, with watchers and compactions
     Full,
-}
-
-struct Plan {
-    name: String,
-    keys: u64,
-    value_bytes: u64,
-    rate: u64,
-    rented: bool,
-    round_trip: Duration,
-    steps: Vec<Step>,
-    /// The steps are spread over this time.
-    duration: Duration,
-    /// `None` for neither periodic compactions nor watchers.
-    compaction_interval: Option<Duration>,
-    steady: Duration,
-    absence: Duration,
-    timeout: Duration,
-}
-
-struct Server {
-    program: Program,
-    is_etcd: bool,
-    benchmark: PathBuf,
-    ctl: PathBuf,
-    utl: PathBuf,
 }
 
 impl Cli {

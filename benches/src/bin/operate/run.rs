@@ -19,9 +19,8 @@ use urd_tools::member::MemberProcess;
 use urd_tools::process::{self, Child};
 
 use crate::clients::{CALL_TIMEOUT, Clients, RANGE, call};
+use crate::plan::{MEMBERS, Plan, Result, Server, Step, follower_of};
 use crate::site::{Site, disk_bytes, relay};
-use crate::steps::{Step, follower_of};
-use crate::{MEMBERS, Plan, Result, Server};
 
 pub const FIGURES: [&str; 9] =
     ["s", "puts/s", "p50 ms", "p99 ms", "max ms", "terms", "leader heap MB", "heap MB", "disk MB"];

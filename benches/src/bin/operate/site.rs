@@ -12,7 +12,7 @@ use std::{fs, thread};
 
 use urd_tools::lab;
 
-use crate::Result;
+use crate::plan::Result;
 
 /// The limits are set in the root group, because cgroup v1 charges writeback and the journal there.
 const THROTTLE: &str = "/sys/fs/cgroup/blkio/blkio.throttle";

@@ -20,9 +20,9 @@ use urd_tools::tls::{ClientTls, HTTP_2};
 use urd_tools::{http, server};
 
 use crate::clients::{CALL_TIMEOUT, COMPACT, RANGE, call, check_writes, key};
+use crate::plan::{MEMBERS, Result, Step, follower_of};
 use crate::run::{Run, megabytes};
 use crate::site::disk_bytes;
-use crate::{MEMBERS, Result};
 
 const SENDING: &str = "etcd_network_snapshot_send_inflights_total";
 const RECEIVED: &str = "etcd_network_snapshot_receive_success";
@@ -34,35 +34,6 @@ const METRICS_LAG: Duration = Duration::from_millis(1500);
 const DOWNTIME: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const PAGE_BYTES: usize = 4096;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Step {
-    /// Only the load
-    Steady,
-    /// Compact all history
-    Compact,
-    /// Restart each member, the leader last
-    Rolling,
-    /// Stop a follower for --absence
-    Absence,
-    /// Erase a follower's data, and replace it with a new member
-    LostDisk,
-    /// Overwrite a page of a follower, scrub it, and wait for the repair (not for etcd)
-    Damage,
-    /// Replace a follower, and kill the leader while it sends the snapshot
-    LeaderKill,
-    /// Save a snapshot
-    Backup,
-    /// Restore that snapshot as a separate member, and check its keys
-    Restore,
-    /// Check the acknowledged writes, the watchers and the hashes of all members
-    Verify,
-}
-
-/// The follower that the steps act on.
-pub fn follower_of(leader: usize) -> usize {
-    (leader + 1) % MEMBERS
-}
 
 impl Run<'_> {
     pub fn perform(&mut self, step: Step, leader: usize, time: Duration) -> Result<String> {
