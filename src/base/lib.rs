@@ -12,6 +12,7 @@
 //! - [`files`], [`ownership`]: blocking file operations, and hints for "permission denied"
 //! - [`thread`], [`mutex`], [`queue`], [`waker`], [`signal`], [`race`]: threads and synchronization
 //! - [`durations`], [`traffic`], [`throttle`]: histograms, peer counters and rate-limited warnings
+//! - [`io_scheduler`]: the pace of background I/O
 //! - [`progress`]: bytes done, rate and remaining time of long operations
 //! - [`coverage`], [`random`], [`scripts`]: coverage marks, random numbers and test scripts
 //!
@@ -21,7 +22,8 @@
 //!
 //! # What always holds
 //!
-//! - Nothing here opens a socket or keeps global state, except for the counts of `coverage`.
+//! - Nothing here opens a socket or keeps global state, except for the counts of `coverage` and
+//!   the budget of `io_scheduler`.
 //! - Only `thread` and `queue` start threads.
 //! - The relations between limits are checked at compile time.
 

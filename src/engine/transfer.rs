@@ -147,6 +147,8 @@ impl EngineExport {
     pub fn take_reply(&mut self, reply: &[u8]) {
         if self.sent_bytes == 0 {
             self.present_files = reply.to_vec();
+            let present = self.manifest.files.iter().zip(reply).filter(|(_, flag)| **flag == 1);
+            self.sent_bytes = present.map(|(file, _)| file.id.bytes).sum();
         }
     }
 
@@ -198,7 +200,6 @@ impl EngineExport {
             let id = &mut self.manifest.files[file_number as usize].id;
             if self.present_files.get(file_number as usize) == Some(&1) {
                 id.number = file_number;
-                self.sent_bytes += id.bytes;
             } else if let Some((offset, piece)) = output.next_piece(self.chunk_data_bytes)? {
                 self.position = ChunkPosition { role: output.role as u32, file_number, offset };
                 self.unsent = piece.into();

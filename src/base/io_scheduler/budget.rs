@@ -21,6 +21,9 @@ const GROWTH: f64 = 1.02;
 const BACKOFF: f64 = 0.7;
 /// A log write may always queue behind one piece of background I/O, at any rate.
 const TOLERATED_DELAY: Duration = Duration::from_millis(5);
+/// Cloud disks count a write of up to this size as one operation.
+const PIECE_BYTES_MIN: usize = 256 << 10;
+const PIECES_PER_SECOND: f64 = 20.0;
 /// Bounds the wait that one large piece causes for the others.
 const TURN_MAX: Duration = Duration::from_millis(500);
 
@@ -93,6 +96,15 @@ impl IoBudget {
 
     pub(super) fn is_log_active(&self, now: Instant) -> bool {
         now < self.log_active_until
+    }
+
+    /// A log write may queue behind one piece. Small pieces cost flushes and CPU, so they grow with
+    /// the load, as the log's own writes do.
+    pub(super) fn piece_bytes_max(&self, now: Instant) -> usize {
+        if self.is_engine_urgent || !self.is_log_active(now) {
+            return usize::MAX;
+        }
+        ((self.log_rate / PIECES_PER_SECOND) as usize).max(PIECE_BYTES_MIN).next_power_of_two()
     }
 
     pub(super) fn observe(&mut self, window: LogWindow) {

@@ -34,6 +34,11 @@ pub fn rate() -> f64 {
     BUDGET.lock().rate()
 }
 
+/// The most that the engine should write and flush at a time.
+pub fn piece_bytes_max() -> usize {
+    BUDGET.lock().piece_bytes_max(Instant::now())
+}
+
 /// Takes `bytes` from the budget, and returns how long the caller must wait.
 #[must_use]
 pub fn reserve(class: IoClass, bytes: u64) -> Duration {

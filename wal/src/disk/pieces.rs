@@ -10,6 +10,13 @@ use std::os::unix::fs::FileExt;
 use std::sync::mpsc;
 use std::thread;
 
+pub(super) fn split((offset, bytes): (u64, Vec<u8>), bytes_max: usize) -> Vec<(u64, Vec<u8>)> {
+    if bytes.len() <= bytes_max {
+        return vec![(offset, bytes)];
+    }
+    (offset..).step_by(bytes_max).zip(bytes.chunks(bytes_max).map(<[u8]>::to_vec)).collect()
+}
+
 /// Writes each `(offset, bytes)` to `file`, with an `fdatasync` after every `bytes_per_sync` bytes.
 /// A shorter remainder is not synced.
 pub(super) fn write(

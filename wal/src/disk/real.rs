@@ -140,6 +140,8 @@ impl<T: Threads> File for RealFile<T> {
         pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
         bytes_per_sync: usize,
     ) -> io::Result<()> {
+        let bytes_per_sync = bytes_per_sync.min(io_scheduler::piece_bytes_max());
+        let pieces = pieces.flat_map(|piece| pieces::split(piece, io_scheduler::piece_bytes_max()));
         let pieces = pieces.inspect(|(_, bytes)| {
             std::thread::sleep(io_scheduler::reserve(IoClass::Engine, bytes.len() as u64));
         });
