@@ -66,6 +66,7 @@ mod transfer;
 pub use blob::allow_rechecks;
 pub use change::ChangeId;
 pub use choice::AllowedJobs;
+pub use cpu::yield_to_shards;
 pub use damage::{Checked, Damage};
 pub use directory::{
     CHECKPOINT_FILE, EngineError, has_trailer, is_data_file, remove, remove_files, replace,

@@ -107,7 +107,10 @@ impl OutputFile {
         // that fits most records: a longer one only reallocates the buffer.
         self.body.reserve(missing_bytes + 2 * PAGE_BYTES + unit_bytes / 8);
         let step_bytes = missing_bytes.min(STEP_BYTES);
-        yield_cpu();
+        // Copying a whole piece is quick, and its thread then waits for the receiver.
+        if !matches!(self.source, FileSource::Copy { .. }) {
+            yield_cpu();
+        }
         self.is_complete = match &mut self.source {
             FileSource::Merge(merge) => merge.step(step_bytes, &mut self.body)?,
             FileSource::Rewrite(rewrite) => rewrite.step(step_bytes, &mut self.body)?,
