@@ -6,8 +6,8 @@
 //!
 //! # Installing one
 //!
-//! 1. [`receive`] writes the files beside those of the store, makes them durable, and checks their
-//!    content. One snapshot arrives at a time.
+//! 1. [`receive`] writes the files beside those of the store, and [`UnverifiedSnapshot::verify`]
+//!    checks them. One snapshot arrives at a time.
 //! 2. The member asks the driver whether raft will install the snapshot. From then on no message is
 //!    stepped.
 //! 3. When no write to the log and no job of the engine is under way, the received files replace
@@ -133,17 +133,17 @@ impl<D: Disk> Snapshots<D> {
     }
 }
 
-/// Receives the snapshot that `message` announces into files beside the store's, and verifies it.
+/// Receives the snapshot that `message` announces into files beside the store's.
 /// `next_chunk` takes the reply to the chunk before. `progress` gets [`SnapshotImport::progress`].
 ///
 /// # Errors
-/// The transfer broke, the disk failed, or the snapshot is not the announced one.
+/// The transfer broke, or the disk failed.
 pub async fn receive<D: Disk>(
     disk: D,
     message: Message,
     mut next_chunk: impl AsyncFnMut(Vec<u8>) -> Result<Option<Bytes>, String>,
     mut progress: impl FnMut(u64, u64),
-) -> Result<ArrivedSnapshot<D>, String> {
+) -> Result<UnverifiedSnapshot<D>, String> {
     let metadata = message.get_snapshot().get_metadata();
     tracing::info!(from = %MemberId(message.from), index = metadata.index, "receiving a snapshot");
     let mut import = SnapshotImport::new(disk);
@@ -163,10 +163,24 @@ pub async fn receive<D: Disk>(
             }
         }
     }
-    let staged = import.finish().await.map_err(|error| error.to_string())?;
-    if let Err(reason) = received_snapshot::verify(&staged, &message).await {
-        staged.discard().await;
-        return Err(reason);
+    Ok(UnverifiedSnapshot { message, import })
+}
+
+#[must_use]
+pub struct UnverifiedSnapshot<D: Disk> {
+    message: Message,
+    import: SnapshotImport<D>,
+}
+
+impl<D: Disk> UnverifiedSnapshot<D> {
+    /// Reads all received data. Fails if they are damaged, or are not the announced snapshot.
+    pub async fn verify(self) -> Result<ArrivedSnapshot<D>, String> {
+        let Self { message, import } = self;
+        let staged = import.finish().await.map_err(|error| error.to_string())?;
+        if let Err(reason) = received_snapshot::verify(&staged, &message).await {
+            staged.discard().await;
+            return Err(reason);
+        }
+        Ok(ArrivedSnapshot { message, incoming: staged })
     }
-    Ok(ArrivedSnapshot { message, incoming: staged })
 }

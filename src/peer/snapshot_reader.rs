@@ -8,6 +8,7 @@ pub(super) mod accept;
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -20,6 +21,8 @@ use super::error::SnapshotError;
 use super::frame::{self, PeerFrameKind};
 use super::host::PeerHost;
 use super::snapshot_metrics::CountedTransfer;
+
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One connection on which a snapshot's chunks arrive. The transfer can resume on another if this
 /// one breaks.
@@ -176,6 +179,21 @@ impl SnapshotReader {
         let resumed =
             self.host.within(limits::PEER_SNAPSHOT_RESUME_MAX, self.new_connections.recv());
         resumed.await.ok_or_else(|| resume_timeout_error(&broken))
+    }
+
+    /// Runs `work` after the last chunk, and keeps the sender from timing out meanwhile.
+    pub async fn keep_alive_during<T>(&self, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        while self.connection.sends_receipts {
+            if let Some(result) = self.host.within(KEEP_ALIVE_INTERVAL, &mut work).await {
+                return result;
+            }
+            let writer = &self.connection.writer;
+            if writer.write_frame(PeerFrameKind::Pong, &[], limits::PEER_STALL_MAX).await.is_err() {
+                break;
+            }
+        }
+        work.await
     }
 
     /// Tells the sender whether the snapshot was installed, or why not.

@@ -124,7 +124,8 @@ impl SnapshotReceiver {
             chunk.inspect(|chunk| tracker.count_chunk(chunk.as_deref()))
         };
         let progress = |done, total| tracker.correct(done, total);
-        let arrived = snapshots::receive(self.disk.clone(), message, next_chunk, progress).await?;
+        let received = snapshots::receive(self.disk.clone(), message, next_chunk, progress).await?;
+        let arrived = reader.keep_alive_during(received.verify()).await?;
         self.shared.metrics.snapshot_saved(started_at.elapsed(), started_at.elapsed() - waited);
         let (sender, outcome) = oneshot::channel();
         let former_sender = self.inbox.snapshot_outcome.replace(Some(sender));

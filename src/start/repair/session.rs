@@ -447,11 +447,6 @@ impl RepairServices for RepairPeers {
         let operations = Operations::default();
         let tracker = operations.begin(OperationKind::SnapshotReceive(peer));
         tracker.start(0);
-        let next_chunk = async |reply| {
-            reader.set_reply(reply);
-            let chunk = reader.next().await.map_err(|error| error.to_string());
-            chunk.inspect(|chunk| tracker.count_chunk(chunk.as_deref()))
-        };
         let log_progress = async {
             loop {
                 runtime::sleep(progress::LOG_INTERVAL / 10).await;
@@ -461,7 +456,16 @@ impl RepairServices for RepairPeers {
             }
         };
         let progress = |done, total| tracker.correct(done, total);
-        let receive = snapshots::receive(self.disk.clone(), message, next_chunk, progress);
+        let receive = async {
+            let next_chunk = async |reply| {
+                reader.set_reply(reply);
+                let chunk = reader.next().await.map_err(|error| error.to_string());
+                chunk.inspect(|chunk| tracker.count_chunk(chunk.as_deref()))
+            };
+            let received =
+                snapshots::receive(self.disk.clone(), message, next_chunk, progress).await?;
+            reader.keep_alive_during(received.verify()).await
+        };
         let arrived = futures_lite::future::or(receive, log_progress).await;
         // Report the outcome to the sender, if it is still connected.
         reader.finish(arrived.as_ref().map(drop).map_err(String::clone)).await.ok();

@@ -426,7 +426,8 @@ impl Process {
             }
             let mut stream = stream.ok()?.in_chunks_of(chunk_bytes);
             let next = async |reply: Vec<u8>| snapshot.next_chunk(&mut stream, &reply);
-            let received = snapshots::receive(disk, message, next, |_, _| {}).await;
+            let received =
+                snapshots::receive(disk, message, next, |_, _| {}).await.ok()?.verify().await;
             received.ok().map(|arrived| MemberEvent::SnapshotArrived(Box::new(arrived)))
         });
         let job = SimulatedJob { future, receives_from: Some(from) };

@@ -158,6 +158,8 @@ impl RepairServices for Mailbox {
             async |reply| transfer.snapshot.next_chunk(&mut stream, &reply),
             |_, _| {},
         )
+        .await?
+        .verify()
         .await;
         transfer.is_taken = received.is_ok();
         received

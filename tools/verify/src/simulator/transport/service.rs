@@ -199,7 +199,9 @@ impl MemberService {
             self.host.sleep(DISK_TIME).await;
             chunk
         };
-        let arrived = snapshots::receive(self.disk.clone(), message, next_chunk, |_, _| {}).await?;
+        let received =
+            snapshots::receive(self.disk.clone(), message, next_chunk, |_, _| {}).await?;
+        let arrived = reader.keep_alive_during(received.verify()).await?;
         let (sender, outcome) = oneshot::channel();
         self.snapshot_outcome.set(Some(sender));
         self.push(move |process| {
