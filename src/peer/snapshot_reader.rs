@@ -184,14 +184,14 @@ impl SnapshotReader {
     /// Runs `work` after the last chunk, and keeps the sender from timing out meanwhile.
     pub async fn keep_alive_during<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
-        while self.connection.sends_receipts {
+        let mut takes_receipts = self.connection.sends_receipts;
+        while takes_receipts {
             if let Some(result) = self.host.within(KEEP_ALIVE_INTERVAL, &mut work).await {
                 return result;
             }
             let writer = &self.connection.writer;
-            if writer.write_frame(PeerFrameKind::Pong, &[], limits::PEER_STALL_MAX).await.is_err() {
-                break;
-            }
+            takes_receipts =
+                writer.write_frame(PeerFrameKind::Pong, &[], limits::PEER_STALL_MAX).await.is_ok();
         }
         work.await
     }

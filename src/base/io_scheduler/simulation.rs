@@ -23,7 +23,8 @@ struct Site {
 }
 
 struct Outcome {
-    p99: Duration,
+    /// The fraction of requests that took over 2 ms longer than on an idle disk.
+    delayed: f64,
     /// Of each job, in bytes per second.
     rates: Vec<f64>,
 }
@@ -82,8 +83,8 @@ impl Site {
             let bytes = (took.as_secs_f64() * LOG_RATE) as u64;
             log_write = (self.now..self.write(bytes), bytes as usize);
         }
-        latencies.sort();
-        Outcome { p99: latencies[latencies.len() * 99 / 100], rates }
+        let delayed = latencies.iter().filter(|it| **it > self.latency + Duration::from_millis(2));
+        Outcome { delayed: delayed.count() as f64 / latencies.len() as f64, rates }
     }
 }
 
@@ -101,8 +102,8 @@ fn the_budget_follows_the_throughput_of_the_disk() {
             let share = |it: &Outcome| it.rates.iter().sum::<f64>() / (site.throughput - LOG_RATE);
             let shares = (share(&paced), share(&urgent));
             assert!(shares.0 > 0.7 && shares.1 > 0.95, "seed {seed}: {shares:?}");
-            let bound = (urgent.p99 / 2).max(2 * site.latency + Duration::from_millis(10));
-            assert!(paced.p99 <= bound, "seed {seed}: {:?} {:?}", paced.p99, urgent.p99);
+            let delayed = (paced.delayed, urgent.delayed);
+            assert!(delayed.0 < 0.1 && delayed.1 > 0.3, "seed {seed}: {delayed:?}");
         }
     }
 }
