@@ -8,8 +8,9 @@
 //! it. It counts with [`PREVIOUS_RELEASE`], so that it can still join with that release. With an
 //! older one it is refused before it gets an entry.
 //!
-//! After a takeover, no member has a binary of Urd to go back to either. The log then gets its
-//! history at once, since only that tells it from another takeover of copies of the same data.
+//! After the first takeover, no member has a binary of Urd to go back to either. The log then gets
+//! its history at once, since only that tells it from another takeover of copies of the same data.
+//! After a revert, however, an absent member may have the former history, and would be locked out.
 
 use std::time::{Duration, Instant};
 

@@ -100,7 +100,8 @@ impl Roster {
     }
 
     pub fn comes_from_etcd(&self) -> bool {
-        self.record.borrow().last_etcd_entry.is_some()
+        let record = self.record.borrow();
+        record.last_etcd_entry.is_some() && !record.was_reverted
     }
 
     pub fn supersession(&self) -> Option<Supersession> {

@@ -253,7 +253,12 @@ impl<'a> LockedEtcdData<'a> {
             .max(LastSwitch::read(&self.config.data_dir, MemberProgram::Etcd).term);
         let is_of_etcd = applied.term > last_term_of_urd;
         if store.members().get(own_id).is_some() {
-            record_lineage(&source, &new_member, is_of_etcd.then_some(applied))?;
+            record_lineage(
+                &source,
+                &new_member,
+                is_of_etcd.then_some(applied),
+                last_term_of_urd > 0,
+            )?;
         }
         self.restore_directory_identity(&end, &new_member, &mut store)?;
         if store.members().get(own_id).is_none() && !store.members().is_removed(own_id) {
@@ -393,6 +398,7 @@ fn record_lineage(
     source: &EtcdFiles,
     member: &NewMember,
     last_etcd_entry: Option<LastEtcdEntry>,
+    was_reverted: bool,
 ) -> Result<(), TakeoverError> {
     let taken = Taken::read(&source.database)
         .map_err(|error| ImportError::database(&source.path, error))?;
@@ -401,6 +407,7 @@ fn record_lineage(
             .map(|it| Encounters::after_restoring(it.history.timeline))
             .unwrap_or_default(),
         last_etcd_entry,
+        was_reverted,
         ..DirectoryIdentity::of_running(
             None,
             MemberId(source.log.owner.member),
