@@ -21,7 +21,7 @@ use urd_benches::cargo;
 use urd_benches::cluster::Program;
 use urd_benches::table::Table;
 
-use crate::plan::{Plan, Result, Server, Step};
+use crate::plan::{MEMBERS, Plan, Result, Server, Step};
 use crate::run::{FIGURES, Run};
 
 /// The number of compactions within `--duration`.
