@@ -309,7 +309,7 @@ pub trait World: 'static {
     fn has_conflict_with(&self, _member: MemberId) -> bool {
         false
     }
-    /// Whether this member has taken over etcd's log for the first time, and it has no id yet.
+    /// Whether the cluster has taken over etcd's log for the first time, and it has no id yet.
     fn comes_from_etcd(&self) -> bool {
         false
     }

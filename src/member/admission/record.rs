@@ -47,9 +47,6 @@ pub struct DirectoryIdentity {
     /// Set from a takeover until `log` is. Earlier releases ignore it too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_etcd_entry: Option<LastEtcdEntry>,
-    /// Whether that takeover has followed a revert.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub was_reverted: bool,
 }
 
 impl DirectoryIdentity {
@@ -65,7 +62,6 @@ impl DirectoryIdentity {
             bootstrap_vote: None,
             encounters: Encounters::default(),
             last_etcd_entry: None,
-            was_reverted: false,
         }
     }
 

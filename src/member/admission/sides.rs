@@ -47,6 +47,9 @@ struct Sighting {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Encounters {
     pub superseded: Option<Supersession>,
+    /// Whether this member, or one that it has met, was reverted to etcd before its takeover.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub knows_of_revert: bool,
     sightings: BTreeMap<MemberId, Sighting>,
     /// The timelines of other sides that have competed for this cluster's addresses.
     rivals: BTreeSet<Timeline>,
@@ -114,6 +117,7 @@ impl Encounters {
             generation: members.generation(),
             timeline: members.history().map(|history| history.timeline),
             last_etcd_entry,
+            knows_of_revert: self.knows_of_revert,
             is_superseded: self.superseded.is_some(),
             ancestors: branches.map(|it| it.parent).chain(self.overruled.iter().copied()).collect(),
             removed: members.removed().to_vec(),
@@ -172,6 +176,7 @@ impl Encounters {
             self.rivals.extend(peer.timeline);
         }
         if comparison.is_ok() && peer.seat(own.member).is_some() {
+            self.knows_of_revert |= peer.knows_of_revert;
             // A joining member has no list until its snapshot arrives.
             let address = if own.seats.is_empty() && is_at_recorded_address {
                 peer.address()

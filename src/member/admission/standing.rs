@@ -3,7 +3,8 @@
 //! ```text
 //! standing   member | flags | advertised address | verified address | generation | timeline
 //!            | index and term of the last etcd entry | ancestors | removed ids | seats
-//! flags      1 has a leader, 2 has caught up, 4 is superseded, 8 has a host name
+//! flags      1 has a leader, 2 has caught up, 4 is superseded, 8 has a host name,
+//!            16 knows of a revert
 //! seat       id | address | flags (1 voter, 2 started) | sighted generation
 //! ```
 //!
@@ -72,6 +73,7 @@ pub struct Standing {
     pub(super) timeline: Option<Timeline>,
     /// Only until the log has an id.
     pub(super) last_etcd_entry: Option<LastEtcdEntry>,
+    pub(super) knows_of_revert: bool,
     pub(super) is_superseded: bool,
     /// The timelines from which this one descends, and those that an operator has overruled by
     /// forcing it.
@@ -126,7 +128,8 @@ impl Standing {
         let flags = |first: bool, second: bool| u64::from(first) | (u64::from(second) << 1);
         let Whereabouts { advertised, verified, has_host_name } = self.whereabouts;
         let own_flags = flags(self.has_leader, self.has_caught_up)
-            | (flags(self.is_superseded, has_host_name) << 2);
+            | (flags(self.is_superseded, has_host_name) << 2)
+            | (u64::from(self.knows_of_revert) << 4);
         put_numbers(out, &[self.member.0, own_flags]);
         put_numbers(out, &[advertised, verified].map(|address| address.map_or(0, |it| it.0)));
         put_numbers(out, &[self.generation, self.timeline.map_or(0, |it| it.0)]);
@@ -149,6 +152,7 @@ impl Standing {
             has_leader: flags & 1 != 0,
             has_caught_up: flags & 2 != 0,
             is_superseded: flags & 4 != 0,
+            knows_of_revert: flags & 16 != 0,
             whereabouts: Whereabouts { advertised, verified, has_host_name: flags & 8 != 0 },
             generation,
             timeline: Timeline::unless_zero(timeline),

@@ -101,7 +101,7 @@ impl Roster {
 
     pub fn comes_from_etcd(&self) -> bool {
         let record = self.record.borrow();
-        record.last_etcd_entry.is_some() && !record.was_reverted
+        record.last_etcd_entry.is_some() && !record.encounters.knows_of_revert
     }
 
     pub fn supersession(&self) -> Option<Supersession> {

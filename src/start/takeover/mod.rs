@@ -341,9 +341,11 @@ impl<'a> LockedEtcdData<'a> {
         member: &NewMember,
         store: &mut Store,
     ) -> Result<(), TakeoverError> {
-        let Some(record) = end.former_directory_identity(&self.paths.reverted_urd_dir())? else {
+        let Some(mut record) = end.former_directory_identity(&self.paths.reverted_urd_dir())?
+        else {
             return Ok(());
         };
+        record.encounters.knows_of_revert = true;
         if let Some(log_id) = record.log {
             store.record_bootstrap(log_id)?;
         }
@@ -402,12 +404,12 @@ fn record_lineage(
 ) -> Result<(), TakeoverError> {
     let taken = Taken::read(&source.database)
         .map_err(|error| ImportError::database(&source.path, error))?;
+    let mut encounters =
+        taken.map(|it| Encounters::after_restoring(it.history.timeline)).unwrap_or_default();
+    encounters.knows_of_revert = was_reverted;
     let record = DirectoryIdentity {
-        encounters: taken
-            .map(|it| Encounters::after_restoring(it.history.timeline))
-            .unwrap_or_default(),
+        encounters,
         last_etcd_entry,
-        was_reverted,
         ..DirectoryIdentity::of_running(
             None,
             MemberId(source.log.owner.member),

@@ -58,6 +58,7 @@ cases! {
         carrier_obeys_only_root,
         carrier,
         carriers_on_older_copies,
+        member_misses_a_revert,
         takeover_on_older_copies,
     }
     config {

@@ -1,0 +1,23 @@
+#!/bin/bash
+# Two members take over. While one of them is down, the other goes back to etcd, and takes over again with the third, which
+# leads. The first member has the former history but no other writes, so it catches up.
+. "$(dirname "$0")/preamble.sh"
+start_etcd() { URD=${ETCD:-etcd} start_members "$1"; }
+put() { eventually at 1 put key "$1" >/dev/null 2>&1 || wrong "no put of '$1': $(last_words "$T/m1.log")"; }
+has() { [ "$(at "$1" get key --print-value-only 2>/dev/null)" = "$2" ]; }
+has_history() { grep -q '"log":{' "$T/m$1/member/snap/urd/disk"; }
+start_etcd 012 && put first && eventually has 0 first && eventually has 2 first || wrong "etcd does not serve"
+end_members KILL 0 1 2
+
+start_members 01
+eventually has_history 0 2>/dev/null && put second || wrong "no takeover: $(last_words "$T/m0.log")"
+end_members TERM 0 1
+"${URD%/*}/urdutl" revert --data-dir "$T/m1" >"$T/out" 2>&1 || wrong "no revert: $(last_words "$T/out")"
+start_etcd 12 && put third && eventually has 2 third || wrong "etcd does not serve again"
+end_members KILL 1 2
+
+start_members 12 && put fourth && eventually elect 2 && sleep 1
+start_members 0
+eventually has 0 fourth || wrong "it does not catch up: $(last_words "$T/m0.log")"
+eventually has_history 2 && end_members TERM 1 && eventually has 0 fourth || wrong "it is locked out: $(last_words "$T/m0.log")"
+right
