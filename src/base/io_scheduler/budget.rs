@@ -120,8 +120,11 @@ impl IoBudget {
         if self.next_turn <= start {
             // One stall of the disk must not raise the tolerance for long.
             self.undisturbed_latency = Some((7 * usual + slowest.min(2 * tolerated)) / 8);
+        } else if slowest > tolerated && self.probed_rate * BACKOFF < RATE_MIN {
+            // Backing off has not helped, so something else delays the log.
+            self.undisturbed_latency = Some(tolerated.min(slowest / 2));
         } else if slowest > tolerated {
-            self.probed_rate = RATE_MIN.max(self.probed_rate * BACKOFF);
+            self.probed_rate *= BACKOFF;
             self.skips_window = true;
         } else if has_work_waited {
             self.probed_rate *= GROWTH;

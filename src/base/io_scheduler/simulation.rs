@@ -127,3 +127,13 @@ fn only_scrubs_wait_for_an_idle_log() {
         [true, false, false]
     );
 }
+
+#[test]
+fn a_long_job_is_not_blamed_for_a_noisy_neighbour() {
+    for seed in 0..SEEDS {
+        let mut site = Site::new(seed);
+        site.stalls_every = 500;
+        let share = site.run(&[IoClass::Copy]).rates[0] / site.throughput;
+        assert!(share > 1.0 / 3.0, "seed {seed}: {share}");
+    }
+}
