@@ -130,6 +130,7 @@ impl Checkpoints {
         self.memory_to_limit_ratio(sizes).max(sizes.runs as f64 / self.bounds.runs as f64)
             > URGENT_RATIO
             || log_since_checkpoint.bytes >= self.bounds.log_bytes
+            || log_since_checkpoint.entries >= self.due_at_entries
     }
 
     /// Whether more changes are in memory than a checkpoint usually writes.
