@@ -173,7 +173,13 @@ fn damage_on_one_member_and_on_all_is_repaired() {
 fn running_members_find_their_damage_and_repair_it() {
     let scenario = scenarios::Scenario::find("files-decay-while-members-run").expect("it is there");
     let mut sum = super::SimulationReport::default();
-    (0..4).for_each(|seed| sum += &run(scenario.settings(seed)).expect("nothing is violated"));
+    // Few seeds damage a file just before a job reads it.
+    for seed in 0..60 {
+        sum += &run(scenario.settings(seed)).expect("nothing is violated");
+        if seed >= 3 && sum.paths.count(RarePath::DamageInJob).runs > 0 {
+            break;
+        }
+    }
     assert!(sum.faults[&Fault::RestartForRepair] > 5, "{sum:?}");
     for path in [RarePath::DamageInRead, RarePath::DamageInJob] {
         assert!(sum.paths.count(path).runs > 0, "no {path:?} in {:?}", sum.paths);
