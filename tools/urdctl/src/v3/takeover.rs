@@ -91,8 +91,8 @@ async fn switch(
     // Connections break while the members switch.
     client.silence_failover_warnings();
     let cluster = await_switch(client, target_program, &switching_ids).await?;
-    let switched_count =
-        cluster.members.iter().filter(|member| member.runs(target_program)).count();
+    // A member that missed the roll call may have left an outdated report.
+    let switched_count = cluster.members.iter().filter(|it| switching_ids.contains(&it.id)).count();
     print(format!("{switched_count} of {} members run {target_program}\n", cluster.members.len()))
 }
 
