@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost::Message;
 use urd_base::ids::{Index, LeaseId, Revision, Term};
 use urd_base::limits::RECEIVED_NUMBER_MAX;
-use urd_engine::{ChangeId, Checked, Damage, Engine};
+use urd_engine::{ChangeId, Checked, Damage, Engine, Residence};
 use urd_proto::authpb;
 use urd_proto::etcdserverpb::AlarmMember;
 
@@ -22,6 +22,9 @@ use super::record::KeyRecord;
 use super::store::Store;
 use super::value::ValueForm;
 use super::{auth, keys, v2};
+
+/// Keys are looked up together, so that their cache misses in a large index overlap.
+const KEYS_PER_LOOK_UP: usize = 32;
 
 #[derive(Clone, Copy, Debug)]
 pub struct ImportedChange<'a> {
@@ -131,9 +134,17 @@ impl ImportedTables {
         mut after_change: impl FnMut(&mut Engine) -> Result<(), E>,
     ) -> Result<Store, LoadError<E>> {
         let mut loader = Loader::new(engine, self.check_changes(changes())?);
-        for change in changes() {
-            loader.add(&change.map_err(LoadError::Other)?)?;
-            after_change(loader.engine()).map_err(LoadError::Other)?;
+        let mut changes = changes().peekable();
+        while changes.peek().is_some() {
+            let batch: Result<Vec<_>, E> = changes.by_ref().take(KEYS_PER_LOOK_UP).collect();
+            let batch = batch.map_err(LoadError::Other)?;
+            let look_ups =
+                loader.engine.look_up(batch.iter().map(|it| it.key), Residence::Memory)?;
+            loader.engine.cache_look_ups(look_ups);
+            for change in &batch {
+                loader.add(change)?;
+                after_change(loader.engine()).map_err(LoadError::Other)?;
+            }
         }
         loader.finish(&self, position).map_err(LoadError::Store)
     }
