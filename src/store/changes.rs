@@ -1,22 +1,21 @@
 //! All changes that the store keeps, in the order of revisions, for copies of the store in etcd's
 //! format.
 //!
-//! Such a copy begins with its length. [`HistoryMeasure`] computes it, and divides the changes into
-//! blocks of similar length. [`for_each_kept_change`] then reads a block. Both omit the changes
+//! Such a copy begins with its length. [`KeptChanges::measure`] computes it, and divides the changes into
+//! blocks of similar length. [`KeptChanges::for_each`] then reads a block. Both omit the changes
 //! that the last compaction made unreadable, even if this member has not removed them yet: the rest
 //! is what an etcd has after that compaction.
 
 use bytes::BytesMut;
 use urd_base::ids::Revision;
-use urd_engine::{ChangeId, Checked, HistoryChange};
+use urd_engine::{ChangeId, Checked, HistoryChange, HistoryCursor, ReplacedVersions};
 
 use super::encoding::{KeyValueFields, KeyValueShape, delimited_field_bytes, encode_key};
 use super::record::LoadedKeyValue;
 use super::view::View;
-use super::walk::is_newest_at;
 
 const BLOCK_CHANGES_MAX: usize = 32 * 1024;
-/// In the budget of [`HistoryMeasure::step`], this many bytes of a value count as one more record.
+/// In the budget of [`KeptChanges::measure`], this many bytes of a value count as one more record.
 const VALUE_BYTES_PER_RECORD: usize = 1024;
 
 /// The position of a put or deletion in the history: main revision and sub revision, as in etcd.
@@ -57,33 +56,46 @@ impl ChangeKeyValue<'_> {
     }
 }
 
-/// Divides a view's history into blocks, and adds up their encoded sizes.
+/// The changes of a view that survive its last compaction.
 #[derive(Debug)]
-pub struct HistoryMeasure {
+pub struct KeptChanges {
     view: View,
+    /// The compacted versions that this member has not removed yet.
+    replaced: ReplacedVersions,
     block_bytes_max: u64,
     next_change: ChangeId,
     blocks: Vec<ChangeBlock>,
 }
 
-impl HistoryMeasure {
+impl KeptChanges {
     pub fn new(view: View, block_bytes_max: u64) -> Self {
-        Self { view, block_bytes_max, next_change: Default::default(), blocks: Vec::new() }
+        let compacted = view.compacted().max(Revision(0));
+        let replaced = ReplacedVersions::new(compacted, compacted);
+        Self {
+            view,
+            replaced,
+            block_bytes_max,
+            next_change: ChangeId::default(),
+            blocks: Vec::new(),
+        }
     }
 
     /// Measures about `records_left` more changes. Returns all blocks once it is done.
-    pub fn step(&mut self, mut records_left: usize) -> Checked<Option<Vec<ChangeBlock>>> {
-        let mut changes = self.view.snapshot().changes(self.next_change)?;
-        while let Some(change) = changes.try_next()? {
+    pub fn measure(&mut self, mut records_left: usize) -> Checked<Option<Vec<ChangeBlock>>> {
+        let cost = |change: &HistoryChange<'_>| 1 + change.value.len() / VALUE_BYTES_PER_RECORD;
+        let reader = self.view.snapshot();
+        if !reader.collect_replaced(&mut self.replaced, &mut records_left, cost)? {
+            return Ok(None);
+        }
+        let mut changes = reader.changes(self.next_change)?;
+        while let Some(id) = changes.peek()? {
             if records_left == 0 {
-                self.next_change = change.id;
+                self.next_change = id;
                 return Ok(None);
             }
-            records_left =
-                records_left.saturating_sub(1 + change.value.len() / VALUE_BYTES_PER_RECORD);
-            if !survives_compaction(&self.view, &change)? {
-                continue;
-            }
+            let change = self.take_if_kept(&mut changes)?;
+            records_left = records_left.saturating_sub(change.as_ref().map_or(1, cost));
+            let Some(change) = change else { continue };
             let encoded_bytes = match LoadedKeyValue::of_change(&change) {
                 Some(live) => KeyValueFields::of(&live, KeyValueShape::Whole).encoded_len(),
                 None => delimited_field_bytes(change.key.len()),
@@ -105,44 +117,34 @@ impl HistoryMeasure {
         }
         Ok(Some(std::mem::take(&mut self.blocks)))
     }
-}
 
-/// Whether a change survives the last compaction, regardless of how much this member has physically
-/// removed so far.
-fn survives_compaction(view: &View, change: &HistoryChange<'_>) -> Checked<bool> {
-    let revision = change.id.revision;
-    let compacted = view.compacted();
-    // Up to the compacted revision, a put survives if it is its key's newest change there, and a
-    // tombstone only at that revision itself. Once the removal has finished, all remaining changes
-    // are survivors.
-    if revision > compacted || view.finished_compaction() == compacted {
-        Ok(true)
-    } else if change.is_live {
-        is_newest_at(view.snapshot(), change, compacted)
-    } else {
-        Ok(revision == compacted)
-    }
-}
-
-/// Calls `visit` for `change_count` consecutive changes from `first` on. Compacted changes are
-/// skipped, and not counted.
-pub fn for_each_kept_change(
-    view: &View,
-    first: ChangePlace,
-    change_count: usize,
-    mut visit: impl FnMut(ChangePlace, ChangeKeyValue<'_>),
-) -> Checked<()> {
-    let first = ChangeId { revision: first.main, sub: first.sub };
-    let mut cursor = view.snapshot().changes(first)?;
-    let mut changes_left = change_count;
-    while changes_left > 0
-        && let Some(change) = cursor.try_next()?
-    {
-        if !survives_compaction(view, &change)? {
-            continue;
+    /// Calls `visit` for `count` consecutive changes from `first` on. They must be measured.
+    pub fn for_each(
+        &self,
+        first: ChangePlace,
+        mut count: usize,
+        mut visit: impl FnMut(ChangePlace, ChangeKeyValue<'_>),
+    ) -> Checked<()> {
+        let first = ChangeId { revision: first.main, sub: first.sub };
+        let mut changes = self.view.snapshot().changes(first)?;
+        while count > 0 && changes.peek()?.is_some() {
+            if let Some(change) = self.take_if_kept(&mut changes)? {
+                count -= 1;
+                visit(ChangePlace::of(&change), ChangeKeyValue(&change));
+            }
         }
-        changes_left -= 1;
-        visit(ChangePlace::of(&change), ChangeKeyValue(&change));
+        Ok(())
     }
-    Ok(())
+
+    /// Moves past the change that was peeked. As in etcd, a deletion at the compacted revision
+    /// itself is kept.
+    fn take_if_kept<'a>(
+        &self,
+        changes: &mut HistoryCursor<'a>,
+    ) -> Checked<Option<HistoryChange<'a>>> {
+        if self.replaced.skip(changes)? {
+            return Ok(None);
+        }
+        Ok(changes.try_next()?.filter(|it| it.is_live || it.id.revision >= self.view.compacted()))
+    }
 }

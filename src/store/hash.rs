@@ -254,7 +254,7 @@ impl HashScan {
             spend(&mut budget_bytes, CHANGE_COST_BYTES);
             // Skip what the compaction removes, whether this member has removed it yet or not:
             // superseded versions here, and tombstones below.
-            if superseded.skip(&mut changes) {
+            if superseded.skip(&mut changes)? {
                 continue;
             }
             let change = changes.try_next()?.expect("invariant: it was peeked");

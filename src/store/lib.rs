@@ -107,7 +107,7 @@ mod work;
 #[cfg(test)]
 mod tests;
 
-pub use changes::{ChangeBlock, ChangeKeyValue, ChangePlace, HistoryMeasure, for_each_kept_change};
+pub use changes::{ChangeBlock, ChangeKeyValue, ChangePlace, KeptChanges};
 pub use check::{check, check_records};
 pub use draft::ResponseDraft;
 pub use fault::StoreFault;

@@ -6,7 +6,6 @@
 use std::ops::ControlFlow;
 use std::task::Poll;
 
-use urd_base::ids::Revision;
 pub(super) use urd_engine::Direction;
 use urd_engine::{ChangeId, Checked, EngineReader, IndexEntry};
 
@@ -211,14 +210,4 @@ pub(super) fn find_newest<'a>(
     key: &[u8],
 ) -> Checked<Option<LiveKeyValue<'a>>> {
     find_at(reader, key, ChangeId::MAX)
-}
-
-/// Whether `change` is the newest of its key at `revision`, which must not be before the last
-/// finished compaction.
-pub(super) fn is_newest_at(
-    reader: &EngineReader,
-    change: &urd_engine::HistoryChange<'_>,
-    revision: Revision,
-) -> Checked<bool> {
-    Ok(reader.find(change.key, ChangeId::last_of(revision))?.is_some_and(|it| it.id == change.id))
 }

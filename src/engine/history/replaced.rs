@@ -84,16 +84,17 @@ impl ReplacedVersions {
     /// Skips the next of `changes` only if its version was replaced later, and then returns true.
     /// Call [`HistoryCursor::peek`] first.
     #[inline]
-    pub fn skip(&self, changes: &mut HistoryCursor<'_>) -> bool {
+    pub fn skip(&self, changes: &mut HistoryCursor<'_>) -> Checked<bool> {
         assert!(self.resume_at.is_none(), "invariant: all versions are collected");
         let word = self
             .bitmaps
             .get(changes.segment_number)
             .and_then(|bits| bits.get(changes.record_index / 64));
         let is_replaced = word.is_some_and(|word| word >> (changes.record_index % 64) & 1 != 0);
-        if is_replaced {
+        if is_replaced && let Some(records) = changes.skip_dead_records() {
+            records.read_ahead(changes.record_index)?;
             changes.record_index += 1;
         }
-        is_replaced
+        Ok(is_replaced)
     }
 }

@@ -216,18 +216,24 @@ impl<'a> Records<'a> {
     /// Like `read`, but with read-ahead.
     #[inline]
     pub(crate) fn read_sequentially(&self, index: usize) -> Checked<HistoryChange<'a>> {
-        if let Some(file) = self.file {
-            let record_range = self.byte_range(index)?;
-            let slot_offset = self.data.len() + index * SLOT_BYTES;
-            file.read_ahead(record_range.start, record_range.end);
-            // The slots follow all records, so they need their own read-ahead.
-            if index.is_multiple_of(SLOTS_PER_READ_AHEAD) {
-                file.prefetch_from_disk(
-                    slot_offset..slot_offset + 2 * SLOTS_PER_READ_AHEAD * SLOT_BYTES,
-                );
-            }
-        }
+        self.read_ahead(index)?;
         self.read(index).map(|(change, _)| change)
+    }
+
+    /// Prefetches from the disk for a reader that has moved to `index` from the last record before
+    /// it that is not dead.
+    #[inline]
+    pub(super) fn read_ahead(&self, index: usize) -> Checked<()> {
+        let Some(file) = self.file else { return Ok(()) };
+        let from = (0..index).rfind(|it| !self.is_dead(*it)).map_or(0, |previous| previous + 1);
+        let from_offset = if from == 0 { 0 } else { self.slot(from - 1)?.record_end };
+        file.read_ahead(from_offset as usize, self.slot(index)?.record_end as usize);
+        // The slots follow all records, so they need their own read-ahead.
+        if from.next_multiple_of(SLOTS_PER_READ_AHEAD) <= index {
+            let offset = self.data.len() + index * SLOT_BYTES;
+            file.prefetch_from_disk(offset..offset + 2 * SLOTS_PER_READ_AHEAD * SLOT_BYTES);
+        }
+        Ok(())
     }
 
     /// Prefetches the beginning of a record into the CPU's cache.

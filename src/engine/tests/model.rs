@@ -142,7 +142,7 @@ impl Model {
         let mut changes = reader.changes(ChangeId::default()).unwrap();
         let mut left = Vec::new();
         while changes.peek().unwrap().is_some() {
-            if !replaced.skip(&mut changes) {
+            if !replaced.skip(&mut changes).unwrap() {
                 left.extend(changes.next().map(|change| change.id));
             }
         }

@@ -20,7 +20,7 @@ use serde_json::json;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::AlarmType;
 use urd_store::lease::Lease;
-use urd_store::{ChangeBlock, ChangePlace, Checked, Damage, ExportedTable, HistoryMeasure, View};
+use urd_store::{ChangeBlock, ChangePlace, Checked, Damage, ExportedTable, KeptChanges, View};
 
 use super::bolt::write::{ENTRIES_MAX, Layout, Leaf, LeafPage, NewBucket, PAGE_BYTES};
 use super::buckets::{self, ChangeKey};
@@ -87,7 +87,7 @@ pub fn database_bytes(view: View) -> Checked<u64> {
 #[derive(Debug)]
 pub struct ExportPlan {
     view: View,
-    key_changes_measure: HistoryMeasure,
+    changes: KeptChanges,
     /// The snapshot's buckets, sorted by name.
     buckets: Vec<PlannedBucket>,
     /// The first bucket that is not completely measured.
@@ -119,8 +119,8 @@ impl ExportPlan {
         if let Some(entries) = history::entries(&view) {
             buckets.push(bucket(buckets::URD_HISTORY, listed(entries)));
         }
-        let key_changes_measure = HistoryMeasure::new(view.clone(), LEAF_BYTES);
-        Self { view, key_changes_measure, buckets, next_bucket: 0, next_key: Vec::new() }
+        let changes = KeptChanges::new(view.clone(), LEAF_BYTES);
+        Self { view, changes, buckets, next_bucket: 0, next_key: Vec::new() }
     }
 
     /// Omits Urd's own buckets, for an etcd data directory. That has v2's keys in a `.snap` file:
@@ -136,7 +136,7 @@ impl ExportPlan {
         let PlannedBucket { source, leaves, .. } = bucket;
         let is_measured = match source {
             // The changes come as blocks, one for each leaf, once all of them are measured.
-            BucketSource::Changes => match self.key_changes_measure.step(records)? {
+            BucketSource::Changes => match self.changes.measure(records)? {
                 Some(blocks) => {
                     leaves.extend(blocks.iter().map(leaf_of_block));
                     true
@@ -183,6 +183,7 @@ impl ExportPlan {
         }
         EtcdExport {
             view: self.view,
+            changes: self.changes,
             planned_leaves,
             next_page: (layout.head.len() / PAGE_BYTES) as u64,
             encoded_bytes: layout.head.freeze(),
@@ -258,6 +259,7 @@ fn etcd_value<'a>(table: ExportedTable, key: &[u8], record: &'a [u8]) -> Cow<'a,
 /// Encodes a view of the store as an etcd snapshot file, one chunk at a time.
 pub struct EtcdExport {
     view: View,
+    changes: KeptChanges,
     /// The leaves of all buckets that remain, in the order of the file.
     planned_leaves: VecDeque<PlannedLeaf>,
     /// The page number of the next leaf.
@@ -334,7 +336,7 @@ impl EtcdExport {
             next_leaf.expect("invariant: the length counts no other leaves");
         let mut page = LeafPage::begin(out, self.next_page, &leaf);
         match source {
-            BucketSource::Changes => write_changes(&self.view, &leaf, &mut page)?,
+            BucketSource::Changes => write_changes(&self.changes, &leaf, &mut page)?,
             BucketSource::Table(table) => write_table_entries(&self.view, table, &leaf, &mut page)?,
             BucketSource::Listed(entries) => {
                 let first_position = entries.partition_point(|(key, _)| **key < *leaf.first_key);
@@ -349,19 +351,14 @@ impl EtcdExport {
     }
 }
 
-fn write_changes(view: &View, leaf: &Leaf, page: &mut LeafPage<'_>) -> Checked<()> {
+fn write_changes(changes: &KeptChanges, leaf: &Leaf, page: &mut LeafPage<'_>) -> Checked<()> {
     let first = decode_change_key(&leaf.first_key);
     let mut key = Vec::with_capacity(CHANGE_KEY_BYTES as usize);
-    urd_store::for_each_kept_change(
-        view,
-        first,
-        leaf.entries,
-        |ChangePlace { main, sub, is_deletion }, value| {
-            key.clear();
-            ChangeKey { main, sub: sub.into(), is_deletion }.encode(&mut key);
-            page.push(&key, |out| value.encode(out));
-        },
-    )
+    changes.for_each(first, leaf.entries, |ChangePlace { main, sub, is_deletion }, value| {
+        key.clear();
+        ChangeKey { main, sub: sub.into(), is_deletion }.encode(&mut key);
+        page.push(&key, |out| value.encode(out));
+    })
 }
 
 fn write_table_entries(

@@ -9,7 +9,7 @@ use urd_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use super::model::{range_in_parts, range_in_slices};
 use super::{Feed, delete, ok, put, range, txn_of};
 use crate::command::Command;
-use crate::{HashScan, HistoryMeasure, LargeRead, RangeScan, RangeStep, StoreHash, watch};
+use crate::{HashScan, KeptChanges, LargeRead, RangeScan, RangeStep, StoreHash, watch};
 
 const KEYS: usize = 200;
 const VERSIONS: usize = 40;
@@ -130,16 +130,17 @@ fn blocks_of_the_history_are_read_as_they_were_measured() {
     let mut feed = feed();
     let newest = feed.view().revision().0;
     ok(feed.apply(&super::compact(newest / 2)));
-    let view = feed.view();
-    let blocks = HistoryMeasure::new(view.clone(), 1000).step(usize::MAX).unwrap();
+    let mut changes = KeptChanges::new(feed.view(), 1000);
+    let blocks = (0..100_000).find_map(|_| changes.measure(3).unwrap());
     let mut revisions = Vec::new();
-    for block in blocks.expect("an unbounded step ends it") {
+    for block in blocks.expect("each step makes progress") {
         let mut out = BytesMut::new();
-        crate::for_each_kept_change(&view, block.first, block.changes, |place, key_value| {
-            revisions.push(place.main);
-            key_value.encode(&mut out);
-        })
-        .unwrap();
+        changes
+            .for_each(block.first, block.changes, |place, key_value| {
+                revisions.push(place.main);
+                key_value.encode(&mut out);
+            })
+            .unwrap();
         assert_eq!(out.len() as u64, block.bytes, "{block:?}");
     }
     while !feed.store.run_compaction() {}
