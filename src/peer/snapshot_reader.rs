@@ -23,6 +23,8 @@ use super::host::PeerHost;
 use super::snapshot_metrics::CountedTransfer;
 
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// After this long the disk probably hangs, and the sender should release its view and its log.
+const KEEP_ALIVE_MAX: Duration = Duration::from_secs(3600);
 
 /// One connection on which a snapshot's chunks arrive. The transfer can resume on another if this
 /// one breaks.
@@ -185,7 +187,8 @@ impl SnapshotReader {
     pub async fn keep_alive_during<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         let mut takes_receipts = self.connection.sends_receipts;
-        while takes_receipts {
+        let deadline = self.host.now() + KEEP_ALIVE_MAX;
+        while takes_receipts && self.host.now() < deadline {
             if let Some(result) = self.host.within(KEEP_ALIVE_INTERVAL, &mut work).await {
                 return result;
             }

@@ -61,13 +61,14 @@ impl SnapshotReceiver {
     }
 
     /// Removes the files of failed transfers once the member has caught up and applied `index`,
-    /// which it may do from the log of another leader.
+    /// which it may do from the log of another leader, or once it needs their space.
     async fn remove_received_files_at(self: Rc<Self>, index: Index) {
-        let has_caught_up = || {
+        let is_due = || {
             let published = self.shared.publication.load();
-            published.serving.has_caught_up() && published.view.applied() >= index
+            published.is_disk_full
+                || published.serving.has_caught_up() && published.view.applied() >= index
         };
-        while !has_caught_up() {
+        while !is_due() {
             runtime::sleep(CLEANUP_INTERVAL).await;
         }
         // A running transfer takes care of them itself.

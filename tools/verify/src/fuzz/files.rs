@@ -47,7 +47,7 @@ fn write(entries: usize, is_stream: bool) -> EngineSample {
     block_on(store.write_checkpoint(&disk)).expect("a disk that works");
     let view = store.publish();
     let files = if is_stream {
-        let mut export = view.export();
+        let mut export = view.export().with_offer();
         let chunks = std::iter::from_fn(|| export.next_chunk().expect("sound files"));
         chunks
             .zip(0..)
