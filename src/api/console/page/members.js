@@ -28,6 +28,8 @@ export function problems(status) {
     else if (isRepairing(member)) found.push(`${title} repairs its files, and serves no clients meanwhile.`);
     else if (member.report?.damaged) found.push(`${title} has damaged files.`);
     else if (member.report?.disk_full) found.push(`The disk of ${title} is full.`);
+    else if (member.report?.operations?.some(({ kind }) => kind === "snapshot_receive"))
+      found.push(`${title} is out of date until it has received a snapshot.`);
     if (member.report?.upkeep?.archive_failing) found.push(`${title} cannot write its archive.`);
   }
   return found;
