@@ -94,6 +94,7 @@ rare_paths! {
         RepairBySnapshot: "A repair takes a snapshot that the log continues.",
         RepairByFreshSnapshot: "A repair takes a fresh snapshot, and begins a new log.",
         RepairByEntries: "A repair prepends an entry to the intact end of the log.",
+        RepairByPatch: "A repair rewrites only the damaged segments of the history.",
         RepairByRebuild: "A repair builds the store anew from its history.",
         RepairByRecords: "A repair gets a damaged record from another member.",
         RepairResumed: "A repair finds that a crash has interrupted the rewrite of the log.",

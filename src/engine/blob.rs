@@ -190,6 +190,20 @@ impl Blob {
         Ok(bytes)
     }
 
+    /// Reads the whole file, including the pages that were verified before.
+    pub(crate) fn damaged_pages(&self) -> impl Iterator<Item = Box<Damage>> {
+        let damaged = (0..self.len()).step_by(PAGE_BYTES).filter_map(|offset| {
+            self.read_ahead(offset, offset + PAGE_BYTES);
+            // Reading one byte verifies its whole page.
+            self.read_reverified(offset..offset + 1).err()
+        });
+        damaged.chain(self.verify_padding().err())
+    }
+
+    pub(crate) fn verify(&self) -> Checked<()> {
+        self.damaged_pages().next().map_or(Ok(()), Err)
+    }
+
     /// Verifies that the bytes between the checksums and the trailer are zeros.
     pub(crate) fn verify_padding(&self) -> Checked<()> {
         if self.file.is_none() {
@@ -242,13 +256,14 @@ impl Blob {
 
     /// Prefetches the file in blocks of `READ_AHEAD_BYTES`, ahead of a sequential reader that moves
     /// from offset `from` to `to`. On entering a block it requests the next one; at the file's
-    /// start it requests the current one too.
+    /// start, or after skipping a block, it requests the current one too.
     #[inline]
     pub(crate) fn read_ahead(&self, from: usize, to: usize) {
         let from_block = from / READ_AHEAD_BYTES;
         let to_block = to / READ_AHEAD_BYTES;
         if from == 0 || from_block != to_block {
-            let first_block = if from == 0 { to_block } else { to_block + 1 };
+            let first_block =
+                if from == 0 || to_block > from_block + 1 { to_block } else { to_block + 1 };
             self.prefetch_from_disk(
                 first_block * READ_AHEAD_BYTES..self.len().min((to_block + 2) * READ_AHEAD_BYTES),
             );

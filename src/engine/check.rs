@@ -7,7 +7,7 @@ use std::hash::{Hash, Hasher};
 
 use urd_base::ids::Revision;
 
-use crate::blob::{Blob, PAGE_BYTES};
+use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::{Checked, Damage};
 use crate::history::{HistoryChange, HistoryPart, SLOT_BYTES, bytes_in_history_and_index};
@@ -34,16 +34,7 @@ fn mismatch(what: &str) -> Box<Damage> {
 
 impl EngineReader {
     pub fn damaged_pages(&self, count_max: usize) -> Vec<Damage> {
-        let damage_in = |blob: &'_ Blob| {
-            let page_offsets = (0..blob.len()).step_by(PAGE_BYTES);
-            let damaged = page_offsets.filter_map(|offset| {
-                blob.read_ahead(offset, offset + PAGE_BYTES);
-                // Reading one byte verifies its whole page.
-                blob.read_reverified(offset..offset + 1).err()
-            });
-            damaged.chain(blob.verify_padding().err()).take(count_max).collect::<Vec<_>>()
-        };
-        self.blobs().flat_map(damage_in).map(|damage| *damage).take(count_max).collect()
+        self.blobs().flat_map(Blob::damaged_pages).map(|damage| *damage).take(count_max).collect()
     }
 
     /// Verifies the table files if they are small, so that `Store::open` can report damage.
@@ -62,10 +53,8 @@ impl EngineReader {
     /// Checks all files, and that the index agrees with the history. Returns the first damage. All
     /// changes must be published.
     pub fn check(&self) -> Result<(), Box<Damage>> {
-        if let Some(damage) = self.damaged_pages(1).pop() {
-            return Err(Box::new(damage));
-        }
         for run in self.keys.runs.iter().chain(&self.tables.runs) {
+            run.blob.verify()?;
             run.check()?;
         }
         self.check_tables()?;
@@ -152,6 +141,8 @@ fn check_segment(
     kept_bytes: &mut u64,
 ) -> Checked<()> {
     let blob = &part.segment.blob;
+    // Verified only now, so that the records are still in the page cache when they are read.
+    blob.verify()?;
     let records = part.records();
     let mut previous_id = None;
     let mut dead_records = 0;

@@ -51,6 +51,7 @@ mod map;
 mod offer;
 mod open;
 mod output;
+mod patch;
 mod plan;
 mod reader;
 mod run;
@@ -72,14 +73,15 @@ pub use directory::{
     CHECKPOINT_FILE, EngineError, has_trailer, is_data_file, remove, remove_files, replace,
 };
 pub use engine::{Engine, InsertionPoint};
-pub use history::{HistoryChange, HistoryCursor, ReplacedVersions};
+pub use history::{HistoryChange, HistoryCursor, ReplacedVersions, Replacements};
 pub use index::{CachedLookUps, CountProgress, KeyCursor, TableCursor};
 pub use job::{EngineJob, JobKind, JobResult};
 pub use offer::remove_received_files;
 pub use open::{open, read, unlisted_files};
+pub use patch::HistoryPatch;
 pub use reader::{EngineReader, EngineSnapshot, EngineStatistics, VersionCursor};
 pub use run::{Direction, IndexEntry, Residence};
-pub use salvage::{Replacements, StoreSalvage};
+pub use salvage::StoreSalvage;
 pub use schedule::JobStatistics;
 pub use scrub::StoredFile;
 pub use sizes::EngineSizes;

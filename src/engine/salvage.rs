@@ -4,7 +4,6 @@
 //! since the same id has the same record everywhere. The manifest, the tables and the record ids
 //! cannot be replaced.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use urd_wal::disk::{Disk, ReadDisk};
@@ -14,14 +13,11 @@ use crate::choice::AllowedJobs;
 use crate::damage::{Checked, Damage};
 use crate::directory::{self, CHECKPOINT_FILE, CheckpointFiles, EngineError};
 use crate::engine::Engine;
-use crate::history::{CHECKSUM_BYTES, HistoryChange, HistoryPart};
+use crate::history::{CHECKSUM_BYTES, HistoryChange, HistoryPart, Replacements};
 use crate::output::FileRole;
 use crate::reader::EngineReader;
 use crate::sizes::EngineSizes;
 use crate::staging::StagedStore;
-
-/// Intact copies of damaged records from other members, as [`EngineReader::record`] returns them.
-pub type Replacements = BTreeMap<ChangeId, Vec<u8>>;
 
 /// The history and the tables of a damaged store.
 #[derive(Clone)]

@@ -15,6 +15,7 @@ use urd_base::ids::Revision;
 
 pub(crate) use self::compaction::{Compaction, CompactionResult};
 pub use self::replaced::ReplacedVersions;
+pub use self::rewrite::Replacements;
 pub(crate) use self::rewrite::{Rewrite, range_worth_rewriting};
 pub use self::segment::HistoryChange;
 pub(crate) use self::segment::{

@@ -1,19 +1,27 @@
 //! Copies the kept records of adjacent segments into one segment. Their ids stay the same, so the
 //! index does not change.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::HistoryPart;
 use super::segment::{REVISION_SPAN_MAX, SlotTable};
+use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::sizes::EngineSizes;
 
 /// Fewest small segments that are rewritten only to join them.
 const JOINED_SEGMENTS_MIN: usize = 4;
 
+/// Intact copies of damaged records from other members, as
+/// [`EngineReader::record`](crate::EngineReader::record) returns them.
+pub type Replacements = BTreeMap<ChangeId, Vec<u8>>;
+
 #[derive(Default)]
 pub(crate) struct Rewrite {
     pub(crate) inputs: Vec<HistoryPart>,
+    /// Records that are written in the place of damaged ones.
+    replacements: Replacements,
     input_index: usize,
     next_record_index: usize,
     /// The end offset of the last record copied from the current input segment. Read-ahead
@@ -25,6 +33,10 @@ pub(crate) struct Rewrite {
 impl Rewrite {
     pub(crate) fn new(inputs: &[HistoryPart]) -> Self {
         Self { inputs: inputs.to_vec(), ..Self::default() }
+    }
+
+    pub(crate) fn replacing(self, replacements: Replacements) -> Self {
+        Self { replacements, ..self }
     }
 
     /// How many leading segments of `parts` fit into one file. At least one, unless `parts` is
@@ -57,9 +69,15 @@ impl Rewrite {
                 let record_end = records.byte_range(index)?.end;
                 part.segment.blob.read_ahead(self.read_ahead_offset, record_end);
                 self.read_ahead_offset = record_end;
-                let (change, record) = records.read(index)?;
+                let (id, record) = match records.read(index) {
+                    Ok((change, record)) => (change.id, record),
+                    Err(damage) => {
+                        let id = records.id(index)?;
+                        (id, &self.replacements.get(&id).ok_or(damage)?[..])
+                    }
+                };
                 out.extend_from_slice(record);
-                self.slot_table.push(change.id, record.len());
+                self.slot_table.push(id, record.len());
             }
             self.input_index += 1;
             self.next_record_index = 0;

@@ -4,6 +4,7 @@ mod edge_cases;
 mod faults;
 mod job_choice;
 mod model;
+mod patches;
 
 use futures_lite::future::block_on;
 use urd_wal::disk::Disk;

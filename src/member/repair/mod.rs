@@ -4,6 +4,7 @@
 //! when its files are at least as good as those that it had, and replaces nothing before it has the
 //! replacement. What it needs depends on the damage:
 //!
+//! - **A few records of the history:** copies of them, which it patches in. Failing that, as below.
 //! - **The store:** a snapshot that its log continues. Failing that, it rebuilds the store with
 //!   single records from other members.
 //! - **The log, but not its last writes:** the missing entries, which it fetches backwards. Failing
@@ -38,7 +39,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use urd_base::coverage::RarePath;
-use urd_engine::{Checked, Damage, EngineError, Replacements};
+use urd_engine::{Checked, Damage, EngineError, HistoryPatch, Replacements};
 use urd_wal::disk::Disk;
 
 use self::files::disk_setback;
@@ -81,6 +82,7 @@ pub struct Repair<D> {
     files: RepairFiles<D>,
     findings: RepairFindings,
     intact_pieces: Rc<SalvagedPieces>,
+    patch: Option<HistoryPatch>,
     /// The damaged records that a rebuild of the store needs from peers, or why it cannot be
     /// rebuilt. `None` until examined.
     missing_records: Option<Checked<Vec<urd_engine::ChangeId>>>,
@@ -91,7 +93,12 @@ impl<D: Disk> Repair<D> {
     /// Begins a repair: reads all files to find the damage.
     pub async fn begin(files: RepairFiles<D>) -> Result<Self, Setback> {
         let (findings, intact_pieces) = findings::examine(&files).await?;
+        let patch = match (&findings.store, &findings.log) {
+            (Err(_), LogState::Sound { .. }) => HistoryPatch::plan(&files.store).await,
+            _ => None,
+        };
         Ok(Self {
+            patch,
             files,
             findings,
             intact_pieces: Rc::new(intact_pieces),
@@ -117,6 +124,7 @@ impl<D: Disk> Repair<D> {
         &mut self,
         services: &impl RepairServices<Disk = D>,
     ) -> Result<(), Setback> {
+        self.patch_store(services).await?;
         self.prepend_missing_entries(services).await;
         // While the peers may still elect a leader, only a leader's snapshot is accepted. Later any
         // peer's is, and if none sends one (false), the store is rebuilt from its own files.
@@ -136,6 +144,25 @@ impl<D: Disk> Repair<D> {
             self.rewrite_log(services, &tail).await?;
         }
         Ok(Marker::clear(&self.files.store).await?)
+    }
+
+    /// Does nothing unless the peers have all damaged records, which they may have compacted.
+    async fn patch_store(&mut self, services: &impl RepairServices) -> Result<(), Setback> {
+        let Some(patch) = &mut self.patch else { return Ok(()) };
+        for peer in services.peers() {
+            for id in patch.missing() {
+                let record = services.request(peer, WantedPiece::Change(id)).await;
+                // A silent peer must not cost a timeout for each record.
+                if !record.is_some_and(|record| patch.offer(id, &record)) {
+                    break;
+                }
+            }
+        }
+        let Some(patch) = self.patch.take_if(|it| it.missing().is_empty()) else { return Ok(()) };
+        RarePath::RepairByPatch.mark_test_coverage();
+        tracing::info!("rewriting only the damaged history files");
+        let staged = patch.stage(&self.files.store, self.files.engine_sizes).await?;
+        self.replace_store(staged).await
     }
 
     /// Replaces the damaged log by one with the entries and the hard state of `tail`. The caller
@@ -274,6 +301,7 @@ impl<D: Disk> Repair<D> {
     }
 
     async fn replace_store(&mut self, staged: urd_engine::StagedStore<D>) -> Result<(), Setback> {
+        self.patch = None;
         staged.install().await?;
         // Open it read-only. The vector takes warnings about the format of earlier releases, which
         // are ignored.
