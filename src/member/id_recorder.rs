@@ -69,10 +69,12 @@ impl IdRecorder {
         // The log has no id yet. The store may still have a history, if its data were restored from
         // a backup.
         let timeline = Timeline::from_random(self.random.draw());
-        let new_history = match members.history() {
+        let new_history = match (world.known_log_id(), members.history()) {
+            // A second id would lock out the members that have missed a revert.
+            (Some(log), _) => ClusterHistory::new(log.origin, log.timeline),
             // Restored data keep their origin.
-            Some(restored) => ClusterHistory { timeline, ..restored.clone() },
-            None => ClusterHistory::new(Origin::from_random(self.random.draw()), timeline),
+            (None, Some(restored)) => ClusterHistory { timeline, ..restored.clone() },
+            (None, None) => ClusterHistory::new(Origin::from_random(self.random.draw()), timeline),
         };
         Some(Identify::history(members.history(), &new_history).with_directory_ids(new_disks))
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft::eraftpb::Message;
 use urd_base::error::{Error, Unavailable};
-use urd_base::history::DirectoryId;
+use urd_base::history::{DirectoryId, LogId};
 use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_base::version::Version;
 use urd_engine::{Engine, EngineError, StagedStore};
@@ -312,6 +312,10 @@ pub trait World: 'static {
     /// Whether the cluster has taken over etcd's log for the first time, and it has no id yet.
     fn comes_from_etcd(&self) -> bool {
         false
+    }
+    /// The id under which any member knows this log. A store loses it when it is reverted to etcd.
+    fn known_log_id(&self) -> Option<LogId> {
+        None
     }
     /// The verdict in this member's [`Encounters`](crate::admission::Encounters). Each pass begins
     /// by asking for it.

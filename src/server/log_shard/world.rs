@@ -12,7 +12,7 @@ use crate::tasks::publish::lists_name_and_client_urls;
 use crate::tasks::root_password;
 use raft::eraftpb::Message;
 use urd_api::v2;
-use urd_base::history::DirectoryId;
+use urd_base::history::{DirectoryId, LogId};
 use urd_base::ids::{MemberId, Revision};
 use urd_base::io_scheduler::{self, LogWindow};
 use urd_base::version::Version;
@@ -203,9 +203,6 @@ impl World for ServerWorld {
             log_leader(&published, shared.identity.member);
         }
         if current.recorded != previous.recorded {
-            if previous.recorded.has_log_id && !current.recorded.has_log_id {
-                self.roster.forget_log_id();
-            }
             self.roster.adopt_ids(view.members().recorded());
         }
         // Resend the handshake identity when it changes, because peers use it to detect diverged
@@ -334,6 +331,10 @@ impl World for ServerWorld {
 
     fn comes_from_etcd(&self) -> bool {
         self.roster.comes_from_etcd()
+    }
+
+    fn known_log_id(&self) -> Option<LogId> {
+        self.roster.known_log_id()
     }
 
     fn supersession(&self) -> Option<Supersession> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 use urd_api::shard::Publication;
-use urd_base::history::DirectoryId;
+use urd_base::history::{DirectoryId, LogId};
 use urd_base::ids::MemberId;
 use urd_member::admission::{
     AddressHash, DirectoryIdentity, HandshakeIdentity, TermNonces, Whereabouts,
@@ -93,15 +93,16 @@ impl Roster {
         Rc::clone(self).persist_in_background();
     }
 
-    /// For a member that has missed a revert, and has installed a snapshot from after the next
-    /// takeover. That log will get another id.
-    pub fn forget_log_id(&self) {
-        self.record.borrow_mut().log = None;
+    pub fn known_log_id(&self) -> Option<LogId> {
+        let record = self.record.borrow();
+        record.log.or(record.encounters.log_of_peer)
     }
 
     pub fn comes_from_etcd(&self) -> bool {
         let record = self.record.borrow();
-        record.last_etcd_entry.is_some() && !record.encounters.knows_of_revert
+        record.last_etcd_entry.is_some()
+            && !record.encounters.knows_of_revert
+            && self.known_log_id().is_none()
     }
 
     pub fn supersession(&self) -> Option<Supersession> {

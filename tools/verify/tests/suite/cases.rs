@@ -59,6 +59,7 @@ cases! {
         carrier,
         carriers_on_older_copies,
         member_misses_a_revert,
+        reverted_member_leads,
         takeover_on_older_copies,
     }
     config {
