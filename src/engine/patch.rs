@@ -86,7 +86,7 @@ impl HistoryPatch {
 
     /// Writes the repaired segments, and a manifest that lists them with all intact files.
     pub async fn stage<D: Disk>(
-        self,
+        &self,
         disk: &D,
         sizes: EngineSizes,
     ) -> Result<StagedStore<D>, EngineError> {
@@ -100,7 +100,7 @@ impl HistoryPatch {
     }
 
     async fn write(
-        self,
+        &self,
         staging: &Staging<impl Disk>,
         sizes: EngineSizes,
     ) -> Result<(), EngineError> {

@@ -158,11 +158,22 @@ impl<D: Disk> Repair<D> {
                 }
             }
         }
-        let Some(patch) = self.patch.take_if(|it| it.missing().is_empty()) else { return Ok(()) };
-        RarePath::RepairByPatch.mark_test_coverage();
-        tracing::info!("rewriting only the damaged history files");
-        let staged = patch.stage(&self.files.store, self.files.engine_sizes).await?;
-        self.replace_store(staged).await
+        if !patch.missing().is_empty() {
+            return Ok(());
+        }
+        match patch.stage(&self.files.store, self.files.engine_sizes).await {
+            Ok(staged) => {
+                RarePath::RepairByPatch.mark_test_coverage();
+                tracing::info!("rewrote only the damaged history files");
+                self.replace_store(staged).await
+            }
+            // Any other repair needs more space, so the next attempt repeats this one.
+            Err(full @ EngineError::Full { .. }) => Err(full.into()),
+            Err(failure) => {
+                self.patch = None;
+                Err(failure.into())
+            }
+        }
     }
 
     /// Replaces the damaged log by one with the entries and the hard state of `tail`. The caller
