@@ -93,16 +93,18 @@ impl Roster {
         Rc::clone(self).persist_in_background();
     }
 
-    pub fn known_log_id(&self) -> Option<LogId> {
+    pub fn log_of(&self, member: MemberId) -> Option<LogId> {
         let record = self.record.borrow();
-        record.log.or(record.encounters.log_of_peer)
+        if member == self.own_id {
+            record.log
+        } else {
+            record.encounters.logs_of_peers.get(&member).copied()
+        }
     }
 
     pub fn comes_from_etcd(&self) -> bool {
         let record = self.record.borrow();
-        record.last_etcd_entry.is_some()
-            && !record.encounters.knows_of_revert
-            && self.known_log_id().is_none()
+        record.last_etcd_entry.is_some() && !record.encounters.knows_of_revert
     }
 
     pub fn supersession(&self) -> Option<Supersession> {
