@@ -18,6 +18,8 @@ const RATE_MIN: f64 = 16e6;
 /// A logged byte is written again by a checkpoint and by merges, and a snapshot must outrun the log.
 const RATE_MIN_PER_LOGGED_BYTE: f64 = 4.0;
 const GROWTH: f64 = 1.02;
+/// Somebody waits for a copy, and the cluster may lack redundancy meanwhile.
+const GROWTH_WHILE_COPYING: f64 = 1.06;
 const BACKOFF: f64 = 0.7;
 /// A log write may always queue behind one piece of background I/O, at any rate.
 const TOLERATED_DELAY: Duration = Duration::from_millis(5);
@@ -72,6 +74,8 @@ pub(super) struct IoBudget {
     /// When the turns that were given so far are over.
     next_turn: Instant,
     has_work_waited: bool,
+    has_copied: bool,
+    was_last_window_slow: bool,
     /// The current window has I/O that was not paced at the current rate, and so proves nothing.
     skips_window: bool,
 }
@@ -86,6 +90,8 @@ impl IoBudget {
             undisturbed_latency: None,
             next_turn: now,
             has_work_waited: false,
+            has_copied: false,
+            was_last_window_slow: false,
             skips_window: false,
         }
     }
@@ -112,22 +118,27 @@ impl IoBudget {
         self.log_active_until = end + IDLE_AFTER;
         self.log_rate += (bytes as f64 / (end - start).as_secs_f64() - self.log_rate) / 4.0;
         let has_work_waited = std::mem::take(&mut self.has_work_waited);
+        let has_copied = std::mem::take(&mut self.has_copied);
         if std::mem::take(&mut self.skips_window) {
             return;
         }
         let usual = *self.undisturbed_latency.get_or_insert(slowest);
         let tolerated = 2 * usual + TOLERATED_DELAY;
+        let is_slow = slowest > tolerated;
+        let was_slow = std::mem::replace(&mut self.was_last_window_slow, is_slow);
         if self.next_turn <= start {
             // One stall of the disk must not raise the tolerance for long.
             self.undisturbed_latency = Some((7 * usual + slowest.min(2 * tolerated)) / 8);
-        } else if slowest > tolerated && self.probed_rate * BACKOFF < RATE_MIN {
+        } else if is_slow && !was_slow && has_copied {
+            // A copy gives way to a saturated disk, which stays slow, but not to a stray delay.
+        } else if is_slow && self.probed_rate * BACKOFF < RATE_MIN {
             // Backing off has not helped, so something else delays the log.
             self.undisturbed_latency = Some(tolerated.min(slowest / 2));
-        } else if slowest > tolerated {
+        } else if is_slow {
             self.probed_rate *= BACKOFF;
             self.skips_window = true;
         } else if has_work_waited {
-            self.probed_rate *= GROWTH;
+            self.probed_rate *= if has_copied { GROWTH_WHILE_COPYING } else { GROWTH };
         }
     }
 
@@ -152,6 +163,7 @@ impl IoBudget {
             return wait + 2 * turn_at(self.probed_rate);
         }
         self.has_work_waited |= !wait.is_zero();
+        self.has_copied |= class == IoClass::Copy;
         wait
     }
 }

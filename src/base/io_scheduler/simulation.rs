@@ -133,7 +133,19 @@ fn a_long_job_is_not_blamed_for_a_noisy_neighbour() {
     for seed in 0..SEEDS {
         let mut site = Site::new(seed);
         site.stalls_every = 500;
-        let share = site.run(&[IoClass::Copy]).rates[0] / site.throughput;
+        let share = site.run(&[IoClass::Engine]).rates[0] / site.throughput;
         assert!(share > 1.0 / 3.0, "seed {seed}: {share}");
+    }
+}
+
+#[test]
+fn a_copy_gets_most_of_a_disk_with_stray_delays() {
+    for seed in 0..SEEDS {
+        let mut site = Site::new(seed);
+        let delayed = site.run(&[IoClass::Copy]).delayed;
+        assert!(delayed < 0.25, "seed {seed}: {delayed}");
+        site.stalls_every = 1000;
+        let share = site.run(&[IoClass::Copy]).rates[0] / (site.throughput - LOG_RATE);
+        assert!(share > 0.7, "seed {seed}: {share}");
     }
 }
