@@ -2,7 +2,7 @@
 //!
 //! A rented disk is fast up to its provisioned throughput, and then stalls every write. It does not
 //! announce that limit, so the budget probes for it as TCP does: the rate grows slowly while work
-//! waits, and drops when the log is much slower than it is without background I/O.
+//! uses it, and drops when the log is much slower than it is without background I/O.
 //!
 //! Three rules keep the work from starving. The rate never falls below a multiple of the log's own,
 //! since that is what creates the work. The engine does not wait while the member declares it urgent.
@@ -73,7 +73,8 @@ pub(super) struct IoBudget {
     undisturbed_latency: Option<Duration>,
     /// When the turns that were given so far are over.
     next_turn: Instant,
-    has_work_waited: bool,
+    /// The length of the turns that no completed window has covered. Scrubs do not count.
+    used_time: Duration,
     has_copied: bool,
     was_last_window_slow: bool,
     /// The current window has I/O that was not paced at the current rate, and so proves nothing.
@@ -89,7 +90,7 @@ impl IoBudget {
             log_active_until: now,
             undisturbed_latency: None,
             next_turn: now,
-            has_work_waited: false,
+            used_time: Duration::ZERO,
             has_copied: false,
             was_last_window_slow: false,
             skips_window: false,
@@ -117,7 +118,9 @@ impl IoBudget {
         let LogWindow { start, end, bytes, slowest } = window;
         self.log_active_until = end + IDLE_AFTER;
         self.log_rate += (bytes as f64 / (end - start).as_secs_f64() - self.log_rate) / 4.0;
-        let has_work_waited = std::mem::take(&mut self.has_work_waited);
+        // A rate that is not used is not tested either, so it must not grow.
+        let is_used = 2 * self.used_time >= end - start;
+        self.used_time = self.used_time.saturating_sub(end - start);
         let has_copied = std::mem::take(&mut self.has_copied);
         if std::mem::take(&mut self.skips_window) {
             return;
@@ -137,7 +140,7 @@ impl IoBudget {
         } else if is_slow {
             self.probed_rate *= BACKOFF;
             self.skips_window = true;
-        } else if has_work_waited {
+        } else if is_used {
             self.probed_rate *= if has_copied { GROWTH_WHILE_COPYING } else { GROWTH };
         }
     }
@@ -162,7 +165,7 @@ impl IoBudget {
         if class == IoClass::Scrub {
             return wait + 2 * turn_at(self.probed_rate);
         }
-        self.has_work_waited |= !wait.is_zero();
+        self.used_time += turn_at(self.rate());
         self.has_copied |= class == IoClass::Copy;
         wait
     }

@@ -149,3 +149,19 @@ fn a_copy_gets_most_of_a_disk_with_stray_delays() {
         assert!(share > 0.7, "seed {seed}: {share}");
     }
 }
+
+#[test]
+fn the_budget_does_not_outgrow_a_copy_that_its_receiver_limits() {
+    let Site { mut budget, mut now, .. } = Site::new(0);
+    let mut window = LogWindow::new(now);
+    // 100 MB per second, in bursts whose second half waits at any rate.
+    for _ in 0..3000 {
+        now += Duration::from_millis(20);
+        budget.reserve(now, IoClass::Copy, 1_000_000);
+        budget.reserve(now, IoClass::Copy, 1_000_000);
+        if let Some(window) = window.record(now, 4096, Duration::from_millis(1)) {
+            budget.observe(window);
+        }
+    }
+    assert!((100e6..250e6).contains(&budget.rate()), "{}", budget.rate());
+}
