@@ -350,7 +350,7 @@ impl<W: World> Member<W> {
         let Self { world, settings, driver, membership, upkeep, .. } = self;
         membership.fail_overdue_changes(now, world, settings);
         membership.raise_version(now, world, settings, driver);
-        self.id_recorder.propose_missing_ids(world, settings.member, driver);
+        self.id_recorder.propose_missing_ids(world, driver);
         upkeep.limit_retention(world, driver);
         upkeep.space.retry_waiting_writes(now, driver.log());
         if let Some(batch) = upkeep.quota.check(now, world, settings, driver) {

@@ -18,7 +18,6 @@ use urd_wal::disk::Disk;
 
 use crate::change_check::check_change;
 use crate::disk_space::DiskSpace;
-use crate::id_recorder::is_first_takeover;
 use crate::peer_request::{ChangeResponse, PeerRequest, PeerResponse};
 use crate::raft::upgrade::Upgrade;
 use crate::raft::{ProposeError, pending};
@@ -286,7 +285,7 @@ impl Membership {
             }
         };
         let mut due_version = self.upgrade.due_version(now, driver.members(), highest_version_of);
-        if due_version.is_none() && is_first_takeover(world, settings.member, driver.members()) {
+        if due_version.is_none() && world.comes_from_etcd() {
             due_version = Upgrade::version_after_takeover(driver.members(), highest_version_of);
         }
         if let Some(version) = due_version

@@ -313,8 +313,8 @@ pub trait World: 'static {
     fn comes_from_etcd(&self) -> bool {
         false
     }
-    /// The id under which a member knows this log, while the store has none, as after a revert.
-    fn log_of(&self, _member: MemberId) -> Option<LogId> {
+    /// The id under which any member knows this log. A store loses it when it is reverted to etcd.
+    fn known_log_id(&self) -> Option<LogId> {
         None
     }
     /// The verdict in this member's [`Encounters`](crate::admission::Encounters). Each pass begins

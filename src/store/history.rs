@@ -151,6 +151,15 @@ pub struct Recorded {
 }
 
 impl Recorded {
+    /// Whether `later` has passed through etcd since, which drops all of these records. It may then
+    /// come from a revert, or just as well from copies that lack this store's writes.
+    #[must_use]
+    pub fn is_forgotten_by(&self, later: &Self) -> bool {
+        let is_missing = |it| later.nonces.len() < TERM_NONCES_MAX && !later.nonces.contains(it);
+        self.log.is_some_and(|log| log.assigned_by_upgrade)
+            && (later.log.is_none() || self.nonces.last().is_some_and(is_missing))
+    }
+
     /// Fails with `invalid()` if a record is invalid.
     pub(super) fn read(
         reader: &EngineReader,

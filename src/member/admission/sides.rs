@@ -50,9 +50,9 @@ pub struct Encounters {
     /// Whether this member, or one that it has met, was reverted to etcd before its takeover.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub knows_of_revert: bool,
-    /// The ids that admitted members have for this log, while this member has none.
+    /// The id that an admitted member has for this log, while this member has none.
     #[serde(skip)]
-    pub logs_of_peers: BTreeMap<MemberId, LogId>,
+    pub log_of_peer: Option<LogId>,
     sightings: BTreeMap<MemberId, Sighting>,
     /// The timelines of other sides that have competed for this cluster's addresses.
     rivals: BTreeSet<Timeline>,
@@ -181,7 +181,7 @@ impl Encounters {
         if comparison.is_ok() && peer.seat(own.member).is_some() {
             self.knows_of_revert |= peer.knows_of_revert;
             if own_identity.log.is_none() && own.seat(peer.member).is_some() {
-                self.logs_of_peers.extend(peer_identity.log.map(|log| (peer.member, log)));
+                self.log_of_peer = self.log_of_peer.or(peer_identity.log);
             }
             // A joining member has no list until its snapshot arrives.
             let address = if own.seats.is_empty() && is_at_recorded_address {

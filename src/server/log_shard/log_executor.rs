@@ -245,6 +245,7 @@ impl LogExecutor {
                 Rc::clone(inbox),
                 Arc::clone(&self.shared),
                 disk.clone(),
+                self.prepared.config.clone(),
             ),
             hasher: Rc::clone(hasher),
         }

@@ -17,6 +17,7 @@ use tokio::sync::{Mutex, oneshot};
 use urd_base::ids::{Index, MemberId};
 use urd_base::progress::{OperationKind, Operations};
 use urd_base::{io_scheduler, random};
+use urd_config::Config;
 use urd_member::raft::message::snapshot_message;
 use urd_member::repair::RepairCause;
 use urd_member::{MemberEvent, PeerEvent, snapshots};
@@ -29,6 +30,8 @@ use urd_store::View;
 use urd_store::storage::{EngineError, SnapshotExport, remove_received_files};
 use urd_wal::disk::ReadDisk;
 
+use super::replaced_data::save_if_in_doubt;
+
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Receives snapshots, one at a time.
@@ -36,6 +39,7 @@ pub struct SnapshotReceiver {
     inbox: Rc<Inbox>,
     shared: Arc<MemberShared>,
     disk: runtime::Disk,
+    config: Config,
     /// Held while a snapshot is received, so that the next snapshot waits until this one's files
     /// are installed or removed.
     receive_lock: Mutex<()>,
@@ -54,8 +58,13 @@ pub struct SnapshotSender {
 }
 
 impl SnapshotReceiver {
-    pub fn new(inbox: Rc<Inbox>, shared: Arc<MemberShared>, disk: runtime::Disk) -> Rc<Self> {
-        let receiver = Rc::new(Self { inbox, shared, disk, receive_lock: Mutex::new(()) });
+    pub fn new(
+        inbox: Rc<Inbox>,
+        shared: Arc<MemberShared>,
+        disk: runtime::Disk,
+        config: Config,
+    ) -> Rc<Self> {
+        let receiver = Rc::new(Self { inbox, shared, disk, config, receive_lock: Mutex::new(()) });
         runtime::spawn_local(Rc::clone(&receiver).remove_received_files_at(Index(0))).detach();
         receiver
     }
@@ -127,6 +136,12 @@ impl SnapshotReceiver {
         let progress = |done, total| tracker.correct(done, total);
         let received = snapshots::receive(self.disk.clone(), message, next_chunk, progress).await?;
         let arrived = reader.keep_alive_during(received.verify()).await?;
+        let own = self.shared.publication.load().view.clone();
+        let saving = save_if_in_doubt(own, &arrived.incoming, self.config.clone());
+        if let Err(reason) = reader.keep_alive_during(saving).await {
+            arrived.incoming.discard().await;
+            return Err(reason);
+        }
         self.shared.metrics.snapshot_saved(started_at.elapsed(), started_at.elapsed() - waited);
         let (sender, outcome) = oneshot::channel();
         let former_sender = self.inbox.snapshot_outcome.replace(Some(sender));

@@ -333,8 +333,8 @@ impl World for ServerWorld {
         self.roster.comes_from_etcd()
     }
 
-    fn log_of(&self, member: MemberId) -> Option<LogId> {
-        self.roster.log_of(member)
+    fn known_log_id(&self) -> Option<LogId> {
+        self.roster.known_log_id()
     }
 
     fn supersession(&self) -> Option<Supersession> {

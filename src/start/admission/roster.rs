@@ -93,18 +93,16 @@ impl Roster {
         Rc::clone(self).persist_in_background();
     }
 
-    pub fn log_of(&self, member: MemberId) -> Option<LogId> {
+    pub fn known_log_id(&self) -> Option<LogId> {
         let record = self.record.borrow();
-        if member == self.own_id {
-            record.log
-        } else {
-            record.encounters.logs_of_peers.get(&member).copied()
-        }
+        record.log.or(record.encounters.log_of_peer)
     }
 
     pub fn comes_from_etcd(&self) -> bool {
         let record = self.record.borrow();
-        record.last_etcd_entry.is_some() && !record.encounters.knows_of_revert
+        record.last_etcd_entry.is_some()
+            && !record.encounters.knows_of_revert
+            && self.known_log_id().is_none()
     }
 
     pub fn supersession(&self) -> Option<Supersession> {

@@ -8,6 +8,7 @@
 //! A member that has lost its whole directory comes back as a new one
 //! ([`admission`](super::admission)).
 
+pub mod kept_files;
 pub mod known_members;
 pub mod restart;
 pub mod session;

@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -30,12 +29,13 @@ use urd_rpc::Scope;
 use urd_runtime as runtime;
 use urd_system::stop::POLL_INTERVAL;
 
+use super::kept_files;
 use super::known_members::KnownMembers;
 use crate::admission::disk_file;
 use crate::admission::roster::Roster;
 use crate::bootstrap::to_member_message;
 use crate::context::StartContext;
-use crate::data_dir::{self, IDENTITY, StoredIdentity, io_error, log_end};
+use crate::data_dir::{self, StoredIdentity, io_error, log_end};
 use crate::discovery;
 use crate::error::RunError;
 use crate::listeners::listen::{self, Listening};
@@ -143,15 +143,9 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
     if !marker.exists() {
         return Ok(());
     }
-    // `kept_dir` gets the layout of a data directory without `--wal-dir`.
     let kept_dir = state.join(DIFFERING_DIR);
-    let kept_state = urd_config::state_dir(&kept_dir);
-    fs::remove_dir_all(&kept_dir).ok();
-    let linked = link_files(&config.engine_dir(), urd_config::engine_dir(&kept_state))
-        .and_then(|()| link_files(&config.log_dir(), urd_config::log_dir(&kept_dir, None)))
-        .and_then(|()| fs::copy(state.join(IDENTITY), kept_state.join(IDENTITY)));
-    match linked {
-        Ok(_) => {
+    match kept_files::keep(config, &kept_dir, /* is_running */ false) {
+        Ok(()) => {
             tracing::warn!("the data that differ stay in {}: remove it later", kept_dir.display())
         }
         Err(error) => tracing::warn!(%error, "cannot keep the data in {}", kept_dir.display()),
@@ -159,24 +153,6 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
     let renamed = fs::rename(&marker, config.engine_dir().join(Marker::Replace.file_name()));
     renamed.map_err(|source| io_error("rename", &marker, source))?;
     Ok(data_dir::sync(&config.engine_dir())?)
-}
-
-/// Hard-links the store's or the log's files from `from` into `to`.
-fn link_files(from: &Path, to: PathBuf) -> io::Result<()> {
-    fs::create_dir_all(&to)?;
-    // Skip the repair marker, the spare segments (which have no entries) and the log's token file.
-    let is_data = |name: &String| {
-        name != Marker::Differs.file_name()
-            && !name.ends_with(".spare")
-            && !urd_wal::is_owner_file(name)
-    };
-    for name in data_dir::names(from).filter(is_data) {
-        let from = from.join(&name);
-        let to = to.join(&name);
-        // Copy a file that cannot be linked: the log may be on another file system.
-        fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop))?;
-    }
-    Ok(())
 }
 
 struct Session {
