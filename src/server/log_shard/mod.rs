@@ -6,7 +6,6 @@ pub(super) mod log_executor;
 mod open_data;
 mod peer_service;
 mod rejoins;
-mod replaced_data;
 mod snapshots;
 mod world;
 

@@ -25,12 +25,11 @@ use urd_peer::{PeerTransport, SnapshotError, SnapshotReader};
 use urd_runtime as runtime;
 use urd_shard::MemberShared;
 use urd_shard::mesh::inbox::Inbox;
+use urd_start::repair::kept_files::save_if_in_doubt;
 use urd_start::repair::restart::Restarter;
 use urd_store::View;
 use urd_store::storage::{EngineError, SnapshotExport, remove_received_files};
 use urd_wal::disk::ReadDisk;
-
-use super::replaced_data::save_if_in_doubt;
 
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -136,12 +135,9 @@ impl SnapshotReceiver {
         let progress = |done, total| tracker.correct(done, total);
         let received = snapshots::receive(self.disk.clone(), message, next_chunk, progress).await?;
         let arrived = reader.keep_alive_during(received.verify()).await?;
-        let own = self.shared.publication.load().view.clone();
-        let saving = save_if_in_doubt(own, &arrived.incoming, self.config.clone());
-        if let Err(reason) = reader.keep_alive_during(saving).await {
-            arrived.incoming.discard().await;
-            return Err(reason);
-        }
+        let own = self.shared.publication.load().view.members().recorded().clone();
+        let arrived =
+            reader.keep_alive_during(save_if_in_doubt(&self.config, &own, arrived)).await?;
         self.shared.metrics.snapshot_saved(started_at.elapsed(), started_at.elapsed() - waited);
         let (sender, outcome) = oneshot::channel();
         let former_sender = self.inbox.snapshot_outcome.replace(Some(sender));

@@ -15,8 +15,9 @@ use crate::data_dir::{
 use crate::repair::known_members::KnownMembers;
 
 /// Names in `member` that a first start accepts. `etcd` and `urd.reverted` are kept by a take-over
-/// and by a revert.
-pub(super) const KNOWN_NAMES_IN_MEMBER: [&str; 5] = ["snap", "wal", "urd", "etcd", "urd.reverted"];
+/// and by a revert, and `urd.replaced` by a member that has missed a revert.
+pub(super) const KNOWN_NAMES_IN_MEMBER: [&str; 6] =
+    ["snap", "wal", "urd", "etcd", "urd.reverted", "urd.replaced"];
 /// Paths in `member` that `mv restored/member/snap DATA/member/snap` and the like create if their
 /// target exists.
 const MISPLACED_RESTORE_PATHS: [&str; 2] = ["snap/snap", "wal/wal"];

@@ -1,24 +1,78 @@
 //! Keeps a member's files for inspection before other data replace them.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use urd_base::files;
-use urd_config::Config;
+use urd_config::{Config, MEMBER};
 use urd_engine::CHECKPOINT_FILE;
 use urd_member::repair::marker::Marker;
+use urd_member::snapshots::ArrivedSnapshot;
+use urd_store::Store;
+use urd_store::history::Recorded;
+use urd_wal::disk::Disk;
 
 use crate::data_dir::{self, IDENTITY};
 
-/// Makes `kept_dir` a data directory without `--wal-dir`, which `urdutl` reads. A running member
-/// reuses its log segments, so they are copied then. All else is hard-linked.
-pub fn keep(config: &Config, kept_dir: &Path, is_running: bool) -> io::Result<()> {
+/// Saves this member's files unless the snapshot provably continues `own`. If that fails, discards
+/// the snapshot, and returns the reason for its sender.
+pub async fn save_if_in_doubt<D: Disk>(
+    config: &Config,
+    own: &Recorded,
+    arrived: ArrivedSnapshot<D>,
+) -> Result<ArrivedSnapshot<D>, String> {
+    let saving = async {
+        let engine = arrived.incoming.open_staged().await.map_err(|error| error.to_string())?;
+        let later = Store::open(engine).map_err(|fault| fault.to_string())?;
+        if !own.is_forgotten_by(later.members().recorded()) {
+            return Ok(());
+        }
+        let config = config.clone();
+        let path = arrived.incoming.disk().compute(move || save(&config)).await.map_err(|error| {
+            format!(
+                "cannot save this member's data in member/urd.replaced first: {error}. Free some disk space, or move the data \
+                 directory away and replace the member"
+            )
+        })?;
+        tracing::warn!(
+            "the cluster has run etcd since this member last took part, so its former data were saved in {}. Delete that \
+             directory after a regular revert. If other members were started on older copies, it may have the only copy of \
+             some writes. See docs/histories.md",
+            path.display()
+        );
+        Ok(())
+    };
+    if let Err(reason) = saving.await {
+        arrived.incoming.discard().await;
+        return Err(reason);
+    }
+    Ok(arrived)
+}
+
+/// The copies are outside the state directory, which a revert and the next takeover would delete.
+fn save(config: &Config) -> io::Result<PathBuf> {
+    let parent = config.data_dir.join(MEMBER).join("urd.replaced");
+    let partial = parent.join("partial");
+    if let Err(error) = keep(config, &partial, /* reuses_log */ true) {
+        fs::remove_dir_all(&partial).ok();
+        return Err(error);
+    }
+    let last = data_dir::names(&parent).filter_map(|name| name.parse::<u32>().ok()).max();
+    let path = parent.join(last.map_or(1, |last| u64::from(last) + 1).to_string());
+    fs::rename(&partial, &path)?;
+    parent.ancestors().take(2).try_for_each(files::sync_path)?;
+    Ok(path)
+}
+
+/// Makes `kept_dir` a data directory without `--wal-dir`, which `urdutl` reads. The files are
+/// hard-linked, except for a log whose segments the member will reuse.
+pub(super) fn keep(config: &Config, kept_dir: &Path, reuses_log: bool) -> io::Result<()> {
     files::if_present(fs::remove_dir_all(kept_dir))?;
     let kept_state = urd_config::state_dir(kept_dir);
     let checkpoint = || files::if_present(fs::read(config.engine_dir().join(CHECKPOINT_FILE)));
     let before = checkpoint()?;
     duplicate(&config.engine_dir(), &urd_config::engine_dir(&kept_state), true)?;
-    duplicate(&config.log_dir(), &urd_config::log_dir(kept_dir, None), !is_running)?;
+    duplicate(&config.log_dir(), &urd_config::log_dir(kept_dir, None), !reuses_log)?;
     if checkpoint()? != before {
         return Err(io::Error::other("a checkpoint has changed the files meanwhile"));
     }
@@ -30,9 +84,11 @@ pub fn keep(config: &Config, kept_dir: &Path, is_running: bool) -> io::Result<()
 
 fn duplicate(from: &Path, to: &Path, may_link: bool) -> io::Result<()> {
     fs::create_dir_all(to)?;
-    // Skip the repair marker, the spare segments (which have no entries) and the log's token file.
+    // Skip the repair marker, directories such as `lost+found`, the spare segments (which have no
+    // entries) and the log's token file.
     let is_data = |name: &String| {
         name != Marker::Differs.file_name()
+            && from.join(name).is_file()
             && !name.ends_with(".spare")
             && !urd_wal::is_owner_file(name)
     };

@@ -27,6 +27,7 @@ use urd_peer::{
 use urd_proto::etcdserverpb::Member;
 use urd_rpc::Scope;
 use urd_runtime as runtime;
+use urd_store::history::Recorded;
 use urd_system::stop::POLL_INTERVAL;
 
 use super::kept_files;
@@ -144,7 +145,7 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
         return Ok(());
     }
     let kept_dir = state.join(DIFFERING_DIR);
-    match kept_files::keep(config, &kept_dir, /* is_running */ false) {
+    match kept_files::keep(config, &kept_dir, /* reuses_log */ false) {
         Ok(()) => {
             tracing::warn!("the data that differ stay in {}: remove it later", kept_dir.display())
         }
@@ -181,11 +182,13 @@ impl Session {
         // Other damaged members may ask this one for its intact pieces meanwhile.
         let service =
             Rc::new(RepairService { pieces: repair.pieces(), ..RepairService::default() });
+        let records = self.directory_records()?;
+        let recorded = Recorded { log: records.handshake_identity().log, ..Recorded::default() };
         let transport = PeerTransport::start(
             self.options.clone(),
             Rc::new(peer::RuntimeHost),
             Rc::clone(&service) as _,
-            self.directory_records()?,
+            records,
         );
         let accept_tasks = peer_port::accept_all(listeners, &transport, None);
         let repair_peers = RepairPeers {
@@ -193,7 +196,8 @@ impl Session {
             transport,
             service,
             disk: store_disk,
-            state_dir: self.config.state_dir(),
+            config: self.config.clone(),
+            recorded,
             peer_ids: RefCell::default(),
             leader_deadline: Instant::now() + self.config.election_timeout * LEADER_WAIT_ELECTIONS,
             retry_pause: Cell::new(RETRY_PAUSE_MIN),
@@ -203,7 +207,7 @@ impl Session {
         if let (Ok(RepairEnd::Repaired), Some(damage)) = (&ended, damage) {
             tracing::info!(took = ?started_at.elapsed(), "repaired the files");
             // The scrubber reports the time of this file as that of the last repair.
-            fs::write(repair_peers.state_dir.join(REPAIRED_FILE), damage + "\n").ok();
+            fs::write(self.config.state_dir().join(REPAIRED_FILE), damage + "\n").ok();
         }
         peer_port::stop_accepting(accept_tasks).await;
         ended
@@ -357,7 +361,9 @@ struct RepairPeers {
     service: Rc<RepairService>,
     /// The store's directory.
     disk: runtime::Disk,
-    state_dir: PathBuf,
+    config: Config,
+    /// As much as is known without the store.
+    recorded: Recorded,
     peer_ids: RefCell<Vec<MemberId>>,
     /// The deadline until which the repair waits for the other members to elect a leader.
     leader_deadline: Instant,
@@ -440,7 +446,9 @@ impl RepairServices for RepairPeers {
             };
             let received =
                 snapshots::receive(self.disk.clone(), message, next_chunk, progress).await?;
-            reader.keep_alive_during(received.verify()).await
+            let arrived = reader.keep_alive_during(received.verify()).await?;
+            let saving = kept_files::save_if_in_doubt(&self.config, &self.recorded, arrived);
+            reader.keep_alive_during(saving).await
         };
         let arrived = futures_lite::future::or(receive, log_progress).await;
         // Report the outcome to the sender, if it is still connected.
@@ -452,6 +460,6 @@ impl RepairServices for RepairPeers {
     }
 
     fn forget_log_end(&self) -> Result<(), String> {
-        log_end::remove(&self.state_dir).map_err(|error| error.to_string())
+        log_end::remove(&self.config.state_dir()).map_err(|error| error.to_string())
     }
 }

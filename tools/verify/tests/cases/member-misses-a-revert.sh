@@ -17,11 +17,11 @@ start_etcd 12 && put third && eventually has 2 third || wrong "etcd does not ser
 end_members KILL 1 2
 
 start_members 12 && put fourth && eventually elect 2 && sleep 1
-start_members 0
+mkdir "$T/m0/member/wal/lost+found" && start_members 0
 eventually has 0 fourth || wrong "it does not catch up: $(last_words "$T/m0.log")"
 eventually has_history 2 && end_members TERM 1 && eventually has 0 fourth || wrong "it is locked out: $(last_words "$T/m0.log")"
 
 # The same would happen on older copies, so the member has kept its former data.
-"${URD%/*}/urdutl" snapshot restore "$(echo "$T"/m0/member/snap/urd/replaced-*)/member/snap/db" --data-dir "$T/kept" >"$T/out" 2>&1 &&
+"${URD%/*}/urdutl" snapshot restore "$T/m0/member/urd.replaced/1/member/snap/db" --data-dir "$T/kept" >"$T/out" 2>&1 &&
     grep -rq second "$T/kept" || wrong "its former data are not kept: $(last_words "$T/out")"
 right
