@@ -27,6 +27,12 @@ refused 'cannot take over the data of etcd, which are unchanged.*cut short'
 move_away "$T/data" && restore "$T/snapshot"
 serves value
 
+# The record with the member's id gets the type of a hard state, which later ones replace. No checksum covers the type.
+reset_to of-etcd && printf '\3' | dd of="$(echo "$MEMBER"/wal/*.wal)" bs=1 seek=25 conv=notrunc status=none
+refused 'does not name its member. Move the data directory .*away, and then restore a snapshot'
+move_away "$T/data" && restore "$T/snapshot"
+serves value
+
 reset_to of-etcd && mkdir "$T/small" && must mount -t tmpfs -o size=8m none "$T/small"
 mv "$MEMBER/wal" "$T/large" && must cp -a "$MEMBER" "$T/small"
 refused 'not enough free space.*enlarge the volume' --data-dir "$T/small" --wal-dir "$T/large"

@@ -22,6 +22,15 @@ refused 'has the data of two members'
 move_away "$MEMBER"/*
 serves_data_of 09a1923
 
+# A server was killed after it had moved the checkpoint, but not yet the log.
+rm -r "$T/data" && unpack 09a1923
+mkdir "$T/data/member.moving" && must mv "$T"/data/{identity.json,tree} "$T/data/member.moving"
+echo '{"format":4,"moved_to":"member/urd"}' >"$T/data/identity.json"
+run urdutl defrag --data-dir "$T/data"
+exits_with 'a server was interrupted while it moved the files.*start it again'
+serves_data_of 09a1923
+must urdutl defrag --data-dir "$T/data"
+
 rm -r "$T/data" && unpack a52e3c81
 mv "$MEMBER/urd/wal" "$T/volume" && mkdir "$MEMBER/urd/wal" "$T/disk" && must mount --bind "$T/volume" "$MEMBER/urd/wal"
 refused 'urd/wal is a mount point.*Mount that disk outside of `member`, and put a symbolic link to it in this place'

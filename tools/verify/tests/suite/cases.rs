@@ -162,8 +162,10 @@ cases! {
     }
     remedies {
         remedies_for_a_restore,
+        remedies_for_a_revert,
         remedies_for_a_takeover,
         remedies_for_damage,
+        remedies_for_discovery,
         remedies_for_earlier_layouts,
         remedies_for_locks,
         remedies_for_membership,

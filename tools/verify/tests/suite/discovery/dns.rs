@@ -127,5 +127,16 @@ fn wrong_records_are_explained() {
         let log = refused(&["--discovery-srv=example.com"]);
         assert!(log.contains("cannot find local etcd member"), "{log}");
         assert!(log.contains("http://infra2.example.com:2380"), "{log}");
+
+        // Both refusals ask for a record with this member's peer URL.
+        let record = NameRecord::Service { host: host(1), port: 2380 };
+        names.add("_etcd-server._tcp.example.com", record);
+        let directory = scratch_directory();
+        let mut all = [1, 2].map(|nth| {
+            let url = format!("http://{}:2380", host(nth));
+            Member::new(&directory, nth, &url, &["--discovery-srv=example.com"])
+        });
+        all.iter_mut().for_each(Member::start);
+        wait_until_healthy(2);
     });
 }
