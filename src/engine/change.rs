@@ -22,6 +22,13 @@ impl ChangeId {
     pub const fn last_of(revision: Revision) -> Self {
         Self { revision, sub: u32::MAX }
     }
+
+    pub(crate) fn just_before(self) -> Self {
+        match self.sub.checked_sub(1) {
+            Some(sub) => Self { sub, ..self },
+            None => Self::last_of(Revision(self.revision.0 - 1)),
+        }
+    }
 }
 
 /// Runs store the bound [`Revision::MAX`] as `u64::MAX`.

@@ -69,12 +69,7 @@ impl HistoryPatch {
     /// Takes another member's copy of a missing record, if it agrees with this member's index and
     /// has the same length. Members that were imported or rebuilt may encode a change differently.
     pub fn offer(&mut self, id: ChangeId, record: &[u8]) -> bool {
-        let is_indexed = |change: HistoryChange<'_>| {
-            let entry = self.engine.find(change.key, id).ok().flatten();
-            entry.is_some_and(|it| {
-                (it.id, it.is_live, it.payload) == (id, change.is_live, change.metadata)
-            })
-        };
+        let is_indexed = |change| self.is_indexed(change).unwrap_or(false);
         let fits = self.missing.get(&id) == Some(&record.len())
             && HistoryChange::decode(id, record).is_some_and(is_indexed);
         if fits {
@@ -82,6 +77,17 @@ impl HistoryPatch {
             self.replacements.insert(id, record.to_vec());
         }
         fits
+    }
+
+    fn is_indexed(&self, change: HistoryChange<'_>) -> Checked<bool> {
+        let HistoryChange { id, key, .. } = change;
+        let Some(entry) = self.engine.find(key, id)? else { return Ok(false) };
+        let previous = self.engine.find(key, id.just_before())?.filter(|it| it.is_live);
+        // Nothing follows the link of a compacted change, whose target may be gone.
+        let is_linked = id.revision < self.engine.history.compacted_before
+            || change.previous == previous.map(|it| it.id);
+        Ok(is_linked
+            && (entry.id, entry.is_live, entry.payload) == (id, change.is_live, change.metadata))
     }
 
     /// Writes the repaired segments, and a manifest that lists them with all intact files.

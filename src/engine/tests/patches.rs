@@ -92,6 +92,26 @@ fn the_record_of_another_history_is_refused() {
 }
 
 #[test]
+fn a_record_that_replaces_another_version_is_refused() {
+    let [(disk, peer), (_, stranger)] = [[b"a", b"b", b"a"], [b"b", b"a", b"a"]].map(|keys| {
+        let (disk, mut engine) = (MemoryDisk::new(512), small_engine());
+        for (revision, key) in (2..).zip(keys) {
+            let (point, _) = engine.look_up_for_write(key).unwrap();
+            let value = vec![7; if revision == 4 { 10_000 } else { 1 }];
+            engine.put(point, ChangeId::first_of(Revision(revision)), key, b"m", &value);
+        }
+        let jobs = AllowedJobs { checkpoint: true, compact_until: None, merges: false };
+        block_on(engine.run_all_jobs(&disk, jobs)).unwrap();
+        (disk, engine)
+    });
+    damage_first(&disk, ".history");
+    let mut patch = block_on(HistoryPatch::plan(&disk)).unwrap();
+    let id = ChangeId::first_of(Revision(4));
+    assert!(!patch.offer(id, stranger.record(id).unwrap()));
+    assert!(patch.offer(id, peer.record(id).unwrap()));
+}
+
+#[test]
 fn there_is_no_patch_for_intact_files_or_a_damaged_index() {
     let (disk, _) = filled("key");
     assert!(block_on(HistoryPatch::plan(&disk)).is_none());
