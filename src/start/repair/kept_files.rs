@@ -29,9 +29,10 @@ pub async fn save_if_in_doubt<D: Disk>(
         }
         let config = config.clone();
         let path = arrived.incoming.disk().compute(move || save(&config)).await.map_err(|error| {
+            let remedy = if urd_wal::is_full(&error) { "Free some disk space" } else { "If this repeats, check the disk" };
             format!(
-                "cannot save this member's data in member/urd.replaced first: {error}. Free some disk space, or move the data \
-                 directory away and replace the member"
+                "cannot save this member's data in member/urd.replaced first: {error}. {remedy}, or move the data directory \
+                 away and replace the member"
             )
         })?;
         tracing::warn!(
