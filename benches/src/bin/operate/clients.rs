@@ -30,7 +30,7 @@ pub const COMPACT: &str = "/etcdserverpb.KV/Compact";
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 /// The interval of the checked writer's puts, and of all retries.
-const PACE: Duration = Duration::from_millis(10);
+pub const PACE: Duration = Duration::from_millis(10);
 /// A watcher then resumes at the next member, so that restarted members get watchers again.
 const WATCH_TIME: Duration = Duration::from_secs(10);
 const PAGE_KEYS: usize = 5000;

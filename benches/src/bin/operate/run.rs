@@ -18,12 +18,22 @@ use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::member::MemberProcess;
 use urd_tools::process::{self, Child};
 
-use crate::clients::{CALL_TIMEOUT, Clients, RANGE, call};
+use crate::clients::{CALL_TIMEOUT, Clients, PACE, RANGE, call};
 use crate::plan::{MEMBERS, Plan, Result, Server, Step, follower_of};
-use crate::site::{Site, disk_bytes, relay};
+use crate::site::{Site, disk_bytes, probe_disk, relay};
 
-pub const FIGURES: [&str; 9] =
-    ["s", "puts/s", "p50 ms", "p99 ms", "max ms", "terms", "leader heap MB", "heap MB", "disk MB"];
+pub const FIGURES: [&str; 10] = [
+    "s",
+    "puts/s",
+    "p50 ms",
+    "p99 ms",
+    "max ms",
+    "bare p99 ms",
+    "terms",
+    "leader heap MB",
+    "heap MB",
+    "disk MB",
+];
 const FILL_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
 const FILL_TRANSACTION_BYTES: u64 = 32 << 10;
 /// Lets the background work of the fill end before the first step.
@@ -133,9 +143,12 @@ impl<'a> Run<'a> {
                 }
             }
         });
+        let (probing, probe_ended) = mpsc::channel::<()>();
+        let directory = self.site.path.clone();
+        let probe = thread::spawn(move || probe_disk(&directory, PACE, &probe_ended));
         let outcome = self.perform(step, leader, time);
         let seconds = begin.elapsed().as_secs_f64();
-        drop(running);
+        drop((running, probing));
         let rate = self
             .revision()
             .map_or(f64::NAN, |now| (now - revision) as f64 / begin.elapsed().as_secs_f64());
@@ -143,13 +156,10 @@ impl<'a> Run<'a> {
         let checked = self.check_clients();
         let mut latencies: Vec<_> =
             self.clients.records.latencies.lock()[first..].iter().flatten().copied().collect();
-        latencies.sort_unstable();
-        let percentile = |percent: usize| {
-            let latency = latencies.get(latencies.len().saturating_sub(1) * percent / 100);
-            latency.map_or(f64::NAN, |it| it.as_secs_f64() * 1e3)
-        };
+        let [p50, p99, max] = [50, 99, 100].map(|it| percentile_ms(&mut latencies, it));
+        let mut bare = probe.join().expect("invariant: the probe does not panic")?;
         let mut figures =
-            [seconds, rate, percentile(50), percentile(99), percentile(100)].map(figure).to_vec();
+            [seconds, rate, p50, p99, max, percentile_ms(&mut bare, 99)].map(figure).to_vec();
         figures.push(self.cluster.term().map_or("?".into(), |now| (now - term).to_string()));
         figures.extend([heaps[leader], heaps.into_iter().fold(0, u64::max), disk].map(megabytes));
         let outcome = match (outcome, checked) {
@@ -236,6 +246,12 @@ impl<'a> Run<'a> {
     pub fn revision(&self) -> Result<i64> {
         Ok(self.status(self.cluster.leader()?)?.header.unwrap_or_default().revision)
     }
+}
+
+fn percentile_ms(latencies: &mut [Duration], percent: usize) -> f64 {
+    latencies.sort_unstable();
+    let latency = latencies.get(latencies.len().saturating_sub(1) * percent / 100);
+    latency.map_or(f64::NAN, |it| it.as_secs_f64() * 1e3)
 }
 
 pub fn megabytes(bytes: u64) -> String {

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -17,6 +17,8 @@ use crate::plan::Result;
 /// The limits are set in the root group, because cgroup v1 charges writeback and the journal there.
 const THROTTLE: &str = "/sys/fs/cgroup/blkio/blkio.throttle";
 const DISK_LIMITS: [(&str, u64); 2] = [("bps", 125_000_000), ("iops", 3000)];
+/// Images in memory are sparse.
+const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
 /// A link holds at most this many reads in each direction.
 const LINK_CHUNKS: usize = 256;
 const CHUNK_BYTES: usize = 64 << 10;
@@ -63,7 +65,11 @@ impl Site {
         let mount = self.disk(nth);
         let image = mount.with_extension("img");
         fs::create_dir(&mount)?;
-        lab::run(Command::new("fallocate").arg(format!("--length={bytes}")).arg(&image))?;
+        if rustix::fs::statfs(&self.path)?.f_type == TMPFS_MAGIC {
+            fs::File::create(&image)?.set_len(bytes)?;
+        } else {
+            lab::run(Command::new("fallocate").arg(format!("--length={bytes}")).arg(&image))?;
+        }
         let attach = ["--find", "--show", "--direct-io=on"];
         let output = lab::run(Command::new("losetup").args(attach).arg(&image))?;
         let device = str::from_utf8(&output.stdout)?.trim();
@@ -107,6 +113,27 @@ pub fn disk_bytes(path: &Path) -> u64 {
         other => other.map_or(0, |it| it.blocks() * 512),
     };
     fs::read_dir(path).into_iter().flatten().flatten().map(bytes).sum()
+}
+
+/// Makes a small durable write in `directory` at each `interval`, until `ended` is closed. Returns
+/// the latencies from the due times, which show the stalls of the disk below all members.
+pub fn probe_disk(
+    directory: &Path,
+    interval: Duration,
+    ended: &mpsc::Receiver<()>,
+) -> io::Result<Vec<Duration>> {
+    let file = tempfile::tempfile_in(directory)?;
+    let mut latencies = Vec::new();
+    let mut due = Instant::now();
+    while ended.recv_timeout(due.saturating_duration_since(Instant::now()))
+        == Err(mpsc::RecvTimeoutError::Timeout)
+    {
+        file.write_all_at(&[1], 0)?;
+        file.sync_data()?;
+        latencies.push(due.elapsed());
+        due += interval;
+    }
+    Ok(latencies)
 }
 
 /// Forwards connections to `target` with an added `round_trip`, until this process exits.
