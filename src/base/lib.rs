@@ -60,6 +60,7 @@ pub mod throttle;
 pub mod tls;
 pub mod traffic;
 pub mod url;
+pub mod usage;
 pub mod values;
 pub mod version;
 pub mod waker;

@@ -19,8 +19,10 @@ const MAGIC: [u8; 4] = *b"urdf";
 /// Size of a file's trailer: the length of the body, the checksum of the page checksums, and
 /// [`MAGIC`].
 const TRAILER_BYTES: usize = 16;
-/// Sequential readers request this much from the disk at a time.
-const READ_AHEAD_BYTES: usize = 2 << 20;
+/// Sequential readers request this much from the disk at a time. A log write may queue behind it.
+const READ_AHEAD_BYTES: usize = 256 << 10;
+/// How many such requests they stay ahead.
+const READ_AHEAD_BLOCKS: usize = 8;
 
 /// The remaining budget of [`allow_rechecks`]. It is signed because racing threads may take it
 /// below zero.
@@ -255,18 +257,18 @@ impl Blob {
     }
 
     /// Prefetches the file in blocks of `READ_AHEAD_BYTES`, ahead of a sequential reader that moves
-    /// from offset `from` to `to`. On entering a block it requests the next one; at the file's
-    /// start, or after skipping a block, it requests the current one too.
+    /// from offset `from` to `to`.
     #[inline]
     pub(crate) fn read_ahead(&self, from: usize, to: usize) {
         let from_block = from / READ_AHEAD_BYTES;
         let to_block = to / READ_AHEAD_BYTES;
         if from == 0 || from_block != to_block {
-            let first_block =
-                if from == 0 || to_block > from_block + 1 { to_block } else { to_block + 1 };
-            self.prefetch_from_disk(
-                first_block * READ_AHEAD_BYTES..self.len().min((to_block + 2) * READ_AHEAD_BYTES),
-            );
+            let requested_blocks = if from == 0 { 0 } else { from_block + READ_AHEAD_BLOCKS };
+            let begin = requested_blocks.max(to_block) * READ_AHEAD_BYTES;
+            let end = self.len().min((to_block + READ_AHEAD_BLOCKS) * READ_AHEAD_BYTES);
+            if begin < end {
+                self.prefetch_from_disk(begin..end);
+            }
         }
     }
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use crate::blob::{Blob, FileChecksummer, FileId, PAGE_BYTES};
-use crate::cpu::yield_cpu;
 use crate::damage::Checked;
 use crate::history::{HistoryPart, Rewrite, Segment};
+use crate::pace::JobPace;
 use crate::run::{Merge, Run};
 
 /// Bytes that a job reads before it yields the CPU. Reading them takes about 300 us.
@@ -107,10 +107,8 @@ impl OutputFile {
         // that fits most records: a longer one only reallocates the buffer.
         self.body.reserve(missing_bytes + 2 * PAGE_BYTES + unit_bytes / 8);
         let step_bytes = missing_bytes.min(STEP_BYTES);
-        // Copying a whole piece is quick, and its thread then waits for the receiver.
-        if !matches!(self.source, FileSource::Copy { .. }) {
-            yield_cpu();
-        }
+        // The sender of a snapshot paces its copies.
+        let pace = (!matches!(self.source, FileSource::Copy { .. })).then(JobPace::start);
         self.is_complete = match &mut self.source {
             FileSource::Merge(merge) => merge.step(step_bytes, &mut self.body)?,
             FileSource::Rewrite(rewrite) => rewrite.step(step_bytes, &mut self.body)?,
@@ -123,6 +121,9 @@ impl OutputFile {
                 *offset == blob.len()
             }
         };
+        if let Some(mut pace) = pace {
+            pace.pause();
+        }
         let offset = self.checksummer.produced_bytes;
         let piece = if self.is_complete {
             self.checksummer.finish(std::mem::take(&mut self.body))

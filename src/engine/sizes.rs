@@ -1,5 +1,7 @@
 //! The thresholds of the engine's writer and jobs.
 
+use std::time::Duration;
+
 use crate::blob::PAGE_BYTES;
 
 /// Upper bound of the sizes of segments and writes. Offsets in a segment have 32 bits, and a
@@ -35,6 +37,9 @@ pub struct EngineSizes {
     /// A compaction job ends after about this many changes, at the end of a revision, so that it
     /// does not delay checkpoints long. From 1 to `u32::MAX`.
     pub compaction_changes: usize,
+    /// A compaction job also ends this long after its first wait for the I/O budget. Urgent jobs do
+    /// not wait, so checkpoints cannot starve a compaction.
+    pub compaction_wait: Duration,
     /// Bytes of a new file that are written and flushed at a time, so that a raft log write never
     /// queues behind more at the disk. A multiple of 4096, from 4096 bytes to 256 MiB.
     pub write_bytes: usize,
@@ -55,6 +60,7 @@ impl EngineSizes {
         memory_segment_bytes: 128 << 10,
         file_segment_bytes: 64 << 20,
         compaction_changes: 1 << 19,
+        compaction_wait: Duration::from_secs(1),
         // A huge page: the page cache can keep each write as one, which reduces TLB misses when the
         // file is read.
         write_bytes: 2 << 20,

@@ -29,8 +29,8 @@ const CHUNK_HEADER_BYTES: usize = 32;
 const MANIFEST_ROLE: u32 = 3;
 /// The kind of the chunk with an [`offer`]. Its offset is the estimated size of the snapshot.
 const OFFER_ROLE: u32 = 4;
-/// The receiver syncs after this much, which is about what the socket buffers meanwhile.
-const SYNC_BYTES: usize = 4 << 20;
+/// The receiver syncs after this much. Larger flushes would delay other users of its disk.
+const SYNC_BYTES: usize = 1 << 20;
 /// Size limit of a received manifest, which is held in memory. It has one bit per key change, so
 /// eight billion changes fit.
 const MANIFEST_BYTES_MAX: usize = 1 << 30;

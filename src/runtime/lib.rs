@@ -13,7 +13,7 @@
 //! | `socket` | sockets of an executor |
 //! | [`tcp`], [`unix`] | make TCP sockets that behave as etcd's do; connect to unix sockets, and listen on them |
 //! | `disk`, `threads` | directories for the log and for checkpoints; threads for work that would block an executor |
-//! | `allocator`, `usage` | let mimalloc keep free memory for some seconds; count page faults |
+//! | `allocator` | let mimalloc keep free memory for some seconds |
 //!
 //! # What it may know
 //!
@@ -51,7 +51,6 @@ mod tests;
 mod threads;
 mod timer;
 pub mod unix;
-mod usage;
 
 pub use self::allocator::keep_free_memory;
 pub use self::choice::{Io, IoChoice, NoRing, choice, choose};
@@ -61,4 +60,3 @@ pub use self::socket::{AcceptedTcpStream, TcpListener, TcpStream};
 pub use self::task::{Task, spawn_blocking, spawn_local};
 pub use self::threads::{Pool, disable_pinning, make_background, set_affinity, unpinned};
 pub use self::timer::{Timer, next_tick, sleep, tick, within};
-pub use self::usage::Usage;

@@ -16,7 +16,8 @@ use std::time::{Duration, Instant};
 
 use urd_base::ids::Revision;
 use urd_base::limits;
-use urd_runtime::{Pool, Usage};
+use urd_base::usage::Usage;
+use urd_runtime::Pool;
 
 /// Shortest interval between two readings of the kernel's counters of page faults and disk reads.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
@@ -55,7 +56,7 @@ impl Sample {
     /// Samples page faults and disk reads; call it on the thread that applies entries. `None` if
     /// the kernel does not report them.
     fn now(at: Instant, revision: Revision, prefetched_pages: u64) -> Option<Self> {
-        let Usage { major_faults: faults, pages_read: reads } = Usage::of_process()?;
+        let Usage { major_faults: faults, pages_read: reads, .. } = Usage::of_process()?;
         let apply_reads = Usage::of_thread()?.major_faults + prefetched_pages;
         Some(Self { at, faults, reads, apply_reads, revision })
     }

@@ -31,7 +31,7 @@ const TURN_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IoClass {
-    /// Checkpoints, merges and rewrites, which bound memory and disk space.
+    /// Checkpoints, compactions, merges and rewrites, which bound memory and disk space.
     Engine,
     /// Snapshots for other members, and backups.
     Copy,

@@ -1,6 +1,6 @@
 //! Paces the background I/O of this process, so that it does not delay the log.
 //!
-//! Checkpoints, merges, outgoing snapshots, scrubs and backups share one budget, and wait for their
+//! The engine's jobs, outgoing snapshots, scrubs and backups share one budget, and wait for their
 //! turn between two pieces of work. The module `budget` decides, and this one gives it the clock.
 //! Only a server reports its log writes here, so offline tools never wait.
 
@@ -8,13 +8,13 @@ mod budget;
 #[cfg(test)]
 mod simulation;
 
-use std::fs;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use self::budget::IoBudget;
 pub use self::budget::{IoClass, LogWindow};
 use crate::mutex::Mutex;
+use crate::usage::Usage;
 
 static BUDGET: LazyLock<Mutex<IoBudget>> =
     LazyLock::new(|| Mutex::new(IoBudget::new(Instant::now())));
@@ -45,21 +45,30 @@ pub fn reserve(class: IoClass, bytes: u64) -> Duration {
     BUDGET.lock().reserve(Instant::now(), class, bytes)
 }
 
-/// Runs one step of a snapshot or a backup, and returns how long the next one must wait. Only the
-/// disk I/O that this thread causes is charged, so data in the page cache are free.
+/// Runs one step of a snapshot or a backup, and returns how long the next one must wait.
 pub fn copy_step<T>(step: impl FnOnce() -> T) -> (T, Duration) {
-    if !BUDGET.lock().is_log_active(Instant::now()) {
-        return (step(), Duration::ZERO);
-    }
-    let before = disk_bytes_of_thread();
-    let result = step();
-    let bytes = before.zip(disk_bytes_of_thread()).map_or(0, |(before, after)| after - before);
-    (result, reserve(IoClass::Copy, bytes))
+    let mut meter = ThreadIoMeter::start();
+    (step(), meter.charge(IoClass::Copy))
 }
 
-/// `None` if the kernel does not account for I/O.
-fn disk_bytes_of_thread() -> Option<u64> {
-    let text = fs::read_to_string("/proc/thread-self/io").ok()?;
-    let counter = |name| text.lines().find_map(|it| it.strip_prefix(name)?.parse::<u64>().ok());
-    Some(counter("read_bytes: ")? + counter("write_bytes: ")?)
+/// Measures the disk I/O that this thread causes, so that data in the page cache are free.
+pub struct ThreadIoMeter {
+    disk_bytes: u64,
+}
+
+impl ThreadIoMeter {
+    #[must_use]
+    pub fn start() -> Self {
+        Self { disk_bytes: Usage::of_thread().map_or(0, |usage| usage.disk_bytes) }
+    }
+
+    /// Takes the I/O since the last call from the budget, and returns how long the caller must wait.
+    #[must_use]
+    pub fn charge(&mut self, class: IoClass) -> Duration {
+        let before = std::mem::replace(self, Self::start());
+        match self.disk_bytes.saturating_sub(before.disk_bytes) {
+            0 => Duration::ZERO,
+            bytes => reserve(class, bytes),
+        }
+    }
 }

@@ -6,6 +6,7 @@
 //! keys.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use urd_base::coverage::RarePath;
 use urd_base::ids::Revision;
@@ -13,24 +14,12 @@ use urd_base::ids::Revision;
 use super::segment::{SLOT_BYTES, bytes_in_history_and_index};
 use super::{DeadRecords, History, HistoryPart, RecordLocation};
 use crate::change::ChangeId;
-use crate::cpu::yield_cpu;
 use crate::damage::Checked;
+use crate::pace::JobPace;
 use crate::sizes::EngineSizes;
 
 /// How many versions ahead `mark_all_dead` prefetches.
 const PREFETCH_DISTANCE: usize = 8;
-const CHANGES_PER_YIELD: usize = 4096;
-
-fn yield_at_intervals(position: usize) {
-    if is_yield_due(position) {
-        yield_cpu();
-    }
-}
-
-/// True at the end of each group of changes, so that a short loop never yields.
-fn is_yield_due(position: usize) -> bool {
-    position % CHANGES_PER_YIELD == CHANGES_PER_YIELD - 1
-}
 
 pub(crate) struct Compaction {
     /// A copy of the history in which all segments are frozen.
@@ -39,6 +28,8 @@ pub(crate) struct Compaction {
     /// The job stops at the end of a revision after about this many changes, and leaves the rest to
     /// the next job.
     changes_max: usize,
+    /// It also stops this long after its first wait for the I/O budget.
+    wait_max: Duration,
 }
 
 #[derive(Default)]
@@ -70,22 +61,23 @@ impl Compaction {
             history: history.clone_for_readers(),
             target_revision,
             changes_max: sizes.compaction_changes,
+            wait_max: sizes.compaction_wait,
         }
     }
 
     /// Finds the dead records. The history changes only when the result is installed.
     pub(crate) fn run(&self) -> Checked<CompactionResult> {
         let history = &self.history;
-        let end_revision = self.end_revision()?;
-        RarePath::CompactionCutShort.mark_test_coverage_if(end_revision < self.target_revision);
+        let mut pace = JobPace::start();
+        let mut end_revision = self.end_revision()?;
+        let mut last_revision = history.compacted().unwrap_or_default();
         let mut result = CompactionResult {
             dead_by_segment: vec![None; history.frozen.len()],
-            compacted_before: end_revision.next(),
             ..CompactionResult::default()
         };
         // Begin at the previously compacted revision: its deletions were kept for watchers that
         // start there, and can go now.
-        let first = history.changes(ChangeId::first_of(history.compacted().unwrap_or_default()))?;
+        let first = history.changes(ChangeId::first_of(last_revision))?;
         let mut replaced = Vec::new();
         'changes: for (segment_number, part) in
             history.frozen.iter().enumerate().skip(first.segment_number)
@@ -93,11 +85,17 @@ impl Compaction {
             let records = part.records();
             let begin = if segment_number == first.segment_number { first.record_index } else { 0 };
             for record_index in (begin..records.len()).filter(|index| !records.is_dead(*index)) {
-                if records.id(record_index)?.revision > end_revision {
+                let revision = records.id(record_index)?.revision;
+                if revision > end_revision {
                     break 'changes;
                 }
-                yield_at_intervals(record_index);
+                // The last revision keeps its deletions, so it is chosen before its first change.
+                if revision > last_revision && pace.paced_for >= self.wait_max {
+                    end_revision = revision;
+                }
+                last_revision = revision;
                 let change = records.read_sequentially(record_index)?;
+                pace.count_record(change.value.len());
                 if !change.is_live && change.id.revision < end_revision {
                     result.mark_dead(history, segment_number, record_index, change.key.len())?;
                 }
@@ -111,11 +109,13 @@ impl Compaction {
                 // Bound the memory of the list.
                 if replaced.len() == self.changes_max {
                     RarePath::CompactionInParts.mark_test_coverage();
-                    result.mark_all_dead(history, &mut replaced)?;
+                    result.mark_all_dead(history, &mut replaced, &mut pace)?;
                 }
             }
         }
-        result.mark_all_dead(history, &mut replaced)?;
+        result.mark_all_dead(history, &mut replaced, &mut pace)?;
+        RarePath::CompactionCutShort.mark_test_coverage_if(end_revision < self.target_revision);
+        result.compacted_before = end_revision.next();
         Ok(result)
     }
 
@@ -141,13 +141,14 @@ impl CompactionResult {
         &mut self,
         history: &History,
         versions: &mut Vec<(ChangeId, usize)>,
+        pace: &mut JobPace,
     ) -> Checked<()> {
         versions.sort_unstable_by_key(|(id, _)| id.revision);
         for (position, &(id, key_bytes)) in versions.iter().enumerate() {
             if let Some((upcoming, _)) = versions.get(position + PREFETCH_DISTANCE) {
                 history.prefetch_slot(*upcoming);
             }
-            yield_at_intervals(position);
+            pace.count_record(0);
             let RecordLocation { segment_number, record_index, .. } =
                 history.replaced_version(id)?;
             self.mark_dead(history, segment_number, record_index, key_bytes)?;
@@ -198,16 +199,5 @@ impl CompactionResult {
         history.kept_record_bytes -= self.removed_record_bytes;
         history.compacted_before = self.compacted_before;
         parts.extract_if(.., |part| part.kept_records() == 0).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_compaction_yields_once_for_each_full_group_of_changes() {
-        let yields: Vec<_> = (0..10_000).filter(|position| is_yield_due(*position)).collect();
-        assert_eq!(yields, [4095, 8191]);
     }
 }

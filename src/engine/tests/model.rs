@@ -1,6 +1,7 @@
 //! Random changes, jobs, restarts and transfers, compared with a map.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use fastrand::Rng;
 use futures_lite::future::block_on;
@@ -318,10 +319,16 @@ fn the_data_do_not_depend_on_the_sizes() {
         memory_segment_bytes: 1,
         file_segment_bytes: 1,
         compaction_changes: 1,
+        compaction_wait: Duration::MAX,
         write_bytes: 4096,
         steps_per_cancel_check: 1,
         load_bytes: 1,
     };
     run(1, &[smallest, EngineSizes::PRODUCTION, EngineSizes::SMALL]);
     run(2, &[EngineSizes::PRODUCTION, smallest]);
+}
+
+#[test]
+fn a_compaction_that_waits_for_the_disk_may_stop_at_any_revision() {
+    run(3, &[EngineSizes { compaction_wait: Duration::ZERO, ..EngineSizes::SMALL }]);
 }

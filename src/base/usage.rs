@@ -1,4 +1,4 @@
-//! Page faults and reads from disks, as `getrusage(2)` counts them.
+//! Page faults and disk I/O, as `getrusage(2)` counts them.
 //!
 //! rustix lacks the call. `/proc` has the numbers in two files, which would have to be read before
 //! and after each prefetch.
@@ -6,10 +6,11 @@
 use std::ffi::c_int;
 use std::mem::MaybeUninit;
 
-/// Blocks in a page of 4 KiB: `getrusage` counts reads in blocks of 512 bytes.
-const BLOCKS_PER_PAGE: u64 = 8;
+/// The unit in which `getrusage` counts I/O.
+const BLOCK_BYTES: u64 = 512;
+const BLOCKS_PER_PAGE: u64 = 4096 / BLOCK_BYTES;
 
-/// The major page faults and disk reads of a process or a thread since its start, from
+/// The major page faults and disk I/O of a process or a thread since its start, from
 /// `getrusage(2)`.
 #[derive(Clone, Copy, Debug)]
 pub struct Usage {
@@ -17,6 +18,8 @@ pub struct Usage {
     pub major_faults: u64,
     /// Pages that were read from a disk, including read-ahead, which causes no page fault.
     pub pages_read: u64,
+    /// Read and written bytes. 0 if the kernel does not account for I/O.
+    pub disk_bytes: u64,
 }
 
 impl Usage {
@@ -41,6 +44,7 @@ impl Usage {
         // Assume at least one page read for each major fault, since some kernels do not count reads
         // in `ru_inblock`.
         let pages_read = major_faults.max(usage.ru_inblock.cast_unsigned() / BLOCKS_PER_PAGE);
-        Some(Self { major_faults, pages_read })
+        let disk_bytes = (usage.ru_inblock + usage.ru_oublock).cast_unsigned() * BLOCK_BYTES;
+        Some(Self { major_faults, pages_read, disk_bytes })
     }
 }
