@@ -262,17 +262,16 @@ impl Engine {
     /// Makes all changes, and the results of all finished jobs, visible to readers. Drops the
     /// cached key look-ups.
     pub fn publish(&mut self) -> EngineSnapshot {
-        self.seal_buffers();
-        self.data.keys.cached_look_ups = None;
-        let data = &self.data;
-        self.published = EngineSnapshot(Arc::new(EngineReader {
-            keys: data.keys.clone_for_readers(),
-            tables: data.tables.clone_for_readers(),
-            history: data.history.clone_for_readers(),
-            table_bytes: data.table_bytes,
-            expects_scattered_reads: Arc::clone(&data.expects_scattered_reads),
-            sizes: data.sizes,
-        }));
+        let EngineReader { keys, tables, history, sizes, .. } = &mut self.data;
+        if !keys.is_buffer_cheap_to_copy() {
+            keys.seal_buffer(&mut self.key_merges, history.compacted_before, sizes);
+        }
+        if !tables.is_buffer_cheap_to_copy() {
+            tables.seal_buffer(&mut self.table_merges, ALL_COMPACTED, sizes);
+        }
+        history.seal_buffer(sizes);
+        keys.cached_look_ups = None;
+        self.published = EngineSnapshot(Arc::new(self.data.clone_for_readers()));
         self.snapshot()
     }
 
@@ -298,11 +297,13 @@ impl Engine {
             obsolete_bytes,
             checkpoint: plan.checkpoint_number,
             files: plan.file_count,
-            runs: data.keys.runs_in_files().max(data.tables.runs_in_files()) as u64,
+            runs: plan.runs_in_files,
         }
     }
 
     pub(crate) fn update_file_totals(&mut self) {
+        self.plan.runs_in_files =
+            self.data.keys.runs_in_files().max(self.data.tables.runs_in_files()) as u64;
         self.plan.file_count = self.data.file_ids().count() as u64;
         self.plan.file_bytes = self.data.file_ids().map(|file| file.bytes).sum();
     }

@@ -60,6 +60,8 @@ pub(crate) struct JobPlan {
     pub(crate) unwritten_bytes: u64,
     pub(crate) flushing_bytes: u64,
     pub(crate) file_count: u64,
+    /// Of the index that has more.
+    pub(crate) runs_in_files: u64,
     pub(crate) file_bytes: u64,
 }
 

@@ -12,7 +12,9 @@ use crate::blob::{Blob, FileId};
 use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::history::{History, HistoryChange, HistoryCursor, ReplacedVersions};
-use crate::index::{ALL_COMPACTED, CachedLookUps, CountProgress, Index, KeyCursor, TableCursor};
+use crate::index::{
+    ALL_COMPACTED, CachedLookUps, CountProgress, Index, KeyCursor, MemoryMerges, TableCursor,
+};
 use crate::output::FileRole;
 use crate::run::{IndexEntry, Residence, RunQueue, descend};
 use crate::sizes::EngineSizes;
@@ -79,6 +81,29 @@ impl fmt::Debug for EngineReader {
 }
 
 impl EngineReader {
+    pub(crate) fn clone_for_readers(&self) -> Self {
+        Self {
+            keys: self.keys.clone_for_readers(),
+            tables: self.tables.clone_for_readers(),
+            history: self.history.clone_for_readers(),
+            table_bytes: self.table_bytes,
+            expects_scattered_reads: Arc::clone(&self.expects_scattered_reads),
+            sizes: self.sizes,
+        }
+    }
+
+    /// A copy of a snapshot that has all index entries in runs, so that it can be written as files.
+    pub(crate) fn sealed(&self) -> Self {
+        let mut copy = self.clone_for_readers();
+        copy.keys.seal_buffer(
+            &mut MemoryMerges::default(),
+            self.history.compacted_before,
+            &self.sizes,
+        );
+        copy.tables.seal_buffer(&mut MemoryMerges::default(), ALL_COMPACTED, &self.sizes);
+        copy
+    }
+
     /// The index of `role`, and the revision before which a merge of its runs keeps only the newest
     /// change of each key.
     pub(crate) fn index(&self, role: FileRole) -> (&Index, Revision) {
@@ -132,8 +157,7 @@ impl EngineReader {
     }
 
     /// All versions that compactions have kept of the keys from `from` on, sorted by key, each
-    /// key's newest first. Skips the write buffer, so it may miss changes since the last
-    /// `Engine::publish`.
+    /// key's newest first.
     pub fn versions(&self, from: &[u8]) -> Checked<VersionCursor<'_>> {
         let entries = self.keys.entries(from)?;
         let compacted_before = self.history.compacted_before;

@@ -90,6 +90,7 @@ impl EngineExport {
     /// Plans the export of `snapshot`: its files are copied, and its data in memory are encoded as
     /// further files.
     pub fn new(snapshot: &EngineSnapshot) -> Self {
+        let snapshot = &snapshot.sealed();
         let plan_copy = |role, owner: BlobOwner| {
             let bytes = owner.blob().file_id()?.bytes;
             Some(OutputFile::new(role, 0, FileSource::Copy { owner, offset: 0 }, bytes))

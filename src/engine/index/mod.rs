@@ -56,13 +56,12 @@ impl Index {
         Some(Self { runs, live_keys, ..Self::default() })
     }
 
-    /// A copy for readers that shares the runs. Call [`Index::seal_buffer`] first.
+    /// A copy for readers that shares the runs.
     pub(crate) fn clone_for_readers(&self) -> Self {
-        assert!(self.buffer_slots.is_empty(), "invariant: pending entries are sealed first");
         Self {
             runs: self.runs.clone(),
-            buffer_slots: Vec::new(),
-            buffer_cells: Vec::new(),
+            buffer_slots: self.buffer_slots.clone(),
+            buffer_cells: self.buffer_cells.clone(),
             live_keys: self.live_keys,
             identity: Arc::clone(&self.identity),
             cached_look_ups: None,
@@ -89,10 +88,12 @@ impl Index {
         self.runs.partition_point(|run| run.blob.file_id().is_some())
     }
 
-    /// Reads the entries of all runs from the key `from` on: sorted by key, each key's newest entry
+    /// Reads all entries from the key `from` on: sorted by key, each key's newest entry
     /// first.
     pub(crate) fn entries(&self, from: &[u8]) -> Checked<RunQueue<'_>> {
-        let mut entries = RunQueue::new(self.runs.iter().map(|run| RunCursor::new(run)).collect());
+        let runs = self.runs.iter().map(|run| RunCursor::new(run));
+        let mut entries =
+            RunQueue::new(runs.chain([RunCursor::of_leaf(self.buffer_as_leaf())]).collect());
         entries.seek(from)?;
         Ok(entries)
     }

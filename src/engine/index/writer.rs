@@ -18,6 +18,8 @@ use crate::sizes::EngineSizes;
 /// The write buffer becomes a run at this size, even with fewer than
 /// [`EngineSizes::buffer_entries`] entries.
 const BUFFER_BYTES_MAX: usize = 1 << 20;
+/// Readers get a copy of a write buffer up to this size, which costs far less than building a run.
+const COPIED_BUFFER_BYTES_MAX: usize = 768;
 /// Bytes that each incremental merge of index runs reads per byte added to the index.
 const MERGE_BYTES_PER_NEW_BYTE: usize = 4;
 /// Approximate size of a small run without its entries and their offsets.
@@ -84,6 +86,10 @@ impl Index {
     pub(crate) fn is_buffer_full(&self, sizes: &EngineSizes) -> bool {
         self.buffer_slots.len() >= sizes.buffer_entries
             || self.buffer_cells.len() >= BUFFER_BYTES_MAX
+    }
+
+    pub(crate) fn is_buffer_cheap_to_copy(&self) -> bool {
+        self.buffer_cells.len() <= COPIED_BUFFER_BYTES_MAX
     }
 
     /// Turns the write buffer into a run, and advances the unfinished merges.
