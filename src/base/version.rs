@@ -35,7 +35,8 @@
 //!     and the handshake, and replacing a member in one entry. For migrations: the source's
 //!     history, and the takeover that begins a timeline.
 //! 13. Process ids in the handshake, and callbacks for members that can connect in only one
-//!     direction. Repeated joins, and snapshots that continue after a failed transfer.
+//!     direction. Repeated joins, and snapshots that continue after a failed transfer. Raft's
+//!     responses on the connection of their request.
 //!
 //! # How to add a feature
 //!
@@ -133,6 +134,8 @@ pub enum Feature {
     RepeatedJoins,
     /// A snapshot begins with a list of its files, and omits those that the receiver has.
     SnapshotOffers,
+    /// The response to an append or a heartbeat may return on the connection that brought it.
+    DirectResponses,
 }
 
 impl Feature {
@@ -158,6 +161,7 @@ impl Feature {
             Self::Callbacks => Version(13),
             Self::RepeatedJoins => Version(13),
             Self::SnapshotOffers => Version(13),
+            Self::DirectResponses => Version(13),
         }
     }
 }

@@ -12,13 +12,14 @@ use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_lite::future::poll_once;
+use futures_lite::future::{or, poll_once};
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use thiserror::Error;
+use urd_base::race::after;
 
 use super::error_log;
 use super::frame::{self, Hello, MalformedFrame, PeerDeframer, PeerFrameKind};
-use super::host::{ByteStream, PeerHost};
+use super::host::{ByteStream, PeerHost, ReusedTimer};
 
 /// How often a receiver confirms that bytes arrive, while the sender's pings are stuck behind them.
 const RECEIPT_INTERVAL: Duration = Duration::from_millis(500);
@@ -72,6 +73,7 @@ pub(super) struct PeerFrameReader {
     pub(super) body_bytes_max: usize,
     /// When the last ping arrived, or the last receipt was due.
     confirmed_at: Instant,
+    silence_timer: ReusedTimer,
 }
 
 pub(super) struct PeerFrameWriter {
@@ -95,6 +97,7 @@ pub(super) fn split_stream(
         deframer: PeerDeframer::default(),
         body_bytes_max,
         confirmed_at: host.now(),
+        silence_timer: ReusedTimer::default(),
     };
     (reader, PeerFrameWriter { shared })
 }
@@ -173,7 +176,7 @@ impl PeerFrameReader {
                     self.deframer.skip(length);
                     return Ok(preamble);
                 }
-                self.receive_up_to(RECEIVE_BUFFER_BYTES).await?;
+                self.shared.receive_up_to(&mut self.deframer, RECEIVE_BUFFER_BYTES).await?;
             }
         };
         host.within(timeout, reading).await.ok_or(BrokenConnection::Silent(timeout))?
@@ -181,21 +184,28 @@ impl PeerFrameReader {
 
     /// Waits for more bytes of the next frame.
     async fn receive(&mut self, silence_max: Duration) -> Result<(), BrokenConnection> {
-        let host = Rc::clone(&self.shared.host);
-        let wanted_bytes = self.deframer.missing_bytes().unwrap_or(RECEIVE_BUFFER_BYTES);
-        let received = host.within(silence_max, self.receive_up_to(wanted_bytes)).await;
-        received.ok_or(BrokenConnection::Silent(silence_max))?
+        let Self { shared, deframer, silence_timer, .. } = self;
+        let wanted_bytes = deframer.missing_bytes().unwrap_or(RECEIVE_BUFFER_BYTES);
+        let silence =
+            silence_timer.wait(&*shared.host, shared.host.now() + silence_max, silence_max / 2);
+        let silence = after(silence, Err(BrokenConnection::Silent(silence_max)));
+        or(shared.receive_up_to(deframer, wanted_bytes), silence).await
     }
+}
 
-    async fn receive_up_to(&mut self, wanted_bytes: usize) -> Result<(), BrokenConnection> {
-        let Self { shared, deframer, .. } = self;
+impl SharedStream {
+    async fn receive_up_to(
+        &self,
+        deframer: &mut PeerDeframer,
+        wanted_bytes: usize,
+    ) -> Result<(), BrokenConnection> {
         let receive = poll_fn(|context| {
             RECEIVE_BUFFER.with_borrow_mut(|buffer| {
                 let buffer = &mut buffer[..wanted_bytes.min(RECEIVE_BUFFER_BYTES)];
-                let mut stream = shared.stream.borrow_mut();
+                let mut stream = self.stream.borrow_mut();
                 let received = ready!(Pin::new(&mut *stream).poll_read(context, buffer))?;
                 deframer.extend(&buffer[..received]);
-                shared.received_bytes.update(|bytes| bytes + received as u64);
+                self.received_bytes.update(|bytes| bytes + received as u64);
                 Poll::Ready(Ok::<_, io::Error>(received))
             })
         });

@@ -68,3 +68,21 @@ impl dyn PeerHost {
         or(async { Some(work.await) }, after(self.sleep(timeout), None)).await
     }
 }
+
+/// A timer for a task that waits often. Making a new one for each wait would cost more than the
+/// handling of a small message.
+#[derive(Default)]
+pub(super) struct ReusedTimer(Option<(Instant, LocalFuture<()>)>);
+
+impl ReusedTimer {
+    /// Completes at `deadline`. The running timer is kept if it expires at most `slack` earlier.
+    pub(super) async fn wait(&mut self, host: &dyn PeerHost, deadline: Instant, slack: Duration) {
+        self.0.take_if(|(at, _)| *at > deadline || *at + slack < deadline);
+        loop {
+            self.0.get_or_insert_with(|| (deadline, host.sleep_until(deadline))).1.as_mut().await;
+            if self.0.take().is_some_and(|(at, _)| at == deadline) {
+                return;
+            }
+        }
+    }
+}

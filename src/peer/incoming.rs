@@ -4,13 +4,11 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use futures_lite::future::or;
-use raft::eraftpb::MessageType;
 use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_base::race::after;
 use urd_base::version::Feature;
 use urd_member::admission::HandshakeIdentity;
-use urd_member::raft::message;
 
 use super::admission::{Caller, Refused};
 use super::connection::{
@@ -172,6 +170,12 @@ impl RemotePeers {
         if self.shares_feature(hello, Feature::Callbacks) {
             peer.callbacks.add_channel(replies);
         }
+        if hello.purpose != ConnectionPurpose::Request
+            && self.shares_feature(hello, Feature::DirectResponses)
+        {
+            let newest = if is_control { &peer.control_replies } else { &peer.bulk_replies };
+            newest.replace(Rc::downgrade(replies));
+        }
         let reading = async {
             match hello.purpose {
                 ConnectionPurpose::Request => {
@@ -221,18 +225,7 @@ impl RemotePeers {
                 replies.read_frame(reader, self.shared.options.incoming_silence_max()).await?;
             peer.traffic.borrow_mut().received_bytes += (frame::HEAD_BYTES + body.len()) as u64;
             match kind {
-                PeerFrameKind::Message => {
-                    let message = message::decode(&body, peer.id, self.shared.options.member)
-                        .map_err(frame::MalformedFrame::from)?;
-                    // Only a later release knows the type of this message.
-                    let Some(message) = message else { continue };
-                    if message.get_msg_type() == MessageType::MsgAppend {
-                        peer.traffic.borrow_mut().received_appends += 1;
-                    }
-                    if self.shared.passes_vote_floor(&message) {
-                        self.shared.handler.message(message);
-                    }
-                }
+                PeerFrameKind::Message => peer.deliver(&self.shared, &body)?,
                 // The peer's identity has changed. It must still agree with ours.
                 PeerFrameKind::HandshakeIdentity => {
                     let identity = frame::decode_identity(&body)?;

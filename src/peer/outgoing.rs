@@ -4,7 +4,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_lite::future::or;
-use protobuf::Message as _;
 use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_base::version::Feature;
@@ -15,6 +14,7 @@ use super::connection::{BrokenConnection, FrameStream, PeerFrameReader, PeerFram
 use super::error::RefusalReason;
 use super::frame::{self, ConnectionPurpose, PeerFrameKind, RequestOrResponse};
 use super::handshake::ConnectionEnd;
+use super::host::ReusedTimer;
 use super::occupant::ProcessId;
 use super::queue::{self, MessageQueue};
 use super::remote::{RemotePeer, RemotePeers, Standing};
@@ -76,7 +76,7 @@ impl RemotePeer {
         let mut is_immediate_retry = false;
         loop {
             if purpose == ConnectionPurpose::Request && !self.requests.has_unsent() {
-                self.requests.wake_writer.notified().await;
+                self.requests.wake_writer.wait().await;
             }
             if self.is_removed_and_flushed(purpose) {
                 return;
@@ -193,7 +193,7 @@ impl RemotePeer {
             self.liveness.record_outgoing_connection(shared.host.now());
             // Open the connection for requests now, since a firewall may later let only established
             // ones through.
-            self.requests.wake_writer.notify_one();
+            self.requests.wake_writer.set();
             // A new connection is logged in etcd's words, because entrypoint scripts wait for that
             // line.
             tracing::info!(
@@ -232,6 +232,10 @@ impl RemotePeer {
             self.traffic.borrow_mut().received_bytes += (frame::HEAD_BYTES + body.len()) as u64;
             match kind {
                 PeerFrameKind::Pong => self.record_pong(shared, outgoing, &body),
+                PeerFrameKind::Message if outgoing.purpose != ConnectionPurpose::Request => {
+                    self.check_still_compatible(shared, outgoing.process)?;
+                    self.deliver(shared, &body)?;
+                }
                 PeerFrameKind::CallBack => self.call_back(shared, peers),
                 PeerFrameKind::Response => {
                     let response = RequestOrResponse::decode(body)?;
@@ -271,6 +275,8 @@ impl RemotePeer {
         let mut out = Vec::new();
         // The first ping is due at once, to show that the new connection works.
         let mut next_ping_at = shared.host.now();
+        let mut ping_timer = ReusedTimer::default();
+        let piggyback_window = shared.options.ping_interval * 2 / 3;
         let mut sent_condition = None;
         loop {
             debug_assert!(
@@ -290,16 +296,11 @@ impl RemotePeer {
                 }
                 queue.has_unwritten_messages.set(true);
                 out.reserve(queue::estimated_bytes(&message));
-                frame::put(&mut out, PeerFrameKind::Message, |out| {
-                    message
-                        .write_to_vec(out)
-                        .expect("invariant: a message whose fields are set is written to a Vec");
-                });
+                frame::put(&mut out, PeerFrameKind::Message, |out| queue::encode(&message, out));
             }
             let now = shared.host.now();
             let can_piggyback = purpose == ConnectionPurpose::Control && !out.is_empty();
-            let early_by =
-                if can_piggyback { shared.options.ping_interval * 2 / 3 } else { Duration::ZERO };
+            let early_by = if can_piggyback { piggyback_window } else { Duration::ZERO };
             if now + early_by >= next_ping_at {
                 // A ping without other frames waits for a tick that all connections share, which
                 // saves wake-ups.
@@ -308,13 +309,17 @@ impl RemotePeer {
                 } else {
                     shared.host.next_tick(shared.options.ping_interval)
                 };
+                if purpose == ConnectionPurpose::Control {
+                    self.joins_ping_from.set(next_ping_at.checked_sub(piggyback_window));
+                }
                 shared.put_ping(&mut out);
             }
             if out.is_empty() {
                 if self.is_removed() {
                     return Ok(());
                 }
-                or(queue.wake_writer.notified(), shared.host.sleep_until(next_ping_at)).await;
+                let ping_due = ping_timer.wait(&*shared.host, next_ping_at, Duration::ZERO);
+                or(queue.wake_writer.wait(), ping_due).await;
                 continue;
             }
             outgoing.writer.write(&out, shared.options.stall_max).await?;
@@ -373,8 +378,7 @@ impl RemotePeer {
             }
             if !self.requests.has_unsent() {
                 let next_ping_at = shared.host.next_tick(shared.options.keepalive_interval());
-                or(self.requests.wake_writer.notified(), shared.host.sleep_until(next_ping_at))
-                    .await;
+                or(self.requests.wake_writer.wait(), shared.host.sleep_until(next_ping_at)).await;
             }
         }
     }

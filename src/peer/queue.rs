@@ -5,9 +5,11 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use protobuf::Message as _;
 use raft::eraftpb::{Entry, Message};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 use urd_base::limits;
+use urd_base::signal::Signal;
 
 use super::error::RequestError;
 use super::frame::RequestOrResponse;
@@ -17,7 +19,7 @@ use super::frame::RequestOrResponse;
 pub(super) struct MessageQueue {
     messages: RefCell<VecDeque<Message>>,
     queued_bytes: Cell<usize>,
-    pub(super) wake_writer: Notify,
+    pub(super) wake_writer: Signal,
     /// Whether messages have left the queue, but are not written completely.
     pub(super) has_unwritten_messages: Cell<bool>,
 }
@@ -35,7 +37,7 @@ impl MessageQueue {
         }
         messages.push_back(message);
         self.queued_bytes.set(self.queued_bytes.get() + message_bytes);
-        self.wake_writer.notify_one();
+        self.wake_writer.set();
         true
     }
 
@@ -71,6 +73,12 @@ pub(super) fn estimated_bytes(message: &Message) -> usize {
         + message.entries.iter().map(entry_bytes).sum::<usize>()
 }
 
+pub(super) fn encode(message: &Message, out: &mut Vec<u8>) {
+    message
+        .write_to_vec(out)
+        .expect("invariant: a message whose fields are set is written to a Vec");
+}
+
 type Response = Result<Bytes, RequestError>;
 
 #[derive(Default)]
@@ -79,7 +87,7 @@ pub(super) struct RequestQueue {
     unsent: RefCell<VecDeque<RequestOrResponse>>,
     /// By request number.
     response_senders: RefCell<BTreeMap<u64, oneshot::Sender<Response>>>,
-    pub(super) wake_writer: Notify,
+    pub(super) wake_writer: Signal,
 }
 
 impl RequestQueue {
@@ -102,7 +110,7 @@ impl RequestQueue {
         let former = self.response_senders.borrow_mut().insert(number, sender);
         assert!(former.is_none(), "invariant: the number of a request is never used twice");
         self.unsent.borrow_mut().push_back(RequestOrResponse { number, kind, body });
-        self.wake_writer.notify_one();
+        self.wake_writer.set();
         Ok((number, receiver))
     }
 

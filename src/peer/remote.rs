@@ -2,25 +2,29 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::Instant;
 
+use bytes::Bytes;
+use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use tokio::sync::Notify;
 use urd_base::ids::MemberId;
 use urd_base::traffic::PeerTraffic;
 use urd_base::version::{Feature, VersionRange};
 use urd_member::admission::{HandshakeIdentity, IdentityMismatch};
+use urd_member::raft::message;
 
 use super::address::PeerAddress;
 use super::callbacks::Callbacks;
 use super::connection::BrokenConnection;
 use super::error::RequestError;
 use super::error_log::LoggedErrors;
-use super::frame::ConnectionPurpose;
+use super::frame::{self, ConnectionPurpose, MalformedFrame, PeerFrameKind};
 use super::liveness::Liveness;
 use super::occupant::{Occupant, ProcessId};
-use super::queue::{MessageQueue, RequestQueue};
+use super::queue::{self, MessageQueue, RequestQueue};
+use super::replies::ReplyQueue;
 use super::shared::TransportState;
 
 /// A peer's place in this member's list of members.
@@ -40,6 +44,11 @@ pub(super) struct RemotePeer {
     pub(super) addresses: RefCell<Vec<PeerAddress>>,
     pub(super) control_queue: MessageQueue,
     pub(super) bulk_queue: MessageQueue,
+    /// The way back on the newest connections from the peer, if it takes raft's responses there.
+    pub(super) control_replies: RefCell<Weak<ReplyQueue>>,
+    pub(super) bulk_replies: RefCell<Weak<ReplyQueue>>,
+    /// From when a ping joins the next frames of the control connection.
+    pub(super) joins_ping_from: Cell<Option<Instant>>,
     pub(super) requests: RequestQueue,
     pub(super) traffic: Rc<RefCell<PeerTraffic>>,
     pub(super) liveness: Liveness,
@@ -68,6 +77,9 @@ impl RemotePeer {
             addresses: RefCell::new(addresses),
             control_queue: MessageQueue::default(),
             bulk_queue: MessageQueue::default(),
+            control_replies: RefCell::default(),
+            bulk_replies: RefCell::default(),
+            joins_ping_from: Cell::new(None),
             requests: RequestQueue::default(),
             traffic: Rc::new(RefCell::new(PeerTraffic::new(id))),
             liveness: Liveness::default(),
@@ -130,6 +142,12 @@ impl RemotePeer {
     /// Queues a raft message, or drops it if the queue is full. Returns false only if it dropped a
     /// `MsgAppend`.
     pub(super) fn send(&self, shared: &TransportState, message: Message) -> bool {
+        if let Some(replies) = self.way_back(shared, &message) {
+            replies.put(PeerFrameKind::Message, |out| queue::encode(&message, out));
+            self.traffic.borrow_mut().sent_bytes +=
+                frame::HEAD_BYTES as u64 + u64::from(message.get_cached_size());
+            return true;
+        }
         // Even an empty `MsgAppend` takes the bulk connection, which carries entries, so that it
         // cannot overtake earlier appends.
         let is_append = message.get_msg_type() == MessageType::MsgAppend;
@@ -146,6 +164,40 @@ impl RemotePeer {
         !is_append
     }
 
+    /// A response returns on the connection of its request, where it also carries TCP's
+    /// acknowledgement. One heartbeat response per tick stays on this member's own connection to
+    /// take a ping along.
+    fn way_back(&self, shared: &TransportState, message: &Message) -> Option<Rc<ReplyQueue>> {
+        match message.get_msg_type() {
+            MessageType::MsgAppendResponse => self.bulk_replies.borrow().upgrade(),
+            MessageType::MsgHeartbeatResponse
+                if shared.host.now() < self.joins_ping_from.get()? =>
+            {
+                self.control_replies.borrow().upgrade()
+            }
+            _ => None,
+        }
+    }
+
+    /// Checks a raft message from this peer, and passes it to the handler.
+    pub(super) fn deliver(
+        &self,
+        shared: &TransportState,
+        body: &Bytes,
+    ) -> Result<(), MalformedFrame> {
+        // `None` if only a later release knows the type of this message.
+        let Some(message) = message::decode(body, self.id, shared.options.member)? else {
+            return Ok(());
+        };
+        if message.get_msg_type() == MessageType::MsgAppend {
+            self.traffic.borrow_mut().received_appends += 1;
+        }
+        if shared.passes_vote_floor(&message) {
+            shared.handler.message(message);
+        }
+        Ok(())
+    }
+
     pub(super) fn queue(&self, purpose: ConnectionPurpose) -> Option<&MessageQueue> {
         match purpose {
             ConnectionPurpose::Control => Some(&self.control_queue),
@@ -157,7 +209,10 @@ impl RemotePeer {
     }
 
     pub(super) fn has_sent_all(&self) -> bool {
-        self.control_queue.is_idle() && self.bulk_queue.is_idle()
+        let has_replied = [&self.control_replies, &self.bulk_replies]
+            .iter()
+            .all(|it| it.borrow().upgrade().is_none_or(|replies| replies.is_empty()));
+        has_replied && self.control_queue.is_idle() && self.bulk_queue.is_idle()
     }
 
     /// Ends the connections for raft messages and requests to and from a removed peer, and fails
@@ -167,14 +222,14 @@ impl RemotePeer {
         let former = self.standing.replace(Standing::Removed);
         debug_assert_ne!(former, Standing::Removed, "invariant: a peer is removed once");
         self.requests.fail_all(&RequestError::Unreachable("the member was removed".to_owned()));
-        self.requests.wake_writer.notify_one();
+        self.requests.wake_writer.set();
         self.wake_connections();
     }
 
     /// Wakes the connections' tasks, so that they end if the peer is removed or incompatible.
     pub(super) fn wake_connections(&self) {
-        self.control_queue.wake_writer.notify_one();
-        self.bulk_queue.wake_writer.notify_one();
+        self.control_queue.wake_writer.set();
+        self.bulk_queue.wake_writer.set();
         self.wake_incoming_connections.notify_waiters();
     }
 

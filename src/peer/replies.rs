@@ -1,13 +1,14 @@
-//! The frames that go back on a connection from a peer: pongs, responses and requests for a
-//! callback.
+//! The frames that go back on a connection from a peer: pongs, responses to requests and to raft's
+//! messages, and requests for a callback.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use urd_base::limits;
+use urd_base::signal::Signal;
 
 use super::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter};
 use super::frame::{self, MalformedFrame, PeerFrameKind};
@@ -17,9 +18,9 @@ pub(super) struct ReplyQueue {
     /// False for a process that is not a member, which expects nothing but responses.
     sends_receipts: bool,
     unwritten_bytes: RefCell<Vec<u8>>,
-    wake_writer: Notify,
+    wake_writer: Signal,
     /// Notified when the writer takes the buffered frames, so that reading can continue.
-    buffer_drained: Notify,
+    buffer_drained: Signal,
     /// Has a receiver for as long as the connection is served. It carries no values.
     pub(super) connection_alive: watch::Sender<()>,
 }
@@ -31,7 +32,11 @@ impl ReplyQueue {
 
     pub(super) fn put(&self, kind: PeerFrameKind, fill: impl FnOnce(&mut Vec<u8>)) {
         frame::put(&mut self.unwritten_bytes.borrow_mut(), kind, fill);
-        self.wake_writer.notify_one();
+        self.wake_writer.set();
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.unwritten_bytes.borrow().is_empty()
     }
 
     /// Reads the next frame, and queues the pong or the receipts that it needs.
@@ -42,7 +47,7 @@ impl ReplyQueue {
     ) -> Result<(PeerFrameKind, Bytes), BrokenConnection> {
         // Frames are read only as long as the other side reads the replies.
         while self.unwritten_bytes.borrow().len() > limits::PEER_REQUEST_BYTES_MAX {
-            self.buffer_drained.notified().await;
+            self.buffer_drained.wait().await;
         }
         let (kind, body) = loop {
             match reader.read_frame_or_owe_receipt(silence_max).await? {
@@ -68,9 +73,9 @@ impl ReplyQueue {
     ) -> Result<(), BrokenConnection> {
         loop {
             let bytes = self.unwritten_bytes.take();
-            self.buffer_drained.notify_one();
+            self.buffer_drained.set();
             if bytes.is_empty() {
-                self.wake_writer.notified().await;
+                self.wake_writer.wait().await;
                 continue;
             }
             writer.write(&bytes, stall_max).await?;

@@ -175,7 +175,7 @@ impl PeerTransport {
     pub fn show_identity(&self) {
         for peer in self.peers.by_id.borrow().values() {
             peer.is_own_identity_unsent.set(true);
-            peer.control_queue.wake_writer.notify_one();
+            peer.control_queue.wake_writer.set();
         }
     }
 
@@ -217,7 +217,7 @@ impl PeerTransport {
     pub fn report_condition(&self, condition: Condition) {
         if self.shared.condition.replace(Some(condition)) != Some(condition) {
             for peer in self.peers.by_id.borrow().values() {
-                peer.control_queue.wake_writer.notify_one();
+                peer.control_queue.wake_writer.set();
             }
         }
     }
