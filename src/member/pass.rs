@@ -400,7 +400,9 @@ impl<W: World> Member<W> {
         if wait.has_published_entries {
             self.world.measure(Measurement::Commit(wait.duration));
         }
-        self.world.measure(Measurement::Applied { applied: results, took: wait.duration });
+        if results.outcomes().next().is_some() {
+            self.world.measure(Measurement::Applied { applied: results, took: wait.duration });
+        }
         wait.duration
     }
 

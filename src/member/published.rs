@@ -37,6 +37,39 @@ pub struct Published {
 }
 
 impl Published {
+    /// Whether readers could not tell the two apart.
+    #[must_use]
+    pub fn is_same(&self, other: &Self) -> bool {
+        let Self {
+            view,
+            term,
+            leader,
+            committed,
+            last_index,
+            serving,
+            sizes,
+            is_disk_full,
+            refuses_growth,
+            is_disk_stalled,
+            slow_disks,
+            sheds_clients,
+            unapplied_nonces,
+        } = self;
+        view.is_same(&other.view)
+            && *last_index == other.last_index
+            && *committed == other.committed
+            && *term == other.term
+            && *leader == other.leader
+            && *serving == other.serving
+            && *sizes == other.sizes
+            && *is_disk_full == other.is_disk_full
+            && *refuses_growth == other.refuses_growth
+            && *is_disk_stalled == other.is_disk_stalled
+            && *slow_disks == other.slow_disks
+            && *sheds_clients == other.sheds_clients
+            && *unapplied_nonces == other.unapplied_nonces
+    }
+
     /// The state of a member that has not run raft yet.
     #[must_use]
     pub fn of_store(store: &Store) -> Self {

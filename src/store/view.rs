@@ -32,6 +32,11 @@ impl View {
         Self(Arc::new(parts))
     }
 
+    /// Whether `other` is a clone of this view.
+    pub fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
     pub fn snapshot(&self) -> &EngineSnapshot {
         &self.0.snapshot
     }

@@ -48,6 +48,10 @@ impl Publication {
         self.bytes_in_use.store(published.sizes.bytes_in_use, Relaxed);
         self.refuses_growth.store(published.refuses_growth, Relaxed);
         self.reads_may_block.store(published.is_disk_stalled || is_under_memory_pressure, Relaxed);
+        // A swap must visit the guards of all threads, and about half of all passes change nothing.
+        if published.is_same(&self.load()) {
+            return;
+        }
         self.newest.store(Arc::new(published));
         // Set last, so that a call is not authenticated against a view without the users. A call
         // that still reads `false` is concurrent with `AuthEnable`, which this member answers only

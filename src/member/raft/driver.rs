@@ -468,8 +468,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
                 .cluster_changes
                 .first_with_undurable_commit(self.writer.durable_write()),
         };
-        let (held_messages, messages): (Vec<_>, Vec<_>) =
-            messages.into_iter().partition(|message| barriers.awaited_write(message).is_some());
+        let held_messages: Vec<_> =
+            messages.extract_if(.., |it| barriers.awaited_write(it).is_some()).collect();
         self.retention.route_messages(messages, &self.state, output);
         if let Some(last) = ready.committed_entries().last() {
             self.retention.last_delivered = Index(last.index);
@@ -479,7 +479,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             self.confirm_read_index(&state)?;
         }
         let ready_number = ready.number();
-        let persisted_messages = ready.take_persisted_messages();
+        let mut persisted_messages = ready.take_persisted_messages();
         self.node.raw.advance_append_async(ready);
         // No write is in flight or begins, so the `Ready` is durable at once.
         if self.writer.is_idle() && output.write.is_none() {
@@ -493,8 +493,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         // Some of a follower's messages need not wait for its disk, so that a slow disk does not
         // delay reads on other members.
-        let (sendable_now, persisted_messages): (_, Vec<_>) =
-            persisted_messages.into_iter().partition(|message| barriers.may_send_now(message));
+        let sendable_now =
+            persisted_messages.extract_if(.., |it| barriers.may_send_now(it)).collect();
         self.retention.route_messages(sendable_now, &self.state, output);
         // A leader with a stuck disk falls silent instead. It cannot complete the membership
         // change, and must be replaced.

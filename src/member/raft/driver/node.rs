@@ -67,7 +67,7 @@ impl RaftNode {
     pub fn leads(&self) -> bool {
         self.stage == MembershipStage::Member
             && self.raw.raft.state == StateRole::Leader
-            && self.has_own_commit_if_leader()
+            && (self.last_commit_term == self.term() || self.has_own_commit_if_leader())
     }
 
     /// Whether a read index can be requested. Without a leader, or before the leader's first commit
