@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use urd_base::coverage::RarePath;
 use urd_base::limits;
 use urd_engine::{AllowedJobs, EngineJob, JobKind, JobResult};
+use urd_proto::etcdserverpb::AlarmType;
 use urd_store::{EngineStatistics, View, storage};
 use urd_wal::disk::Disk;
 
@@ -103,6 +104,7 @@ impl<D: Disk> MemberUpkeep<D> {
         let are_urgent = engine.has_jobs()
             && (is_stopping
                 || self.space.is_full()
+                || !driver.published().alarms(AlarmType::Nospace).is_empty()
                 || engine.is_defragmenting()
                 || self.checkpoints.is_behind(driver.log_since_checkpoint(), &driver.statistics()));
         if std::mem::replace(&mut self.are_jobs_urgent, are_urgent) != are_urgent {

@@ -11,6 +11,7 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, OnceLock};
 
 use urd_base::ids::Revision;
+use urd_base::io_scheduler::{IoClass, ThreadIoMeter};
 use urd_base::mutex::Mutex;
 use urd_runtime as runtime;
 use urd_start::repair::restart::Restarter;
@@ -82,11 +83,12 @@ fn hash_scans(
     if let Err(error) = runtime::make_background(cpus) {
         tracing::debug!(%error, "the thread that hashes compactions is one like any other");
     }
+    let mut meter = ThreadIoMeter::start();
     for mut scan in scans {
         let hash = loop {
             match scan.step(STEP_BYTES) {
                 Ok(Some(hash)) => break hash,
-                Ok(None) => {}
+                Ok(None) => std::thread::sleep(meter.charge(IoClass::Engine)),
                 Err(damage) => return restarter.restart_after_failed_read(&damage),
             }
         };
