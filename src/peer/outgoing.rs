@@ -257,6 +257,7 @@ impl RemotePeer {
         self.traffic.borrow_mut().record_round_trip(round_trip);
         if outgoing.purpose == ConnectionPurpose::Control {
             self.liveness.record_round_trip(round_trip);
+            self.own_identity_changed_at.update(|at| at.filter(|at| *at >= ping_time));
         }
     }
 

@@ -58,6 +58,8 @@ pub(super) struct RemotePeer {
     pub(super) leader_priority: Cell<u32>,
     /// This member's identity has changed since it was last sent on the control connection.
     pub(super) is_own_identity_unsent: Cell<bool>,
+    /// When it changed, on the clock of the pings, until a pong shows that the peer has accepted it.
+    pub(super) own_identity_changed_at: Cell<Option<u64>>,
     /// The identities have disagreed since the last successful handshake.
     has_identity_mismatch: Cell<bool>,
     pub(super) standing: Cell<Standing>,
@@ -86,6 +88,7 @@ impl RemotePeer {
             supported_versions: Cell::new(None),
             leader_priority: Cell::new(0),
             is_own_identity_unsent: Cell::new(false),
+            own_identity_changed_at: Cell::new(None),
             has_identity_mismatch: Cell::new(false),
             standing: Cell::new(standing),
             occupant: RefCell::default(),
@@ -168,6 +171,10 @@ impl RemotePeer {
     /// acknowledgement. One heartbeat response per tick stays on this member's own connection to
     /// take a ping along.
     fn way_back(&self, shared: &TransportState, message: &Message) -> Option<Rc<ReplyQueue>> {
+        // A response must not overtake an identity that could reveal another history.
+        if self.own_identity_changed_at.get().is_some() {
+            return None;
+        }
         match message.get_msg_type() {
             MessageType::MsgAppendResponse => self.bulk_replies.borrow().upgrade(),
             MessageType::MsgHeartbeatResponse

@@ -175,6 +175,7 @@ impl PeerTransport {
     pub fn show_identity(&self) {
         for peer in self.peers.by_id.borrow().values() {
             peer.is_own_identity_unsent.set(true);
+            peer.own_identity_changed_at.set(Some(self.shared.nanoseconds_since_start()));
             peer.control_queue.wake_writer.set();
         }
     }

@@ -339,3 +339,61 @@ fn a_slow_name_and_a_dead_address_family_do_not_use_up_the_timeout() {
         assert_eq!(response.unwrap(), "hello");
     });
 }
+
+#[test]
+fn an_append_is_acknowledged_on_its_connection_if_the_peer_is_up_to_date() {
+    run(async {
+        for (version, has_new_identity, is_direct) in
+            [(12, false, false), (13, false, true), (13, true, false)]
+        {
+            let two = Member::new(options(9, 2));
+            two.transport.set_peers(&[peer_at(1, &refusing_address())]);
+            let hello = Hello {
+                supported_versions: only(version),
+                cluster: ClusterId(9),
+                from: MemberId(1),
+                to: MemberId(2),
+                purpose: ConnectionPurpose::Bulk,
+            };
+            let (kind, _, mut reader, writer) = greet(&two.address, hello).await;
+            assert_eq!(kind, PeerFrameKind::Welcome);
+            let mut has_message_before_pong = async || {
+                writer
+                    .write_frame(PeerFrameKind::Ping, &[0; frame::PING_BYTES], PATIENCE)
+                    .await
+                    .unwrap();
+                loop {
+                    match reader.read_frame(PATIENCE).await.unwrap() {
+                        (PeerFrameKind::Message, _) => return true,
+                        (PeerFrameKind::Pong, body) if !body.is_empty() => return false,
+                        _ => {}
+                    }
+                }
+            };
+            assert!(!has_message_before_pong().await);
+            if has_new_identity {
+                two.transport.show_identity();
+            }
+            two.transport.send(vec![Message {
+                msg_type: MessageType::MsgAppendResponse,
+                ..heartbeat(2, 1, 0)
+            }]);
+            assert_eq!(has_message_before_pong().await, is_direct);
+        }
+    });
+}
+
+#[test]
+fn a_reused_timer_waits_for_its_latest_deadline() {
+    run(async {
+        let mut timer = crate::host::ReusedTimer::default();
+        for earlier_wait in [Duration::ZERO, 100 * PATIENCE] {
+            let now = Instant::now();
+            futures_lite::future::poll_once(timer.wait(&RuntimeHost, now + earlier_wait, PATIENCE))
+                .await;
+            let deadline = now + Duration::from_millis(20);
+            runtime::within(PATIENCE, timer.wait(&RuntimeHost, deadline, PATIENCE)).await.unwrap();
+            assert!(Instant::now() >= deadline);
+        }
+    });
+}
