@@ -266,3 +266,19 @@ fn a_negative_revision_is_before_all_changes() {
         assert_eq!(count.unwrap(), Some(0));
     }
 }
+
+#[test]
+fn one_change_is_published_without_a_run() {
+    let mut engine = Engine::new();
+    let (point, _) = engine.look_up_for_write(b"key").unwrap();
+    engine.put(point, ChangeId::first_of(Revision(2)), b"key", b"", b"value");
+    engine.insert(b"table", b"old").unwrap();
+    let snapshot = engine.publish();
+    engine.insert(b"table", b"new").unwrap();
+    assert!(snapshot.keys.runs.is_empty() && snapshot.tables.runs.is_empty());
+    for reader in [&*snapshot, &snapshot.sealed()] {
+        reader.check().unwrap();
+        assert_eq!(reader.get(b"table").unwrap(), Some(&b"old"[..]));
+        assert_eq!(reader.versions(b"").unwrap().try_next().unwrap().unwrap().key, b"key");
+    }
+}
