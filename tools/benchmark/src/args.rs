@@ -59,6 +59,11 @@ pub(crate) struct CommonArgs {
     /// Start no requests after this time, even if --total is not reached; 0 is no limit
     #[arg(long, global = true, default_value = "0", value_parser = duration)]
     pub(crate) duration: Duration,
+    /// Run the workload at each of these rates, such as 1000,2000,5000, and report latency against
+    /// throughput. Each run lasts 5s unless --duration or --total is set. The sweep ends at the
+    /// first rate that is missed by more than a tenth
+    #[arg(long, global = true, value_name = "RATES", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) sweep: Vec<u64>,
 
     /// `NAME[:PASSWORD]` to authenticate with. Without a password the program asks for it
     #[arg(long, global = true, value_name = "NAME")]

@@ -25,6 +25,9 @@ pub(crate) struct Cli {
     pub(crate) common: CommonArgs,
     #[command(subcommand)]
     pub(crate) workload: WorkloadArgs,
+    /// The rate of the current run of a sweep.
+    #[arg(skip)]
+    pub(crate) swept_rate: Option<u64>,
 }
 
 #[derive(Clone, Debug, Subcommand)]
@@ -106,7 +109,7 @@ impl WorkloadArgs {
         }
     }
 
-    fn limits(&self) -> LoadLimits {
+    pub(crate) fn limits(&self) -> LoadLimits {
         match self {
             WorkloadArgs::Put(put) => put.amount.limits(),
             WorkloadArgs::Range(range) => range.amount.limits(),
@@ -127,7 +130,7 @@ impl WorkloadArgs {
 
 impl Cli {
     pub(crate) fn rate(&self) -> u64 {
-        self.workload.limits().rate
+        self.swept_rate.unwrap_or(self.workload.limits().rate)
     }
 
     /// The number of requests, or `None` if only the duration is limited.

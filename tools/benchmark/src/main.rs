@@ -12,6 +12,7 @@
 //! | [`schedule`] | the schedule of requests |
 //! | [`record`] | their results |
 //! | [`run`], [`start`] | connects, starts the threads and adds up |
+//! | [`sweep`] | runs at several rates |
 //! | [`text`], [`mod@report`] | the results as text, and as a page with plots |
 //! | [`scenarios`] | the workloads, with one task per client |
 //! | [`failover`] | the choice of another member after a failure |
@@ -31,6 +32,7 @@ mod run;
 mod scenarios;
 mod schedule;
 mod start;
+mod sweep;
 mod text;
 mod workload;
 
@@ -39,30 +41,41 @@ use report::HtmlReport;
 use scenarios::Scenario;
 use std::process::ExitCode;
 use std::sync::Arc;
+use sweep::Sweep;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::login::ClientCredentials;
+use urd_tools::report::BenchmarkReport;
 use urd_tools::tls::HTTP_2;
 
 use self::args::ReportFormat;
 
+enum Mode {
+    Single(Arc<dyn Scenario>, Option<Box<HtmlReport>>),
+    Sweep(Sweep),
+}
+
 fn main() -> ExitCode {
-    let cli = urd_tools::flags::parse::<Cli>();
+    let mut cli = urd_tools::flags::parse::<Cli>();
     if !cli.common.spin.is_zero() {
         complain("--spin has no effect");
     }
     let prepared = cli.checked_endpoints().and_then(|endpoints| {
         let scenario = cli::new_scenario(&cli)?;
-        let html_report = HtmlReport::prepare(&cli.common, &endpoints)?;
-        Ok((endpoints, scenario, html_report))
+        let mode = if cli.common.sweep.is_empty() {
+            Mode::Single(scenario, HtmlReport::prepare(&cli.common, &endpoints)?.map(Box::new))
+        } else {
+            Mode::Sweep(Sweep::prepare(&cli)?)
+        };
+        Ok((endpoints, mode))
     });
-    let (endpoints, scenario, html_report) = match prepared {
+    let (endpoints, mode) = match prepared {
         Ok(prepared) => prepared,
         Err(error) => {
             complain(&error);
             return ExitCode::from(2);
         }
     };
-    match benchmark(&cli, endpoints, scenario, html_report) {
+    match benchmark(&mut cli, endpoints, mode) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             complain(&error);
@@ -72,12 +85,7 @@ fn main() -> ExitCode {
 }
 
 /// Runs the workload and prints its report. Fails afterwards if the report has errors.
-fn benchmark(
-    cli: &Cli,
-    endpoints: Vec<Endpoint>,
-    scenario: Arc<dyn Scenario>,
-    html_report: Option<HtmlReport>,
-) -> Result<(), String> {
+fn benchmark(cli: &mut Cli, endpoints: Vec<Endpoint>, mode: Mode) -> Result<(), String> {
     let endpoints = log_in(cli, endpoints)?;
     // Choose the endpoints to connect to at the start, and those to which lost connections may
     // move.
@@ -94,12 +102,36 @@ fn benchmark(
             }
             (false, false) => (endpoints.clone(), endpoints),
         };
-    let finished = run::run(cli, &endpoints, &failover_endpoints, scenario)?;
-    let report = &finished.report;
-    let verdict = match report.errors {
+    let run = |cli: &Cli, scenario| run::run(cli, &endpoints, &failover_endpoints, scenario);
+    let verdict = match mode {
+        Mode::Single(scenario, html_report) => {
+            let finished = run(cli, scenario)?;
+            let verdict = check_errors(&finished.report);
+            print_report(cli, &finished.report)?;
+            html_report.map_or(Ok(()), |html_report| html_report.write(finished))?;
+            verdict
+        }
+        Mode::Sweep(sweep) => {
+            let reports = sweep.run(cli, |cli| Ok(run(cli, cli::new_scenario(cli)?)?.report))?;
+            reports.iter().try_for_each(check_errors)
+        }
+    };
+    if let WorkloadArgs::Put(put) = &cli.workload
+        && put.check_hashkv
+    {
+        print_hash_kv(cli, &endpoints[0])?;
+    }
+    verdict
+}
+
+fn check_errors(report: &BenchmarkReport) -> Result<(), String> {
+    match report.errors {
         0 => Ok(()),
         errors => Err(format!("{errors} errors; {} requests were answered OK", report.requests)),
-    };
+    }
+}
+
+fn print_report(cli: &Cli, report: &BenchmarkReport) -> Result<(), String> {
     print(&match cli.common.output {
         ReportFormat::Json => {
             serde_json::to_string_pretty(report).map_err(|error| error.to_string())? + "\n"
@@ -108,14 +140,7 @@ fn benchmark(
             text::TextReport { report, precise: cli.common.precise, sample: cli.common.sample }
                 .to_string()
         }
-    })?;
-    html_report.map_or(Ok(()), |html_report| html_report.write(finished))?;
-    if let WorkloadArgs::Put(put) = &cli.workload
-        && put.check_hashkv
-    {
-        print_hash_kv(cli, &endpoints[0])?;
-    }
-    verdict
+    })
 }
 
 /// Logs in, so that requests to all endpoints use the user's token.

@@ -34,7 +34,11 @@ pub(crate) fn run(
     failover_endpoints: &[Endpoint],
     scenario: Arc<dyn Scenario>,
 ) -> Result<FinishedRun, String> {
-    let schedule = Arc::new(Schedule::new(cli.total_requests(), cli.rate(), cli.common.duration));
+    let mut schedule = Schedule::new(cli.total_requests(), cli.rate(), cli.common.duration);
+    if cli.swept_rate.is_some() {
+        schedule.limit_backlog();
+    }
+    let schedule = Arc::new(schedule);
     let connections = plan_connections(cli, endpoints)?;
     let failover = if cli.common.survive_failover {
         Some(plan_failover(cli, failover_endpoints)?)

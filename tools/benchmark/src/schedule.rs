@@ -23,6 +23,8 @@ pub(crate) struct Schedule {
     /// 0 for a closed loop.
     requests_per_second: u64,
     duration_ns: u64,
+    /// When an open loop gives up the requests that are overdue.
+    backlog_end_ns: u64,
 }
 
 impl Schedule {
@@ -41,7 +43,13 @@ impl Schedule {
             total_requests,
             requests_per_second,
             duration_ns,
+            backlog_end_ns: u64::MAX,
         }
+    }
+
+    /// Ends the run after twice its duration, even if the server has not caught up.
+    pub(crate) fn limit_backlog(&mut self) {
+        self.backlog_end_ns = self.duration_ns.saturating_mul(2);
     }
 
     /// Returns the start time of the run. The first call, on any thread, starts the clock.
@@ -100,7 +108,10 @@ impl Schedule {
     pub(crate) fn claim(&self, idle_since_ns: u64) -> Option<ScheduledRequest> {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let due_ns = if self.is_open_loop() { self.due_ns(number) } else { idle_since_ns };
-        if number >= self.total_requests || self.is_duration_over(due_ns) {
+        if number >= self.total_requests
+            || self.is_duration_over(due_ns)
+            || idle_since_ns > self.backlog_end_ns
+        {
             return None;
         }
         Some(ScheduledRequest { number, due_ns })
@@ -121,6 +132,14 @@ fn nanoseconds(duration: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_limited_backlog_ends_after_twice_the_duration() {
+        let mut schedule = Schedule::new(None, 1000, Duration::from_secs(1));
+        assert!(schedule.claim(3_000_000_000).is_some());
+        schedule.limit_backlog();
+        assert!(schedule.claim(1_900_000_000).is_some() && schedule.claim(2_100_000_000).is_none());
+    }
 
     fn taken(number: u64, due_ns: u64) -> Option<ScheduledRequest> {
         Some(ScheduledRequest { number, due_ns })

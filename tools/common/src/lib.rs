@@ -13,6 +13,7 @@
 //! - A [`process::Child`] is killed when it is dropped, and when a signal interrupts its parent.
 
 pub mod certificates;
+pub mod curve;
 pub mod flags;
 pub mod grpc;
 pub mod http;

@@ -22,6 +22,8 @@ use std::path::{Path, PathBuf};
 use timeline::{Latencies, Timeline};
 use urd_tools::grpc::endpoint::Endpoint;
 
+pub(crate) const NO_FILE_TO_WRITE: &str = "--report-compare needs --report, the file to write";
+
 /// The HTML report of `--report`, which is written after the run.
 pub(crate) struct HtmlReport {
     file: PathBuf,
@@ -40,7 +42,7 @@ impl HtmlReport {
         let PageArgs { report, report_compare } = &common.page;
         let Some(file) = report.clone() else {
             return match report_compare {
-                Some(_) => Err("--report-compare needs --report, the file to write".into()),
+                Some(_) => Err(NO_FILE_TO_WRITE.into()),
                 None => Ok(None),
             };
         };
@@ -77,12 +79,12 @@ impl HtmlReport {
     }
 }
 
-fn cannot_write(file: &Path, error: &std::io::Error) -> String {
+pub(crate) fn cannot_write(file: &Path, error: &std::io::Error) -> String {
     format!("--report: cannot write {}: {error}", file.display())
 }
 
 /// Checks that `file` can be written, without changing its content or leaving a new file behind.
-fn check_writable(file: &Path) -> std::io::Result<()> {
+pub(crate) fn check_writable(file: &Path) -> std::io::Result<()> {
     let exists = fs::symlink_metadata(file).is_ok();
     File::options().write(true).create(true).truncate(false).open(file)?;
     if exists { Ok(()) } else { fs::remove_file(file) }
