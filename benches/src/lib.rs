@@ -9,6 +9,7 @@
 //! | [`loads`], [`comparison`] | the loads that etcd gets too, and their rounds |
 //! | [`prober`] | continuous puts and gets, for `failover` |
 //! | [`statistics`], [`judge`], [`rounds`] | figures and verdicts of many trials |
+//! | [`counts`] | instructions, allocations and other counts of a server |
 //! | [`floor`] | the latency and the CPU of bare members |
 //! | [`table`], [`page`] | output, and its place in a page of the manual |
 //! | [`micro`] | runs the micro benches in `micro/`, which measure single modules |
@@ -16,6 +17,7 @@
 pub mod cargo;
 pub mod cluster;
 pub mod comparison;
+pub mod counts;
 pub mod floor;
 pub mod judge;
 pub mod loads;

@@ -5,9 +5,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use urd_tools::report::{BenchmarkReport, latency_histogram};
 
+use crate::counts::{Count, Counts};
 use crate::judge::{Ratio, Verdict};
 use crate::statistics::median;
 use crate::table::{Table, figure};
+
+/// Begins the names of the loads that run under callgrind.
+pub const COUNTED_PREFIX: &str = "count-";
 
 /// By the name of the load.
 pub type Rounds = BTreeMap<String, Vec<Round>>;
@@ -19,9 +23,35 @@ pub struct Round {
     histogram: Vec<(u64, u64)>,
     requests: u64,
     cpu_seconds: f64,
+    #[serde(default)]
+    counts: Counts,
 }
 
 impl Round {
+    /// A round without times.
+    pub fn counted(requests: u64, counts: Counts) -> Self {
+        Self { requests, counts, ..Self::default() }
+    }
+
+    pub fn add_counts(&mut self, counts: Counts) {
+        for (kind, count) in counts {
+            *self.counts.entry(kind).or_default() += count;
+        }
+    }
+
+    /// `None` if this round has not measured it.
+    fn value(&self, source: Source) -> Option<f64> {
+        let requests = self.requests as f64;
+        match source {
+            Source::Count(kind) => {
+                Some(*self.counts.get(&kind).filter(|it| **it > 0)? as f64 / requests)
+            }
+            _ if self.histogram.is_empty() => None,
+            Source::Latency(quantile) => Some(self.latency_us(quantile)),
+            Source::Cpu => Some(self.cpu_seconds * 1e6 / requests),
+        }
+    }
+
     pub fn add(&mut self, report: &BenchmarkReport) {
         self.histogram.extend(&report.histogram);
         self.requests += report.requests;
@@ -41,25 +71,28 @@ impl Round {
     }
 }
 
-struct Metric {
-    name: &'static str,
-    value: fn(&Round) -> f64,
-    /// Few requests make the tails, so they may differ more.
-    tolerance: f64,
-    is_tail: bool,
+#[derive(Clone, Copy)]
+enum Source {
+    Latency(f64),
+    Cpu,
+    Count(Count),
 }
 
-const METRICS: [Metric; 4] = [
-    Metric { name: "p50 us", value: |it| it.latency_us(0.5), tolerance: 0.05, is_tail: false },
-    Metric { name: "p99 us", value: |it| it.latency_us(0.99), tolerance: 0.1, is_tail: true },
-    Metric { name: "p99.9 us", value: |it| it.latency_us(0.999), tolerance: 0.2, is_tail: true },
-    Metric {
-        name: "server CPU us/request",
-        value: |it| it.cpu_seconds * 1e6 / it.requests as f64,
-        tolerance: 0.05,
-        is_tail: false,
-    },
+/// Each metric's name, source and tolerance.
+const METRICS: [(&str, Source, f64); 10] = [
+    ("p50 us", Source::Latency(0.5), 0.05),
+    ("p99 us", Source::Latency(0.99), 0.1),
+    ("p99.9 us", Source::Latency(0.999), 0.2),
+    ("server CPU us/request", Source::Cpu, 0.05),
+    ("instructions/request", Source::Count(Count::Instructions), 0.015),
+    ("allocations/request", Source::Count(Count::Allocations), 0.05),
+    ("system calls/request", Source::Count(Count::SystemCalls), 0.1),
+    ("context switches/request", Source::Count(Count::ContextSwitches), 0.2),
+    ("TCP segments/request", Source::Count(Count::TcpSegments), 0.2),
+    ("written bytes/request", Source::Count(Count::WrittenBytes), 0.2),
 ];
+/// Metrics with this tolerance or more depend on few requests, or on the scheduler.
+const NOISY_TOLERANCE: f64 = 0.1;
 
 const HEADING: [&str; 7] = ["load", "metric", "base", "head", "ratio", "interval", "verdict"];
 
@@ -67,14 +100,16 @@ const HEADING: [&str; 7] = ["load", "metric", "base", "head", "ratio", "interval
 pub struct MetricRow {
     cells: [String; HEADING.len()],
     verdict: Verdict,
-    is_tail: bool,
+    is_noisy: bool,
 }
 
 /// `is_paired` says that the rounds with the same index ran at the same time.
 pub fn judge(load: &str, base: &[Round], head: &[Round], is_paired: bool) -> Vec<MetricRow> {
-    let row = |Metric { name, value, tolerance, is_tail }| {
-        let base: Vec<_> = base.iter().map(value).collect();
-        let head: Vec<_> = head.iter().map(value).collect();
+    let row = |(name, source, tolerance): (&str, Source, f64)| {
+        let is_noisy = tolerance >= NOISY_TOLERANCE;
+        let values =
+            |rounds: &[Round]| rounds.iter().map(|it| it.value(source)).collect::<Option<Vec<_>>>();
+        let (base, head) = (values(base)?, values(head)?);
         let ratio = if is_paired {
             Ratio::of_pairs(&base, &head)
         } else {
@@ -86,21 +121,21 @@ pub fn judge(load: &str, base: &[Round], head: &[Round], is_paired: bool) -> Vec
         let verdict = match ratio.verdict(tolerance) {
             // A run has a dozen tails with wide intervals, and one of them is often above 1 by
             // chance.
-            Verdict::Slower if is_tail && low <= 1.0 + tolerance => Verdict::TooNoisy,
+            Verdict::Slower if is_noisy && low <= 1.0 + tolerance => Verdict::TooNoisy,
             verdict => verdict,
         };
         let estimate = format!("{estimate:.3}");
         let interval = format!("{low:.3} to {high:.3}");
         let cells =
             [load.into(), name.into(), base, head, estimate, interval, verdict.name().into()];
-        MetricRow { cells, verdict, is_tail }
+        Some(MetricRow { cells, verdict, is_noisy })
     };
-    METRICS.into_iter().map(row).collect()
+    METRICS.into_iter().filter_map(row).collect()
 }
 
-/// The worst verdict, without noisy tails.
+/// The worst verdict, ignoring the noise of the metrics that always have some.
 pub fn verdict(rows: &[MetricRow]) -> Verdict {
-    let counted = rows.iter().filter(|row| !row.is_tail || row.verdict == Verdict::Slower);
+    let counted = rows.iter().filter(|row| !row.is_noisy || row.verdict == Verdict::Slower);
     counted.map(|row| row.verdict).max().unwrap_or(Verdict::TooNoisy)
 }
 
@@ -121,7 +156,7 @@ pub fn page_name(load: &str, side: &str) -> String {
 pub fn page(rows: &[MetricRow], has_plots: bool) -> String {
     let row = |MetricRow { cells: [load, rest @ ..], verdict, .. }: &MetricRow| {
         let link = format!("<a href=\"{}\">{load}</a>", page_name(load, "head"));
-        let load = if has_plots { &link } else { load };
+        let load = if has_plots && !load.starts_with(COUNTED_PREFIX) { &link } else { load };
         let rest = rest.join("<td>");
         format!("<tr class=\"{verdict:?}\"><td>{load}<td>{rest}\n")
     };
@@ -145,8 +180,24 @@ mod tests {
     fn rounds(tail: impl Fn(u64) -> u64) -> Vec<Round> {
         let histogram = |round| vec![(100_000, 900), (tail(round), 100)];
         (0..12)
-            .map(|it| Round { histogram: histogram(it), requests: 1000, cpu_seconds: 0.01 })
+            .map(|it| Round {
+                histogram: histogram(it),
+                requests: 1000,
+                cpu_seconds: 0.01,
+                ..Round::default()
+            })
             .collect()
+    }
+
+    #[test]
+    fn three_percent_more_instructions_are_slower() {
+        let counted = |each: u64| -> Vec<Round> {
+            (1..=10)
+                .map(|it| Round::counted(1, [(Count::Instructions, each * it)].into()))
+                .collect()
+        };
+        let judged = |each| verdict(&judge("count-put", &counted(100), &counted(each), true));
+        assert_eq!([100, 103].map(judged), [Verdict::Same, Verdict::Slower]);
     }
 
     #[test]

@@ -16,21 +16,23 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use urd_benches::cargo;
 use urd_benches::cluster::{Cluster, Program, Security};
+use urd_benches::counts::{self, Callgrind};
 use urd_benches::judge::Verdict;
-use urd_benches::rounds::{self, MetricRow, Round, Rounds};
+use urd_benches::rounds::{self, COUNTED_PREFIX, MetricRow, Round, Rounds};
 use urd_benches::trial::{LoadGenerator, TrialArgs};
-use urd_benches::workload::{Extent, Operation, Workload};
+use urd_benches::workload::{ConnectTo, Extent, Operation, Workload};
 
 const RULE: &str = "\
 For each metric, the ratio of head to base has an interval with a confidence of 99 %. The tolerance is
-5 % for p50 and CPU, 10 % for p99, and 20 % for p99.9.
-  slower     the interval is above 1, and the ratio is beyond the tolerance; for a tail, the whole interval is
+1.5 % for instructions, 5 % for p50, CPU and allocations, 10 % for p99 and system calls, and 20 %
+for the others. Metrics with a tolerance of 10 % or more count as noisy.
+  slower     the interval is above 1, and the ratio is beyond the tolerance; for a noisy metric, the whole interval is
   same       the interval is below twice the tolerance
   too noisy  anything else
-A load that is slower, or whose p50 or CPU is too noisy, runs as many rounds again.
+A load whose verdict is not `same` runs as many rounds again. The loads `count-*` need valgrind.
 
-Exit codes: 0, the same; 1, something is slower; 2, it could not be measured; 3, a p50 or the CPU is
-too noisy. Noisy tails alone are only reported: a shared machine rarely has quiet ones.";
+Exit codes: 0, the same; 1, something is slower; 2, it could not be measured; 3, a metric with a
+lower tolerance is too noisy. The noise of the others is only reported.";
 
 /// Compares the latency and the CPU per request of the working tree with those of a commit, at
 /// fixed rates and under full load.
@@ -63,13 +65,18 @@ struct Cli {
 ///
 /// At a fixed rate, a slower server makes larger batches, which hides most of its cost. The loads
 /// without a rate show that cost.
-const WORKLOADS: [Workload; 6] = [
+const WORKLOADS: [Workload; 10] = [
     Workload::new("put-1", Operation::Put, [1, 1], 30).at_rate(500),
     Workload::new("put-1000", Operation::Put, [20, 1000], 1_200).at_rate(20_000),
     Workload::new("put-full", Operation::Put, [4, 1000], 15_000),
     Workload::new("get-1", Operation::LinearizableRange, [1, 1], 120).at_rate(2_000),
     Workload::new("get-1000", Operation::LinearizableRange, [20, 1000], 2_400).at_rate(40_000),
     Workload::new("get-full", Operation::LinearizableRange, [4, 1000], 25_000),
+    Workload::new("put-leader", Operation::Put, [1, 1], 120).to_leader(),
+    // At these rates, callgrind ends one request before the next arrives, so the work repeats.
+    Workload::new("count-put", Operation::Put, [1, 1], 200).at_rate(400),
+    Workload::new("count-get", Operation::LinearizableRange, [1, 1], 400).at_rate(1000),
+    Workload::new("count-leader", Operation::Put, [1, 1], 100).to_leader().at_rate(100),
 ];
 const KEYS: u64 = 20_000;
 /// After this many puts the log reuses its segments. Until then it also zero-fills new ones, which
@@ -103,7 +110,14 @@ fn main() -> ExitCode {
 fn regress(cli: &Cli) -> io::Result<Verdict> {
     let own = cargo::target_directory().join("regress");
     let out = cli.out.clone().unwrap_or_else(|| own.join("results"));
-    let workloads = cli.flags.choose(&WORKLOADS)?;
+    let mut workloads = cli.flags.choose(&WORKLOADS)?;
+    if workloads.iter().any(is_counted) && urd_tools::server::find(Path::new("valgrind")).is_none()
+    {
+        eprintln!(
+            "regress: instructions are not counted; to count them, run `apt-get install valgrind`"
+        );
+        workloads.retain(|it| !is_counted(it));
+    }
     fs::create_dir_all(&out)?;
     let stored = cli.baseline.as_deref().map(|it| stored(it, &out, &workloads)).transpose()?;
     let bench = prepare(cli, &own)?;
@@ -114,16 +128,23 @@ fn regress(cli: &Cli) -> io::Result<Verdict> {
         let base = stored.as_ref().map(|stored| &stored[workload.name][..]);
         let mut sides = vec![Vec::new(); bench.programs.len()];
         let mut judged = || -> io::Result<Vec<MetricRow>> {
-            for _ in 0..count {
-                bench.round(&workload, &mut sides)?;
+            if is_counted(&workload) {
+                bench.counted_rounds(&workload, count, &mut sides)?;
+            } else {
+                (0..count).try_for_each(|_| bench.round(&workload, &mut sides))?;
             }
             let head = &sides[sides.len() - 1];
-            Ok(rounds::judge(workload.name, base.unwrap_or(&sides[0]), head, base.is_none()))
+            Ok(rounds::judge(
+                workload.name,
+                base.unwrap_or(&sides[0]),
+                head,
+                base.is_none() || is_counted(&workload),
+            ))
         };
         let first = judged()?;
         rows.extend(if rounds::verdict(&first) == Verdict::Same { first } else { judged()? });
         kept.insert(workload.name.to_owned(), sides.pop().unwrap_or_default());
-        if !cli.flags.quick {
+        if !cli.flags.quick && !is_counted(&workload) {
             bench.write_page(&workload, cli.baseline.as_deref(), &out)?;
         }
     }
@@ -137,6 +158,14 @@ fn regress(cli: &Cli) -> io::Result<Verdict> {
         out.display()
     );
     Ok(verdict)
+}
+
+fn is_counted(workload: &Workload) -> bool {
+    workload.name.starts_with(COUNTED_PREFIX)
+}
+
+fn members(workload: &Workload) -> usize {
+    if workload.target == ConnectTo::Leader { 3 } else { 1 }
 }
 
 fn stored(directory: &Path, out: &Path, workloads: &[Workload]) -> io::Result<Rounds> {
@@ -167,13 +196,38 @@ fn prepare(cli: &Cli, own: &Path) -> io::Result<Bench> {
 
 impl Bench {
     fn start(&self, program: &Program, workload: &Workload) -> io::Result<Cluster> {
-        let server = Cluster::start(program, &self.data_root, 1, &[], Security::Plain)?;
+        let server =
+            Cluster::start(program, &self.data_root, members(workload), &[], Security::Plain)?;
         self.generator.fill(&server, workload)?;
-        if workload.operation == Operation::Put && workload.rate == 0 {
+        if workload.operation == Operation::Put && workload.rate == 0 && !workload.is_lone() {
             let warm_up = Workload { extent: Extent::Burst(WARM_UP_PUTS), ..*workload };
             self.generator.load(&server, &warm_up, &[])?;
         }
         Ok(server)
+    }
+
+    /// The sides run one after the other. Rounds with the same number have the same requests and the
+    /// same data, so they form pairs.
+    fn counted_rounds(
+        &self,
+        workload: &Workload,
+        count: u32,
+        sides: &mut [Vec<Round>],
+    ) -> io::Result<()> {
+        // One transaction creates the keys. Concurrent ones would shift the merges between rounds.
+        let workload = &Workload { keys: 100, ..*workload };
+        for (program, side) in self.programs.iter().zip(sides) {
+            let mut server = Callgrind::start(program, &self.data_root, members(workload))?;
+            self.generator.fill(&server.cluster, workload)?;
+            self.generator.load(&server.cluster, workload, &[])?;
+            server.take_counts()?;
+            for _ in 0..count {
+                let report = self.generator.load(&server.cluster, workload, &[])?;
+                side.push(Round::counted(report.requests, server.take_counts()?));
+            }
+            eprintln!("{}: {} is counted", workload.name, program.name);
+        }
+        Ok(())
     }
 
     /// Adds a round to each side. The slices are A B B A A B and so on, and B begins the next
@@ -193,7 +247,10 @@ impl Bench {
         let mut rounds = vec![Round::default(); sides.len()];
         for _ in 0..SLICES {
             for (side, server) in &servers {
-                rounds[*side].add(&self.generator.load(server, workload, &[])?);
+                let (report, counts) =
+                    counts::by_kernel(server, || self.generator.load(server, workload, &[]))?;
+                rounds[*side].add(&report);
+                rounds[*side].add_counts(counts);
             }
             servers.reverse();
         }

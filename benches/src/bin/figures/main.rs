@@ -44,9 +44,14 @@ struct Cli {
 
 type Measure = fn(&FiguresSetup) -> io::Result<String>;
 
+/// The one figure that is a file of its own.
+const CURVE: &str = "curve";
+
 /// The tables of the page, by the names in their markers.
-const TABLES: [(&str, Measure); 15] = [
+const TABLES: [(&str, Measure); 17] = [
     ("machine", FiguresSetup::describe),
+    ("first-command", requests::first_command),
+    (CURVE, requests::curve),
     ("one-member", requests::one_member),
     ("three-members", requests::three_members),
     ("tls", requests::tls),
@@ -105,6 +110,8 @@ fn run(cli: &Cli) -> io::Result<()> {
     if !cli.only.is_empty() {
         return Ok(());
     }
+    let curve = tables.remove(CURVE).expect("invariant: all figures are measured");
+    fs::write(cargo::repository().join("docs/latency.svg"), curve)?;
     write("docs/performance.md", &tables)?;
     let headlines = headlines(&setup.etcd.name, &tables)?;
     write("README.md", &BTreeMap::from([("headlines", headlines)]))

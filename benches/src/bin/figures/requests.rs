@@ -1,14 +1,17 @@
 //! The tables of puts and gets.
 
 use std::io;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use urd_benches::cluster::{Program, Security};
 use urd_benches::comparison::{Comparison, sample};
 use urd_benches::loads;
 use urd_benches::table::{Table, rounded};
-use urd_benches::trial::{LoadGenerator, Trial};
+use urd_benches::trial::{LoadGenerator, Trial, server_flags};
 use urd_benches::workload::{Extent, Operation, VALUE_BYTES, Workload};
+use urd_tools::curve::{self, Curve, Point};
+use urd_tools::report::BenchmarkReport;
 
 use crate::setup::{FiguresSetup, columns};
 
@@ -57,6 +60,35 @@ pub fn gateway(setup: &FiguresSetup) -> io::Result<String> {
         let [gets, get_cpu] = measure("range")?;
         Ok([puts, put_cpu, gets, get_cpu])
     })
+}
+
+/// The command with which most evaluations begin.
+pub fn first_command(setup: &FiguresSetup) -> io::Result<String> {
+    let line = "--target-leader --conns=1 --clients=1 put --key-size=8 --sequential-keys --total=10000 --val-size=256";
+    columns(
+        &setup.both(),
+        ["puts per second", "p50, ms", "p99, ms", "CPU per put, us"],
+        |program| {
+            let (report, cpu) = setup.load_with_cpu(&setup.start(program, 3)?, line)?;
+            let [p50, p99, _] = Point::of(&report).latencies_ms;
+            Ok([report.requests_per_second, p50, p99, cpu / report.requests as f64])
+        },
+    )
+}
+
+/// The latency of puts to three members against their rate, as an SVG.
+pub fn curve(setup: &FiguresSetup) -> io::Result<String> {
+    let line = "--target-leader --conns=100 --clients=1000 put --key-space-size=100000 --val-size=256 --output=json \
+                --sweep=500,1000,2000,5000,10000,20000,50000,100000,200000,500000";
+    let sweep = |program: &Program| -> io::Result<Curve> {
+        let cluster = setup.start(program, 3)?;
+        let mut benchmark = Command::new(setup.program("benchmark"));
+        benchmark.args(server_flags(&cluster)).args(line.split(' ')).stderr(Stdio::inherit());
+        // An overloaded etcd refuses some requests, so the exit code does not count.
+        let reports: Vec<BenchmarkReport> = serde_json::from_slice(&benchmark.output()?.stdout)?;
+        Ok(Curve { name: program.name.clone(), points: reports.iter().map(Point::of).collect() })
+    };
+    Ok(curve::svg(&[sweep(&setup.urd)?, sweep(&setup.etcd)?]))
 }
 
 fn with_epoll(setup: &FiguresSetup) -> [Program; 3] {
