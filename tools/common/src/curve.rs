@@ -79,13 +79,12 @@ pub fn svg(curves: &[Curve]) -> String {
     );
     let left = |column: usize| MARGIN + column as f64 * (MARGIN + PLOT);
     let coloured = || curves.iter().zip(COLOURS.iter().cycle());
-    for (column, (curve, colour)) in coloured().enumerate() {
+    svg += "<text x='50%' y='22' font-size='15' text-anchor='middle'>";
+    for (curve, colour) in coloured() {
         let name = curve.name.replace('&', "&amp;").replace('<', "&lt;");
-        svg += &format!(
-            "<text x='{}' y='22' font-size='15' fill='{colour}'>&#9679; {name}</text>\n",
-            left(column)
-        );
+        svg += &format!("<tspan dx='20' fill='{colour}'>&#9679; {name}</tspan>");
     }
+    svg += "</text>\n";
     for (column, percentile) in PERCENTILES.iter().enumerate() {
         svg += &format!("<g transform='translate({} {})'>\n", left(column), MARGIN + PLOT);
         svg += &format!(
