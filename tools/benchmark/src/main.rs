@@ -26,6 +26,7 @@ mod cli;
 mod control;
 mod failover;
 mod generate;
+mod output;
 mod record;
 mod report;
 mod run;
@@ -37,6 +38,7 @@ mod text;
 mod workload;
 
 use cli::{Cli, WorkloadArgs};
+use output::{complain, print};
 use report::HtmlReport;
 use scenarios::Scenario;
 use std::process::ExitCode;
@@ -165,12 +167,4 @@ fn print_hash_kv(cli: &Cli, endpoint: &Endpoint) -> Result<(), String> {
             Ok(())
         }
     }
-}
-
-fn print(text: &str) -> Result<(), String> {
-    urd_tools::output::print(text).map_err(|error| format!("cannot write the report: {error}"))
-}
-
-fn complain(text: &str) {
-    urd_tools::output::complain(format_args!("benchmark: {text}"));
 }

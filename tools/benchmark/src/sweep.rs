@@ -9,8 +9,8 @@ use urd_tools::report::BenchmarkReport;
 
 use crate::args::ReportFormat;
 use crate::cli::Cli;
+use crate::output::{complain, print};
 use crate::report::{NO_FILE_TO_WRITE, cannot_write, check_writable};
-use crate::{complain, print};
 
 const STEP_DURATION_DEFAULT: Duration = Duration::from_secs(5);
 /// A run that reaches less than this share of its rate ends the sweep.
