@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use urd_base::io_scheduler::JobPace;
+
 use crate::blob::{Blob, FileChecksummer, FileId, PAGE_BYTES};
 use crate::damage::Checked;
 use crate::history::{HistoryPart, Rewrite, Segment};
-use crate::pace::JobPace;
 use crate::run::{Merge, Run};
 
 /// Bytes that a job reads before it yields the CPU. Reading them takes about 300 us.

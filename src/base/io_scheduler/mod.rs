@@ -5,6 +5,7 @@
 //! Only a server reports its log writes here, so offline tools never wait.
 
 mod budget;
+mod pace;
 #[cfg(test)]
 mod simulation;
 
@@ -13,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use self::budget::IoBudget;
 pub use self::budget::{IoClass, LogWindow};
+pub use self::pace::{JobPace, yield_to_shards};
 use crate::mutex::Mutex;
 use crate::usage::Usage;
 

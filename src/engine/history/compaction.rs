@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use urd_base::coverage::RarePath;
 use urd_base::ids::Revision;
+use urd_base::io_scheduler::JobPace;
 
 use super::segment::{SLOT_BYTES, bytes_in_history_and_index};
 use super::{DeadRecords, History, HistoryPart, RecordLocation};
 use crate::change::ChangeId;
 use crate::damage::Checked;
-use crate::pace::JobPace;
 use crate::sizes::EngineSizes;
 
 /// How many versions ahead `mark_all_dead` prefetches.

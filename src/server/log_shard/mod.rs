@@ -102,7 +102,7 @@ async fn run(
 ) -> Result<MemberEnd, MemberFailure> {
     let inbox = Rc::clone(&member.world().inbox);
     runtime::spawn_local(run_clock(Rc::clone(&inbox), tick_interval)).detach();
-    urd_engine::yield_to_shards();
+    urd_base::io_scheduler::yield_to_shards();
     let mut deadline = None;
     let mut bookkeeping = TickBookkeeping::new(tick_interval);
     let mut events = VecDeque::new();

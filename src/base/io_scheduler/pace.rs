@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use urd_base::io_scheduler::{IoClass, ThreadIoMeter};
+use super::{IoClass, ThreadIoMeter};
 
 /// The work between two pauses of [`JobPace::count_record`].
 const STEP_BYTES: usize = 512 << 10;
@@ -13,29 +13,30 @@ const RECORD_BYTES_MIN: usize = 128;
 static HAS_SHARDS: AtomicBool = AtomicBool::new(false);
 
 /// Makes the jobs of this process pause after each step. Restores and conversions do not, because
-/// each yield to a busy neighbour would cost them a whole time slice.
+/// each yield to a busy neighbour would cost them a whole time slice. Nor does the simulator.
 pub fn yield_to_shards() {
     HAS_SHARDS.store(true, Relaxed);
 }
 
 /// Paces work that stays on one thread.
-pub(crate) struct JobPace {
+pub struct JobPace {
     /// `None` if jobs do not pause.
     meter: Option<ThreadIoMeter>,
     step_bytes: usize,
     first_wait_at: Option<Instant>,
     /// The time from the first wait for the I/O budget to the last pause.
-    pub(crate) paced_for: Duration,
+    pub paced_for: Duration,
 }
 
 impl JobPace {
-    pub(crate) fn start() -> Self {
+    #[must_use]
+    pub fn start() -> Self {
         let meter = HAS_SHARDS.load(Relaxed).then(ThreadIoMeter::start);
         Self { meter, step_bytes: 0, first_wait_at: None, paced_for: Duration::ZERO }
     }
 
     /// Pauses if this record completes a step.
-    pub(crate) fn count_record(&mut self, value_bytes: usize) {
+    pub fn count_record(&mut self, value_bytes: usize) {
         self.step_bytes += value_bytes.max(RECORD_BYTES_MIN);
         if self.step_bytes >= STEP_BYTES {
             self.pause();
@@ -44,7 +45,7 @@ impl JobPace {
 
     /// Waits until the I/O budget covers the pages that the job has read from disk. It always yields
     /// the CPU, because a shard would otherwise wait for the scheduler's next tick, up to 10 ms.
-    pub(crate) fn pause(&mut self) {
+    pub fn pause(&mut self) {
         self.step_bytes = 0;
         let Some(meter) = &mut self.meter else { return };
         let wait = meter.charge(IoClass::Engine);
