@@ -87,6 +87,7 @@ impl Callgrind {
                 "--collect-systime=yes",
                 "--compress-strings=no",
                 &output,
+                &pipes_flag(member),
             ];
             member.wrapper_command.extend(command.map(String::from));
         };
@@ -104,6 +105,7 @@ impl Callgrind {
             let member = self.cluster.member(nth);
             let pid = member.child.as_ref().expect("invariant: no member is stopped").pid();
             let mut dump = Command::new("vgdb");
+            dump.arg(pipes_flag(member));
             dump.arg(format!("--pid={}", pid.as_raw_nonzero())).arg("dump");
             cargo::run(dump.stdout(Stdio::null()).stderr(Stdio::null()), DUMP_TIMEOUT)?;
             let file = format!("{}.calls.{}", member.data.display(), self.dumps);
@@ -116,6 +118,11 @@ impl Callgrind {
         }
         Ok(counts)
     }
+}
+
+/// Valgrind leaves its pipes behind when it is killed, so they go beside the data.
+fn pipes_flag(member: &MemberProcess) -> String {
+    format!("--vgdb-prefix={}.vgdb", member.data.display())
 }
 
 /// Allocations are 0 if the binary has no symbols.
