@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use urd_base::coverage::RarePath;
 use urd_base::error::{Error, Rejected, Unavailable};
 use urd_base::ids::{LeaseId, MemberId, Revision};
+use urd_base::io_scheduler::EngineUrgency;
 use urd_base::progress::Operations;
 use urd_base::race::after;
 use urd_base::traffic::PeerTraffic;
@@ -197,6 +198,10 @@ pub trait HostUpkeep {
     /// `number`.
     fn defragmentation_status(&self, _number: u64) -> DefragmentationStatus {
         DefragmentationStatus::Done
+    }
+    /// Lets the engine's jobs run at full speed until the result is dropped.
+    fn urge_jobs(&self) -> Option<EngineUrgency> {
+        None
     }
     /// The time since the least recently active shard last ran.
     fn longest_stop(&self) -> Duration {

@@ -11,6 +11,7 @@ use urd_api::samples::LoadSample;
 use urd_api::shard::{HostUpkeep, Publication, ShardHost, WatcherProgress};
 use urd_api::state::ShardState;
 use urd_base::ids::{MemberId, Revision};
+use urd_base::io_scheduler::EngineUrgency;
 use urd_base::progress::Operations;
 use urd_base::traffic::PeerTraffic;
 use urd_member::ShardRequest;
@@ -163,6 +164,10 @@ impl HostUpkeep for ServerHost {
 
     fn add_defragmentation(&self) -> u64 {
         self.shared.defragmentations.ask()
+    }
+
+    fn urge_jobs(&self) -> Option<EngineUrgency> {
+        Some(EngineUrgency::declare())
     }
 
     fn defragmentation_status(&self, number: u64) -> DefragmentationStatus {

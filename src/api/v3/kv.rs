@@ -149,13 +149,18 @@ fn encode_compressed<N: StateAccess, M: Message>(
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// `Compact`. A *physical* compaction gets its response after the revisions are removed.
-pub fn compact<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn compact<N: LogAccess + MaintenanceAccess>(
+    node: &Rc<N>,
+    message: &Bytes,
+    reply: Box<dyn Reply>,
+) {
     match decode::<CompactionRequest>(message) {
         Ok(request) if request.physical => {
             let spawner = Rc::clone(node);
             let respond_after_removal = callback_for(reply, move |reply, response| {
                 spawner.spawn_with(|node| async move {
                     let revision = Revision(request.revision);
+                    let _urgency = response.is_ok().then(|| node.upkeep().urge_jobs());
                     while response.is_ok()
                         && node.published().view.finished_compaction() < revision
                         && !reply.cancelled()

@@ -5,7 +5,7 @@
 //! uses it, and drops when the log is much slower than it is without background I/O.
 //!
 //! Three rules keep the work from starving. The rate never falls below a multiple of the log's own,
-//! since that is what creates the work. The engine does not wait while the member declares it urgent.
+//! since that is what creates the work. The engine does not wait while its jobs are urgent.
 //! And only scrubs wait while the log is idle.
 
 use std::time::{Duration, Instant};
@@ -64,7 +64,8 @@ impl LogWindow {
 }
 
 pub(super) struct IoBudget {
-    pub(super) is_engine_urgent: bool,
+    /// The number of reasons why the engine must not wait.
+    pub(super) urgencies: usize,
     /// In bytes per second, like `log_rate`.
     probed_rate: f64,
     log_rate: f64,
@@ -84,7 +85,7 @@ pub(super) struct IoBudget {
 impl IoBudget {
     pub(super) fn new(now: Instant) -> Self {
         Self {
-            is_engine_urgent: false,
+            urgencies: 0,
             probed_rate: INITIAL_RATE,
             log_rate: 0.0,
             log_active_until: now,
@@ -108,7 +109,7 @@ impl IoBudget {
     /// A log write may queue behind one piece. Small pieces cost flushes and CPU, so they grow with
     /// the load, as the log's own writes do.
     pub(super) fn piece_bytes_max(&self, now: Instant) -> usize {
-        if self.is_engine_urgent || !self.is_log_active(now) {
+        if self.urgencies > 0 || !self.is_log_active(now) {
             return usize::MAX;
         }
         ((self.log_rate / PIECES_PER_SECOND) as usize).max(PIECE_BYTES_MIN).next_power_of_two()
@@ -151,7 +152,7 @@ impl IoBudget {
             return Duration::ZERO;
         }
         let is_paced = match class {
-            IoClass::Engine => self.is_log_active(now) && !self.is_engine_urgent,
+            IoClass::Engine => self.is_log_active(now) && self.urgencies == 0,
             IoClass::Copy => self.is_log_active(now),
             IoClass::Scrub => true,
         };

@@ -26,9 +26,21 @@ pub fn observe(window: LogWindow) {
     BUDGET.lock().observe(window);
 }
 
-/// While this is set, [`IoClass::Engine`] does not wait.
-pub fn set_engine_urgent(is_urgent: bool) {
-    BUDGET.lock().is_engine_urgent = is_urgent;
+/// While one of these exists, [`IoClass::Engine`] does not wait.
+pub struct EngineUrgency(());
+
+impl EngineUrgency {
+    #[must_use]
+    pub fn declare() -> Self {
+        BUDGET.lock().urgencies += 1;
+        Self(())
+    }
+}
+
+impl Drop for EngineUrgency {
+    fn drop(&mut self) {
+        BUDGET.lock().urgencies -= 1;
+    }
 }
 
 /// The current budget, in bytes per second.

@@ -96,9 +96,9 @@ fn the_budget_follows_the_throughput_of_the_disk() {
         for change in [1.0, 2.0, 0.5] {
             site.throughput *= change;
             let paced = site.run(&jobs);
-            site.budget.is_engine_urgent = true;
+            site.budget.urgencies = 1;
             let urgent = site.run(&jobs);
-            site.budget.is_engine_urgent = false;
+            site.budget.urgencies = 0;
             let share = |it: &Outcome| it.rates.iter().sum::<f64>() / (site.throughput - LOG_RATE);
             let shares = (share(&paced), share(&urgent));
             assert!(shares.0 > 0.7 && shares.1 > 0.95, "seed {seed}: {shares:?}");

@@ -217,6 +217,28 @@ fn a_needless_snapshot_is_discarded_and_acknowledged_unless_it_is_for_a_repair()
 }
 
 #[test]
+fn a_compaction_is_urgent_only_while_it_runs_under_a_quota_alarm() {
+    let mut node = sole_leader();
+    node.propose(&put(0));
+    node.propose(&put(0));
+    node.world().holds_jobs.set(true);
+    node.propose(&Command::Compaction(etcdserverpb::CompactionRequest {
+        revision: 3,
+        physical: false,
+    }));
+    assert!(!node.world().are_jobs_urgent.get());
+    node.propose(&Command::Alarm(etcdserverpb::AlarmRequest {
+        action: etcdserverpb::alarm_request::AlarmAction::Activate.into(),
+        member_id: 1,
+        alarm: etcdserverpb::AlarmType::Nospace.into(),
+    }));
+    assert!(node.world().are_jobs_urgent.get());
+    node.world().holds_jobs.set(false);
+    node.work();
+    assert!(!node.world().are_jobs_urgent.get());
+}
+
+#[test]
 fn a_defragmentation_is_done_after_its_last_job() {
     let mut node = sole_leader();
     node.propose(&put(0));

@@ -35,6 +35,7 @@ pub(super) struct TestWorld {
     /// Whether log writes stay in flight.
     pub(super) holds_writes: Cell<bool>,
     pub(super) holds_jobs: Cell<bool>,
+    pub(super) are_jobs_urgent: Cell<bool>,
     /// The members that accept no connections.
     pub(super) gone: Cell<&'static [MemberId]>,
     /// A member that has stopped answering pings.
@@ -56,6 +57,7 @@ impl TestWorld {
             has_memory_pressure: Cell::default(),
             holds_writes: Cell::default(),
             holds_jobs: Cell::default(),
+            are_jobs_urgent: Cell::default(),
             gone: Cell::default(),
             silent: Cell::default(),
             writes: RefCell::default(),
@@ -175,6 +177,10 @@ impl World for TestWorld {
     fn update_connections(&self, _: &Members, _: bool) {}
 
     fn require_version(&self, _: Version) {}
+
+    fn set_jobs_urgent(&self, are_urgent: bool) {
+        self.are_jobs_urgent.set(are_urgent);
+    }
 
     fn measure(&self, _: Measurement<'_>) {}
 }

@@ -165,6 +165,7 @@ impl LogExecutor {
             has_passed_initial_check: Rc::default(),
             last_published: Cell::default(),
             log_window: urd_base::io_scheduler::LogWindow::new(std::time::Instant::now()).into(),
+            urgency: Cell::default(),
             known_learners: RefCell::new(world::learner_ids(driver.members())),
         }
     }

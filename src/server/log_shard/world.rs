@@ -59,6 +59,7 @@ pub struct ServerWorld {
     pub has_passed_initial_check: Rc<Cell<bool>>,
     pub last_published: Cell<LastPublished>,
     pub log_window: RefCell<LogWindow>,
+    pub urgency: Cell<Option<io_scheduler::EngineUrgency>>,
     /// The learners as of the last membership change, to count promotions.
     pub known_learners: RefCell<Vec<MemberId>>,
 }
@@ -352,7 +353,7 @@ impl World for ServerWorld {
     }
 
     fn set_jobs_urgent(&self, are_urgent: bool) {
-        io_scheduler::set_engine_urgent(are_urgent);
+        self.urgency.set(are_urgent.then(io_scheduler::EngineUrgency::declare));
     }
 
     fn measure(&self, measurement: Measurement<'_>) {
