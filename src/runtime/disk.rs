@@ -29,7 +29,15 @@ pub type Disk = RealDisk<DiskThreads>;
 /// Opens a directory, creating it if needed. Its I/O threads run on `cpus`, or on the caller's CPUs
 /// if `cpus` is empty.
 pub async fn open_disk(path: &Path, cpus: &[usize]) -> io::Result<Disk> {
-    let pool = Pool::new("urd-disk", THREADS_MAX, cpus.to_vec());
+    open(path, Pool::new("urd-disk", THREADS_MAX, cpus.to_vec())).await
+}
+
+/// Like [`open_disk`], for the directory whose threads run checkpoints, merges and compactions.
+pub async fn open_store_disk(path: &Path, cpus: &[usize]) -> io::Result<Disk> {
+    open(path, Pool::new("urd-store", THREADS_MAX, cpus.to_vec()).preemptible()).await
+}
+
+async fn open(path: &Path, pool: Pool) -> io::Result<Disk> {
     RealDisk::open(path, DiskThreads { pool, ring: RING.with_borrow(Clone::clone) }).await
 }
 

@@ -49,12 +49,13 @@ pub mod tcp;
 #[cfg(test)]
 mod tests;
 mod threads;
+mod time_slice;
 mod timer;
 pub mod unix;
 
 pub use self::allocator::keep_free_memory;
 pub use self::choice::{Io, IoChoice, NoRing, choice, choose};
-pub use self::disk::{Disk, DiskThreads, open_disk};
+pub use self::disk::{Disk, DiskThreads, open_disk, open_store_disk};
 pub use self::executor::Executor;
 pub use self::socket::{AcceptedTcpStream, TcpListener, TcpStream};
 pub use self::task::{Task, spawn_blocking, spawn_local};

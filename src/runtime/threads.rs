@@ -20,6 +20,8 @@ use tokio::sync::oneshot;
 use urd_base::mutex::Mutex;
 use urd_base::thread;
 
+use super::time_slice;
+
 /// Added to the nice value of a background thread. On a CPU that it shares with a busy shard, it
 /// gets a quarter of the time.
 const BACKGROUND_NICE_INCREMENT: i32 = 5;
@@ -34,7 +36,7 @@ pub struct Pool {
     name: &'static str,
     threads_max: usize,
     cpus: Vec<usize>,
-    is_background: bool,
+    prepare_thread: fn(cpus: &[usize]) -> io::Result<()>,
     started_threads: Cell<usize>,
     has_warned: Cell<bool>,
     shared: Arc<Shared>,
@@ -80,7 +82,7 @@ impl Pool {
             name,
             threads_max,
             cpus,
-            is_background: false,
+            prepare_thread: set_affinity,
             started_threads: Cell::new(0),
             has_warned: Cell::new(false),
             shared: Arc::default(),
@@ -90,8 +92,14 @@ impl Pool {
     /// Like `new`, but the threads have a lower scheduling priority than shards.
     pub fn in_background(name: &'static str, threads_max: usize, cpus: Vec<usize>) -> Self {
         let mut pool = Self::new(name, threads_max, cpus);
-        pool.is_background = true;
+        pool.prepare_thread = make_background;
         pool
+    }
+
+    /// Lets shards preempt the threads, which keep their full share of the CPUs.
+    pub(super) fn preemptible(mut self) -> Self {
+        self.prepare_thread = |cpus| set_affinity(cpus).and(time_slice::lengthen());
+        self
     }
 
     /// Runs `work` on a thread of the pool. If no thread can be started, runs it at once on the
@@ -126,13 +134,11 @@ impl Pool {
     fn start_thread(&self) {
         let shared = Arc::clone(&self.shared);
         let cpus = self.cpus.clone();
-        let is_background = self.is_background;
+        let prepare_thread = self.prepare_thread;
         let thread = thread::spawn(self.name, move || {
             // If the CPU affinity cannot be set, the thread works on the CPU of the executor that
             // started it.
-            let affinity_result =
-                if is_background { make_background(&cpus) } else { set_affinity(&cpus) };
-            affinity_result.ok();
+            prepare_thread(&cpus).ok();
             while let Some(work) = shared.wait_for_work() {
                 work();
             }
@@ -194,6 +200,8 @@ pub fn make_background(cpus: &[usize]) -> io::Result<()> {
     // thread.
     let nice = getpriority_process(None)?;
     setpriority_process(None, (nice + BACKGROUND_NICE_INCREMENT).min(NICE_MAX))?;
+    // Sandboxes may lack this call, and the nice value matters more.
+    time_slice::lengthen().ok();
     Ok(())
 }
 

@@ -46,6 +46,7 @@ pub const UNSAFE_FILES: &[&str] = &[
     "src/runtime/ring/once.rs",          // polls and writes on the ring
     "src/runtime/ring/outbound.rs",      // sends on the ring
     "src/runtime/ring/queue.rs",         // requests that name memory for the kernel
+    "src/runtime/time_slice.rs",         // sched_setattr, which rustix lacks
     "src/base/usage.rs",                 // getrusage, which rustix lacks
     "tools/verify/src/fuzz/counters.rs", // the compiler's counters of edges, in a build for coverage only
 ];

@@ -48,7 +48,7 @@ impl OpenedData {
         // creates the log before it. Otherwise the log stays untouched if the store is refused.
         let is_new = !engine_dir.join(CHECKPOINT_FILE).exists();
         let new_log = if is_new { Some(open_own_log().await?) } else { None };
-        let disk = runtime::open_disk(engine_dir, cpus)
+        let disk = runtime::open_store_disk(engine_dir, cpus)
             .await
             .map_err(|source| RunError::EngineDir { directory: directory(), source })?;
         let engine = storage::open(&disk, free_bytes(engine_dir))
