@@ -15,7 +15,7 @@ use protox::prost_reflect::{
     DescriptorPool, FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, MethodDescriptor,
 };
 
-const SOURCES: [&str; 10] = [
+const SOURCES: [&str; 11] = [
     "rpc.proto",
     "kv.proto",
     "auth.proto",
@@ -24,6 +24,7 @@ const SOURCES: [&str; 10] = [
     "health.proto",
     "migration.proto",
     "repair.proto",
+    "diagnostics.proto",
     "reflection.proto",
     "reflection_v1alpha.proto",
 ];

@@ -31,6 +31,7 @@ pub mod auth;
 pub mod busiest;
 pub mod conflicts;
 mod console;
+mod diagnosis;
 pub mod http;
 pub mod limits;
 mod member_changes;

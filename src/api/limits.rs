@@ -42,6 +42,8 @@ pub struct ServiceLimits {
     pub serves_profiles: bool,
     /// `--enable-console`.
     pub console: bool,
+    /// `--metrics=extensive`.
+    pub has_extensive_metrics: bool,
 }
 
 impl ServiceLimits {

@@ -1,19 +1,30 @@
-//! The report that a member sends to the other members, for their consoles and their initial
-//! checks.
+//! The report that a member sends to the other members, for their consoles, diagnoses and
+//! initial checks.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use prost::Message;
+use serde::Serialize;
 use urd_base::ids::MemberId;
 use urd_base::progress::{OperationKind, Progress};
-use urd_proto::urdpb::Operation;
+use urd_proto::etcdserverpb::Member;
+use urd_proto::urdpb::{Load, Operation};
+
+use crate::busiest;
+
+/// The error with which a member under repair responds instead of a report.
+pub const REPAIRING: &str = "repairs its files";
+/// As in etcd.
+pub const CLOCK_OFFSET_MAX: Duration = Duration::from_secs(1);
 
 /// The status that a member reports to its peers. A field is zero if the sender's release does not
-/// have it yet.
-#[derive(Clone, PartialEq, Message)]
+/// have it yet. Its JSON form goes into bug reports, and so leaves out whatever can name a key.
+#[derive(Clone, PartialEq, Message, Serialize)]
 pub struct MemberReport {
     /// Newest committed entry that the member knows.
     #[prost(uint64, tag = "1")]
@@ -56,11 +67,76 @@ pub struct MemberReport {
     pub is_disk_full: bool,
     /// Describes the unrepaired damage in the member's files. Empty if none is known.
     #[prost(string, tag = "21")]
+    #[serde(skip)]
     pub damage: String,
     #[prost(message, optional, tag = "22")]
     pub upkeep: Option<UpkeepReport>,
     #[prost(message, repeated, tag = "23")]
+    #[serde(skip)]
     pub operations: Vec<Operation>,
+    /// Like `requests_applied`, without refused requests and the alarms that they raise.
+    #[prost(uint64, tag = "24")]
+    pub writes_applied: u64,
+    #[prost(message, optional, tag = "25")]
+    pub health: Option<HealthReport>,
+    #[prost(message, optional, tag = "26")]
+    #[serde(skip)]
+    pub load: Option<Load>,
+}
+
+/// What only a diagnosis needs. Times are seconds of Unix time; 0 means not since the start.
+#[derive(Clone, PartialEq, Message, Serialize)]
+pub struct HealthReport {
+    /// What the member's startup is waiting for.
+    #[prost(string, optional, tag = "1")]
+    pub starting: Option<String>,
+    #[prost(message, repeated, tag = "2")]
+    pub links: Vec<LinkReport>,
+    /// Why the member refuses peers, by their ids.
+    #[prost(btree_map = "uint64, string", tag = "3")]
+    pub conflicts: BTreeMap<u64, String>,
+    /// The age of the oldest incomplete write to the log.
+    #[prost(uint64, tag = "4")]
+    pub pending_write_ms: u64,
+    /// The leader judges all members, and a follower only itself.
+    #[prost(uint64, repeated, tag = "5")]
+    pub slow_disks: Vec<u64>,
+    /// The flags that should be equal on all members.
+    #[prost(btree_map = "string, string", tag = "6")]
+    pub settings: BTreeMap<String, String>,
+    /// When each certificate file expires.
+    #[prost(btree_map = "string, int64", tag = "7")]
+    pub certificates: BTreeMap<String, i64>,
+    #[prost(bool, tag = "8")]
+    pub is_auth_enabled: bool,
+    #[prost(int64, tag = "9")]
+    pub compacted_at: i64,
+    #[prost(int64, tag = "10")]
+    pub backed_up_at: i64,
+    #[prost(uint64, tag = "11")]
+    pub archive_interval_seconds: u64,
+}
+
+/// A member's connection with one peer.
+#[derive(Clone, PartialEq, Message, Serialize)]
+pub struct LinkReport {
+    #[prost(uint64, tag = "1")]
+    pub peer: u64,
+    /// The peer answers pings, whichever side has dialled.
+    #[prost(bool, tag = "2")]
+    pub is_up: bool,
+    /// Why the link is down or, if it is up, why the peer cannot be dialled.
+    #[prost(string, optional, tag = "3")]
+    pub error: Option<String>,
+}
+
+/// A member has no name until it has started.
+pub(crate) fn member_name(member: &Member) -> String {
+    if member.name.is_empty() { MemberId(member.id).to_string() } else { member.name.clone() }
+}
+
+pub(crate) fn cluster_load(reports: &[Reported]) -> Load {
+    busiest::sum(reports.iter().filter_map(|it| it.report.as_ref().ok()?.load.as_ref()))
 }
 
 pub fn operation_message((kind, progress): &(OperationKind, Progress)) -> Operation {
@@ -76,7 +152,7 @@ pub fn operation_message((kind, progress): &(OperationKind, Progress)) -> Operat
 }
 
 /// The state of a member's work in the background. Times are seconds of Unix time; 0 means never.
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, Copy, PartialEq, Message, Serialize)]
 pub struct UpkeepReport {
     #[prost(bool, tag = "1")]
     pub is_scrubbing: bool,
@@ -106,6 +182,15 @@ pub struct UpkeepReport {
 pub struct Reported {
     pub member: MemberId,
     pub report: Result<MemberReport, String>,
+    /// The member's clock is at least this many nanoseconds ahead of ours, or behind if negative.
+    pub clock_offset: i64,
+}
+
+impl Reported {
+    #[must_use]
+    pub fn own(member: MemberId, report: MemberReport) -> Self {
+        Self { member, report: Ok(report), clock_offset: 0 }
+    }
 }
 
 /// The newest status reports of all members. They are collected together, so that their indexes and
@@ -113,6 +198,7 @@ pub struct Reported {
 #[derive(Default)]
 pub struct MemberReports {
     pub is_wanted: AtomicBool,
+    pub is_load_wanted: AtomicBool,
     pub known: ArcSwap<Vec<Reported>>,
 }
 

@@ -227,6 +227,8 @@ pub trait HostUpkeep {
         0
     }
     fn snapshot_ended(&self, _number: u64) {}
+    /// Records that a client has been sent a complete snapshot.
+    fn record_backup(&self) {}
     fn operations(&self) -> Operations {
         Operations::default()
     }
@@ -238,6 +240,8 @@ pub trait HostUpkeep {
     fn member_reports(&self) -> Arc<Vec<Reported>> {
         Arc::default()
     }
+    /// Makes all members sample their load for a while, from the next reports on.
+    fn request_load(&self) {}
     /// The request rates and put latencies sampled later than `after` (Unix time in milliseconds),
     /// the oldest first.
     fn samples(&self, _after: i64) -> Vec<LoadSample> {
@@ -306,6 +310,23 @@ pub async fn linearizable<N: LogAccess>(node: &Rc<N>) -> Result<(), Unavailable>
     let (sender, receiver) = oneshot::channel();
     node.queue_linearizable_read(WaitingRead::Wake(sender));
     receiver.await.unwrap_or(Err(Unavailable::Stopped))
+}
+
+/// Waits for new reports of all members, since the cached ones may be of any age.
+pub(crate) async fn fresh_reports<N: MaintenanceAccess>(
+    node: &N,
+) -> Result<Arc<Vec<Reported>>, Status> {
+    const POLL_INTERVAL: Duration = Duration::from_millis(20);
+    // Each read requests new reports.
+    let cached = node.upkeep().member_reports();
+    while !node.is_draining() {
+        node.sleep(POLL_INTERVAL).await;
+        let reports = node.upkeep().member_reports();
+        if !Arc::ptr_eq(&reports, &cached) {
+            return Ok(reports);
+        }
+    }
+    Err(Unavailable::Stopped.into())
 }
 
 /// Sends a request about a lease to the leader at once, not when the returned future is polled.

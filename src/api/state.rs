@@ -28,8 +28,9 @@ pub struct ShardState {
     /// v3's tokens and passwords that this shard has verified.
     pub authenticator: Authenticator,
     pub slow_calls: Rc<SlowCalls>,
-    /// Finds the busiest prefixes and clients, if the console is enabled.
-    pub sampler: Option<Sampler>,
+    pub sampler: Rc<Sampler>,
+    /// Number of running calls of `Diagnostics.Usage`.
+    pub usage_scans: Cell<usize>,
     /// Number of long lease listings that the shard is encoding.
     pub listings_in_progress: Cell<usize>,
     /// The shard's watchers of the v3 API.

@@ -30,6 +30,7 @@
 pub mod command_line;
 pub mod coverage;
 pub mod credentials;
+pub mod diagnosis;
 pub mod durations;
 pub mod error;
 pub mod files;

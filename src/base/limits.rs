@@ -186,6 +186,8 @@ pub const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(5 * 60);
 /// Bytes of the store that one step of `Hash` or `HashKV` reads. A shard does other work between
 /// the steps.
 pub const HASH_SLICE_BYTES: usize = 256 * 1024;
+/// Most rows in each list of `urdctl du`.
+pub const USAGE_ROWS_MAX: u32 = 1000;
 /// How often the counters of the traffic between members are copied for `/metrics`.
 pub const PEER_COUNT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long startup waits for another process to unlock the data directory, because a killed

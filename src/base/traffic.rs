@@ -17,6 +17,11 @@ pub struct PeerTraffic {
     pub member: MemberId,
     /// Whether this member and the peer can reach each other now.
     pub is_active: bool,
+    /// The time since the peer last answered a ping.
+    pub silence: Duration,
+    /// Why the last attempt to reach the peer at its address failed. A peer that dials this member
+    /// can be active all the same.
+    pub dial_error: Option<String>,
     pub sent_bytes: u64,
     pub received_bytes: u64,
     pub sent_appends: u64,
@@ -39,6 +44,8 @@ impl PeerTraffic {
         Self {
             member,
             is_active: false,
+            silence: Duration::ZERO,
+            dial_error: None,
             sent_bytes: 0,
             received_bytes: 0,
             sent_appends: 0,

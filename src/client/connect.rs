@@ -129,6 +129,13 @@ impl Connector {
         endpoint.connect_with_connector_lazy(self)
     }
 
+    pub(super) fn for_http1(mut self) -> Connector {
+        if let Some(encryption) = &mut self.encryption {
+            Arc::make_mut(&mut encryption.config).alpn_protocols = vec![b"http/1.1".to_vec()];
+        }
+        self
+    }
+
     pub(super) fn authority(&self) -> &str {
         self.server.authority()
     }

@@ -450,11 +450,7 @@ impl Target {
 
     /// A connector to this endpoint that offers HTTP/1.1 instead of HTTP/2.
     pub(super) fn http1_connector(&self) -> Connector {
-        let mut connector = self.connector.clone();
-        if let Some(encryption) = &mut connector.encryption {
-            Arc::make_mut(&mut encryption.config).alpn_protocols = vec![b"http/1.1".to_vec()];
-        }
-        connector
+        self.connector.clone().for_http1()
     }
 
     /// Over a unix socket, the server's certificate must be for `localhost`.

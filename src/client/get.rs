@@ -12,7 +12,7 @@ use tonic::Status;
 use super::connect::Connector;
 use super::endpoints::{Endpoints, RESPONSE_BYTES_MAX, Target};
 use super::failover::{Timeout, run_until};
-use super::http1::{HttpCause, HttpRequest, HttpSession};
+use super::http1::{HttpAnswer, HttpCause, HttpRequest, HttpSession};
 use super::{CALL_TIMEOUT, Client, ClientCall};
 
 impl Client {
@@ -59,11 +59,16 @@ impl Endpoints {
     }
 }
 
-/// The caller must apply a timeout.
+/// Sends one HTTP/1.1 request on a new connection. The caller must apply a timeout.
+pub async fn send_once(connector: Connector, request: &HttpRequest) -> std::io::Result<HttpAnswer> {
+    let request = request.encode(connector.authority())?;
+    HttpSession::new(connector.for_http1().connect().await?)
+        .send(&request, RESPONSE_BYTES_MAX)
+        .await
+}
+
 async fn fetch(connector: Connector, path: &str) -> Result<Bytes, HttpCause> {
-    let request = HttpRequest::new("GET", path).encode(connector.authority())?;
-    let answer =
-        HttpSession::new(connector.connect().await?).send(&request, RESPONSE_BYTES_MAX).await?;
+    let answer = send_once(connector, &HttpRequest::new("GET", path)).await?;
     match StatusCode::from_u16(answer.status)? {
         status if status.is_success() => Ok(answer.body.into()),
         status => Err(status.to_string().into()),

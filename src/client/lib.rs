@@ -41,7 +41,7 @@ pub mod dns;
 mod endpoints;
 pub mod failover;
 mod forwarding;
-mod get;
+pub mod get;
 pub mod http1;
 pub mod lookup;
 mod members;

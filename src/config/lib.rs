@@ -22,6 +22,7 @@ pub mod archive;
 mod assemble;
 pub mod auth;
 mod client_tls;
+mod cluster_wide;
 mod command;
 pub mod discovery;
 mod encoding;

@@ -15,6 +15,8 @@ pub struct Monitoring {
     pub serves_profiles: bool,
     /// `--enable-console`: whether the web page at `/console` is served.
     pub console: bool,
+    /// `--metrics=extensive`.
+    pub has_extensive_metrics: bool,
     /// `--warning-apply-duration`: a request that takes longer to be applied or read is logged.
     pub slow_apply: Duration,
     /// `--warning-unary-request-duration`: a unary call that takes longer is logged.
@@ -32,6 +34,7 @@ pub(super) fn build(
     Ok(Monitoring {
         serves_profiles: settings.read("enable-pprof", values::boolean)?,
         console: settings.read("enable-console", values::boolean)?,
+        has_extensive_metrics: settings.text("metrics") == "extensive",
         slow_apply: settings.read("warning-apply-duration", values::duration_or_off)?,
         slow_request: settings.read_zero_as_default(SLOW_REQUEST_FLAG, values::duration_or_off)?,
         audit_log: settings.path("audit-log"),

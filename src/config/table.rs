@@ -347,7 +347,7 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Logging, "warning-unary-request-duration", Duration, "300ms",
         "Log unary calls that take longer than this."),
     used(Logging, "metrics", Text, "basic",
-        "No effect: all metrics are always served, including etcd's extensive ones."),
+        "All metrics are always served. With basic, the latencies of slow calls such as Lock have the type unary_long, which etcd's alerts ignore. With extensive, they are unary, as in etcd."),
     used(Logging, "enable-pprof", Bool, "false",
         "Serve CPU profiles to clients at /debug/pprof/, for `go tool pprof`."),
     used(Logging, "audit-log", Text, "",

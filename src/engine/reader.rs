@@ -1,7 +1,7 @@
 //! Reads from a snapshot, or from the writer with its unpublished changes.
 
 use std::fmt;
-use std::ops::Deref;
+use std::ops::{ControlFlow, Deref};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,7 +11,7 @@ use urd_base::ids::Revision;
 use crate::blob::{Blob, FileId};
 use crate::change::ChangeId;
 use crate::damage::Checked;
-use crate::history::{History, HistoryChange, HistoryCursor, ReplacedVersions};
+use crate::history::{History, HistoryChange, HistoryCursor, ReplacedVersions, SLOT_BYTES};
 use crate::index::{
     ALL_COMPACTED, CachedLookUps, CountProgress, Index, KeyCursor, MemoryMerges, TableCursor,
 };
@@ -162,6 +162,27 @@ impl EngineReader {
         let entries = self.keys.entries(from)?;
         let compacted_before = self.history.compacted_before;
         Ok(VersionCursor { entries, compacted_before, compacted_key: None })
+    }
+
+    /// Visits the index from the change `until` of the key `from` on: by key, the newest change
+    /// first. `visit` also gets the bytes that the quota counts, or `None` for a change that a
+    /// compaction has removed. No value is read.
+    pub fn visit_sizes<B>(
+        &self,
+        from: &[u8],
+        until: ChangeId,
+        mut visit: impl FnMut(IndexEntry<'_>, Option<u64>) -> ControlFlow<B>,
+    ) -> Checked<Option<B>> {
+        let mut entries = self.keys.entries(from)?;
+        entries.seek_version(from, until)?;
+        while let Some((entry, _)) = entries.try_next()? {
+            let range = self.history.find(entry.id)?.map(|(records, at)| records.byte_range(at));
+            let bytes = range.transpose()?.map(|range| (range.len() + SLOT_BYTES) as u64);
+            if let ControlFlow::Break(end) = visit(entry, bytes) {
+                return Ok(Some(end));
+            }
+        }
+        Ok(None)
     }
 
     /// The number of keys in `from..to` that exist now. A `to` of `None` means no upper bound.

@@ -10,7 +10,7 @@
 //!             response:  empty if it was proposed, or why not u8
 //! hash        request:   revision i64
 //!             response:  hash u32 | compacted i64 | revision i64
-//! report      request:   empty
+//! report      request:   empty, or a byte to make the member sample its load
 //!             response:  `MemberReport`
 //! repair      see `repair::pieces`
 //! differs     request:   empty

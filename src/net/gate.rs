@@ -88,10 +88,12 @@ fn requests_probe_or_console(protocol: Protocol, bytes: &[u8]) -> bool {
     }
 }
 
-/// Whether `target` is `/livez`, `/health?serializable=true` or a path of the console.
+/// Whether `target` is `/livez`, `/health?serializable=true`, the diagnosis or a path of the console.
 fn is_probe_or_console(target: &[u8]) -> bool {
     match target.strip_prefix(b"/health?") {
         Some(query) => query.split(|byte| *byte == b'&').any(|it| it == b"serializable=true"),
-        None => target.starts_with(b"/livez") || target.starts_with(b"/console"),
+        None => ["/livez", "/console", urd_base::diagnosis::PATH]
+            .iter()
+            .any(|path| target.starts_with(path.as_bytes())),
     }
 }

@@ -210,6 +210,18 @@ impl RemotePeer {
             }
         };
         let end = or(sending, self.receive(shared, peers, &outgoing, reader)).await;
+        if let Err(error) = &end
+            && purpose == ConnectionPurpose::Control
+            && self.is_listed()
+            && !shared.is_stopping.get()
+        {
+            tracing::warn!(
+                "local-member-id" = %shared.options.member,
+                "remote-peer-id" = %self.id,
+                %error,
+                "lost TCP streaming connection with remote peer"
+            );
+        }
         if let Some(queue) = self.queue(purpose) {
             // Messages whose write was interrupted are lost. A flush must not wait for them.
             queue.has_unwritten_messages.set(false);

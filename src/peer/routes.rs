@@ -78,7 +78,9 @@ impl RemotePeer {
             let reply = shared.dialler().greet(address, greeting).await?;
             self.check_reply(shared, reply, Route::Dialled).await
         });
-        shared.dialler().first_success(attempts).await.map_err(ConnectionEnd::of_all)
+        let dialled = shared.dialler().first_success(attempts).await.map_err(ConnectionEnd::of_all);
+        self.traffic.borrow_mut().dial_error = dialled.as_ref().err().map(ToString::to_string);
+        dialled
     }
 
     async fn dial_until_connected(
@@ -195,9 +197,12 @@ impl RemotePeer {
 
     async fn check_address(&self, shared: &TransportState) {
         if self.occupant.borrow().is_at_recorded_address {
+            self.traffic.borrow_mut().dial_error = None;
             return;
         }
-        match self.process_at_recorded_address(shared).await {
+        let process = self.process_at_recorded_address(shared).await;
+        self.traffic.borrow_mut().dial_error = process.as_ref().err().map(ToString::to_string);
+        match process {
             Ok(process) => self.found_at_recorded_address(process),
             Err(end) => {
                 let text = format!(

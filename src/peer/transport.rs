@@ -228,7 +228,11 @@ impl PeerTransport {
     pub fn traffic(&self, peer: MemberId) -> Option<PeerTraffic> {
         let peer = self.peers.get(peer)?;
         let counters = peer.traffic.borrow().clone();
-        Some(PeerTraffic { is_active: peer.liveness.connected_since().is_some(), ..counters })
+        Some(PeerTraffic {
+            is_active: peer.liveness.connected_since().is_some(),
+            silence: peer.liveness.silence(self.shared.host.now()),
+            ..counters
+        })
     }
 
     /// Refuses new peer connections, and waits up to `FLUSH_TIMEOUT` until queued messages are

@@ -131,6 +131,10 @@ impl Frames {
         self.message_count == 0
     }
 
+    pub fn total_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// The size of each message, without gRPC's frame head.
     pub fn sizes(&self) -> impl Iterator<Item = usize> {
         let mut rest = &self.bytes[..];

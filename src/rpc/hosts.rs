@@ -18,9 +18,8 @@ pub fn refusal_of_host(
     headers: &HeaderMap,
 ) -> Option<Response<Bytes>> {
     let host = host(uri, headers);
-    // The list applies only to addresses that serve the clients' HTTP API. An empty list allows all
-    // hosts.
-    let is_guarded = matches!(scope, Scope::Clients | Scope::Http | Scope::NotReady);
+    // The list applies only to addresses for clients. An empty list allows all hosts.
+    let is_guarded = matches!(scope, Scope::Clients | Scope::Grpc | Scope::Http | Scope::NotReady);
     if !is_guarded || allowed.is_empty() || allowed.iter().any(|name| name == host) {
         return None;
     }

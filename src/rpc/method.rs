@@ -102,6 +102,8 @@ methods! {
     Scrub Unary "/urdpb.Repair/Scrub"
     RepairHashKv Unary "/urdpb.Repair/HashKV"
     Progress Unary "/urdpb.Repair/Progress"
+    Usage Unary "/urdpb.Diagnostics/Usage"
+    Load Unary "/urdpb.Diagnostics/Load"
     HealthCheck Unary "/grpc.health.v1.Health/Check"
     HealthList Unary "/grpc.health.v1.Health/List"
     HealthWatch Answers "/grpc.health.v1.Health/Watch"

@@ -30,7 +30,7 @@ pub fn member_shared(member: &PreparedMember) -> Result<MemberShared, RunError> 
     let metrics = Arc::new(Metrics::new(shards.count(), config.features()));
     let monitors = CallMonitors::start(config, &metrics, cpus)?;
     let startup = Startup::begin(config, identity.member).map_err(RunError::Random)?;
-    let console = ConsoleData::new(config.monitoring.console, shards.count());
+    let console = ConsoleData::new(shards.count());
     Ok(MemberShared {
         identity,
         limits: api_limits(config),
@@ -70,6 +70,7 @@ fn api_limits(config: &Config) -> ServiceLimits {
         v2_history: config.v2_history,
         serves_profiles: config.monitoring.serves_profiles,
         console: config.monitoring.console,
+        has_extensive_metrics: config.monitoring.has_extensive_metrics,
     }
 }
 

@@ -1,24 +1,28 @@
-//! The data that a member collects for the web console.
+//! The data that a member collects for the web console, `urdctl doctor` and `urdctl top`.
 
-use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 
 use urd_api::busiest::Busiest;
 use urd_api::member_report::MemberReports;
 use urd_api::samples::LoadSamples;
 
-/// The data that only the console shows. They stay empty while the console is disabled.
 pub struct ConsoleData {
-    /// The key prefixes and clients with the most requests. `None` if the console is disabled.
-    pub busiest: Option<Arc<Busiest>>,
+    pub busiest: Busiest,
     /// The newest status report of each member.
     pub member_reports: MemberReports,
-    /// Request rates and put latencies of the last hour.
+    /// Request rates and put latencies of the last hour, if the console is enabled.
     pub samples: LoadSamples,
+    /// When a client last saved a snapshot, in nanoseconds of Unix time.
+    pub backed_up: AtomicI64,
 }
 
 impl ConsoleData {
-    pub fn new(is_enabled: bool, shards: usize) -> Self {
-        let busiest = is_enabled.then(|| Arc::new(Busiest::new(shards)));
-        Self { busiest, member_reports: MemberReports::default(), samples: LoadSamples::default() }
+    pub fn new(shards: usize) -> Self {
+        Self {
+            busiest: Busiest::new(shards),
+            backed_up: AtomicI64::new(0),
+            member_reports: MemberReports::default(),
+            samples: LoadSamples::default(),
+        }
     }
 }

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use urd_api::member_report::Reported;
@@ -212,6 +213,14 @@ impl HostUpkeep for ServerHost {
 
     fn member_reports(&self) -> Arc<Vec<Reported>> {
         self.shared.console.member_reports.get()
+    }
+
+    fn request_load(&self) {
+        self.shared.console.member_reports.is_load_wanted.store(true, Relaxed);
+    }
+
+    fn record_backup(&self) {
+        self.shared.console.backed_up.store(unix_nanoseconds(), Relaxed);
     }
 
     fn samples(&self, after: i64) -> Vec<LoadSample> {

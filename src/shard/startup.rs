@@ -1,6 +1,8 @@
 //! Values that a member chooses at startup and keeps until it exits.
 
+use std::collections::BTreeMap;
 use std::io;
+use std::time::Duration;
 
 use urd_base::ids::MemberId;
 use urd_base::{random, url};
@@ -15,6 +17,8 @@ pub struct Startup {
     /// A random number, from which the shards derive the ids of new leases.
     pub lease_id_seed: u64,
     pub started_unix_nanoseconds: i64,
+    pub cluster_wide_flags: BTreeMap<String, String>,
+    pub archive_interval: Option<Duration>,
 }
 
 impl Startup {
@@ -27,6 +31,12 @@ impl Startup {
             ..Member::default()
         };
         let lease_id_seed = random::unpredictable()?;
-        Ok(Self { advertised, lease_id_seed, started_unix_nanoseconds: unix_nanoseconds() })
+        Ok(Self {
+            advertised,
+            lease_id_seed,
+            started_unix_nanoseconds: unix_nanoseconds(),
+            cluster_wide_flags: config.cluster_wide_flags(),
+            archive_interval: config.archive.as_ref().map(|it| it.interval),
+        })
     }
 }

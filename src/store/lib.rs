@@ -19,7 +19,7 @@
 //!   responses to writes, whose key-values are read afterwards. `large`: responses encoded in
 //!   parts. [`watch`]: changes since a revision. `hash`: compares members.
 //! - `changes`, `tables`, `versions`: the whole data, for tools and for files in etcd's format.
-//!   [`load`]: builds a store from another program's data.
+//!   [`load`]: builds a store from another program's data. [`usage`]: sizes by prefix.
 //! - [`storage`]: opens the store's directory, receives snapshots into it, and converts it. `tree`:
 //!   the B+tree in which earlier releases kept all data. Only `storage` uses it.
 //! - `prefetch`: reads pages before the log shard needs them. `look_ups`: finds the keys of an
@@ -57,6 +57,7 @@ pub mod load;
 pub mod members;
 pub mod migration;
 pub mod storage;
+pub mod usage;
 pub mod v2;
 pub mod validate;
 pub mod watch;

@@ -17,6 +17,7 @@ mod oracle;
 mod scripts;
 mod slices;
 mod tree_conversion;
+mod usage;
 mod validation;
 mod versions;
 

@@ -50,6 +50,11 @@ impl ShardProgress {
         self.age_of_oldest(self.shard_last_run_ms.iter(), now)
     }
 
+    /// Zero if no write to the log is pending.
+    pub fn pending_write_age(&self, now: Instant) -> Duration {
+        self.age_of_oldest([&self.pending_write_begin_ms].into_iter(), now)
+    }
+
     fn age_of_oldest<'a>(
         &self,
         times: impl Iterator<Item = &'a AtomicU64>,

@@ -16,17 +16,20 @@ use http::{Request, Response, StatusCode};
 use serde_json::{Value, json};
 use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
-use urd_proto::urdpb::Operation;
+use urd_proto::urdpb::{LoadRow, Operation};
 use urd_rpc::responses;
 
-use crate::busiest::{BusiestRates, Sampler};
+use crate::busiest::weight;
+use crate::diagnosis::{connected_voters, diagnose};
 use crate::http::paths::query_number;
 use crate::http::user::{CallerRank, caller_rank};
-use crate::member_report::{MemberReport, UpkeepReport};
+use crate::member_report::{MemberReport, UpkeepReport, cluster_load};
 use crate::node::{LogAccess, MaintenanceAccess, StateAccess};
 use crate::samples::LoadSample;
 use crate::v2;
 use crate::v3::migration;
+
+const SHOWN_NAMES_MAX: usize = 8;
 
 pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
@@ -56,6 +59,7 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
         "root": rank == CallerRank::Root,
         "members": if rank >= CallerRank::User { members_json(&**node) } else { Value::Null },
         "alarms": if rank >= CallerRank::User { alarms_json(&**node) } else { Value::Null },
+        "findings": (rank >= CallerRank::User).then(|| diagnose(&**node, Some(&node.upkeep().member_reports())).findings),
         "busiest": if rank == CallerRank::Root { busiest_json(&**node) } else { Value::Null },
         "serving": {"state": serving.name(), "text": serving.to_string()},
         "majority": majority_json(&**node),
@@ -70,16 +74,10 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
 /// metrics show it as well.
 fn majority_json<N: MaintenanceAccess>(node: &N) -> Value {
     let published = node.published();
-    let traffic = node.upkeep().peer_traffic();
-    let voters = || published.view.members().voter_ids();
-    let is_connected = |&id: &MemberId| {
-        id == node.state().identity.member
-            || traffic.iter().any(|peer| peer.member == id && peer.is_active)
-    };
     json!({
         "has_leader": published.leader.is_some(),
-        "voters": voters().count(),
-        "connected": voters().filter(is_connected).count(),
+        "voters": published.view.members().voter_ids().count(),
+        "connected": connected_voters(node, &published.view, &[]),
     })
 }
 
@@ -136,6 +134,7 @@ fn report_json(report: &MemberReport) -> Value {
         "quota_bytes": report.quota_bytes,
         "calls": report.calls,
         "requests_applied": report.requests_applied,
+        "writes_applied": report.writes_applied,
         "time": report.time as f64 / 1e9,
         "started": report.started / 1_000_000_000,
         "version": report.version,
@@ -183,15 +182,31 @@ fn alarms_json<N: StateAccess>(node: &N) -> Value {
 }
 
 /// Prefixes are in base64, because keys may contain any bytes.
-fn busiest_json<N: StateAccess>(node: &N) -> Value {
-    let BusiestRates { prefixes, clients } =
-        node.state().sampler.as_ref().map(Sampler::rates).unwrap_or_default();
-    let prefix =
-        |(name, rate): &(Vec<u8>, f64)| json!({"prefix": BASE64.encode(name), "rate": rate});
-    let client = |(name, rate): &(Vec<u8>, f64)| json!({"address": String::from_utf8_lossy(name), "rate": rate});
+fn busiest_json<N: MaintenanceAccess>(node: &N) -> Value {
+    // A starting member may not know yet that authentication is enabled.
+    if node.is_starting() {
+        return Value::Null;
+    }
+    node.upkeep().request_load();
+    let load = cluster_load(&node.upkeep().member_reports());
+    let rows = |rows: &[LoadRow], field: &str, name: fn(&[u8]) -> String| -> Value {
+        let entry = |row: &LoadRow| {
+            json!({
+                field: name(&row.name),
+                "rate": row.requests,
+                "bytes": row.received_bytes + row.sent_bytes,
+                "errors": row.errors,
+                "watchers": row.watchers.round(),
+                "weight": weight(row),
+            })
+        };
+        rows.iter().take(SHOWN_NAMES_MAX).map(entry).collect()
+    };
+    let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
     json!({
-        "prefixes": prefixes.iter().map(prefix).collect::<Value>(),
-        "clients": clients.iter().map(client).collect::<Value>(),
+        "prefixes": rows(&load.prefixes, "prefix", |name| BASE64.encode(name)),
+        "users": rows(&load.users, "user", text),
+        "clients": rows(&load.clients, "address", text),
     })
 }
 

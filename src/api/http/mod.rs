@@ -2,6 +2,7 @@
 //! `/v2` go to [`v2`], if it is enabled.
 
 mod command_line;
+mod diagnosis;
 mod etcd_peers;
 pub mod health;
 mod log_level;
@@ -32,6 +33,10 @@ pub async fn serve<N: ApiNode>(
     client: &Rc<ClientInfo>,
     request: Request<Bytes>,
 ) -> Response<Body> {
+    if request.uri().path() == urd_base::diagnosis::PATH && scope != Scope::Peers {
+        return closing(&request, diagnosis::serve(node, scope, client, &request).await)
+            .map(Body::Whole);
+    }
     match scope {
         Scope::Clients | Scope::Http => serve_clients(node, client, request).await,
         Scope::Metrics if pages::is_monitoring(&paths::normalize(request.uri().path())) => {
@@ -55,14 +60,18 @@ async fn serve_while_not_ready<N: ApiNode>(
     request: &Request<Bytes>,
 ) -> Response<Bytes> {
     let path = request.uri().path();
-    let mut response = if node.state().limits.console && console::is_console_path(path) {
+    let response = if node.state().limits.console && console::is_console_path(path) {
         console::serve_without_data(node, request).await
     } else if pages::is_monitoring(&paths::normalize(path)) {
         pages::serve(node, request).await
     } else {
         text(StatusCode::SERVICE_UNAVAILABLE, format!("{NOT_READY_TEXT}\n"))
     };
-    // Close the connection, since the next one may find the member ready.
+    closing(request, response)
+}
+
+/// Closes the connection after `response`, since the next one may find the member ready.
+fn closing(request: &Request<Bytes>, mut response: Response<Bytes>) -> Response<Bytes> {
     if request.version() < Version::HTTP_2 {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
@@ -72,7 +81,7 @@ async fn serve_while_not_ready<N: ApiNode>(
 async fn serve_clients<N: ApiNode>(
     node: &Rc<N>,
     client: &Rc<ClientInfo>,
-    request: Request<Bytes>,
+    mut request: Request<Bytes>,
 ) -> Response<Body> {
     let path = request.uri().path();
     let limits = &node.state().limits;
@@ -85,7 +94,7 @@ async fn serve_clients<N: ApiNode>(
         } else if v3::migration::awaits_etcd_users(&**node) {
             v2_unavailable(&Unavailable::Incomplete.into())
         } else {
-            v2::serve(node, client, &request).await
+            serve_v2(node, client, &mut request).await
         }
     } else if limits.serves_profiles && profiles::is_pprof_path(path) {
         profiles::serve(&request).await.map(Body::Whole)
@@ -97,6 +106,26 @@ async fn serve_clients<N: ApiNode>(
         pages::serve(node, &request).await.map(Body::Whole)
     };
     response.headers_mut().extend(node.state().origins.fields(request.headers()));
+    response
+}
+
+/// Serves a v2 request, and counts it for `urdctl top`.
+async fn serve_v2<N: ApiNode>(
+    node: &Rc<N>,
+    client: &Rc<ClientInfo>,
+    request: &mut Request<Bytes>,
+) -> Response<Body> {
+    let received_bytes = request.uri().path().len() + request.body().len();
+    let sample = node.state().sampler.sample(client, received_bytes);
+    let sample = sample
+        .map(|it| (it, request.extensions_mut().get_or_insert_default::<v2::ProvenUser>().clone()));
+    let response = v2::serve(node, client, request).await;
+    if let Some((mut sample, user)) = sample {
+        sample.user = user.0.get().cloned();
+        sample.set_key(request.uri().path().as_bytes());
+        let sent_bytes = if let Body::Whole(bytes) = response.body() { bytes.len() } else { 0 };
+        sample.count(sent_bytes, !response.status().is_success());
+    }
     response
 }
 

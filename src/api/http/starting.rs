@@ -5,10 +5,11 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
+use urd_base::diagnosis::{self, Diagnosis};
 use urd_base::error::Unavailable;
 use urd_rpc::body::Body;
 use urd_rpc::call::{Call, ClientInfo};
-use urd_rpc::responses::{TEXT, not_found, text, with_type};
+use urd_rpc::responses::{TEXT, json, not_found, text, with_type};
 use urd_rpc::scope::Scope;
 use urd_rpc::service::Service;
 
@@ -66,6 +67,13 @@ impl Service for Starting {
 fn respond(request: &Request<Bytes>, reason: NotReady) -> Response<Bytes> {
     let mut parameters = request.uri().query().unwrap_or_default().split('&');
     match request.uri().path() {
+        diagnosis::PATH => {
+            let findings = vec![crate::diagnosis::startup("The member", reason.text())];
+            json(
+                StatusCode::OK,
+                serde_json::json!(Diagnosis { findings, ..Diagnosis::default() }).to_string(),
+            )
+        }
         path if !is_monitoring(path) => not_found(),
         "/metrics" => {
             let page =

@@ -62,7 +62,7 @@ pub(crate) async fn identify<N: LogAccess>(
     };
     let user_found = find_user();
     // A new token may not have reached this shard yet, so catch up and retry.
-    let may_be_new = user_found.is_none() && credentials.token.is_some();
+    let may_be_new = user_found.is_none() && credentials.token.is_some() && !node.is_leaderless();
     Ok(if may_be_new && linearizable(node).await.is_ok() { find_user() } else { user_found })
 }
 

@@ -133,6 +133,9 @@ impl<H: ShardHost> Shard<H> {
         loop {
             let now = self.host.tick().await;
             self.end_overdue(now);
+            self.state
+                .sampler
+                .tick(now, |census| self.state.watchers.borrow_mut().take_census(census));
             let leader = self.host.publication().load().leader;
             // As in etcd, the leader counts as lost after three election timeouts without one.
             let leaderless_timeout = 3 * self.state.limits.election_timeout;

@@ -94,6 +94,7 @@ fn required_credentials(method: Method, message: &Bytes) -> Need {
         | Method::LeaseTimeToLive
         | Method::MemberList
         | Method::Progress
+        | Method::Usage
         | Method::Status => Need::User,
         Method::Alarm => match decode::<AlarmRequest>(message) {
             Ok(request) if request.action() != AlarmAction::Get => Need::Root,
@@ -106,6 +107,7 @@ fn required_credentials(method: Method, message: &Bytes) -> Need {
         | Method::MemberPromote
         | Method::Defragment
         | Method::Scrub
+        | Method::Load
         | Method::Hash
         | Method::HashKv
         | Method::RepairHashKv
@@ -268,7 +270,7 @@ impl<N: Tasks> Layer for ReplyWithUser<N> {
 
 /// Logs a request that was rejected because of its user or its credentials, at a limited rate.
 /// Ignores other errors.
-pub(super) fn log_refusal<N: Tasks>(
+pub(crate) fn log_refusal<N: Tasks>(
     node: &N,
     method: Method,
     client: &ClientInfo,

@@ -67,7 +67,7 @@ fn decode_valid_txn<N: StateAccess>(node: &N, message: &Bytes) -> Result<TxnRequ
     Ok(request)
 }
 
-fn check_range_permission(
+pub(super) fn check_range_permission(
     view: &View,
     reply: &dyn Reply,
     request: &RangeRequest,

@@ -2,7 +2,6 @@
 //! [`Downgrade`](super::downgrade).
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -33,12 +32,11 @@ use super::answers::respond_in_task;
 use super::requests::decode;
 use crate::node::{
     ApiNode, LeaderAccess, LogAccess, MaintenanceAccess, MeasuredRead, StateAccess, Tasks,
-    linearizable, run_read_step,
+    fresh_reports, linearizable, run_read_step,
 };
 use crate::scrubs::ScrubState;
 
 const DEFRAGMENTATION_POLL_INTERVAL: Duration = Duration::from_millis(10);
-const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SCRUB_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Serves `Defragment`, `Hash`, `HashKV`, `MoveLeader`, `Progress` and `Scrub`, each in a separate
@@ -162,21 +160,7 @@ async fn progress<N: MaintenanceAccess>(
     _: ProgressRequest,
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
-    // The cached reports may be of any age. Reading them requests new ones.
-    let cached = node.upkeep().member_reports();
-    let reports = loop {
-        node.sleep(REPORT_POLL_INTERVAL).await;
-        let reports = node.upkeep().member_reports();
-        if !Arc::ptr_eq(&reports, &cached) {
-            break reports;
-        }
-        if reply.cancelled() {
-            return Err(CANCELLED);
-        }
-        if node.is_draining() {
-            return Err(Unavailable::Stopped.into());
-        }
-    };
+    let reports = unless_cancelled(reply, fresh_reports(node)).await?;
     let published = node.published();
     let members = published.view.members().iter().filter_map(|member| {
         let (operations, error) = match &reports.iter().find(|it| it.member.0 == member.id)?.report
@@ -286,7 +270,7 @@ pub(super) async fn hash_history<N: MaintenanceAccess>(
 }
 
 /// Calls `step` once per turn, until it returns a result.
-async fn run_in_turns<N: Tasks, T: Send + 'static>(
+pub(super) async fn run_in_turns<N: Tasks, T: Send + 'static>(
     node: &N,
     share: &Share,
     mut step: impl FnMut() -> Checked<Option<T>> + Send + 'static,

@@ -6,6 +6,7 @@ pub mod answers;
 pub mod auth;
 pub(crate) mod cluster;
 pub mod cost;
+mod diagnostics;
 pub(crate) mod downgrade;
 pub(crate) mod election;
 pub(crate) mod health;
@@ -31,9 +32,10 @@ use urd_base::version::Feature;
 use urd_proto::etcdserverpb::RangeRequest;
 use urd_rpc::call::Call;
 use urd_rpc::method::Method;
+use urd_rpc::observed::CallObserver;
 use urd_rpc::reply::Reply;
 
-pub(super) use self::access::identify;
+pub(super) use self::access::{identify, log_refusal};
 use self::agent::{QueueAgent, Routes};
 use self::requests::decode;
 use self::waits::await_feature;
@@ -43,9 +45,9 @@ use super::required_auth;
 
 /// Checks that this member may serve a call, finds its user, and passes it to its service. The
 /// response goes to `call.reply`, now or later.
-pub fn dispatch<N: ApiNode>(node: &Rc<N>, call: Call) {
-    if let Some(sampler) = &node.state().sampler {
-        sampler.count_call(&call);
+pub fn dispatch<N: ApiNode>(node: &Rc<N>, mut call: Call) {
+    if let Some(sample) = node.state().sampler.sample_call(&call) {
+        call.reply = sample.attach(call.reply);
     }
     if call.method.is_reflection() {
         // gRPC reflection skips all admission checks: it needs no user, no leader and no data.
@@ -130,6 +132,8 @@ fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
         | Method::Scrub
         | Method::Progress
         | Method::RepairHashKv => maintenance::call(node, method, message, reply),
+        Method::Usage => diagnostics::usage(node, message, reply),
+        Method::Load => diagnostics::load(node, message, reply),
         Method::Snapshot => snapshot::snapshot(node, &message, reply),
         Method::Downgrade => downgrade::downgrade(node, message, reply),
         Method::AuthEnable
@@ -192,13 +196,15 @@ fn is_allowed_in_role(node: &impl ApiNode, call: &Call) -> bool {
 }
 
 /// Whether a learner serves a call: as in etcd, only its status, snapshots and serializable reads;
-/// and Urd's service `Repair`.
+/// and Urd's services `Repair` and `Diagnostics`.
 fn is_allowed_on_learner(method: Method, message: &bytes::Bytes) -> bool {
     match method {
         Method::Status
         | Method::Snapshot
         | Method::Scrub
         | Method::Progress
+        | Method::Usage
+        | Method::Load
         | Method::RepairHashKv => true,
         Method::Range => decode::<RangeRequest>(message).is_ok_and(|range| range.serializable),
         _ => false,

@@ -63,7 +63,10 @@ pub(super) fn snapshot<N: MaintenanceAccess>(node: &Rc<N>, message: &Bytes, repl
         let share = reply.scheduler_share();
         let mut stream = reply.stream();
         match send(node, export, &mut *stream, &share, &tracker).await {
-            Ok(()) => stream.finish(Status::OK),
+            Ok(()) => {
+                node.upkeep().record_backup();
+                stream.finish(Status::OK);
+            }
             Err(Some(status)) => stream.finish(status),
             Err(None) => {}
         }

@@ -33,9 +33,14 @@ impl<'a> RunQueue<'a> {
 
     /// Moves all cursors to the first key at or after `from`, and queues them in ascending order.
     pub(crate) fn seek(&mut self, from: &[u8]) -> Checked<()> {
+        self.seek_version(from, ChangeId::MAX)
+    }
+
+    /// Like `seek`, but skips the changes of `from` that are newer than `until`.
+    pub(crate) fn seek_version(&mut self, from: &[u8], until: ChangeId) -> Checked<()> {
         self.sorted.clear();
         for cursor_index in 0..self.cursors.len() {
-            self.cursors[cursor_index].seek(from, ChangeId::MAX)?;
+            self.cursors[cursor_index].seek(from, until)?;
             self.enqueue(cursor_index, Direction::Ascending);
         }
         Ok(())

@@ -36,6 +36,7 @@ pub mod restore;
 pub mod snap;
 pub mod snapshot;
 pub mod tail;
+pub mod usage;
 pub mod v2;
 pub mod wal;
 

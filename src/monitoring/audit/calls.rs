@@ -63,6 +63,8 @@ fn is_change(method: Method) -> bool {
         | Method::MemberList
         | Method::Status
         | Method::Progress
+        | Method::Usage
+        | Method::Load
         | Method::Hash
         | Method::HashKv | Method::RepairHashKv
         | Method::Snapshot

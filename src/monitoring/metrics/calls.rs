@@ -17,6 +17,7 @@ use super::page::{Labels, MetricsPage};
 pub(super) fn render<'a>(
     page: &mut MetricsPage,
     shards: impl Iterator<Item = &'a CallCounters> + Clone,
+    is_extensive: bool,
 ) {
     let counters_of_shards = |method| shards.clone().map(move |calls| calls.method(method));
     type SelectCounter = fn(&MethodCounters) -> &Count;
@@ -50,7 +51,18 @@ pub(super) fn render<'a>(
     for method in Method::ALL.iter() {
         let durations = Histogram::new(&BOUNDS);
         counters_of_shards(*method).for_each(|it| durations.add(&it.durations));
-        with_labels(*method, |labels| page.histogram_series(&durations, labels));
+        // etcd has this histogram only with `--metrics=extensive`. Its critical alert for slow
+        // `unary` calls must not begin to fire after a migration.
+        let kind = if is_slow_by_nature(*method) && !is_extensive {
+            "unary_long"
+        } else {
+            call_type(*method)
+        };
+        let (service, name) = method.names();
+        page.histogram_series(
+            &durations,
+            &[("grpc_method", &name), ("grpc_service", &service), ("grpc_type", &kind)],
+        );
     }
     render_client_versions(page, shards);
 }
@@ -108,13 +120,37 @@ fn request_type(method: Method) -> Option<String> {
     }
 }
 
-fn with_labels(method: Method, render: impl FnOnce(Labels<'_>)) {
-    let (service, name) = method.names();
-    let kind = match method.streaming() {
+/// Whether a unary method waits for others, hashes a password, or reads all data.
+fn is_slow_by_nature(method: Method) -> bool {
+    use Method::{
+        AuthUserAdd, AuthUserChangePassword, Authenticate, Campaign, Compact, Hash, HashKv, Lock,
+        MoveLeader,
+    };
+    method.path().starts_with("/urdpb.")
+        || matches!(
+            method,
+            Lock | Campaign
+                | MoveLeader
+                | Compact
+                | Hash
+                | HashKv
+                | Authenticate
+                | AuthUserAdd
+                | AuthUserChangePassword
+        )
+}
+
+fn call_type(method: Method) -> &'static str {
+    match method.streaming() {
         Streaming::Unary => "unary",
         Streaming::Answers => "server_stream",
         Streaming::Both => "bidi_stream",
-    };
+    }
+}
+
+fn with_labels(method: Method, render: impl FnOnce(Labels<'_>)) {
+    let (service, name) = method.names();
+    let kind = call_type(method);
     render(&[("grpc_method", &name), ("grpc_service", &service), ("grpc_type", &kind)]);
 }
 
@@ -155,7 +191,10 @@ mod tests {
 
     fn page(shards: &[CallCounters]) -> String {
         let mut page = MetricsPage::default();
-        render(&mut page, shards.iter());
+        render(&mut page, shards.iter(), /* is_extensive */ false);
+        assert!(page.text.contains(
+            r#"_count{grpc_method="Lock",grpc_service="v3lockpb.Lock",grpc_type="unary_long"} 0"#
+        ));
         page.text
     }
 

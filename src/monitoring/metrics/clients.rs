@@ -58,7 +58,7 @@ impl ClientMetrics {
         Self { calls: (0..shards).map(|_| OnceLock::new()).collect(), ..Self::default() }
     }
 
-    pub(super) fn render(&self, page: &mut MetricsPage) {
+    pub(super) fn render(&self, page: &mut MetricsPage, is_extensive: bool) {
         let open = self.connections.load(Relaxed);
         page.gauge("urd_network_client_connections", "Open client connections.", open);
         let name = "etcd_network_client_grpc_received_bytes_total";
@@ -66,7 +66,7 @@ impl ClientMetrics {
         let name = "etcd_network_client_grpc_sent_bytes_total";
         page.counter(name, "Bytes sent to clients.", self.bytes_sent.load(Relaxed));
         let shards = self.calls.iter().filter_map(OnceLock::get).map(|calls| &**calls);
-        calls::render(page, shards.clone());
+        calls::render(page, shards.clone(), is_extensive);
         calls::render_requests(page, shards);
     }
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use urd_member::Measurement;
 use urd_member::stages::EntryStages;
+use urd_store::CommandResponse;
 
 use super::Metrics;
 
@@ -27,6 +28,11 @@ impl Metrics {
             Measurement::Applied { applied, took } => {
                 let requests = self.applies.record(applied.outcomes().flatten(), took);
                 server.requests_applied.fetch_add(requests, Relaxed);
+                let successes = applied.outcomes().flatten().flatten();
+                add(
+                    &server.writes_applied,
+                    successes.filter(|it| !matches!(it, CommandResponse::Alarm(_))).count(),
+                );
                 store.count_applied(applied);
             }
             Measurement::Stages { stages, requests } => {

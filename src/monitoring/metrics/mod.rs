@@ -121,7 +121,7 @@ impl Metrics {
         self.store.render(&mut page, published);
         self.migration.render(&mut page, published);
         v2::render(&mut page, v2, published);
-        self.clients.render(&mut page);
+        self.clients.render(&mut page, limits.has_extensive_metrics);
         memory::render(&mut page, memory);
         peers::render(&mut page, &self.peers.load(), identity.member, published);
         certificates::render(&mut page);

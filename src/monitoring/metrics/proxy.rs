@@ -34,7 +34,7 @@ pub fn text(saved: &Saved, calls: &CallCounters) -> String {
     page.gauge(name, "Requests served from the cache.", saved.hits);
     let name = "etcd_grpc_proxy_cache_misses_total";
     page.gauge(name, "Serializable reads whose response was not in the cache.", saved.misses);
-    calls::render(&mut page, std::iter::once(calls));
+    calls::render(&mut page, std::iter::once(calls), /* is_extensive */ true);
     certificates::render(&mut page);
     process::render(&mut page);
     page.text

@@ -16,6 +16,7 @@ use super::page::MetricsPage;
 #[derive(Debug, Default)]
 pub struct ServerMetrics {
     pub requests_applied: AtomicU64,
+    pub writes_applied: AtomicU64,
     pub(super) slow_applies: AtomicU64,
     pub(super) proposals_pending: AtomicU64,
     pub(super) proposals_failed: AtomicU64,
@@ -24,7 +25,7 @@ pub struct ServerMetrics {
     pub leader_changes: AtomicU64,
     pub heartbeats_late: AtomicU64,
     pub(super) read_indexes_failed: AtomicU64,
-    pub(super) read_indexes_repeated: AtomicU64,
+    pub read_indexes_repeated: AtomicU64,
     pub(super) is_installing_snapshot: AtomicU64,
     pub learners_promoted: AtomicU64,
     pub(super) retained_log_bytes: AtomicU64,
@@ -114,6 +115,7 @@ impl ServerMetrics {
             ("etcd_server_slow_apply_total", "Times that applying entries took longer than --warning-apply-duration.",
                 &self.slow_applies),
             ("urd_server_requests_applied_total", "Requests applied.", &self.requests_applied),
+            ("urd_server_writes_applied_total", "Requests applied, without refused ones and alarms.", &self.writes_applied),
             ("urd_server_entries_touched_total", "Entries whose pages were prefetched because memory was short.",
                 &self.entries_prefetched),
             ("urd_server_catch_up_overruns_total", "Snapshots after which the receiver has not caught up in time.",

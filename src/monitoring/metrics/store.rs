@@ -49,6 +49,11 @@ pub(super) struct StoreCounters {
 }
 
 impl Metrics {
+    /// 0 if there was no compaction since the start.
+    pub fn last_compaction_unix_seconds(&self) -> u64 {
+        self.store.counts.last_compaction_unix_seconds.load(Relaxed)
+    }
+
     pub fn count_ranges(&self, ranges: u64) {
         self.store.counts.ranges.fetch_add(ranges, Relaxed);
     }

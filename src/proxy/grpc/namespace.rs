@@ -74,6 +74,11 @@ impl Namespace {
                 self.prefix_txn(&mut txn)?;
                 Ok(txn.encode_to_vec().into())
             }
+            // Their responses would name keys outside the namespace.
+            Method::Usage | Method::Load => Err(Status::new(
+                Code::FailedPrecondition,
+                "urd: a proxy with --namespace does not forward this call; send it to a member",
+            )),
             _ => Ok(message),
         }
     }

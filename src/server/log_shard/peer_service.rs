@@ -59,7 +59,7 @@ impl Handler for PeerService {
             }
             (Some(PeerRequestKind::Hash), Some(_)) => return self.respond_with_hash(&body),
             (Some(PeerRequestKind::Report), Some(_)) => {
-                Ok(member_reports::own_report(&self.shared).encode_to_vec().into())
+                Ok(member_reports::respond(&self.shared, &body).encode_to_vec().into())
             }
             (Some(kind), Some(_)) => return self.forward_to_member(kind, body),
             (Some(_), None) => Err("only members may send this request"),

@@ -1,5 +1,5 @@
 //! Asks the other members for [reports](MemberReport) while somebody looks at the console, for
-//! `urdctl progress`, and for each sample of the load. The same timer logs this member's progress.
+//! commands of `urdctl`, and for each sample of the load. The same timer logs this member's progress.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -9,8 +9,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message as _;
-use urd_api::member_report::{MemberReport, Reported, UpkeepReport, operation_message};
+use urd_api::member_report::{
+    HealthReport, LinkReport, MemberReport, Reported, UpkeepReport, operation_message,
+};
 use urd_base::ids::MemberId;
+use urd_base::traffic::PeerTraffic;
+use urd_client::tls;
 use urd_member::peer_request::PeerRequestKind;
 use urd_peer::PeerTransport;
 use urd_runtime as runtime;
@@ -21,6 +25,8 @@ use urd_system::clock::unix_nanoseconds;
 /// reports. It is a multiple of the scrubber's interval, so it adds no wakeups.
 const INTERVAL: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// Two of the longest intervals between pings.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 pub async fn run(shared: Arc<MemberShared>, transport: Rc<PeerTransport>) {
     loop {
@@ -37,11 +43,22 @@ pub async fn run(shared: Arc<MemberShared>, transport: Rc<PeerTransport>) {
 
 /// Requests the status reports of all members, and caches them for the web console.
 pub async fn refresh(shared: &MemberShared, transport: &PeerTransport) -> Arc<Vec<Reported>> {
-    let own_entry = Reported { member: shared.identity.member, report: Ok(own_report(shared)) };
+    let is_load_wanted = shared.console.member_reports.is_load_wanted.swap(false, Relaxed);
+    let body = Bytes::from_static(if is_load_wanted { &[1] } else { &[] });
+    let own_entry = Reported::own(shared.identity.member, respond(shared, &body));
     let published = shared.publication.load_full();
     let members = published.view.members().iter().map(|member| MemberId(member.id));
     let others = members.filter(|member| *member != shared.identity.member);
-    let ask = async |member| Reported { member, report: request(transport, member).await };
+    let ask = async |member| {
+        let asked_at = unix_nanoseconds();
+        let timeout = TIMEOUT.max(shared.limits.election_timeout).min(3 * TIMEOUT);
+        let report = exchange(transport, member, body.clone(), timeout).await;
+        // The report was made between the request and now.
+        let offset = |it: &MemberReport| {
+            it.time.saturating_sub(it.time.max(asked_at).min(unix_nanoseconds()))
+        };
+        Reported { member, clock_offset: report.as_ref().map_or(0, offset), report }
+    };
     let mut reports = vec![own_entry];
     reports.extend(join_all(others.map(ask)).await);
     let reports = Arc::new(reports);
@@ -52,10 +69,25 @@ pub async fn refresh(shared: &MemberShared, transport: &PeerTransport) -> Arc<Ve
 /// Requests the report of `member`. Earlier releases do not know this request, and respond with an
 /// error.
 pub async fn request(transport: &PeerTransport, member: MemberId) -> Result<MemberReport, String> {
-    let response =
-        transport.request(member, PeerRequestKind::Report as u8, Bytes::new(), TIMEOUT).await;
+    exchange(transport, member, Bytes::new(), TIMEOUT).await
+}
+
+async fn exchange(
+    transport: &PeerTransport,
+    member: MemberId,
+    body: Bytes,
+    timeout: Duration,
+) -> Result<MemberReport, String> {
+    let response = transport.request(member, PeerRequestKind::Report as u8, body, timeout).await;
     let body = response.map_err(|error| error.to_string())?;
     MemberReport::decode(body).map_err(|error| error.to_string())
+}
+
+pub fn respond(shared: &MemberShared, request: &[u8]) -> MemberReport {
+    if !request.is_empty() {
+        shared.console.busiest.keep_sampling();
+    }
+    own_report(shared)
 }
 
 pub fn own_report(shared: &MemberShared) -> MemberReport {
@@ -78,7 +110,37 @@ pub fn own_report(shared: &MemberShared) -> MemberReport {
         damage: shared.metrics.scrubs.get().damage.unwrap_or_default(),
         upkeep: Some(upkeep_report(shared)),
         operations: shared.metrics.operations.running().iter().map(operation_message).collect(),
+        writes_applied: shared.metrics.server.writes_applied.load(Relaxed),
+        health: Some(health_report(shared)),
+        load: Some(shared.console.busiest.load()),
     }
+}
+
+fn health_report(shared: &MemberShared) -> HealthReport {
+    let published = shared.publication.load();
+    let MemberShared { metrics, startup, .. } = shared;
+    let certificates =
+        tls::expiries().into_iter().map(|it| (it.path.display().to_string(), it.time.0));
+    HealthReport {
+        starting: published.serving.is_starting().then(|| published.serving.to_string()),
+        links: metrics.peers.load().iter().map(link_report).collect(),
+        conflicts: metrics.conflicts.get().into_iter().map(|(id, text)| (id.0, text)).collect(),
+        pending_write_ms: shared.shards.progress.pending_write_age(Instant::now()).as_millis()
+            as u64,
+        slow_disks: published.slow_disks.iter().map(|id| id.0).collect(),
+        settings: startup.cluster_wide_flags.clone(),
+        certificates: certificates.collect(),
+        is_auth_enabled: published.view.auth().is_enabled(),
+        compacted_at: metrics.last_compaction_unix_seconds().cast_signed(),
+        backed_up_at: shared.console.backed_up.load(Relaxed) / 1_000_000_000,
+        archive_interval_seconds: startup.archive_interval.unwrap_or_default().as_secs(),
+    }
+}
+
+fn link_report(peer: &PeerTraffic) -> LinkReport {
+    let is_up = peer.is_active && peer.silence <= SILENCE_MAX;
+    let error = peer.dial_error.clone().or_else(|| (!is_up).then(|| "no response".to_owned()));
+    LinkReport { peer: peer.member.0, is_up, error }
 }
 
 fn upkeep_report(shared: &MemberShared) -> UpkeepReport {

@@ -13,3 +13,4 @@ mod sampling;
 mod scrubber;
 mod slow_reader;
 pub mod spawn;
+mod warnings;

@@ -17,10 +17,8 @@ use crate::tasks::member_reports;
 
 pub async fn run(shared: Arc<MemberShared>, transport: Rc<PeerTransport>) {
     let own_id = shared.identity.member;
-    let mut previous_reports = Arc::new(vec![Reported {
-        member: own_id,
-        report: Ok(member_reports::own_report(&shared)),
-    }]);
+    let mut previous_reports =
+        Arc::new(vec![Reported::own(own_id, member_reports::own_report(&shared))]);
     // The latency histograms of the stages that a write goes through.
     let mut previous_stages = shared.metrics.stage_counts();
     loop {
@@ -37,7 +35,7 @@ pub async fn run(shared: Arc<MemberShared>, transport: Rc<PeerTransport>) {
                 .iter()
                 .filter_map(|reported| calls_per_second(reported.member))
                 .sum(),
-            writes: rate(own_id, &previous_reports, &current_reports, |it| it.requests_applied)
+            writes: rate(own_id, &previous_reports, &current_reports, |it| it.writes_applied)
                 .unwrap_or_default(),
             stages: current_stages.percentiles_since(&previous_stages),
         });
@@ -78,7 +76,7 @@ mod tests {
         let reports = |started, seconds: i64, calls| {
             let time = seconds * 1_000_000_000;
             let report = MemberReport { started, time, calls, ..MemberReport::default() };
-            [Reported { member, report: Ok(report) }]
+            [Reported::own(member, report)]
         };
         let since = |after: &[Reported]| rate(member, &reports(1, 10, 100), after, |it| it.calls);
         assert_eq!(since(&reports(1, 20, 600)).map(|rate| rate.round() as u32), Some(50));

@@ -14,7 +14,7 @@ use urd_start::PreparedMember;
 use crate::tasks::hashes::comparer::Comparer;
 use crate::tasks::hashes::corruption;
 use crate::tasks::scrubber::Scrubber;
-use crate::tasks::{auto_compaction, member_reports, publish, sampling};
+use crate::tasks::{auto_compaction, member_reports, publish, sampling, warnings};
 
 /// Starts the tasks that propose without a client: compactions, and this member's name and URLs.
 pub fn proposing_tasks(shard: &Rc<ServerShard>, config: &Config) {
@@ -48,5 +48,6 @@ pub fn reporting_tasks(shared: &Arc<MemberShared>, transport: &Rc<PeerTransport>
     if shared.limits.console {
         runtime::spawn_local(sampling::run(Arc::clone(shared), Rc::clone(transport))).detach();
     }
+    runtime::spawn_local(warnings::run(Arc::clone(shared), Rc::clone(transport))).detach();
     runtime::spawn_local(member_reports::run(Arc::clone(shared), Rc::clone(transport))).detach();
 }

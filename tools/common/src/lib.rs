@@ -13,6 +13,7 @@
 //! - A [`process::Child`] is killed when it is dropped, and when a signal interrupts its parent.
 
 pub mod certificates;
+pub mod columns;
 pub mod curve;
 pub mod flags;
 pub mod grpc;
@@ -29,6 +30,7 @@ pub mod report;
 pub mod server;
 pub mod target;
 pub mod tls;
+pub mod usage;
 
 pub use urd_base::size;
 

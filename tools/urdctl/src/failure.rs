@@ -59,6 +59,13 @@ impl Failure {
         Failure { text: self.text.map(|text| format!("{what} ({text})")), ..self }
     }
 
+    /// Appends `advice` if the error's text contains `symptom`.
+    pub(crate) fn advise_on(self, symptom: &str, advice: &str) -> Failure {
+        let advise =
+            |text: String| if text.contains(symptom) { format!("{text}; {advice}") } else { text };
+        Failure { text: self.text.map(advise), ..self }
+    }
+
     pub(crate) fn set_exit_code(self, code: u8) -> Failure {
         Failure { code, ..self }
     }

@@ -19,6 +19,7 @@ mod backup;
 mod check;
 mod defrag;
 mod downgrade;
+mod du;
 mod export;
 mod failure;
 mod hashkv;
@@ -78,6 +79,7 @@ enum Command {
     Check(check::Args),
     Defrag(defrag::Args),
     Downgrade(downgrade::Args),
+    Du(du::Args),
     Export(export::Args),
     Hashkv(hashkv::Args),
     Import(import::Args),
@@ -207,6 +209,7 @@ fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Fa
         Command::Check(args) => check::run(args, out),
         Command::Defrag(args) => defrag::run(args),
         Command::Downgrade(args) => downgrade::run(args, out),
+        Command::Du(args) => du::run(args, format.require_simple_or_json()?, out),
         Command::Export(args) => export::run(args, out),
         Command::Hashkv(args) => hashkv::run(args, format, out),
         Command::Import(args) => import::run(args, out),

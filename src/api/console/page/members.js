@@ -5,34 +5,22 @@ import { bytes, duration, number, rate } from "./format.js";
 import { isLost } from "./majority.js";
 import { isRepairing } from "./upkeep.js";
 
-const ALARMS = {
-  NOSPACE:
-    "has reached its space quota, so the cluster refuses writes. Delete keys and compact, then disarm the alarm.",
-  CORRUPT: "has other data than the leader, so the cluster refuses writes. Replace this member.",
-};
-
 /** The highest commit index that any member reports. */
 export const newest = (members) => Math.max(0, ...members.map((member) => member.report?.committed ?? 0));
 
-/** A sentence for each problem of the cluster: those of the whole cluster first, then those of each member. */
-export function problems(status) {
-  const { members, alarms } = status;
-  const name = (id) => members.find((member) => member.id === id)?.name || id;
-  const found = status.refusal ? [`Requests are refused: ${status.refusal}.`] : [];
-  // A lost majority is not listed as a problem here, because the page's banner already reports it.
-  if (!status.majority.has_leader && !isLost(status)) found.push("There is no leader.");
-  for (const { member, alarm } of alarms) found.push(`${name(member)} ${ALARMS[alarm] ?? `has the alarm ${alarm}.`}`);
-  for (const member of members) {
-    const title = member.name || member.id;
-    if (member.connected === false) found.push(`${title} cannot be reached.`);
-    else if (isRepairing(member)) found.push(`${title} repairs its files, and serves no clients meanwhile.`);
-    else if (member.report?.damaged) found.push(`${title} has damaged files.`);
-    else if (member.report?.disk_full) found.push(`The disk of ${title} is full.`);
-    else if (member.report?.operations?.some(({ kind }) => kind === "snapshot_receive"))
-      found.push(`${title} is out of date until it has received a snapshot.`);
-    if (member.report?.upkeep?.archive_failing) found.push(`${title} cannot write its archive.`);
-  }
-  return found;
+/** The findings of `urdctl doctor`, without a lost quorum, which the page's banner already reports. */
+export function problems({ findings, refusal }) {
+  const found = (findings ?? []).filter(({ check }) => check !== "quorum" && check !== "refusal");
+  return refusal ? [{ summary: `Requests are refused: ${refusal}` }, ...found] : found;
+}
+
+/** A list item that opens to show a finding's evidence and remedy. */
+export function problemItem({ summary, evidence, steps, page }) {
+  if (!steps) return h("li", {}, summary);
+  const step = ({ text, command }) => h("li", {}, text, command && [": ", h("code", {}, command)]);
+  const lines = evidence.map((line) => h("p", { class: "muted" }, line));
+  const runbook = h("p", { class: "muted" }, `Runbook: ${page}`);
+  return h("li", {}, h("details", {}, h("summary", {}, summary), lines, h("ol", {}, steps.map(step)), runbook));
 }
 
 export function headline(status) {

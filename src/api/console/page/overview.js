@@ -5,7 +5,7 @@ import { name } from "./bytes.js";
 import { button, h, say } from "./dom.js";
 import { explain, loginForm } from "./failure.js";
 import { bytes, duration, number, plural, rate, span } from "./format.js";
-import { headline, memberTable, problems } from "./members.js";
+import { headline, memberTable, problemItem, problems } from "./members.js";
 import { operations } from "./operations.js";
 import { Plot, TimeAxis, shownSpan } from "./plot.js";
 import { HOUR, RECENT, STAGES } from "./samples.js";
@@ -191,20 +191,27 @@ function space() {
   return { element: section("Data of this member", sizes, bar, list, advice), update };
 }
 
-/** A section that ranks prefixes or clients by calls a second. It shows the text `empty` if there are none. */
+function loadText(entry) {
+  const parts = [`${rate(entry.rate)}/s`, `${bytes(Math.round(entry.bytes))}/s`];
+  if (entry.errors) parts.push(`${rate(entry.errors)} errors/s`);
+  if (entry.watchers) parts.push(plural(entry.watchers, "watcher"));
+  return parts.join(" · ");
+}
+
+/** A section that ranks prefixes, users or clients by their load. It shows the text `empty` if there are none. */
 function ranking(title, empty) {
   const list = h("ol", { class: "ranking" });
   const update = (entries) => {
-    const most = entries[0]?.rate;
+    const most = entries[0]?.weight;
     list.replaceChildren(
-      ...(entries.length ? entries : [{ label: empty }]).map(({ label, href, rate: calls }) => {
+      ...(entries.length ? entries : [{ label: empty }]).map(({ label, href, weight, ...entry }) => {
         const bar = h("span", { class: "bar" });
-        bar.style.width = `${calls ? (calls / most) * 100 : 0}%`;
+        bar.style.width = `${weight ? (weight / most) * 100 : 0}%`;
         return h(
           "li",
           {},
           href ? h("a", { class: "mono", href }, label) : h("span", {}, label),
-          h("span", {}, calls ? rate(calls) : ""),
+          h("span", {}, weight ? loadText(entry) : ""),
           bar,
         );
       }),
@@ -215,13 +222,15 @@ function ranking(title, empty) {
 
 function busiest() {
   const prefixes = ranking("Busiest prefixes", "No requests for keys lately");
+  const users = ranking("Busiest users", "No requests lately");
   const clients = ranking("Busiest clients", "No requests lately");
   const element = h(
     "div",
     { hidden: true },
     prefixes.element,
+    users.element,
     clients.element,
-    h("p", { class: "muted time" }, "Requests a second to this member, sampled"),
+    h("p", { class: "muted time" }, "Requests and bytes of all members, sampled"),
   );
   let shown = "";
   const update = ({ busiest }) => {
@@ -232,12 +241,14 @@ function busiest() {
     element.hidden = !busiest;
     if (!busiest) return;
     prefixes.update(
-      busiest.prefixes.map(({ prefix, rate }) => {
+      busiest.prefixes.map(({ prefix, ...entry }) => {
         const key = atob(prefix);
-        return { label: name(key) || "(no folder)", href: to("keys", key), rate };
+        return { label: name(key) || "(no folder)", href: to("keys", key), ...entry };
       }),
     );
-    clients.update(busiest.clients.map(({ address, rate }) => ({ label: address, rate })));
+    users.element.hidden = !busiest.users.some(({ user }) => user);
+    users.update(busiest.users.map(({ user, ...entry }) => ({ label: user || "(no user)", ...entry })));
+    clients.update(busiest.clients.map(({ address, ...entry }) => ({ label: address, ...entry })));
   };
   return { element, update };
 }
@@ -289,8 +300,11 @@ export function open(content) {
     const led = leader ? `${leader.name} leads${term ? ` in term ${term}` : ""}` : "No leader";
     say(detail, `${led} · cluster ${status.cluster}`);
     const found = problems(status);
-    if (found.join() !== [...list.children].map((item) => item.textContent).join()) {
-      list.replaceChildren(...found.map((text) => h("li", {}, text)));
+    // Keep an open finding as it is, so that the reader can copy its commands.
+    const isRead = list.querySelector("details[open]") || list.contains(document.activeElement);
+    const shown = [...list.children].map((item) => (item.querySelector("summary") ?? item).textContent);
+    if (found.map(({ summary }) => summary).join() !== shown.join() || (!isRead && !list.matches(":hover"))) {
+      list.replaceChildren(...found.map(problemItem));
     }
   }
 

@@ -54,7 +54,7 @@ function ratesOf(member, before) {
   if (!now || !earlier || now.started !== earlier.started) return null;
   if (now.time === earlier.time) return known.rates;
   const rate = (name) => (now[name] - earlier[name]) / (now.time - earlier.time);
-  return { calls: rate("calls"), writes: rate("requests_applied") };
+  return { calls: rate("calls"), writes: rate("writes_applied") };
 }
 
 function stageOf(stage, before, after) {
@@ -76,7 +76,7 @@ function sampleOf(time, before, metrics, status) {
     return {
       time,
       calls: rate("grpc_server_started_total"),
-      writes: rate("urd_server_requests_applied_total"),
+      writes: rate("urd_server_writes_applied_total"),
       stages,
     };
   }

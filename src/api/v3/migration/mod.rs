@@ -57,6 +57,7 @@ pub(super) fn lacks_data<N: StateAccess>(node: &N, method: Method) -> bool {
         // abort.
         Method::Range
         | Method::RangeStream
+        | Method::Usage
         | Method::Txn
         | Method::Watch
         | Method::Snapshot

@@ -180,6 +180,11 @@ impl WatchHub {
     pub fn pop(&mut self, stream: usize) -> Option<WatchOutput> {
         let (output, event_count) = self.streams[stream].outbox.take(self.header)?;
         self.events_sent += event_count as u64;
+        self.streams[stream].sent_bytes += match &output {
+            WatchOutput::Short(messages) => messages.total_bytes(),
+            WatchOutput::Long(message) => message.payload_len(),
+            WatchOutput::LargeRevision(_) => 0,
+        };
         Some(output)
     }
 

@@ -4,6 +4,7 @@
 //! responses. One task of the shard reads new events for all synced watchers ([`deliver_events`]).
 
 mod catch_up;
+mod census;
 mod deliver;
 mod events;
 mod groups;
@@ -61,6 +62,8 @@ pub fn watch<N: LeaderAccess + WatchAccess>(
     reply: Box<dyn Reply>,
 ) {
     let stream_id = node.state().watchers.borrow_mut().open();
+    node.state().watchers.borrow_mut().streams[stream_id].client =
+        credentials.client.address.map(|address| address.ip());
     let mut task = StreamTask {
         node: Rc::clone(node),
         stream_id,

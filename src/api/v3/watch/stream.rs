@@ -1,6 +1,7 @@
 //! The watchers of a stream.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -97,7 +98,10 @@ pub(super) struct HubStream {
     pub(super) next_lagging_id: i64,
     /// The user of the stream's newest watcher, kept so that further watchers of that user share
     /// the allocation.
-    last_owner: Option<Arc<WatchOwner>>,
+    pub(super) last_owner: Option<Arc<WatchOwner>>,
+    pub(super) client: Option<IpAddr>,
+    /// Since the last census.
+    pub(super) sent_bytes: usize,
 }
 
 impl HubStream {

@@ -33,6 +33,7 @@ use urd_tools::tls::{ClientTls, Encryption, HTTP_2, first_cause};
 
 use super::global::Global;
 use super::methods::{Effect, Method, WATCH};
+use super::silence;
 use crate::failure::Failure;
 use crate::go;
 
@@ -192,9 +193,50 @@ impl Client {
             effect == Effect::Read,
             request,
         );
-        let response = call.await.map_err(|failure| failure_of(failure, timeout, effect))?;
-        policy.has_responded.set(true);
-        Ok(response)
+        match call.await {
+            Ok(response) => {
+                policy.has_responded.set(true);
+                Ok(response)
+            }
+            Err(failure) => Err(Box::pin(self.failure_of(failure, timeout, effect)).await),
+        }
+    }
+
+    async fn failure_of(
+        &self,
+        failed: CallFailure<CommandPolicy>,
+        timeout: Option<Duration>,
+        effect: Effect,
+    ) -> Failure {
+        let policy = &self.failover.policy;
+        match failed {
+            CallFailure::Ended(failure) => failure,
+            CallFailure::TimedOut(connection) => {
+                policy.timeout_failure(&connection.target, timeout, effect).await
+            }
+            CallFailure::Refused(status) => {
+                let code = grpc::status::Code(status.code() as u32);
+                let may_be_applied = grpc::status::leaves_outcome_open(code, status.message());
+                let warning = if may_be_applied { unknown_outcome_warning(effect) } else { "" };
+                let failure =
+                    Failure::error(policy.refusal_text(&self.endpoint(), &status).await + warning);
+                if is_transient(&status) { failure.transient() } else { failure }
+            }
+            CallFailure::Broken(endpoint, reason) => Failure::error(format!(
+                "the connection to {endpoint} broke ({reason}){}",
+                unknown_outcome_warning(effect)
+            ))
+            .transient(),
+        }
+    }
+
+    /// For requests that are not gRPC. It uses TLS if this client's first endpoint does.
+    pub(crate) fn connector(&self, endpoint: &str) -> Result<Connector, String> {
+        self.failover.policy.connector(endpoint)
+    }
+
+    pub(crate) fn advice_on_tls(&self, endpoint: &str) -> &'static str {
+        self.failover.policy.advice_on_tls(endpoint)
     }
 
     /// Opens a gRPC stream in both directions. As in etcdctl, a watch requires a member that has a
@@ -294,15 +336,52 @@ impl CommandPolicy {
         let login = log_in(connection, &name, &password);
         let timeout = Some(self.command_timeout);
         match self.timeout(timeout).limit(login).await {
-            Some(token) => token.map_err(|status| Failure::connection(error_text(&status))),
-            None => Err(timeout_failure(&connection.target, timeout, Effect::Read)),
+            Some(Ok(token)) => Ok(token),
+            Some(Err(status)) => {
+                Err(Failure::connection(self.refusal_text(&connection.target, &status).await))
+            }
+            None => Err(self.timeout_failure(&connection.target, timeout, Effect::Read).await),
         }
+    }
+
+    fn connector(&self, endpoint: &str) -> Result<Connector, String> {
+        let target = endpoint.parse::<EndpointTarget>().map_err(|error| error.to_string())?;
+        Ok(Connector::new(target.server.clone(), self.encryption(&target)?))
+    }
+
+    async fn explain_silence(&self, endpoint: &str) -> Option<String> {
+        Box::pin(silence::explain(self.connector(endpoint).ok()?)).await
+    }
+
+    async fn timeout_failure(
+        &self,
+        endpoint: &str,
+        timeout: Option<Duration>,
+        effect: Effect,
+    ) -> Failure {
+        let duration = go::GoDuration(timeout.unwrap_or_default());
+        let cause = self
+            .explain_silence(endpoint)
+            .await
+            .unwrap_or_else(|| format!("did not respond within {duration}"));
+        let warning = unknown_outcome_warning(effect);
+        Failure::error(format!("context deadline exceeded: {endpoint} {cause}{warning}"))
+            .transient()
+    }
+
+    async fn refusal_text(&self, endpoint: &str, status: &Status) -> String {
+        let text = error_text(status);
+        if text.starts_with("etcdserver: request timed out")
+            && let Some(cause) = self.explain_silence(endpoint).await
+        {
+            return format!("{text}: {endpoint} {cause}");
+        }
+        text
     }
 
     /// Connects to an endpoint, without a timeout.
     async fn open(&self, endpoint: &str) -> Result<Connection, String> {
-        let target = endpoint.parse::<EndpointTarget>().map_err(|error| error.to_string())?;
-        let connector = Connector::new(target.server.clone(), self.encryption(&target)?);
+        let connector = self.connector(endpoint)?;
         let settings = connector.endpoint(self.timing)?;
         let channel = connector.channel(settings).await;
         let channel = channel.map_err(|error| first_cause(&error))?;
@@ -331,9 +410,13 @@ impl Policy for CommandPolicy {
 
     async fn dial(&self, endpoint: &String) -> Result<Connection, Unusable<Failure>> {
         let dial_timeout = self.timing.dial_timeout;
-        let opened = tokio::time::timeout(dial_timeout, self.open(endpoint)).await;
-        let timed_out = |_| Err(format!("no response within {}", go::GoDuration(dial_timeout)));
-        opened.unwrap_or_else(timed_out).map_err(Unusable::Endpoint)
+        if let Ok(opened) = tokio::time::timeout(dial_timeout, self.open(endpoint)).await {
+            return opened.map_err(Unusable::Endpoint);
+        }
+        Err(Unusable::Endpoint(match self.explain_silence(endpoint).await {
+            Some(cause) => format!("it {cause}"),
+            None => format!("no response within {}", go::GoDuration(dial_timeout)),
+        }))
     }
 
     async fn accept(
@@ -463,38 +546,6 @@ fn parse_endpoint(endpoint: &str) -> Result<EndpointTarget, Failure> {
     endpoint.parse().map_err(|error| {
         Failure::bad_arguments(format!("endpoint {endpoint} cannot be used: {error}"))
     })
-}
-
-fn failure_of(
-    failed: CallFailure<CommandPolicy>,
-    timeout: Option<Duration>,
-    effect: Effect,
-) -> Failure {
-    match failed {
-        CallFailure::Ended(failure) => failure,
-        CallFailure::TimedOut(connection) => timeout_failure(&connection.target, timeout, effect),
-        CallFailure::Refused(status) => {
-            let code = grpc::status::Code(status.code() as u32);
-            let may_be_applied = grpc::status::leaves_outcome_open(code, status.message());
-            let warning = if may_be_applied { unknown_outcome_warning(effect) } else { "" };
-            let failure = Failure::error(error_text(&status) + warning);
-            if is_transient(&status) { failure.transient() } else { failure }
-        }
-        CallFailure::Broken(endpoint, reason) => Failure::error(format!(
-            "the connection to {endpoint} broke ({reason}){}",
-            unknown_outcome_warning(effect)
-        ))
-        .transient(),
-    }
-}
-
-fn timeout_failure(endpoint: &str, timeout: Option<Duration>, effect: Effect) -> Failure {
-    let duration = go::GoDuration(timeout.unwrap_or_default());
-    let warning = unknown_outcome_warning(effect);
-    Failure::error(format!(
-        "context deadline exceeded: {endpoint} did not respond within {duration}{warning}"
-    ))
-    .transient()
 }
 
 /// Whether a server's error may pass by itself.

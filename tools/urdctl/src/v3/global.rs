@@ -130,6 +130,20 @@ impl Global {
         password_credentials(self.user.as_ref(), self.password.as_ref(), "Password: ")
     }
 
+    /// For commands that print either JSON or a report for people.
+    pub(crate) fn wants_json(&self) -> Result<bool, Failure> {
+        match self.printer()?.format {
+            _ if self.hex => {
+                Err(Failure::bad_flag_value("this command does not support --hex; use -w json"))
+            }
+            Format::Json => Ok(true),
+            Format::Simple | Format::Table => Ok(false),
+            Format::Fields | Format::Protobuf => Err(Failure::bad_flag_value(
+                "this command supports the formats simple, table and json",
+            )),
+        }
+    }
+
     pub(crate) fn printer(&self) -> Result<Printer, Failure> {
         let format = match &self.write_out[..] {
             "simple" => Format::Simple,

@@ -36,6 +36,10 @@ pub(crate) const SCRUB: Method<urdpb::ScrubRequest, urdpb::ScrubResponse> =
     urd_method("/urdpb.Repair/Scrub", Effect::Change);
 pub(crate) const PROGRESS: Method<urdpb::ProgressRequest, urdpb::ProgressResponse> =
     urd_method("/urdpb.Repair/Progress", Effect::Read);
+pub(crate) const USAGE: Method<urdpb::UsageRequest, urdpb::UsageResponse> =
+    urd_method("/urdpb.Diagnostics/Usage", Effect::Read);
+pub(crate) const LOAD: Method<urdpb::LoadRequest, urdpb::LoadResponse> =
+    urd_method("/urdpb.Diagnostics/Load", Effect::Read);
 pub(crate) const REPAIR_HASH_KV: Method<pb::HashKvRequest, pb::HashKvResponse> =
     urd_method("/urdpb.Repair/HashKV", Effect::Read);
 

@@ -1,5 +1,4 @@
-//! The v3 command line: all commands of etcdctl 3.7, and `history`, `revert`, `scrub`, `progress`,
-//! `migrate` and `takeover`.
+//! The v3 command line: all commands of etcdctl 3.7, and Urd's own, such as `doctor`.
 //!
 //! Each command or group has a file with its arguments, calls and output. Errors have the words and
 //! exit codes of etcdctl. [`client`] is the connection, [`methods`] has the calls, [`mod@print`]
@@ -18,7 +17,9 @@ mod compaction;
 mod completion;
 mod datascale;
 mod defrag;
+mod doctor;
 mod downgrade;
+mod du;
 mod elect;
 mod endpoint;
 mod global;
@@ -44,8 +45,10 @@ mod scale;
 mod scale_lock;
 mod scrub;
 mod session;
+mod silence;
 mod snapshot;
 mod takeover;
+mod top;
 mod txn;
 mod txn_text;
 mod user;
@@ -67,7 +70,7 @@ use crate::output::print;
 /// Exit codes are those of etcdctl: 0, success; 1, a general error, such as an unreachable cluster;
 /// 2, a login, or reading or renewing a lease, failed; 3, invalid standard input; 4, invalid value
 /// of a flag; 5, interrupted; 128, wrong arguments. `member scale` ends with 6 if a later run has
-/// taken over.
+/// taken over, and `doctor` has its own codes.
 #[derive(Debug, Parser)]
 #[command(name = "urdctl", disable_version_flag = true, infer_subcommands = true)]
 struct Cli {
@@ -95,6 +98,9 @@ enum Commands {
     #[command(subcommand)]
     Alarm(alarm::AlarmCommand),
     Defrag(defrag::DefragArgs),
+    Doctor(doctor::DoctorArgs),
+    Du(du::DuArgs),
+    Top(top::TopArgs),
     Scrub(scrub::ScrubArgs),
     Progress(progress::ProgressArgs),
     /// Print the health, the status, or a hash of the data of each endpoint
@@ -107,7 +113,7 @@ enum Commands {
     #[command(subcommand, alias = "s")]
     Snapshot(snapshot::SnapshotCommand),
     /// Prepare a downgrade to an older version
-    #[command(subcommand)]
+    #[command(subcommand, alias = "do")]
     Downgrade(downgrade::DowngradeCommand),
     MakeMirror(make_mirror::MakeMirrorArgs),
     /// Migrate from a running etcd
@@ -182,6 +188,9 @@ async fn dispatch(global: &Global, command: Commands) -> Result<(), Failure> {
         Commands::Revert(args) => revert::run(global, args).await,
         Commands::Lease(command) => lease::run(global, command).await,
         Commands::Alarm(command) => alarm::run(global, command).await,
+        Commands::Doctor(args) => doctor::run(global, args).await,
+        Commands::Du(args) => du::run(global, args).await,
+        Commands::Top(args) => top::run(global, args).await,
         Commands::Scrub(args) => scrub::run(global, args).await,
         Commands::Progress(_) => progress::run(global).await,
         Commands::Defrag(args) => defrag::run(global, args).await,

@@ -57,6 +57,7 @@ pub(crate) const LIMITS: ServiceLimits = ServiceLimits {
     v2_history: 20,
     serves_profiles: false,
     console: false,
+    has_extensive_metrics: false,
 };
 
 pub(crate) struct ShardParts {
@@ -107,7 +108,8 @@ impl HostedShard {
             migration: Arc::new(Migration::new(None)),
             authenticator: Authenticator::new(Arc::new(tokens), PASSWORD_COST),
             slow_calls: Rc::new(SlowCalls::new(slow)),
-            sampler: None,
+            sampler: Rc::default(),
+            usage_scans: Cell::new(0),
             listings_in_progress: Cell::new(0),
             watchers: RefCell::new(hub),
             v2_watchers: RefCell::default(),

@@ -91,6 +91,15 @@ cases! {
         reserved_space_is_refused,
         volume_full_of_own_data,
     }
+    doctor {
+        doctor_and_disks,
+        doctor_and_histories,
+        doctor_and_lost_members,
+        doctor_and_space,
+        doctor_and_the_network,
+        doctor_and_the_setup,
+        du_and_top,
+    }
     limits {
         clients_leave_descriptors,
         costly_transactions,
@@ -243,7 +252,9 @@ fn scripts() -> impl Iterator<Item = PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cases");
     let entries = std::fs::read_dir(folder).expect("the folder of the cases");
     let paths = entries.map(|entry| entry.expect("a file of the repository").path());
-    paths.filter(|path| path.extension() == Some("sh".as_ref()) && !path.ends_with("preamble.sh"))
+    paths.filter(|path| {
+        path.extension() == Some("sh".as_ref()) && !test_name(path).ends_with("preamble")
+    })
 }
 
 fn test_name(script: &Path) -> String {

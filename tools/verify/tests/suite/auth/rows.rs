@@ -102,6 +102,8 @@ fn of(method: Method) -> Vec<DescribedRequest> {
         | Method::Scrub => Vec::new(),
         // etcd does not have this method. `urdctl::progress` tests it.
         Method::Progress => Vec::new(),
+        // etcd does not have these methods. The case `du_and_top` tests them.
+        Method::Usage | Method::Load => Vec::new(),
         // etcd has no reflection. The case `reflection` tests it.
         Method::Reflection | Method::ReflectionAlpha => Vec::new(),
         Method::HealthCheck | Method::HealthList | Method::HealthWatch => {

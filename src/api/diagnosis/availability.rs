@@ -1,0 +1,181 @@
+//! Findings about the quorum, the members and the links between them.
+
+use urd_base::diagnosis::{Check, Finding};
+use urd_base::ids::MemberId;
+use urd_proto::etcdserverpb::Member;
+use urd_store::members::has_run;
+
+use super::facts::Facts;
+use crate::member_report::REPAIRING;
+
+const LAG_ENTRIES_MAX: u64 = 1000;
+
+pub(super) fn check(facts: &Facts) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(histories(facts));
+    findings.extend(leader(facts));
+    findings.extend(facts.refusal.map(|reason| {
+        Check::Refusal
+            .finds(format!("{} refuses requests", facts.name(facts.own)))
+            .down()
+            .because([reason])
+            .run("See what the migration is waiting for", "urdctl migrate status")
+    }));
+    if facts.serving.is_starting() {
+        findings.push(startup(&facts.name(facts.own), &facts.serving.to_string()));
+    }
+    for member in &facts.details.members {
+        findings.extend(reachability(facts, member));
+        findings.extend(progress(facts, MemberId(member.id)));
+    }
+    findings
+}
+
+pub(crate) fn startup(name: &str, reason: &str) -> Finding {
+    Check::Startup
+        .finds(format!("{name} is still starting, and serves no clients yet"))
+        .because([reason])
+        .run(
+            "Restarting it will not help. Follow its log on its host; with systemd",
+            "journalctl -u urd -f",
+        )
+}
+
+fn histories(facts: &Facts) -> Option<Finding> {
+    let mut evidence: Vec<_> = facts
+        .all_conflicts()
+        .map(|(id, peer, _)| format!("{} refuses {}", facts.name(id), facts.name(peer)))
+        .collect();
+    evidence.extend(
+        facts
+            .all_conflicts()
+            .next()
+            .map(|(id, _, text)| format!("{} says: {text}", facts.name(id))),
+    );
+    evidence.extend(facts.serving.has_yielded().then(|| facts.serving.to_string()));
+    (!evidence.is_empty()).then(|| {
+        Check::History.finds("Members refuse each other, because their data have different histories")
+            .down_if(facts.serving.has_yielded() || !facts.has_leader)
+            .because(evidence)
+            .advise("Delete nothing: each side may have writes that the other lacks")
+            .run("Stop the minority, and compare its revision and keys with those of the majority", "urdutl status --data-dir DIR")
+            .advise("To keep the majority's data, replace the other members with empty ones. To keep the minority's data, follow the runbook")
+    })
+}
+
+fn leader(facts: &Facts) -> Option<Finding> {
+    let Facts { voters, connected_voters, .. } = *facts;
+    // A member that joins knows no voters until it has its first entries.
+    if facts.has_leader || voters == 0 || facts.serving.has_yielded() {
+        return None;
+    }
+    let evidence = [format!(
+        "{} reaches {connected_voters} of {voters} voting members, and a quorum is {}",
+        facts.name(facts.own),
+        facts.quorum()
+    )];
+    Some(if connected_voters < facts.quorum() {
+        Check::Quorum.finds("There is no leader, because the quorum is lost").down().because(evidence)
+            .advise("Start the missing members, or repair the network. The cluster then recovers by itself, and loses nothing")
+            .advise("Only if they are permanently gone, rebuild the cluster from a survivor with --force-new-cluster. That can lose writes, so follow the runbook")
+    } else {
+        Check::Leader.finds("There is no leader, although a quorum is connected").down().because(evidence)
+            .run("An election takes a second or two, so check again. If it lasts, look for stalled disks or CPUs", "urdctl doctor")
+    })
+}
+
+fn reachability(facts: &Facts, member: &Member) -> Option<Finding> {
+    let id = MemberId(member.id);
+    let report = &facts.details.reports.iter().find(|it| it.member == id)?.report;
+    if facts.all_conflicts().any(|(_, peer, _)| peer == id) {
+        return None;
+    }
+    let name = facts.name(id);
+    let urls = member.peer_urls.join(", ");
+    let failure =
+        |from, error: &str| format!("{} cannot reach it at {urls}: {error}", facts.name(from));
+    let mut evidence: Vec<_> = facts
+        .links_to(id)
+        .filter_map(|(from, link)| Some(failure(from, link.error.as_ref()?)))
+        .collect();
+    if let Err(error) = report {
+        if error.contains(REPAIRING) {
+            return Some(Check::Damage.finds(format!("{name} is repairing its files, and serves no clients meanwhile"))
+                .because([error]).advise("Wait for the repair, and then check its disk. Its log says what the repair is waiting for"));
+        }
+        if evidence.is_empty() {
+            evidence.push(failure(facts.own, error));
+        }
+        if facts.links_to(id).all(|(from, link)| from == facts.own || !link.is_up) {
+            return Some(absence(facts, member).because(evidence));
+        }
+    }
+    let summary = match facts.links_to(id).all(|(_, link)| link.is_up) {
+        true if report.is_ok() => format!(
+            "{name} cannot be reached at its peer URL, and works only through its own connections"
+        ),
+        _ => format!("{name} is running, but some members cannot reach it"),
+    };
+    (!evidence.is_empty()).then(|| {
+        Check::Network
+            .finds(summary)
+            .because(evidence)
+            .advise(format!("Check the firewalls, DNS and peer certificates on the way to {urls}"))
+            .run(
+                "If it has moved, record its new address",
+                format!("urdctl member update {id} --peer-urls=URL"),
+            )
+    })
+}
+
+fn absence(facts: &Facts, member: &Member) -> Finding {
+    let id = MemberId(member.id);
+    let name = facts.name(id);
+    let finding = if has_run(member) {
+        Check::Member
+            .finds(format!("{name} is down or cut off"))
+            .run(
+                "On its host, read its log and start it; with systemd",
+                "journalctl -u urd -n 50; systemctl start urd",
+            )
+            .advise("If it is already running, check the network and its peer certificate")
+    } else {
+        Check::Member
+            .finds(format!("{name} was added to the cluster, but has never started"))
+            .advise("Start it with an empty data directory and --initial-cluster-state=existing")
+    };
+    if !facts.has_leader {
+        return finding;
+    }
+    finding.run("Only if it will not come back, remove it", format!("urdctl member remove {id}"))
+}
+
+fn progress(facts: &Facts, id: MemberId) -> Option<Finding> {
+    let report = facts.report(id)?;
+    let name = facts.name(id);
+    if report.operations.iter().any(|it| it.kind == "snapshot_receive") {
+        return Some(
+            Check::Lag
+                .finds(format!("{name} is out of date until it has received a snapshot"))
+                .because([format!("it is at revision {}", report.revision)])
+                .run("Leave all members running, and follow the transfer", "urdctl progress"),
+        );
+    }
+    if let Some(reason) = report.health.as_ref().and_then(|it| it.starting.as_ref()) {
+        return (id != facts.own).then(|| startup(&name, reason));
+    }
+    // This member's report is the earliest, so that a slow response does not look like lag.
+    let references = facts.reports().filter(|(other, _)| id == facts.own || *other == facts.own);
+    let committed = references.map(|(_, it)| it.committed).max()?;
+    let entries = committed.saturating_sub(report.applied);
+    (entries > LAG_ENTRIES_MAX).then(|| {
+        Check::Lag
+            .finds(format!("{name} lags behind the cluster"))
+            .because([format!(
+                "it has not applied the last {entries} of {committed} committed entries"
+            )])
+            .advise(
+                "If the lag does not shrink, check its disk, its CPUs and its link to the leader",
+            )
+            .run("Look for a write load that you can reduce", "urdctl top")
+    })
+}

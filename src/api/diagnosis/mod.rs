@@ -1,0 +1,92 @@
+//! Finds what is wrong with the cluster, for `urdctl doctor` and the console.
+//!
+//! This file collects the [`Facts`]. The checks are pure functions of them, and a guest's facts
+//! have only what is public anyway.
+
+mod availability;
+mod facts;
+mod setup;
+mod storage;
+#[cfg(test)]
+mod tests;
+
+use urd_base::diagnosis::{DiagnosedMember, Diagnosis, Finding};
+use urd_base::ids::MemberId;
+use urd_proto::etcdserverpb::AlarmType;
+use urd_store::View;
+
+pub(crate) use self::availability::startup;
+use self::facts::{Details, Facts};
+use crate::member_report::{Reported, member_name};
+use crate::node::MaintenanceAccess;
+use crate::required_auth;
+use crate::v3::migration;
+
+/// `reports` is `None` for a guest.
+pub(crate) fn diagnose<N: MaintenanceAccess>(node: &N, reports: Option<&[Reported]>) -> Diagnosis {
+    let published = node.published();
+    let view = &published.view;
+    let identity = node.state().identity;
+    let details = reports.map(|reports| Details {
+        members: view.members().to_vec(),
+        reports: reports.to_vec(),
+        refuses_growth: published.refuses_growth,
+        revision: view.revision(),
+        compacted: view.compacted(),
+        live_keys: view.live_keys(),
+        old_versions: view.snapshot().kept_changes().saturating_sub(view.live_keys()),
+    });
+    let lacks_auth = required_auth::is_unmet(node) && !published.serving.is_starting();
+    let facts = Facts {
+        own: identity.member,
+        has_leader: published.leader.is_some(),
+        serving: published.serving,
+        voters: view.members().voter_ids().count(),
+        connected_voters: connected_voters(node, view, reports.unwrap_or_default()),
+        conflicts: node.upkeep().conflicts(),
+        alarms: view.alarms(AlarmType::None),
+        refusal: migration::why_incomplete(node).or(lacks_auth.then_some(required_auth::REASON)),
+        is_disk_full: published.is_disk_full,
+        is_damaged: node.state().scrubs.get().damage.is_some(),
+        details: details.unwrap_or_default(),
+    };
+    let members = facts.details.members.iter().map(|member| DiagnosedMember {
+        id: MemberId(member.id).to_string(),
+        name: member_name(member),
+        client_urls: member.client_urls.clone(),
+        is_leader: published.leader == Some(MemberId(member.id)),
+    });
+    Diagnosis {
+        cluster: identity.cluster.to_string(),
+        member: identity.member.to_string(),
+        has_leader: facts.has_leader,
+        is_complete: reports.is_some(),
+        members: members.collect(),
+        findings: findings(&facts),
+        notes: if reports.is_some() { setup::notes(&facts) } else { Vec::new() },
+    }
+}
+
+fn findings(facts: &Facts) -> Vec<Finding> {
+    let mut findings =
+        [availability::check(facts), storage::check(facts), setup::check(facts)].concat();
+    findings.sort_by_key(|finding| finding.severity);
+    findings
+}
+
+/// Includes this member. A missing report shows the loss of a voter sooner than its connection does.
+pub(crate) fn connected_voters<N: MaintenanceAccess>(
+    node: &N,
+    view: &View,
+    reports: &[Reported],
+) -> usize {
+    let traffic = node.upkeep().peer_traffic();
+    let is_connected = |id: &MemberId| match reports.iter().find(|it| it.member == *id) {
+        Some(reported) => reported.report.is_ok(),
+        None => {
+            *id == node.state().identity.member
+                || traffic.iter().any(|peer| peer.member == *id && peer.is_active)
+        }
+    };
+    view.members().voter_ids().filter(is_connected).count()
+}

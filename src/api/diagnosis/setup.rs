@@ -1,0 +1,158 @@
+//! Findings about versions, settings, certificates, clocks and backups.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use urd_base::diagnosis::{Check, Finding};
+use urd_base::ids::MemberId;
+
+use super::facts::{DAY_SECONDS, Facts, in_words, seconds_since, uptime_seconds};
+use crate::member_report::{CLOCK_OFFSET_MAX, MemberReport};
+
+/// This limit and the next are those of the bundled alerts.
+const CERTIFICATE_WARNING_SECONDS: i64 = 14 * DAY_SECONDS;
+const ARCHIVE_DELAY_SECONDS_MAX: u64 = 900;
+/// A daily job may be late.
+const BACKUP_AGE_SECONDS_MAX: i64 = 2 * DAY_SECONDS;
+
+pub(super) fn check(facts: &Facts) -> Vec<Finding> {
+    let checks = [versions, certificates, clocks, archives, snapshots];
+    checks.iter().filter_map(|check| check(facts)).chain(settings(facts)).collect()
+}
+
+/// One line for each value, if there are several.
+fn differences<'a>(
+    facts: &Facts,
+    values: impl Iterator<Item = (MemberId, &'a String)>,
+) -> Option<Vec<String>> {
+    let mut members = BTreeMap::<_, Vec<_>>::new();
+    values.for_each(|(id, value)| members.entry(value).or_default().push(id));
+    let line = |(value, ids)| format!("{value} on {}", facts.names(ids));
+    (members.len() > 1).then(|| members.into_iter().map(line).collect())
+}
+
+fn versions(facts: &Facts) -> Option<Finding> {
+    Some(
+        Check::Version
+            .finds("The members run different versions of Urd")
+            .because(differences(facts, facts.reports().map(|(id, it)| (id, &it.version)))?)
+            .advise("Finish the upgrade or roll it back, restarting one member at a time"),
+    )
+}
+
+fn settings(facts: &Facts) -> impl Iterator<Item = Finding> {
+    let flags: BTreeSet<_> = facts.health().flat_map(|(_, it)| it.settings.keys()).collect();
+    flags.into_iter().filter_map(|flag| {
+        let values = facts.health().filter_map(|(id, it)| Some((id, it.settings.get(flag)?)));
+        Some(
+            Check::Settings
+                .finds(format!("The members have different values of --{flag}"))
+                .because(differences(facts, values)?)
+                .advise(format!("Give all members the same --{flag}, restarting one at a time")),
+        )
+    })
+}
+
+fn certificates(facts: &Facts) -> Option<Finding> {
+    let mut evidence = Vec::new();
+    let mut summary = "A certificate expires within two weeks";
+    for (id, report) in facts.reports() {
+        for (file, expiry) in report.health.iter().flat_map(|it| &it.certificates) {
+            let overdue = seconds_since(report, *expiry);
+            let time = in_words(Duration::from_secs(overdue.unsigned_abs()));
+            if overdue > 0 {
+                summary = "A certificate has expired, so new connections that need it fail";
+                evidence.push(format!("{file} on {} expired {time} ago", facts.name(id)));
+            } else if overdue > -CERTIFICATE_WARNING_SECONDS {
+                evidence.push(format!("{file} on {} expires in {time}", facts.name(id)));
+            }
+        }
+    }
+    (!evidence.is_empty()).then(|| {
+        Check::Certificate.finds(summary).because(evidence)
+            .advise("Replace the file with a renewed certificate. The member reloads it within seconds, without a restart")
+    })
+}
+
+fn clocks(facts: &Facts) -> Option<Finding> {
+    let evidence = facts.details.reports.iter().filter_map(|it| {
+        let offset = Duration::from_nanos(it.clock_offset.unsigned_abs());
+        let direction = if it.clock_offset > 0 { "ahead of" } else { "behind" };
+        (offset > CLOCK_OFFSET_MAX).then(|| {
+            format!(
+                "{} is {} {direction} {}",
+                facts.name(it.member),
+                in_words(offset),
+                facts.name(facts.own)
+            )
+        })
+    });
+    let finding = Check::Clock
+        .finds("The members' clocks differ, which affects certificates, JWTs, v2 TTLs and archives")
+        .because(evidence)
+        .run("Turn on time synchronization on each host; with systemd", "timedatectl set-ntp true");
+    (!finding.evidence.is_empty()).then_some(finding)
+}
+
+fn archives(facts: &Facts) -> Option<Finding> {
+    let evidence = facts.reports().filter_map(|(id, report)| {
+        let upkeep = report.upkeep.filter(|it| it.has_archive)?;
+        if upkeep.is_archive_failing {
+            return Some(format!(
+                "{} cannot write its archive, which ends at revision {}",
+                facts.name(id),
+                upkeep.archived_revision
+            ));
+        }
+        let delay =
+            upkeep.archive_age.saturating_sub(report.health.as_ref()?.archive_interval_seconds);
+        let age = in_words(Duration::from_secs(upkeep.archive_age));
+        (delay > ARCHIVE_DELAY_SECONDS_MAX)
+            .then(|| format!("the archive of {} lacks the last {age}", facts.name(id)))
+    });
+    let finding = Check::Backup.finds("The backup archive is not up to date").because(evidence)
+        .advise("Read that member's log, and repair the directory or the bucket. Archiving resumes by itself")
+        .run("Meanwhile, save a snapshot", "urdctl snapshot save backup.db");
+    (!finding.evidence.is_empty()).then_some(finding)
+}
+
+fn has_backup(facts: &Facts) -> bool {
+    facts.reports().any(|(_, report)| {
+        report.upkeep.is_some_and(|it| it.has_archive)
+            || report
+                .health
+                .as_ref()
+                .is_some_and(|it| seconds_since(report, it.backed_up_at) < BACKUP_AGE_SECONDS_MAX)
+    })
+}
+
+/// A member forgets its clients' snapshots when it restarts.
+fn would_know_of_backup(facts: &Facts) -> bool {
+    let remembers =
+        |it: &MemberReport| it.health.is_some() && uptime_seconds(it) >= BACKUP_AGE_SECONDS_MAX;
+    let reports = &facts.details.reports;
+    !reports.is_empty() && reports.iter().all(|it| it.report.as_ref().is_ok_and(remembers))
+}
+
+fn snapshots(facts: &Facts) -> Option<Finding> {
+    (!has_backup(facts) && would_know_of_backup(facts)).then(|| {
+        Check::Backup.finds("The cluster has no recent backup")
+            .because(["no member has an archive, and no client has saved a snapshot for two days"])
+            .run("Save a snapshot now, and then set --archive-url or schedule this command", "urdctl snapshot save backup.db")
+            .advise("If you back up in another way, such as volume snapshots, pass --ignore=backup to urdctl doctor")
+    })
+}
+
+/// What could not be checked.
+pub(super) fn notes(facts: &Facts) -> Vec<String> {
+    let older = facts.reports().filter(|(_, it)| it.health.is_none());
+    let mut notes: Vec<_> = older
+        .map(|(id, it)| {
+            format!("{} runs Urd {}, which supports only some checks", facts.name(id), it.version)
+        })
+        .collect();
+    if !has_backup(facts) && !would_know_of_backup(facts) {
+        notes.push("No backup is known: there is no archive, and members forget saved snapshots when they restart".to_owned());
+    }
+    notes
+}

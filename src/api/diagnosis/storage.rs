@@ -1,0 +1,164 @@
+//! Findings about disks, alarms and the quota.
+
+use std::time::Duration;
+
+use urd_base::diagnosis::{Check, Finding};
+use urd_base::ids::{MemberId, Revision};
+use urd_base::size::show_size;
+use urd_proto::etcdserverpb::AlarmType;
+
+use super::facts::{DAY_SECONDS, Facts, in_words, seconds_since, uptime_seconds};
+use crate::member_report::MemberReport;
+
+const STALLED_WRITE_MS: u64 = 2000;
+const QUOTA_WARNING_PERCENT: u64 = 80;
+/// Old versions are worth a finding from this number on, or from this share of the quota.
+const OLD_VERSIONS_MAX: u64 = 100_000;
+const UNCOMPACTED_PERCENT: u64 = 25;
+
+pub(super) fn check(facts: &Facts) -> Vec<Finding> {
+    let checks = [full_disks, slow_disks, damage, corruption, quota, compaction];
+    checks.iter().filter_map(|check| check(facts)).collect()
+}
+
+/// The names of the members with a fault, if there are any. A guest learns only of this member's.
+fn affected(
+    facts: &Facts,
+    is_own_affected: bool,
+    is_affected: fn(&MemberReport) -> bool,
+) -> Option<String> {
+    let reported = facts.reports().filter(|(_, it)| is_affected(it)).map(|(id, _)| id);
+    Some(facts.names(reported.chain(is_own_affected.then_some(facts.own))))
+        .filter(|it| !it.is_empty())
+}
+
+fn full_disks(facts: &Facts) -> Option<Finding> {
+    let names = affected(facts, facts.is_disk_full, |it| it.is_disk_full)?;
+    let is_down = facts.details.refuses_growth;
+    Some(Check::FullDisk.finds(format!("The disk of {names} is full")).down_if(is_down)
+        .because(["there is no space for the log or for the next checkpoint"])
+        .because(is_down.then_some("no majority has space, so requests that add data fail"))
+        .advise("Enlarge the volume, or delete other files on it, but none in the data directory. No restart is needed")
+        .run("If Urd's own data fill it, see what you can delete or compact", "urdctl du"))
+}
+
+fn slow_disks(facts: &Facts) -> Option<Finding> {
+    let stalled = facts.health().filter(|(_, it)| it.pending_write_ms >= STALLED_WRITE_MS);
+    let slow = facts.health().flat_map(|(_, it)| &it.slow_disks).map(|id| MemberId(*id));
+    // To the leader, a member that is down can look slow.
+    let slow = slow.filter(|id| facts.report(*id).is_some());
+    let names = facts.names(stalled.clone().map(|(id, _)| id).chain(slow.clone()));
+    if names.is_empty() {
+        return None;
+    }
+    let stalled_voters = stalled.clone().filter(|(id, _)| facts.is_voter(*id)).count();
+    let slow = Some(facts.names(slow)).filter(|it| !it.is_empty());
+    Some(Check::SlowDisk.finds(format!("The disk of {names} is slow or stalled"))
+        .down_if(stalled_voters > 0 && facts.connected_voters < facts.quorum() + stalled_voters)
+        .because(stalled.map(|(id, it)| {
+            format!("{} has been waiting {} for a write", facts.name(id), in_words(Duration::from_millis(it.pending_write_ms)))
+        }))
+        .because(slow.map(|names| format!("most writes of {names} take longer than --heartbeat-interval")))
+        .run("On that host, look for a saturated or failing device", "iostat -x 1 5; dmesg | tail")
+        .advise("Stop other users of the disk, thaw a frozen file system, or move the data to a faster SSD"))
+}
+
+fn damage(facts: &Facts) -> Option<Finding> {
+    let names = affected(facts, facts.is_damaged, |it| !it.damage.is_empty())?;
+    Some(Check::Damage.finds(format!("The files of {names} are damaged"))
+        .because(["a scrub or a read has found damage; the member's log names the file"])
+        .advise("Keep all other members running. It repairs itself once the cluster can do without it")
+        .run("Afterwards, verify all members, and check that host's disk and memory", "urdctl scrub --cluster"))
+}
+
+fn alarm(facts: &Facts, kind: AlarmType) -> Option<String> {
+    let members = facts.alarms.iter().filter(|it| it.alarm() == kind);
+    let names = facts.names(members.map(|it| MemberId(it.member_id)));
+    (!names.is_empty()).then(|| format!("the {} alarm is raised for {names}", kind.as_str_name()))
+}
+
+fn corruption(facts: &Facts) -> Option<Finding> {
+    Some(
+        Check::Corruption
+            .finds("The cluster refuses writes, because the members' data may differ")
+            .down()
+            .because([alarm(facts, AlarmType::Corrupt)?])
+            .run("Compare the members, and replace those that differ", "urdctl scrub --cluster")
+            .run("Once they all agree, accept writes again", "urdctl alarm disarm"),
+    )
+}
+
+fn quota_percent(report: &MemberReport) -> Option<u64> {
+    report.bytes_in_use.saturating_mul(100).checked_div(report.quota_bytes.try_into().ok()?)
+}
+
+fn quota(facts: &Facts) -> Option<Finding> {
+    let alarm = alarm(facts, AlarmType::Nospace);
+    let is_full = alarm.is_some();
+    let fullest = facts
+        .reports()
+        .filter_map(|(id, it)| Some((quota_percent(it)?, id, it)))
+        .max_by_key(|it| it.0);
+    if !is_full && fullest?.0 < QUOTA_WARNING_PERCENT {
+        return None;
+    }
+    let summary = if is_full {
+        "The cluster refuses writes, because the space quota was exceeded"
+    } else {
+        "The space quota is nearly used up"
+    };
+    let finding = Check::Quota
+        .finds(summary)
+        .down_if(is_full)
+        .because(alarm)
+        .because(fullest.map(|(percent, id, it)| {
+            format!(
+                "{} uses {} of {} ({percent} %)",
+                facts.name(id),
+                show_size(it.bytes_in_use),
+                show_size(it.quota_bytes.unsigned_abs())
+            )
+        }))
+        .run("See which keys take the space", "urdctl du")
+        .run("See who writes them, and stop that client if it misbehaves", "urdctl top");
+    let finding = advise_compaction(facts, finding).advise("If live keys take the space, delete some and compact, or raise --quota-backend-bytes on all members");
+    Some(if is_full { finding.run("Accept writes again", "urdctl alarm disarm") } else { finding })
+}
+
+fn advise_compaction(facts: &Facts, finding: Finding) -> Finding {
+    let details = &facts.details;
+    if details.revision <= details.compacted || details.old_versions == 0 {
+        return finding;
+    }
+    finding
+        .because([format!(
+            "current keys: {}; old versions: {}",
+            details.live_keys, details.old_versions
+        )])
+        .run(
+            "Free the history. This permanently discards all old versions",
+            format!("urdctl compaction {} --physical --command-timeout=5m", details.revision),
+        )
+}
+
+/// Clients such as Kubernetes compact by themselves, so the flag alone proves nothing.
+fn compaction(facts: &Facts) -> Option<Finding> {
+    let details = &facts.details;
+    let report = facts.report(facts.own)?;
+    let is_automatic = facts
+        .health()
+        .any(|(_, it)| it.settings.get("auto-compaction-retention").is_some_and(|it| it != "0"));
+    let is_much = details.old_versions >= OLD_VERSIONS_MAX
+        || quota_percent(report) >= Some(UNCOMPACTED_PERCENT);
+    let idle_seconds =
+        seconds_since(report, report.health.as_ref()?.compacted_at).min(uptime_seconds(report));
+    let is_recent = details.compacted > Revision(0) && idle_seconds < DAY_SECONDS;
+    if is_automatic || is_recent || !is_much || details.old_versions <= details.live_keys {
+        return None;
+    }
+    let finding = Check::Compaction
+        .finds("Nothing compacts the history, so the data keep growing")
+        .because(["no member compacts automatically, and no client has compacted in the last day"])
+        .advise("Restart the members one at a time with --auto-compaction-retention=1h");
+    Some(if quota(facts).is_some() { finding } else { advise_compaction(facts, finding) })
+}

@@ -1,0 +1,94 @@
+//! Findings that take days or an unusual load to stage. The `doctor` cases stage the others.
+
+use urd_base::diagnosis::Severity;
+use urd_base::ids::{MemberId, Revision};
+use urd_member::serving::ServingState;
+use urd_proto::etcdserverpb::Member;
+
+use super::facts::{DAY_SECONDS, Details, Facts};
+use super::findings;
+use crate::member_report::{HealthReport, MemberReport, Reported};
+
+const NOW: i64 = 100 * DAY_SECONDS;
+
+/// Three members that have run for long, with a recent backup.
+fn healthy() -> Facts {
+    let health = Some(HealthReport { backed_up_at: NOW, ..Default::default() });
+    let report = MemberReport {
+        time: NOW * 1_000_000_000,
+        committed: 9000,
+        applied: 9000,
+        health,
+        ..Default::default()
+    };
+    let details = Details {
+        members: (0..3)
+            .map(|id| Member { id, name: format!("m{id}"), ..Default::default() })
+            .collect(),
+        reports: (0..3).map(|id| Reported::own(MemberId(id), report.clone())).collect(),
+        ..Default::default()
+    };
+    Facts {
+        has_leader: true,
+        serving: ServingState::Serving,
+        voters: 3,
+        connected_voters: 3,
+        details,
+        ..Default::default()
+    }
+}
+
+fn report(facts: &mut Facts, nth: usize) -> &mut MemberReport {
+    facts.details.reports[nth].report.as_mut().unwrap()
+}
+
+fn health(facts: &mut Facts, nth: usize) -> &mut HealthReport {
+    report(facts, nth).health.as_mut().unwrap()
+}
+
+fn checks(facts: &Facts) -> String {
+    findings(facts).into_iter().map(|it| it.check).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn a_backup_is_missing_only_if_every_member_would_remember_one() {
+    let mut facts = healthy();
+    for nth in 0..3 {
+        assert_eq!(checks(&facts), "");
+        health(&mut facts, nth).backed_up_at = NOW - 3 * DAY_SECONDS;
+    }
+    assert_eq!(checks(&facts), "backup");
+    report(&mut facts, 1).started = (NOW - DAY_SECONDS) * 1_000_000_000;
+    assert_eq!(checks(&facts), "");
+}
+
+#[test]
+fn compactions_by_a_client_count_for_a_day() {
+    let mut facts = healthy();
+    facts.details.old_versions = 1_000_000;
+    facts.details.compacted = Revision(5);
+    assert_eq!(checks(&facts), "compaction");
+    health(&mut facts, 0).compacted_at = NOW - 300;
+    assert_eq!(checks(&facts), "");
+}
+
+#[test]
+fn lag_is_found_at_any_member() {
+    for nth in 0..3 {
+        let mut facts = healthy();
+        report(&mut facts, nth).applied = 8500;
+        assert_eq!(checks(&facts), "");
+        report(&mut facts, nth).applied = 10;
+        report(&mut facts, nth).committed = 10;
+        assert_eq!(findings(&facts)[0].summary, format!("m{nth} lags behind the cluster"));
+    }
+}
+
+#[test]
+fn the_cluster_is_down_once_no_quorum_can_write() {
+    let mut facts = healthy();
+    for (nth, severity) in [Severity::Degraded, Severity::Down].into_iter().enumerate() {
+        health(&mut facts, nth).pending_write_ms = 9000;
+        assert_eq!(findings(&facts)[0].severity, severity);
+    }
+}

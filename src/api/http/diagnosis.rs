@@ -1,0 +1,95 @@
+//! `/diagnosis`, which `urdctl doctor` reads.
+//!
+//! It is plain HTTP because a starting member holds back gRPC connections. A login needs a leader,
+//! so the request may carry a password, which this member checks against its own copy of the users.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use http::{Method, Request, Response, StatusCode, header};
+use serde_json::{Value, json};
+use urd_base::error::Rejected;
+use urd_rpc::call::ClientInfo;
+use urd_rpc::responses::{self, method_not_allowed};
+use urd_rpc::scope::Scope;
+use urd_rpc::status::Status;
+
+use super::user::{identify, parse_basic_auth};
+use crate::diagnosis::diagnose;
+use crate::member_report::Reported;
+use crate::node::{ApiNode, fresh_reports};
+use crate::{required_auth, v3};
+
+/// With `?brief`, responds at once with what a guest may see. `?bundle` adds the raw facts.
+pub(super) async fn serve<N: ApiNode>(
+    node: &Rc<N>,
+    scope: Scope,
+    client: &Rc<ClientInfo>,
+    request: &Request<Bytes>,
+) -> Response<Bytes> {
+    if request.method() != Method::GET {
+        return method_not_allowed("GET");
+    }
+    let query = request.uri().query();
+    let reports = match scope {
+        Scope::Metrics => Err("a metrics address shows no more; use a client address".to_owned()),
+        _ if query == Some("brief") => Err("the request was brief".to_owned()),
+        _ => permitted_reports(node, client, request).await,
+    };
+    let mut diagnosis = diagnose(&**node, reports.as_deref().ok());
+    diagnosis.notes.extend(
+        reports
+            .as_ref()
+            .err()
+            .map(|reason| format!("Only this member's public state was checked: {reason}")),
+    );
+    let mut document = json!(diagnosis);
+    if let (Some("bundle"), Ok(reports)) = (query, &reports) {
+        let reports =
+            reports.iter().map(|it| (it.member.to_string(), json!(it.report.as_ref().ok())));
+        document["reports"] = reports.collect::<Value>();
+        document["metrics"] =
+            node.upkeep().metrics(node.state()).lines().filter(|it| !it.starts_with('#')).collect();
+    }
+    responses::json(StatusCode::OK, document.to_string())
+}
+
+/// As in the console, any user may see the members. The error says why this caller may not.
+async fn permitted_reports<N: ApiNode>(
+    node: &Rc<N>,
+    client: &Rc<ClientInfo>,
+    request: &Request<Bytes>,
+) -> Result<Vec<Reported>, String> {
+    const NO_USERS: &str = "it does not have the cluster's users yet";
+    let to_text = |status: Status| status.message.into_owned();
+    if v3::migration::awaits_etcd_users(&**node) || required_auth::is_unmet(&**node) {
+        return Err(NO_USERS.to_owned());
+    }
+    let needs_login = node.is_auth_enabled();
+    if needs_login && identify(node, client, request).await.map_err(to_text)?.is_none() {
+        let authorization = request
+            .headers()
+            .get(header::AUTHORIZATION)
+            .ok_or("log in with --user to check the whole cluster")?;
+        let user = parse_basic_auth(authorization.as_bytes()).map(|(user, _)| user);
+        v3::log_refusal(
+            &**node,
+            urd_rpc::Method::Authenticate,
+            client,
+            user.as_deref(),
+            &Rejected::AuthFailed.into(),
+        );
+        return Err("it has rejected the password or the token".to_owned());
+    }
+    let reports = fresh_reports(&**node).await.map_err(to_text)?;
+    // A member that has not caught up may have missed that authentication was enabled.
+    let may_have_auth = |it: &Reported| {
+        it.report
+            .as_ref()
+            .is_ok_and(|it| it.health.as_ref().map_or(node.is_starting(), |it| it.is_auth_enabled))
+    };
+    if !needs_login && reports.iter().any(may_have_auth) {
+        return Err(NO_USERS.to_owned());
+    }
+    Ok(reports.to_vec())
+}

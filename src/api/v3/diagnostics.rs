@@ -1,0 +1,72 @@
+//! `urdpb.Diagnostics`, which `urdctl du` and `urdctl top` call.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use urd_base::error::Unavailable;
+use urd_base::limits;
+use urd_proto::etcdserverpb::RangeRequest;
+use urd_proto::keys::prefix_end;
+use urd_proto::urdpb::{LoadRequest, LoadResponse, UsageRequest};
+use urd_rpc::encoded::Encoded;
+use urd_rpc::reply::{Reply, unless_cancelled};
+use urd_rpc::status::{Code, Status};
+use urd_store::usage::UsageScan;
+
+use super::answers::respond_in_task;
+use super::kv::check_range_permission;
+use super::maintenance::run_in_turns;
+use super::requests::decode;
+use crate::member_report::{self, member_name};
+use crate::node::{MaintenanceAccess, Tasks, fresh_reports};
+
+/// For each shard. The rankings of one scan can take several megabytes.
+const USAGE_SCANS_MAX: usize = 4;
+
+pub(super) fn usage<N: Tasks>(node: &Rc<N>, message: Bytes, reply: Box<dyn Reply>) {
+    respond_in_task(node, reply, async move |node, reply| {
+        let request: UsageRequest = decode(&message)?;
+        let view = node.published().view.clone();
+        let key = request.prefix.clone().max(Bytes::from_static(&[0]));
+        let range =
+            RangeRequest { key, range_end: prefix_end(&request.prefix), ..Default::default() };
+        check_range_permission(&view, reply, &range)?;
+        if !(1..=limits::USAGE_ROWS_MAX).contains(&request.limit) {
+            let text = format!("urd: the limit must be from 1 to {}", limits::USAGE_ROWS_MAX);
+            return Err(Status::new(Code::InvalidArgument, text));
+        }
+        let scans = &node.state().usage_scans;
+        if scans.get() >= USAGE_SCANS_MAX || reply.congested() {
+            return Err(Unavailable::TooManyRequests.into());
+        }
+        let mut scan = UsageScan::new(view, request);
+        let step = move || scan.step(limits::HASH_SLICE_BYTES);
+        scans.update(|count| count + 1);
+        let usage =
+            unless_cancelled(reply, run_in_turns(&**node, &reply.scheduler_share(), step)).await;
+        scans.update(|count| count - 1);
+        Ok(Encoded::new(&usage?))
+    });
+}
+
+pub(super) fn load<N: MaintenanceAccess>(node: &Rc<N>, message: Bytes, reply: Box<dyn Reply>) {
+    respond_in_task(node, reply, async move |node, reply| {
+        let LoadRequest {} = decode(&message)?;
+        node.upkeep().request_load();
+        let reports = unless_cancelled(reply, fresh_reports(&**node)).await?;
+        let published = node.published();
+        let missing = reports.iter().filter_map(|reported| {
+            let reason = match &reported.report {
+                Ok(report) if report.load.is_some() => return None,
+                Ok(report) => format!("Urd {} does not report its load", report.version),
+                Err(error) => error.clone(),
+            };
+            Some(format!(
+                "{}: {reason}",
+                member_name(published.view.members().get(reported.member)?)
+            ))
+        });
+        let load = Some(member_report::cluster_load(&reports));
+        Ok(Encoded::new(&LoadResponse { load, missing: missing.collect() }))
+    });
+}

@@ -1,0 +1,38 @@
+//! The flags that `urdctl doctor` compares between members.
+
+use std::collections::BTreeMap;
+
+use urd_base::go::GoDuration;
+
+use crate::auth::TokenOptions;
+use crate::{AutoCompaction, Config};
+
+impl Config {
+    /// The flags with which the cluster would behave differently after a failover, or at another
+    /// endpoint. None is secret.
+    pub fn cluster_wide_flags(&self) -> BTreeMap<String, String> {
+        let retention = match self.auto_compaction {
+            AutoCompaction::Off => "0".to_owned(),
+            AutoCompaction::Periodic(time) => GoDuration(time).to_string(),
+            AutoCompaction::Revision(count) => format!("{count} revisions"),
+        };
+        let tokens = match self.auth.tokens {
+            TokenOptions::None => "none",
+            TokenOptions::Simple { .. } => "simple",
+            TokenOptions::Jwt(_) => "jwt",
+        };
+        let flags = [
+            ("auth-token", tokens.to_owned()),
+            ("auto-compaction-retention", retention),
+            ("election-timeout", self.election_timeout.as_millis().to_string()),
+            ("enable-v2", self.enable_v2.to_string()),
+            ("heartbeat-interval", self.heartbeat_interval.as_millis().to_string()),
+            ("max-request-bytes", self.max_request_bytes.to_string()),
+            ("max-txn-ops", self.max_txn_ops.to_string()),
+            ("pre-vote", self.pre_vote.to_string()),
+            ("quota-backend-bytes", self.quota_bytes.to_string()),
+            ("strict-reconfig-check", self.strict_reconfig_check.to_string()),
+        ];
+        flags.into_iter().map(|(flag, value)| (flag.to_owned(), value)).collect()
+    }
+}

@@ -1,0 +1,104 @@
+//! A diagnosis as text, with commands that are ready to paste.
+
+use serde::Serialize;
+use urd_base::diagnosis::{Diagnosis, Severity};
+
+use crate::options;
+use crate::v3::global::Global;
+
+/// The numbers are the exit codes, as for Nagios plugins.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Health {
+    Healthy = 0,
+    Degraded = 1,
+    Down = 2,
+    Unknown = 3,
+}
+
+impl Health {
+    pub(super) fn of(diagnosis: &Diagnosis) -> Self {
+        match diagnosis.findings.iter().map(|it| it.severity).min() {
+            Some(Severity::Down) => Self::Down,
+            Some(Severity::Degraded) => Self::Degraded,
+            None if diagnosis.is_complete => Self::Healthy,
+            None => Self::Unknown,
+        }
+    }
+}
+
+pub(super) fn text(diagnosis: &Diagnosis) -> String {
+    let mut lines = vec![match Health::of(diagnosis) {
+        Health::Healthy => "The cluster is healthy.".to_owned(),
+        Health::Degraded => "The cluster is degraded.".to_owned(),
+        Health::Down => "The cluster is down, as far as these endpoints show.".to_owned(),
+        Health::Unknown => "The health of the cluster is unknown.".to_owned(),
+    }];
+    let mut members: Vec<_> = diagnosis
+        .members
+        .iter()
+        .map(|it| it.name.clone() + if it.is_leader { " (leader)" } else { "" })
+        .collect();
+    members.sort();
+    lines.extend((!members.is_empty()).then(|| format!("Members: {}", members.join(", "))));
+    for finding in &diagnosis.findings {
+        let severity = if finding.severity == Severity::Down { "DOWN" } else { "DEGRADED" };
+        lines.extend([
+            String::new(),
+            format!("{severity} [{}] {}.", finding.check, finding.summary),
+        ]);
+        lines.extend(finding.evidence.iter().map(|it| format!("  - {it}")));
+        for (number, step) in (1..).zip(&finding.steps) {
+            lines.push(format!(
+                "  {number}. {}{}",
+                step.text,
+                if step.command.is_some() { ':' } else { '.' }
+            ));
+            lines.extend(step.command.iter().map(|it| format!("       {it}")));
+        }
+        lines.push(format!("  Runbook: {}", finding.page));
+    }
+    lines.extend(diagnosis.notes.iter().flat_map(|it| [String::new(), format!("Note: {it}.")]));
+    // Names and errors come from other machines.
+    lines.iter().map(|line| line.replace(char::is_control, "\u{fffd}") + "\n").collect()
+}
+
+/// Gives the suggested `urdctl` commands the connection flags of this one, without any password.
+pub(super) fn add_connection_flags(diagnosis: &mut Diagnosis, global: &Global, endpoint: &str) {
+    let variables = options::environment();
+    let variable = |flag: &str| {
+        variables.get(&format!("ETCDCTL_{}", flag.to_uppercase())).filter(|it| !it.is_empty())
+    };
+    let user = global.user.as_ref().and_then(|it| it.reveal().split(':').next());
+    let mut flags = String::new();
+    for (flag, value) in [
+        ("endpoints", Some(endpoint).filter(|it| *it != "127.0.0.1:2379")),
+        ("cacert", global.cacert.as_deref()),
+        ("cert", global.cert.as_deref()),
+        ("key", global.key.as_deref()),
+        ("user", user),
+    ] {
+        // A flag conflicts with its variable.
+        if let (Some(value), None) = (value, variable(flag)) {
+            flags += &format!(" --{flag}={}", shell_word(value));
+        }
+    }
+    let assignment = match variable("endpoints") {
+        Some(list) if list.split(',').next() != Some(endpoint) => {
+            format!("ETCDCTL_ENDPOINTS={} ", shell_word(endpoint))
+        }
+        _ => String::new(),
+    };
+    let steps = diagnosis.findings.iter_mut().flat_map(|it| &mut it.steps);
+    for command in steps.filter_map(|it| it.command.as_mut()).filter(|it| it.starts_with("urdctl "))
+    {
+        *command = format!("{assignment}{command}{flags}");
+    }
+}
+
+fn shell_word(text: &str) -> String {
+    if text.chars().all(|it| it.is_ascii_alphanumeric() || "-_./:@".contains(it)) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}

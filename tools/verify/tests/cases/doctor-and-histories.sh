@@ -1,0 +1,18 @@
+#!/bin/bash
+# Two members lose their disks and form an empty cluster, while the third is down.
+. "$(dirname "$0")/doctor-preamble.sh"
+up 012
+is_cured
+end_members KILL 0 1 2
+rm -r m1 m2
+up 12
+eventually are_ready 1 2 || wrong "two of three form no cluster"
+up 0
+finds 1 'different histories' 'm1 refuses m0' 'Delete nothing'
+ETCDCTL_USER= finds 2 'different histories'
+end_members TERM 0
+urdutl status --data-dir m0 | grep -q revision || wrong "urdutl shows no revision"
+mv m0 kept
+up 0 --auto-rejoin
+is_cured
+right

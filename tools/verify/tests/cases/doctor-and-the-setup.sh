@@ -1,0 +1,25 @@
+#!/bin/bash
+# One member has an older release, another flag, a certificate near its end, and a wrong clock.
+. "$(dirname "$0")/doctor-preamble.sh"
+up 01
+URD=$URD_THIRD_RELEASE up 2
+finds 1 'different versions' '0.3.0 on m2'
+
+restart 2 --max-txn-ops=500
+finds 1 'different values of --max-txn-ops' '128 on m0, m1' '500 on m2'
+eventually urdctl doctor --ignore=settings >/dev/null || wrong "--ignore has no effect"
+restart 2
+is_cured
+
+issue 1 5
+finds 1 'm1.crt on m1 expires in [45] days'
+issue 1 365
+is_cured
+
+library=$(faketime now printenv LD_PRELOAD) || untried "it needs faketime"
+end_members TERM 2
+LD_PRELOAD=$library FAKETIME=+330 DONT_FAKE_MONOTONIC=1 FAKETIME_DISABLE_SHM=1 up 2
+finds 1 'm2 is 5 minutes ahead of m0'
+restart 2
+is_cured
+right

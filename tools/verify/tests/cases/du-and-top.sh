@@ -1,0 +1,33 @@
+#!/bin/bash
+# `du` and `top` name a key and its writer, escape what they print, and respect permissions.
+. "$(dirname "$0")/doctor-preamble.sh"
+up 012
+is_cured
+{ urdctl user add app:secret && urdctl role add app && urdctl role grant-permission app --prefix readwrite /app/ &&
+    urdctl user grant-role app app && urdctl put $'/odd\e[2J/key' value; } >/dev/null || wrong "no user"
+as_app() { ETCDCTL_USER=app:secret "$@"; }
+has() { python3 -c "import json, sys; it = json.load(sys.stdin); sys.exit(None if $1 else it)" || wrong "not true: $1"; }
+
+for _ in 1 2 3; do as_app put_random /app/big/state 100000; done
+urdctl du >out && grep -qF '"/odd\x1b[2J/"' out && ! grep -q $'\e' out || wrong "du does not escape: $(cat -v out)"
+urdctl snapshot save backup.db >/dev/null 2>&1
+for command in "as_app urdctl du" "urdutl du backup.db"; do
+    has '[(p["name"], p["keys"], p["history_bytes"] // 1000) for p in it["prefixes"]] == [("/app/big/", 1, 200)]' < <($command /app/ -w json)
+done
+for command in du "du /ap" top; do
+    as_app urdctl $command 2>&1 | grep -q 'permission denied' || wrong "app may run $command"
+    ETCDCTL_USER= urdctl $command 2>&1 | grep -q 'user name is empty' || wrong "a guest may run $command"
+done
+urdctl compaction --physical "$(urdctl get key -w fields | awk '/"Revision"/ { print $3 }')" >/dev/null
+has 'it["total"]["history_bytes"] == 0' < <(urdctl du -w json)
+
+# The load is at other members than the one that is asked.
+ETCDCTL_ENDPOINTS=$(url 1) as_app run urdctl watch --prefix /app/watched/
+load() { while sleep 0.2; do put_random /app/big/state 100000; urdctl get /forbidden/key; done; }
+ETCDCTL_ENDPOINTS=$(url 2) as_app run load
+urdctl top -w json >out
+has '[it["prefixes"][0][field] for field in ("name", "largest_sender")] == ["/app/big/", "app@127.0.0.1"]' <out
+has '[p["name"] for p in it["prefixes"] if p["errors_per_second"] == p["requests_per_second"] > 0] == ["/forbidden/"]' <out
+has '[p["name"] for p in it["prefixes"] + it["users"] if p["watchers"] == 1] == ["/app/watched/", "app"]' <out
+timeout 60 urdctl top | grep -F '/app/big/ (app@127.0.0.1)' || wrong "top does not print once in a pipe"
+right
