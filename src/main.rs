@@ -1,6 +1,6 @@
 //! The binary `urd`: starts a member, or a proxy if the first argument is `gateway` or
 //! `grpc-proxy`, as in etcd. It also writes its manual pages and completion scripts.
-//! `docs/architecture.md` describes the crates and the path of a request.
+//! `docs/internals/architecture.md` describes the crates and the path of a request.
 
 use std::ffi::OsString;
 use std::process::ExitCode;

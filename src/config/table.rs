@@ -1,7 +1,7 @@
 //! The table of all flags: those of etcd 3.7, Urd's own, and flags that etcd has removed but unit
 //! files still contain.
 //!
-//! The command line, the environment, the configuration file, `--help` and `docs/compatibility.md`
+//! The command line, the environment, the configuration file, `--help` and `docs/reference/flags.md`
 //! use this table.
 
 use super::flag::FlagKind::{
@@ -305,7 +305,7 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Auth, "initial-root-password-file", Text, "",
         "File with root's first password. The member enables authentication before it serves."),
     used(Migration, "migrate-from", Urls, "",
-        "Client URLs of a running etcd that this new cluster replaces; see docs/follow.md."),
+        "Client URLs of a running etcd that this new cluster replaces; see docs/migrating/live.md."),
     used(Migration, "migrate-from-cacert", Text, "",
         "CA certificates that verify that etcd; those of the system if empty."),
     used(Migration, "migrate-from-cert", Text, "", "Certificate for connections to that etcd."),

@@ -13,7 +13,7 @@
 //! New segments and runs are in memory. All other work is an [`EngineJob`], which
 //! [`Engine::next_job`] chooses, the owner runs, and [`Engine::finish`] takes back: a checkpoint, a
 //! merge of runs, a compaction, or a rewrite of segments. [`EngineExport`] and [`EngineImport`]
-//! copy a snapshot to another directory. `docs/storage.md` explains the design, and `FORMAT.md` has
+//! copy a snapshot to another directory. `docs/internals/storage.md` explains the design, and `FORMAT.md` has
 //! the bytes. [`EngineSizes`] has the thresholds of the writer and the jobs.
 //!
 //! # What it may know

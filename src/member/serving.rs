@@ -116,7 +116,7 @@ impl fmt::Display for ServingState {
             }
             Self::Serving => "serving clients",
             Self::Outvoted => {
-                "most voters have other data, so this member serves no clients; see docs/histories.md"
+                "most voters have other data, so this member serves no clients; see docs/operating/histories.md"
             }
             Self::Superseded(supersession) => return supersession.fmt(f),
         })

@@ -42,7 +42,7 @@ impl fmt::Display for Supersession {
              data. To continue with the data of member {by}, stop this member, move its data directory away, and let it join \
              again (`member remove` if it is still listed, then `member add`). To continue with the data of this member, stop \
              the other side for good, and restart the superseded members with --reinstate, or one of them with \
-             --force-new-cluster if they have no quorum. See docs/histories.md"
+             --force-new-cluster if they have no quorum. See docs/operating/histories.md"
         )
     }
 }

@@ -174,7 +174,7 @@ impl RemotePeers {
         let text = format!(
             "process {process} is a clone of member {member}: another process runs as that member, or did so beside this one. \
              Stop the clone. To keep it instead, stop the other process, restart this one, and record its URL with `member \
-             update`. See docs/network.md"
+             update`. See docs/operating/network.md"
         );
         (RefusalReason::Duplicate, text)
     }

@@ -211,7 +211,7 @@ impl TransportState {
     pub(super) fn passes_vote_floor(&self, message: &Message) -> bool {
         const BLOCKED: &str = "an election waits, because a clone of a member has committed writes that the candidate lacks. Start \
             the members that are down, or stop the original and restart the clone in its place. Stopping the clone may lose \
-            these writes, so do that only after a deliberate rollback. See docs/network.md";
+            these writes, so do that only after a deliberate rollback. See docs/operating/network.md";
         let is_blocked = self.vote_floor.blocks(message, || self.host.now());
         if is_blocked && self.should_log(BLOCKED) {
             tracing::error!(candidate = %MemberId(message.from), "{BLOCKED}");

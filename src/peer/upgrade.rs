@@ -18,7 +18,7 @@ pub(super) const ACCEPTED: &[u8] =
 pub(super) const REJECTED: &[u8] =
     b"HTTP/1.1 426 Upgrade Required\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
 pub(super) const PROXY_REMEDY: &str = "an HTTP proxy between members must use HTTP/1.1 and pass the headers `Upgrade: urd-peer` \
-    and `Connection: Upgrade`. Otherwise, use a TCP proxy. See docs/network.md";
+    and `Connection: Upgrade`. Otherwise, use a TCP proxy. See docs/operating/network.md";
 
 /// Limits for the head of a request or response. Proxies add headers, and some of them contain
 /// whole certificates.

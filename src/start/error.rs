@@ -43,7 +43,7 @@ pub enum RunError {
     NothingToJoin { reasons: String },
     #[error(
         "the member at {url} is etcd {version}, and members of etcd and of Urd cannot be in one cluster. \
-         Take etcd's members over, or follow them with --migrate-from: see docs/migration.md. Remove this \
+         Take etcd's members over, or follow them with --migrate-from: see docs/migrating/README.md. Remove this \
          member from etcd's cluster if it was added there"
     )]
     MemberIsEtcd { url: String, version: String },
@@ -75,7 +75,7 @@ pub enum RunError {
         "most members seem to have started on copies from before this member's last switch between etcd and Urd. To continue with \
          their data, move this member's directory away, and replace it with `member remove` and `member add`. To drop their writes \
          and continue with its data, stop all members, and start this one with --force-new-cluster. If they have their newest data \
-         again, remove {0}. If no member was put back, remove that file and switch this member by hand: see docs/exchange.md"
+         again, remove {0}. If no member was put back, remove that file and switch this member by hand: see docs/migrating/other-ways.md"
     )]
     Apart(std::path::PathBuf),
     #[error(

@@ -1,4 +1,4 @@
-# docs/kubernetes.md describes the chart.
+# docs/operating/kubernetes.md describes the chart.
 
 # 1, 3, 5 or 7. A running cluster takes any other number up to 7.
 members: 3

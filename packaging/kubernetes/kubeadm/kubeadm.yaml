@@ -1,6 +1,6 @@
 # The control plane of Kubernetes on Urd: kubeadm init --config kubeadm.yaml
 #
-# docs/install.md has the steps before.
+# docs/getting-started/install.md has the steps before.
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration
 etcd:

@@ -1,4 +1,4 @@
-//! Generates the tables of flags in `docs/compatibility.md`, and checks that they are up to date.
+//! Generates the tables of flags in `docs/reference/flags.md`, and checks that they are up to date.
 
 use std::env;
 use std::fs;
@@ -9,7 +9,7 @@ use crate::flag::{Flag, Support};
 use crate::gates::{GATES, GateEffect};
 use crate::table::FLAGS;
 
-const COMMAND: &str = "URD_WRITE_DOCS=1 cargo test --workspace --lib config::tests::compatibility";
+const COMMAND: &str = "URD_WRITE_DOCS=1 cargo test -p urd-config compatibility";
 
 /// Returns a Markdown table of the flags, sorted by name.
 fn table(flags: impl Iterator<Item = &'static Flag>) -> String {
@@ -22,7 +22,7 @@ fn table(flags: impl Iterator<Item = &'static Flag>) -> String {
         };
         format!("| `--{}`{default} | {} |\n", flag.name, meaning(flag).replace('|', "\\|"))
     });
-    format!("| flag, with its default | here |\n|---|---|\n{}", rows.collect::<String>())
+    format!("| Flag and default | Description |\n|---|---|\n{}", rows.collect::<String>())
 }
 
 fn meaning(flag: &Flag) -> String {
@@ -41,7 +41,7 @@ fn gates() -> String {
         GateEffect::Used(help) => format!("| `{gate}` | {help} |\n"),
         GateEffect::Fixed(_, why) => format!("| `{gate}` | *no effect:* {why} |\n"),
     });
-    format!("| gate | here |\n|---|---|\n{}", rows.collect::<String>())
+    format!("| Gate | Effect in Urd |\n|---|---|\n{}", rows.collect::<String>())
 }
 
 /// Returns the page with new tables between its markers.
@@ -74,7 +74,7 @@ fn updated(page: &str) -> String {
 
 #[test]
 fn the_tables_are_up_to_date() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/compatibility.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/flags.md");
     let page = fs::read_to_string(&path).unwrap();
     let updated = updated(&page);
     if env::var_os("URD_WRITE_DOCS").is_some() {
@@ -82,5 +82,5 @@ fn the_tables_are_up_to_date() {
         return;
     }
     let is_equal = page == updated;
-    assert!(is_equal, "docs/compatibility.md is not up to date; update it with\n{COMMAND}");
+    assert!(is_equal, "docs/reference/flags.md is not up to date; update it with\n{COMMAND}");
 }

@@ -215,17 +215,17 @@ impl IdentityMismatch {
                 return format!(
                     "member {member} runs on the disk {found} of an interrupted join, but has since started over on the disk \
                      {known}. Start it on that newer data directory, or move the present one away and start it empty. See \
-                     docs/histories.md"
+                     docs/operating/histories.md"
                 );
             }
             Self::Disk { member, known, found } => {
                 return format!(
                     "member {member} has the disk {found}, and is known with the disk {known}. It has lost its votes and entries, \
                      so it takes no part under this id. Either start it on its former data directory, or move the present one \
-                     away and replace the member: with --auto-rejoin, or by `member remove` and `member add`. See docs/histories.md"
+                     away and replace the member: with --auto-rejoin, or by `member remove` and `member add`. See docs/operating/histories.md"
                 );
             }
         };
-        format!("{cause}. {WAYS_OUT}. See docs/histories.md")
+        format!("{cause}. {WAYS_OUT}. See docs/operating/histories.md")
     }
 }

@@ -47,7 +47,7 @@ pub enum Fatal {
     #[error(
         "found data inconsistency with peers: leader {leader} has a different log entry {index}, but entries up to {committed} \
          are committed here: the two members have logs of different clusters, or a member runs on an older copy of its directory: \
-         see docs/histories.md. Remove the member with the wrong data from the cluster, move its directories away, and add it \
+         see docs/operating/histories.md. Remove the member with the wrong data from the cluster, move its directories away, and add it \
          again"
     )]
     Diverged { leader: MemberId, index: u64, committed: u64 },

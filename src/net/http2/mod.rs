@@ -13,7 +13,7 @@
 //! the service, but still exchanges frames. A poll is bounded in bytes and requests, so that the
 //! shard's other connections are served, too.
 //!
-//! The codec is our own: it dominates the cost of a small request. `docs/decisions.md` compares it
+//! The codec is our own: it dominates the cost of a small request. `docs/internals/decisions.md` compares it
 //! with the `h2` crate.
 
 mod calls;

@@ -87,7 +87,7 @@ impl Agent {
             tracing::error!(
                 "most members run {}, and nothing shows that they have this member's writes, so it does not follow them. If they \
                  were put back on older copies, stop this member and keep its data. Otherwise stop it and switch it by hand: see \
-                 docs/exchange.md",
+                 docs/migrating/other-ways.md",
                 local.report.runs.other()
             );
         }

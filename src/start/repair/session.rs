@@ -230,7 +230,7 @@ impl Session {
                 return Err(self.unrepairable_error(setback, repair.damage()));
             }
             if warnings.admit() {
-                tracing::error!("the repair waits: {setback}. See docs/repair.md if that lasts");
+                tracing::error!("the repair waits: {setback}. See docs/operating/repair.md if that lasts");
             }
             runtime::sleep(repair_peers.retry_pause.get()).await;
             repair_peers.update_members().await;

@@ -1,4 +1,4 @@
-//! `benches/figures`: measures all tables of `docs/performance.md` and of the README in one run,
+//! `benches/figures`: measures all tables of `docs/reference/performance.md` and of the README in one run,
 //! and writes them there.
 
 #[macro_use]
@@ -21,7 +21,7 @@ use urd_benches::{cargo, page};
 
 use self::setup::FiguresSetup;
 
-/// Measures the tables of docs/performance.md and of the README, and writes them there.
+/// Measures the tables of docs/reference/performance.md and of the README, and writes them there.
 ///
 /// It takes about an hour, and needs root for faults and cgroups. Nothing else should run on the
 /// machine meanwhile.
@@ -112,7 +112,7 @@ fn run(cli: &Cli) -> io::Result<()> {
     }
     let curve = tables.remove(CURVE).expect("invariant: all figures are measured");
     fs::write(cargo::repository().join("docs/latency.svg"), curve)?;
-    write("docs/performance.md", &tables)?;
+    write("docs/reference/performance.md", &tables)?;
     let headlines = headlines(&setup.etcd.name, &tables)?;
     write("README.md", &BTreeMap::from([("headlines", headlines)]))
 }

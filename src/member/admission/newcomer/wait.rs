@@ -72,7 +72,7 @@ impl fmt::Display for Wait {
                  --restore-from: restore all from the same one, in the same way",
             ),
             Self::DifferentLogs => f.write_str(
-                "the running members have different histories: stop those whose data shall not count. See docs/histories.md",
+                "the running members have different histories: stop those whose data shall not count. See docs/operating/histories.md",
             ),
             Self::ClusterUnreachable => f.write_str("no other member responds any more"),
             Self::LaggingVoters => f.write_str(

@@ -1,5 +1,5 @@
 //! Tells whether a run reached new code, in a build with `--cfg urd_coverage` (see
-//! `docs/testing.md`).
+//! `docs/internals/testing.md`).
 //!
 //! The compiler adds a counter of one byte to each edge of the control flow. A run reached new code
 //! if the count of an edge is in a new class: 1, 2, 3, 4 to 7, 8 to 15, 16 to 31, 32 to 127, or

@@ -2,7 +2,7 @@
 //! next start must find them.
 //!
 //! The engine verifies a page of an index at its first read only, and promises nothing about later
-//! changes (`docs/storage.md`). So a bit flips under a mapping only in a record of the history,
+//! changes (`docs/internals/storage.md`). So a bit flips under a mapping only in a record of the history,
 //! which every read verifies. Other bytes flip before their file is mapped, or only on the disk, as
 //! if the page cache kept the sound page.
 
@@ -119,7 +119,7 @@ impl DecayState {
             let mask = 1 << rng.u32(0..8);
             // A segment with a higher format number and further damage in its header looks like one
             // of a later release. A member refuses that, and does not repair it: see
-            // docs/repair.md.
+            // docs/operating/repair.md.
             if name.ends_with(".segment") && offset == FORMAT_NUMBER_AT && step < used.len() {
                 continue;
             }

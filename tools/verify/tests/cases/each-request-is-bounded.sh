@@ -1,5 +1,5 @@
 #!/bin/bash
-# Each kind of request of docs/limits.md, at a usual size and at ten times that, beside a client that puts. Each gets its response
+# Each kind of request of docs/reference/limits.md, at a usual size and at ten times that, beside a client that puts. Each gets its response
 # or the documented error, no put fails, and the member's anonymous memory stays below a cap.
 . "$(dirname "$0")/preamble.sh"
 serve "${FIRST[@]}" --memory-limit 64MiB --bcrypt-cost 4 "$LONG_TIMEOUT"

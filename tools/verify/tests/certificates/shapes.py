@@ -1,7 +1,7 @@
 """Shapes of certificates and of their files, each with the verdict of etcd 3.7.1.
 
 A row has the verdict, a description, and the shape. `says` is a part of Urd's error. `urd` marks a deliberate difference,
-which docs/security.md names. `ask.py` tries the rows.
+which docs/operating/security.md names. `ask.py` tries the rows.
 """
 
 from forge import (NULL, Certificate, basic, constraints, date, extension, integer, key, key_usage, mapping, names, oid,

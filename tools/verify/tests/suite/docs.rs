@@ -12,10 +12,12 @@
 //! | comment | effect |
 //! |---|---|
 //! | `<!-- run: COMMANDS -->` | runs these commands at this place; [`PRELUDE`] has functions for them |
+//! | `<!-- fails -->` | expects each command of a `console` block to exit with an error |
 //! | `<!-- background -->` | does not wait for the block's end |
+//! | `<!-- fresh shell -->` | runs the rest of the page in another shell, directory and network |
 //! | `<!-- not run: REASON -->` | does not run the block |
 //!
-//! Each row of `docs/recovery.md` names its tests in `<!-- test: NAME... -->`, as the suite's
+//! Each row of `docs/operating/recovery.md` names its tests in `<!-- test: NAME... -->`, as the suite's
 //! output names them.
 //!
 //! `cargo` is a stub, and `target/release` has the programs that were built for this test.
@@ -24,11 +26,15 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Mutex;
+
+use urd_base::diagnosis::Check;
 
 use super::harness::{Program, directory_on_disk, etcdctl_path, ignore};
 
 /// Longer than any page takes, also on a busy machine.
 const PAGE_SECONDS_MAX: &str = "240";
+const CONCURRENT_SHELLS: usize = 8;
 
 /// Begins the script of each page. `$0` is the folder with the programs.
 const PRELUDE: &str = r#"set -euo pipefail
@@ -56,6 +62,23 @@ healthy() {
 }
 # Starts a member at the default addresses: start [FLAG...]
 start() { urd "$@" 2> urd.log & healthy; }
+# Starts member infraN of a cluster of three at 10.0.0.N, with its data in infraN.urd: member N [FLAG...]
+member() {
+    urd --name infra$1 --data-dir infra$1.urd --{listen,advertise}-client-urls=http://10.0.0.$1:2379 \
+        --{listen,initial-advertise}-peer-urls=http://10.0.0.$1:2380 \
+        --initial-cluster infra1=http://10.0.0.1:2380,infra2=http://10.0.0.2:2380,infra3=http://10.0.0.3:2380 "${@:2}" 2>> infra$1.log &
+    member_pids[$1]=$!
+}
+# Kills members: crash N...
+crash() { for n; do kill -9 ${member_pids[$n]}; wait ${member_pids[$n]} 2> /dev/null || true; done; }
+# Starts all three, and points the clients to the first: cluster [FLAG...]
+cluster() {
+    for n in 1 2 3; do member $n "$@"; done
+    for n in 1 2 3; do healthy 10.0.0.$n:2379; done
+    export ETCDCTL_ENDPOINTS=10.0.0.1:2379
+}
+# Waits until a command's output has a pattern, whatever its exit code is: prints PATTERN COMMAND...
+prints() { until grep -q -- "$1" <<< "$("${@:2}" 2>&1)"; do sleep 0.2; done; }
 # Stops all servers. No others can be seen here.
 stop() { kill $(pidof urd etcd); while pidof urd etcd; do sleep 0.05; done > /dev/null; }
 trap 'status=$?; [ $status = 0 ] || { echo "line $at failed with exit code $status"; cat output-$at 2> /dev/null; }' EXIT
@@ -70,6 +93,7 @@ struct Block<'a> {
     text: Vec<&'a str>,
     in_background: bool,
     is_left_out: bool,
+    must_fail: bool,
 }
 
 /// The blocks of a page, or what is wrong with its source.
@@ -86,6 +110,7 @@ fn blocks(page: &str) -> Result<Vec<Block<'_>>, String> {
                 text: vec![commands],
                 ..Block::default()
             }),
+            Some(("fails", "")) => next.must_fail = true,
             Some(("background", "")) => next.in_background = true,
             Some(("not run", reason)) if !reason.is_empty() => next.is_left_out = true,
             _ => {}
@@ -95,7 +120,7 @@ fn blocks(page: &str) -> Result<Vec<Block<'_>>, String> {
         next.language = language;
         next.text =
             lines.by_ref().map(|(_, line)| line).take_while(|line| line.trim() != "```").collect();
-        let is_data = ["text", "json", "ini"].contains(&language);
+        let is_data = ["text", "json", "ini", "yaml", "mermaid"].contains(&language);
         if !is_data && !["sh", "console"].contains(&language) {
             return Err(format!("{}: `{language}` is no language of these pages", number + 1));
         }
@@ -145,7 +170,8 @@ fn script(blocks: &[Block<'_>]) -> (String, Vec<Conversation>) {
         if block.language == "console" {
             for conversation in conversations(block) {
                 let Conversation { line, command, .. } = &conversation;
-                writeln!(script, "at={line}\n{{ {command}\n}} > output-{line} 2>&1")
+                let check = if block.must_fail { " && false" } else { "" };
+                writeln!(script, "at={line}\n{{ {command}\n}} > output-{line} 2>&1{check}\ntrue")
                     .expect("write to a string");
                 expected.push(conversation);
             }
@@ -173,11 +199,19 @@ fn fits(output: &str, expected: &str) -> bool {
     rest.ends_with(last)
 }
 
-/// Runs a page's commands; what went wrong.
-fn complaints(path: &Path, programs: &Path) -> Vec<String> {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let page = fs::read_to_string(path).expect("read a page");
-    let blocks = match blocks(&page) {
+/// The parts of a page that run in separate shells. Empty lines keep the page's line numbers.
+fn sections(page: &str) -> impl Iterator<Item = String> {
+    page.split("<!-- fresh shell -->").scan(0, |lines_before, section| {
+        let padded = "\n".repeat(*lines_before) + section;
+        *lines_before += section.matches('\n').count();
+        Some(padded)
+    })
+}
+
+/// Runs the commands of a page's section, and returns what went wrong.
+fn complaints(path: &Path, section: &str, programs: &Path) -> Vec<String> {
+    let name = path.display();
+    let blocks = match blocks(section) {
         Ok(blocks) if blocks.is_empty() => return Vec::new(),
         Ok(blocks) => blocks,
         Err(complaint) => return vec![format!("{name}:{complaint}")],
@@ -223,8 +257,8 @@ fn pages() -> Vec<PathBuf> {
         .ancestors()
         .find(|folder| folder.join("Cargo.lock").is_file())
         .expect("the repository has a Cargo.lock");
-    let pages = fs::read_dir(top.join("docs")).expect("read docs");
-    let pages = pages.map(|entry| entry.expect("read docs").path());
+    let list = |folder: PathBuf| fs::read_dir(folder).expect("read docs").map(|entry| entry.expect("read docs").path());
+    let pages = list(top.join("docs")).flat_map(|path| if path.is_dir() { list(path).collect() } else { vec![path] });
     let is_page = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "md");
     let at_top = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"];
     pages.filter(is_page).chain(at_top.map(|name| top.join(name))).collect()
@@ -258,6 +292,21 @@ fn links_lead_somewhere() {
             let exists = anchor.is_empty() || anchors(&text).iter().any(|known| known == anchor);
             assert!(exists, "{}: {link}: there is no such heading", path.display());
         }
+    }
+}
+
+#[test]
+fn each_finding_and_alert_has_a_runbook() {
+    let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let read = |path: &str| fs::read_to_string(top.join(path)).expect(path);
+    let alerts = read("packaging/monitoring/alerts.yaml");
+    let of_alerts = alerts.split("- alert: ").skip(1).map(|alert| {
+        let link = alert.lines().find_map(|line| line.trim().strip_prefix("runbook: "));
+        link.unwrap_or_else(|| panic!("no runbook for {alert}"))
+    });
+    for link in of_alerts.chain(Check::ALL.iter().map(|check| check.page())) {
+        let (page, anchor) = link.split_once('#').expect(link);
+        assert!(anchors(&read(page)).iter().any(|it| it == anchor), "{link} leads nowhere");
     }
 }
 
@@ -308,10 +357,20 @@ fn commands_run_as_printed() {
     let programs = Program::Subject.path();
     let programs = programs.parent().expect("a program is in a folder");
     etcdctl_path();
-    let pages = pages();
+    let only = std::env::var("URD_TEST_PAGE").unwrap_or_default();
+    let mut parts = Vec::new();
+    for path in pages().into_iter().filter(|path| path.ends_with(&only)) {
+        let page = fs::read_to_string(&path).expect("read a page");
+        parts.extend(sections(&page).map(|section| (path.clone(), section)));
+    }
+    assert!(!parts.is_empty(), "there is no page {only}");
+    let parts = Mutex::new(parts);
+    let next_part = || parts.lock().expect("no thread has panicked").pop();
+    let run_parts = || -> Vec<String> {
+        std::iter::from_fn(next_part).flat_map(|(path, section)| complaints(&path, &section, programs)).collect()
+    };
     let complaints: Vec<String> = std::thread::scope(|scope| {
-        let runs: Vec<_> =
-            pages.iter().map(|page| scope.spawn(|| complaints(page, programs))).collect();
+        let runs: Vec<_> = (0..CONCURRENT_SHELLS).map(|_| scope.spawn(run_parts)).collect();
         runs.into_iter().flat_map(|run| run.join().expect("a page's thread ends")).collect()
     });
     assert!(complaints.is_empty(), "{}", complaints.join("\n\n"));

@@ -192,6 +192,45 @@ async fn etcds_alerts_and_dashboards_find_their_metrics() {
     }
 }
 
+#[tokio::test]
+async fn the_reference_lists_the_metrics() {
+    const MARKER: &str = "<!-- generated -->\n";
+    if only_urd("the reference is that of Urd") {
+        return;
+    }
+    let cluster = Cluster::start(Program::Subject, 2, &[]);
+    let endpoint = cluster.endpoint(&cluster.follower().await);
+    wait_for_page("the peers and the history", &endpoint, |page| {
+        ["etcd_network_active_peers", "urd_history"].iter().all(|it| page.types.contains_key(*it))
+    });
+    // Some metrics exist only with these features.
+    let files = crate::harness::scratch_directory();
+    let standby = Launch::new(Program::Subject)
+        .argument(format!("--migrate-from=http://{endpoint}"))
+        .argument(format!("--archive-dir={}/archive", files.path().display()))
+        .argument(format!("--audit-log={}/audit", files.path().display()))
+        .start();
+    wait_for_page("the migration", &standby.endpoint(), |page| page.sum("urd_migration_phase", &[]) == 1.0);
+    let mut rows = BTreeSet::new();
+    for endpoint in [endpoint, standby.endpoint()] {
+        let text = http::get(&endpoint, "/metrics").expect("read /metrics").body;
+        for (help, next) in text.lines().zip(text.lines().skip(1)) {
+            if let Some((name, help)) = help.strip_prefix("# HELP ").and_then(|it| it.split_once(' ')) {
+                let kind = next.rsplit(' ').next().unwrap();
+                rows.insert(format!("| `{name}` | {kind} | {help} |\n"));
+            }
+        }
+    }
+    let table = String::from("| Metric | Type | Description |\n|---|---|---|\n") + &String::from_iter(rows);
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
+    let page = std::fs::read_to_string(path).expect("read the reference");
+    let (introduction, listed) = page.split_once(MARKER).expect("the page has its marker");
+    if std::env::var_os("URD_WRITE_DOCS").is_some() {
+        return std::fs::write(path, format!("{introduction}{MARKER}{table}")).expect("write it");
+    }
+    assert!(listed == table, "{path} is out of date: run this test with URD_WRITE_DOCS=1");
+}
+
 fn other_than(cluster: &Cluster, name: &str) -> String {
     cluster.names().into_iter().find(|other| other != name).expect("there are two members")
 }

@@ -1,4 +1,4 @@
-//! An operator who follows `docs/histories.md`.
+//! An operator who follows `docs/operating/histories.md`.
 
 use urd_member::admission::NewcomerRole;
 

@@ -2,7 +2,7 @@
 //! recoveries.
 //!
 //! Each begins in a mended cluster. While its original cannot be reached, a copy looks exactly like
-//! a member that has moved, and `docs/histories.md` promises nothing.
+//! a member that has moved, and `docs/operating/histories.md` promises nothing.
 
 use std::time::Duration;
 

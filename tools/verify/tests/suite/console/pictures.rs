@@ -1,4 +1,4 @@
-//! Takes the pictures of `docs/console.md`: three members with the keys of a Kubernetes cluster,
+//! Takes the pictures of `docs/operating/monitoring.md`: three members with the keys of a Kubernetes cluster,
 //! under load. They are only written to `docs/images` if `URD_UPDATE_PICTURES` is set.
 
 use std::path::Path;
