@@ -111,7 +111,8 @@ pub fn refuse<N: LogAccess>(node: &Rc<N>, reply: Box<dyn Respond>) {
     tracing::warn!(
         quota = node.state().limits.quota_bytes,
         in_use = node.bytes_in_use(),
-        "the space quota is used up: raising the NOSPACE alarm; delete keys and compact (with --auto-disarm=false, then disarm it)"
+        "the space quota is exhausted: raising the NOSPACE alarm; delete keys and compact (with \
+         --auto-disarm=false, then disarm it)"
     );
     let fail_after_alarm = callback(|_| reply.fail(Unavailable::NoSpace.into()));
     node.propose(CommandKind::Alarm, &alarm_request.encode_to_vec().into(), fail_after_alarm);

@@ -104,7 +104,7 @@ pub(super) fn build(
     let retention = settings.read("archive-retention", values::duration_with_days)?;
     let directory = settings.path("archive-dir");
     let bucket = settings.read_optional("archive-url", |text| match directory {
-        Some(_) => Err("a member has one archive: leave out --archive-dir".to_owned()),
+        Some(_) => Err("a member can have only one archive: remove --archive-dir".to_owned()),
         None => BucketAddress::parse(text),
     })?;
     let recipients = settings.read("archive-recipient", |text| {

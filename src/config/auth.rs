@@ -107,7 +107,7 @@ impl TokenOptions {
             "" => Ok(Self::None),
             "simple" => Ok(Self::Simple { ttl: simple_ttl }),
             "jwt" => JwtOptions::parse(&settings).map(Self::Jwt),
-            other => Err(format!("unknown kind of token {other:?}; there are simple and jwt")),
+            other => Err(format!("unknown kind of token {other:?}; the choices are simple and jwt")),
         }
     }
 }
@@ -125,7 +125,7 @@ impl JwtOptions {
             let names: Vec<&str> =
                 Algorithm::ALL.iter().map(|algorithm| algorithm.name()).collect();
             return Err(format!(
-                "sign-method={method} is not an algorithm for signatures; there are {}",
+                "sign-method={method} is not a signature algorithm; the choices are {}",
                 names.join(", ")
             ));
         };

@@ -9,14 +9,15 @@ use super::table::FLAGS;
 
 const ABOUT: &str = "A durable, distributed key-value store for metadata that speaks etcd's APIs";
 
-const DESCRIPTION: &str = "\
-Starts a member of a cluster. Without flags, it is the only member, listens at localhost and keeps its data in default.urd.
+const DESCRIPTION: &str = "Starts a member of a cluster. Without flags, it is the only member, listens on \
+localhost and keeps its data in default.urd.
 
-Each flag can also be set by a variable: ETCD_DATA_DIR sets --data-dir. The command line takes precedence. The YAML file \
-of --config-file has the names of flags as keys and replaces all other flags and variables.
+Each flag can also be set by an environment variable: ETCD_DATA_DIR sets --data-dir. The command \
+line takes precedence. The YAML file of --config-file has the names of flags as keys and \
+replaces all other flags and variables.
 
-A member ends with exit code 0 after SIGTERM or SIGINT, and when it was removed from its cluster; with 1 after an error; \
-and with 2 if the configuration is invalid.";
+A member exits with code 0 after SIGTERM or SIGINT, and when it was removed from its cluster; \
+with 1 after an error; and with 2 if the configuration is invalid.";
 
 #[must_use]
 pub fn command() -> Command {

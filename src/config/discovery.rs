@@ -182,8 +182,9 @@ fn read_login(settings: &FlagValues) -> Result<ClientCredentials, ConfigFailure>
             password: password.to_owned().into(),
         }),
         _ => invalid(format!(
-            "--{USER_FLAG} and --{PASSWORD_FLAG} must both be present or both absent; set the password with the \
-             variable ETCD_DISCOVERY_PASSWORD to keep it out of the list of processes"
+            "--{USER_FLAG} and --{PASSWORD_FLAG} must both be present or both absent; set the \
+             password with the variable ETCD_DISCOVERY_PASSWORD to keep it out of the process \
+             list"
         )),
     }
 }

@@ -47,7 +47,7 @@ pub(super) fn help() -> String {
     }
     append_section(
         &mut text,
-        "Refused, because ignoring them would cost security or data",
+        "Refused, because ignoring them would put security or data at risk",
         |support| {
             match support {
                 // `why` has the form "reason; advice".

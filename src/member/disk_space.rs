@@ -127,7 +127,7 @@ impl DiskSpace {
         if error.is_full() {
             self.set_or_clear_full_flag(Some(&error), |it| &mut it.lacks_segment_space);
         } else {
-            tracing::warn!("cannot prepare the next log segment, trying again: {error}");
+            tracing::warn!("cannot prepare the next log segment, retrying: {error}");
         }
     }
 

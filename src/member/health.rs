@@ -134,7 +134,7 @@ impl Health {
                 "this member cannot keep up with the cluster: sending clients to the others"
             );
         } else if was_shedding && !self.sheds_clients() {
-            tracing::info!("this member takes clients again");
+            tracing::info!("this member accepts clients again");
         }
     }
 
@@ -150,7 +150,7 @@ impl Health {
                  the disk of its data directory"
             );
         } else if was_out_of_memory && !self.is_out_of_memory {
-            tracing::info!("a checkpoint has freed memory: this member takes writes again");
+            tracing::info!("a checkpoint has freed memory: this member accepts writes again");
         }
     }
 }

@@ -291,7 +291,7 @@ impl Membership {
         if let Some(version) = due_version
             && driver.raise_version(version).is_ok()
         {
-            tracing::info!(%version, "the members understand a higher version: raising the cluster version");
+            tracing::info!(%version, "the members support a higher version: raising the cluster version");
         }
     }
 

@@ -64,7 +64,7 @@ impl Promotion {
             .register_change(&promotion_batch(id), Proposal::of_change(BatchOwner::Promotion));
         match driver.propose_change(context.clone()) {
             Ok(()) => {
-                tracing::info!(member = %MemberId(id), "a learner has caught up: making it a voter");
+                tracing::info!(member = %MemberId(id), "a learner has caught up: promoting it to a voting member");
             }
             // No client waits for this promotion. It is tried again after `RETRY_DELAY`.
             Err(_) => _ = driver.unregister_change(&context),

@@ -109,8 +109,8 @@ impl ServingState {
 impl fmt::Display for ServingState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::AwaitingLeader => "waiting for a leader: most members have to run",
-            Self::CatchingUp => "catching up with the writes that were committed before this start",
+            Self::AwaitingLeader => "waiting for a leader: a majority of the members must be running",
+            Self::CatchingUp => "catching up with the writes that were committed before startup",
             Self::Preparing => {
                 "publishing this member's URLs, comparing its data, enabling authentication, or awaiting its promotion"
             }

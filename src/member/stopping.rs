@@ -112,7 +112,7 @@ impl Stopping {
         }
         if now >= deadline || upkeep.checkpoints.waits_for_retry(now) {
             tracing::warn!(
-                "stopping without a new checkpoint: the next start replays more of the log"
+                "stopping without a new checkpoint: the next startup will replay more of the log"
             );
             driver.store().engine().cancel(|_| true);
             self.has_given_up_checkpoint = true;
@@ -124,7 +124,7 @@ impl Stopping {
         // Cancel the engine's other jobs, so that the checkpoint gets the disk's whole bandwidth.
         driver.store().engine().cancel(|kind| kind != JobKind::Checkpoint);
         if !is_under_way {
-            tracing::info!(log_bytes, "writing a checkpoint for the next start");
+            tracing::info!(log_bytes, "writing a checkpoint to speed up the next startup");
             upkeep.wants_checkpoint = true;
             self.has_requested_checkpoint = true;
             self.needs_pass = true;

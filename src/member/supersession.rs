@@ -32,17 +32,19 @@ impl fmt::Display for Supersession {
         let cause = match self.cause {
             SupersessionCause::Recovery => "the cluster was forced or restored without it",
             SupersessionCause::OldCopy { .. } => {
-                "its data come from an older copy with an outdated member list"
+                "its data comes from an older copy with an outdated member list"
             }
             SupersessionCause::ForeignData => "it has taken the place of a member with other data",
         };
         write!(
             f,
-            "this member is superseded: {cause}. Member {by} continues the cluster, so this one serves no clients, and keeps its \
-             data. To continue with the data of member {by}, stop this member, move its data directory away, and let it join \
-             again (`member remove` if it is still listed, then `member add`). To continue with the data of this member, stop \
-             the other side for good, and restart the superseded members with --reinstate, or one of them with \
-             --force-new-cluster if they have no quorum. See docs/operating/histories.md"
+            "this member is superseded: {cause}. Member {by} continues the cluster, so this one \
+             serves no clients, and keeps its data. To continue with the data of member {by}, \
+             stop this member, move its data directory away, and let it join again (`member \
+             remove` if it is still listed, then `member add`). To continue with the data of this \
+             member, stop the other side permanently, and restart the superseded members with \
+             --reinstate, or one of them with --force-new-cluster if they have no quorum. See \
+             docs/operating/histories.md"
         )
     }
 }

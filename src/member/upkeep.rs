@@ -237,7 +237,7 @@ impl<D: Disk> MemberUpkeep<D> {
                     self.space.set_checkpoint_space_error(Some(&full));
                     self.checkpoints.record_disk_full(now, is_first_failure);
                 } else {
-                    tracing::warn!("no space for a merge of files, trying again later: {full}");
+                    tracing::warn!("not enough disk space to merge files, retrying later: {full}");
                     RarePath::MergeOnFullDisk.mark_test_coverage();
                     self.merges_paused_until = Some(now + limits::CHECKPOINT_RETRY);
                 }

@@ -27,7 +27,8 @@ pub async fn accept(listener: Listener, scope: Scope, on_accepted: impl Fn(Accep
                 while !descriptors::has_spare_descriptors(scope) {
                     if warning_throttle.admit() {
                         tracing::warn!(
-                            "new connections at {} wait: few file descriptors are left; raise the limit of open files (ulimit -n)",
+                            "new connections at {} wait: few file descriptors are left; raise the \
+                             open file limit (ulimit -n)",
                             scope.flag()
                         );
                     }

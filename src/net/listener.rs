@@ -194,7 +194,7 @@ impl Listener {
                         has_warned = true;
                         tracing::warn!(
                             %error,
-                            "cannot accept connections; raise the limit of open files (ulimit -n)"
+                            "cannot accept connections; raise the open file limit (ulimit -n)"
                         );
                     }
                     runtime::sleep(ACCEPT_PAUSE).await;

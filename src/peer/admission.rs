@@ -90,7 +90,7 @@ impl RemotePeers {
             (RefusalReason::History, self.shared.report_mismatch(hello.from, mismatch))
         })?;
         let peer = self.get(hello.from).unwrap_or_else(|| {
-            tracing::info!(member = %hello.from, "accepting a member that was added while this one was away");
+            tracing::info!(member = %hello.from, "accepting a member that was added while this one was offline");
             self.add(hello.from, Vec::new(), Standing::Unlisted)
         });
         if !self.counts_as(&peer, process).await {
@@ -172,9 +172,10 @@ impl RemotePeers {
             self.shared.vote_floor.raise(identity.nonces.applied, self.shared.host.now());
         }
         let text = format!(
-            "process {process} is a clone of member {member}: another process runs as that member, or did so beside this one. \
-             Stop the clone. To keep it instead, stop the other process, restart this one, and record its URL with `member \
-             update`. See docs/operating/network.md"
+            "process {process} is a clone of member {member}: another process is running as that \
+             member, or did so at the same time as this one. Stop the clone. To keep it instead, \
+             stop the other process, restart this one, and record its URL with `member update`. \
+             See docs/operating/network.md"
         );
         (RefusalReason::Duplicate, text)
     }
@@ -273,7 +274,7 @@ impl RemotePeers {
                 return Err((RefusalReason::NotAllowed, text));
             }
             if Rc::strong_count(&self.shared.non_member_connections) > NON_MEMBER_CONNECTIONS_MAX {
-                let text = "too many connections of processes that are not members".to_owned();
+                let text = "too many connections from processes that are not members".to_owned();
                 return Err((RefusalReason::Busy, text));
             }
         }

@@ -53,8 +53,8 @@ impl Dialler<'_> {
             {
                 tracing::warn!(
                     %address,
-                    "connected to a member without TLS, though its peer URL says https: set TLS up, or correct the URL by \
-                     `member update`"
+                    "connected to a member without TLS, though its peer URL says https: configure \
+                     TLS, or correct the URL with `member update`"
                 );
                 Ok(MaybeTlsStream::Plain(self.connect_socket(address).await?))
             }

@@ -48,7 +48,8 @@ pub(super) fn explain_outgoing(error: &io::Error) -> Option<String> {
     let failure = TlsFailure::of(error)?;
     let remedy = match &failure.0 {
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
-            "the other member wants a certificate: set --peer-cert-file and --peer-key-file here"
+            "the other member requires a certificate: set --peer-cert-file and --peer-key-file \
+             here"
         }
         Error::AlertReceived(AlertDescription::NoApplicationProtocol) => {
             "another server listens there: the member's peer URL must have its peer port, and a proxy must offer HTTP/1.1"
@@ -63,12 +64,13 @@ pub(super) fn explain_outgoing(error: &io::Error) -> Option<String> {
         Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => {
-            "the other member's certificate must have the host of its peer URL: issue a new one, or change the URL by \
-             `member update`"
+            "the other member's certificate must include the host of its peer URL: issue a new \
+             one, or change the URL with `member update`"
         }
         Error::InvalidCertificate(_) => "the other member needs another certificate",
         Error::InvalidMessage(_) => {
-            "the member does not use TLS: its peer URL has https, but its --listen-peer-urls http"
+            "the member does not use TLS: its peer URL has https, but its --listen-peer-urls has \
+             http"
         }
         _ => return Some(failure.to_string()),
     };
@@ -81,8 +83,9 @@ pub(super) fn explain_incoming(error: &io::Error) -> Option<String> {
     let failure = TlsFailure::of(error)?;
     let remedy = match &failure.0 {
         Error::AlertReceived(_) => {
-            "the client refuses this member's certificate: its CA file must have the CA that issued --peer-cert-file here, \
-             and the certificate the host that the client connects to"
+            "the client refuses this member's certificate: its CA file must include the CA that \
+             issued --peer-cert-file here, and the certificate must include the host that the \
+             client connects to"
         }
         Error::NoCertificatesPresented => {
             "the client has no certificate: a member needs --peer-cert-file and --peer-key-file"

@@ -102,7 +102,7 @@ impl RequestQueue {
             return Err(RequestError::TooMuch("the request is too long"));
         }
         if self.response_senders.borrow().len() >= limits::PEER_REQUESTS_MAX {
-            return Err(RequestError::TooMuch("too many requests wait for responses"));
+            return Err(RequestError::TooMuch("too many requests are waiting for responses"));
         }
         let (sender, receiver) = oneshot::channel();
         let number = self.last_number.get() + 1;

@@ -176,7 +176,7 @@ impl SnapshotReader {
         }
         tracing::info!(
             chunks = self.chunks_received,
-            "a snapshot broke off, waiting for its sender: {broken}"
+            "a snapshot transfer was interrupted, waiting for the sender: {broken}"
         );
         let resumed =
             self.host.within(limits::PEER_SNAPSHOT_RESUME_MAX, self.new_connections.recv());

@@ -132,7 +132,7 @@ impl<'a> SnapshotSender<'a> {
             tracing::info!(
                 to = %self.peer.id,
                 chunks = self.acknowledged_chunks,
-                "a snapshot broke off, connecting again to continue it: {broken}"
+                "a snapshot transfer was interrupted, reconnecting to resume it: {broken}"
             );
             let deadline = *resume_deadline
                 .get_or_insert(self.shared.host.now() + limits::PEER_SNAPSHOT_RESUME_MAX);

@@ -27,7 +27,7 @@ pub struct GatewayOptions {
     /// Client addresses of the cluster's members, separated by commas.
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "127.0.0.1:2379")]
     endpoints: Vec<String>,
-    /// How long an endpoint that cannot be reached is skipped.
+    /// How long to skip an unreachable endpoint.
     #[arg(long, value_name = "DURATION", value_parser = values::duration, default_value = "1m0s")]
     retry_delay: Duration,
     #[command(flatten)]
@@ -57,7 +57,7 @@ impl GatewayOptions {
 
 /// Finding members by DNS.
 #[derive(Args)]
-#[command(next_help_heading = "Finding members by DNS")]
+#[command(next_help_heading = "DNS discovery")]
 struct DiscoveryOptions {
     /// Domain with SRV records of the members, instead of --endpoints.
     #[arg(long, value_name = "DOMAIN", default_value = "")]
@@ -142,7 +142,7 @@ struct ClusterOptions {
     /// Client addresses of the cluster's members, separated by commas.
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "127.0.0.1:2379")]
     endpoints: Vec<String>,
-    /// How often the proxy asks for the members, whose client URLs it then uses too (0: never).
+    /// How often to add the members' client URLs to the endpoints (0 disables this).
     #[arg(long, value_name = "DURATION", value_parser = values::duration, default_value = "0s")]
     endpoints_auto_sync_interval: Duration,
     #[command(flatten)]
@@ -150,7 +150,7 @@ struct ClusterOptions {
     /// Certificate that the proxy presents to the members. It must not have a common name.
     #[arg(long, value_name = "FILE")]
     cert: Option<PathBuf>,
-    /// Key of --cert.
+    /// Private key for --cert.
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
     /// Trusted CAs for the members' certificates.
@@ -175,22 +175,22 @@ struct TlsOptions {
     /// Certificate that the proxy presents to clients.
     #[arg(long, value_name = "FILE")]
     cert_file: Option<PathBuf>,
-    /// Key of --cert-file.
+    /// Private key for --cert-file.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
     /// Trusted CAs for clients' certificates.
     #[arg(long, value_name = "FILE")]
     trusted_ca_file: Option<PathBuf>,
-    /// Revoked certificates of clients.
+    /// Revocation list for client certificates.
     #[arg(long, value_name = "FILE")]
     client_crl_file: Option<PathBuf>,
     /// Cipher suites of TLS 1.2 that clients may use, separated by commas.
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     listen_cipher_suites: Vec<String>,
-    /// The oldest TLS version that clients may use: TLS1.2 or TLS1.3.
+    /// Minimum TLS version that clients may use: TLS1.2 or TLS1.3.
     #[arg(long, value_name = "VERSION", value_parser = TlsVersion::parse, default_value = "TLS1.2")]
     tls_min_version: TlsVersion,
-    /// The newest TLS version that clients may use. If empty: TLS1.3.
+    /// Maximum TLS version that clients may use. Defaults to TLS1.3.
     #[arg(long, value_name = "VERSION", default_value = "")]
     tls_max_version: String,
     /// Serve clients with a self-signed certificate if there is no --cert-file.
@@ -209,16 +209,16 @@ struct TlsOptions {
 #[derive(Args)]
 #[command(next_help_heading = "Connections of clients")]
 struct ConnectionOptions {
-    /// Shortest interval between pings of a client. Clients with more pings are disconnected.
+    /// Minimum interval between client pings. Clients that ping more often are disconnected.
     #[arg(long, value_name = "DURATION", value_parser = values::duration, default_value = "5s")]
     grpc_keepalive_min_time: Duration,
-    /// Silence after which the proxy pings a client (0: never).
+    /// Idle time after which the proxy pings a client (0: never).
     #[arg(long, value_name = "DURATION", value_parser = values::duration, default_value = "2h0m0s")]
     grpc_keepalive_interval: Duration,
     /// How long the proxy waits for a client's response to a ping (0: no limit).
     #[arg(long, value_name = "DURATION", value_parser = values::duration, default_value = "20s")]
     grpc_keepalive_timeout: Duration,
-    /// Concurrent streams of one connection, at most 16384.
+    /// Maximum number of concurrent streams per connection, up to 16384.
     #[arg(long, value_name = "NUMBER", default_value_t = u32::MAX)]
     max_concurrent_streams: u32,
 }

@@ -73,7 +73,8 @@ pub enum GatewayError {
     #[error("failed to resolve endpoint host {host}: {source}")]
     Resolve { host: String, source: io::Error },
     #[error(
-        "the endpoint {endpoint} is the address that the gateway listens at ({listen}): name members with --endpoints"
+        "the endpoint {endpoint} is the address that the gateway listens on ({listen}): name \
+         members with --endpoints"
     )]
     OwnAddress { endpoint: Endpoint, listen: SocketAddr },
     #[error("cannot listen on {listen}: {source}; --listen-addr names the address")]

@@ -50,7 +50,7 @@ impl CompactionHashes {
         let sent =
             self.scan_queue.get_or_init(|| self.start_thread(cpus, restarter)).try_send(scan);
         if let Err(TrySendError::Full(_)) = sent {
-            tracing::debug!(compacted, "compactions come faster than they are hashed");
+            tracing::debug!(compacted, "compactions arrive faster than they can be hashed");
         }
     }
 
@@ -81,7 +81,7 @@ fn hash_scans(
     restarter: &Restarter,
 ) {
     if let Err(error) = runtime::make_background(cpus) {
-        tracing::debug!(%error, "the thread that hashes compactions is one like any other");
+        tracing::debug!(%error, "the thread that hashes compactions runs at normal priority");
     }
     let mut meter = ThreadIoMeter::start();
     for mut scan in scans {

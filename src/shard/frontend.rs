@@ -100,7 +100,7 @@ impl Frontend {
         self.shard.drain();
         self.connections.drain();
         if runtime::within(limits::SHUTDOWN_TIMEOUT, self.connections.drained()).await.is_none() {
-            tracing::warn!("closing connections whose calls did not end in time");
+            tracing::warn!("closing connections whose calls did not finish in time");
         }
         self.shard.host().post(ShardRequest::Drained);
     }

@@ -75,7 +75,7 @@ impl IdentityClaim {
     ) -> Result<Self, RunError> {
         let first_flags = FirstFlags::new(config, &identity);
         if config.discovery.is_some() {
-            tracing::info!("ignoring the flags for discovery, which count for a first start only");
+            tracing::info!("ignoring the discovery flags, which apply only at bootstrap");
         }
         identity
             .fill_own_name_and_urls(&config.name, &url::texts(&config.initial_advertise_peer_urls));
@@ -119,7 +119,7 @@ impl IdentityClaim {
         start: StartContext<'_>,
     ) -> Result<Self, RunError> {
         if config.force_new_cluster {
-            tracing::warn!("ignoring --force-new-cluster: this member has no data to go on with");
+            tracing::warn!("ignoring --force-new-cluster: this member has no data to continue from");
         }
         if matches!(config.discovery, Some(Discovery::Registry(_)))
             && start.listeners.get().is_none()

@@ -59,7 +59,7 @@ pub fn request_members(
     stop: &Stop,
 ) -> Result<MemberList, RunError> {
     if other_peer_urls(config).next().is_some() {
-        tracing::info!("asking the other members for the members of the cluster");
+        tracing::info!("asking the other members for the member list");
     }
     ask_each_peer(config, certificate, stop)
 }

@@ -96,7 +96,7 @@ async fn serve(
 }
 
 fn warn_of_failure(error: &dyn std::error::Error) {
-    tracing::warn!(%error, "--listen-metrics-urls is not served until the data are open");
+    tracing::warn!(%error, "--listen-metrics-urls is not served until the data is open");
 }
 
 #[cfg(test)]

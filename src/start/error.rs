@@ -32,19 +32,21 @@ pub enum RunError {
     #[error(transparent)]
     Token(#[from] TokenError),
     /// A signal has interrupted the start. The process exits with 0.
-    #[error("stopped during the start")]
+    #[error("stopped during startup")]
     Stopped,
     #[error(
-        "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs \
-         (--initial-cluster-state=existing joins a running cluster: --initial-cluster must name its members, and one of them \
-         must run. To start a new cluster, use --initial-cluster-state=new){}",
+        "cannot fetch cluster info from peer urls: could not retrieve cluster information from \
+         the given URLs (--initial-cluster-state=existing joins a running cluster: \
+         --initial-cluster must name its members, and one of them must be running. To start a new \
+         cluster, use --initial-cluster-state=new){}",
         because(reasons)
     )]
     NothingToJoin { reasons: String },
     #[error(
-        "the member at {url} is etcd {version}, and members of etcd and of Urd cannot be in one cluster. \
-         Take etcd's members over, or follow them with --migrate-from: see docs/migrating/README.md. Remove this \
-         member from etcd's cluster if it was added there"
+        "the member at {url} is etcd {version}, and members of etcd and of Urd cannot be in one \
+         cluster. Use a rolling or in-place migration, or a live migration with --migrate-from: \
+         see docs/migrating/README.md. Remove this member from etcd's cluster if it was added \
+         there"
     )]
     MemberIsEtcd { url: String, version: String },
     #[error(
@@ -60,14 +62,15 @@ pub enum RunError {
     )]
     AlreadyBootstrapped(MemberId),
     #[error(
-        "the cluster runs, and this is not one of its members {cluster}: it was removed, or has joined under another id. If the \
-         list has its peer URLs, run `member remove` for that id first. Add it with `member add`, and start it with \
-         --initial-cluster-state=existing"
+        "the cluster is running, and this is not one of its members {cluster}: it was removed, or \
+         has joined under another id. If the list has its peer URLs, run `member remove` for that \
+         id first. Add it with `member add`, and start it with --initial-cluster-state=existing"
     )]
     NotAMember { cluster: String },
     #[error(
-        "--force-new-cluster: a majority of this cluster runs, so there would be two clusters that take writes. Start this member \
-         without the flag; or, to go on with its data alone, stop the other members first. If this is a copy for a drill, start its \
+        "--force-new-cluster: a majority of this cluster runs, so there would be two clusters \
+         that accept writes. Start this member without the flag; or, to continue with its data \
+         alone, stop the other members first. If this is a copy for a recovery drill, start its \
          original first"
     )]
     MajorityRuns,
@@ -79,7 +82,8 @@ pub enum RunError {
     )]
     Apart(std::path::PathBuf),
     #[error(
-        "--survivor-file names this member, and it has no leader: its next start continues the cluster alone"
+        "--survivor-file names this member, and it has no leader: its next startup forms a \
+         single-member cluster"
     )]
     Survivor,
     #[error(
@@ -131,8 +135,8 @@ pub enum RunError {
     #[error("--migrate-from: {0}")]
     Migration(#[from] urd_client::StartError),
     #[error(
-        "this member has data of its own (revision {revision}), and --migrate-from begins with an empty cluster: leave it out, or \
-         start a new cluster in other, empty data directories"
+        "this member has data of its own (revision {revision}), and --migrate-from requires an \
+         empty cluster: leave it out, or start a new cluster in other, empty data directories"
     )]
     NotEmpty { revision: Revision },
     #[error("write {path:?}: {source}")]

@@ -85,7 +85,8 @@ impl FirstFlags {
             if !self.name.is_empty() && !own_member.name.is_empty() && own_member.name != self.name
             {
                 warnings.push(format!(
-                    "--name is {}, and was {}: the list of members will show the new name, and nothing else changes",
+                    "--name is {}, and was {}: the member list will show the new name, and \
+                     nothing else changes",
                     self.name, own_member.name
                 ));
             }
@@ -106,8 +107,9 @@ impl FirstFlags {
     pub fn warning_without_quorum(&self) -> Option<String> {
         let difference = self.difference.as_ref()?;
         Some(format!(
-            "{difference}, which still counts. This member has never been in a quorum: to begin anew with the present flags, \
-             stop it, remove its data directory (and --wal-dir), and start it again"
+            "{difference}, which still counts. This member has never been in a quorum: to start \
+             over with the current flags, stop it, remove its data directory (and --wal-dir), and \
+             start it again"
         ))
     }
 }

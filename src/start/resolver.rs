@@ -125,7 +125,7 @@ impl CachingResolver {
         if time_left.is_zero() || self.stop.must_stop() {
             return Err(reason.to_owned());
         }
-        tracing::warn!(reason, "a peer URL does not resolve yet, trying again");
+        tracing::warn!(reason, "a peer URL does not resolve yet, retrying");
         // Ignore the error of a shutdown signal: the next DNS lookup sees the signal too, and
         // fails.
         self.stop.sleep(RETRY_PAUSE.min(time_left)).ok();

@@ -43,7 +43,8 @@ pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
     let thread_restore = restore.clone();
     let backup = stop.run_on_thread(move || open_backup(&thread_restore))?;
     if joins_running_cluster(config, start)? {
-        tracing::info!("ignoring --restore-from: the cluster runs, and this member gets its data");
+        tracing::info!("ignoring --restore-from: the cluster is running, and this member will get its data \
+             from the others");
         return Ok(());
     }
     // A backup that cannot be opened is an error only now: a member that joins does not need it.
@@ -86,8 +87,8 @@ pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result
     let find_refusal = move || match ArchiveSource::open(Path::new(&location), None) {
         Ok(source) if source.catalogue().series().is_empty() => None,
         Ok(_) => Some(format!(
-            "{location} has a backup, and no member has data. Restore it with --restore-from (the chart's value `restore`), or \
-             begin an empty cluster with another prefix or directory"
+            "{location} has a backup, and no member has data. Restore it with --restore-from (the \
+             chart's value `restore`), or start an empty cluster with another prefix or directory"
         )),
         Err(error) => Some(format!(
             "cannot tell whether there is a backup: {error}. Make the archive readable, or correct its location"
@@ -149,7 +150,7 @@ fn from_archive(
         && time > UtcTime::now()
     {
         return Err(RunError::Restore(format!(
-            "--restore-to {time} lies in the future: leave the flag out to restore the newest state"
+            "--restore-to {time} lies in the future: omit the flag to restore the newest state"
         )));
     }
     // An archive may have several timelines, as after an earlier restore. This only logs which one

@@ -138,23 +138,25 @@ fn conclude(
             let aside = data_dir::set_member_aside(&config.data_dir)?;
             tracing::warn!(
                 aside = %aside.display(),
-                "the member was removed from the cluster: its next start has no data, and waits to be added"
+                "the member was removed from the cluster: after a restart, it has no data and waits \
+                 to be added"
             );
         }
         Ok(MemberEnd::Removed) if config.auto_rejoin => tracing::warn!(
-            "the member has been permanently removed from the cluster, or replaced during a start without this data directory: \
-             to come back, move the directory away, and start it again"
+            "the member has been permanently removed from the cluster, or replaced during a start \
+             without this data directory: to rejoin, move the directory away, and start it again"
         ),
         // A removed member exits with 0, so that a service manager does not start it again.
         Ok(MemberEnd::Removed) => tracing::warn!(
-            "the member has been permanently removed from the cluster: keep its data directory until you have checked that the \
-             cluster serves its data; to come back, move the directory away, and add it as a new member"
+            "the member has been permanently removed from the cluster: keep its data directory \
+             until you have checked that the cluster serves its data; to rejoin, move the \
+             directory away, and add it as a new member"
         ),
         // A signal during the start is a clean stop: the log is not open yet, so nothing has to be
         // closed.
         Err(RunError::Stopped) => {
-            manager.stopping("stopped during the start");
-            tracing::info!("stopped during the start");
+            manager.stopping("stopped during startup");
+            tracing::info!("stopped during startup");
         }
         // The cluster runs without this member. Ignore its name in `--survivor-file`, so that the
         // next start is a normal one.

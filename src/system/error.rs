@@ -12,7 +12,7 @@ use super::resources::MissingResource;
 #[derive(Debug, Error)]
 pub enum SystemError {
     /// A signal has stopped the process while it was still starting.
-    #[error("stopped during the start")]
+    #[error("stopped during startup")]
     Stopped,
     #[error("handle signals: {0}")]
     Signals(io::Error),

@@ -43,14 +43,16 @@ pub enum MissingResource {
     )]
     Threads { started: usize, needed: usize, shards: usize, source: io::Error },
     #[error(
-        "this process may use {} GiB of address space, and Urd needs 4 GiB (that is no memory): lift the limit with \
-         `ulimit -v unlimited`, or LimitAS=infinity in a systemd unit; MemoryMax= and a container's limit bound memory",
+        "this process may use {} GiB of address space, and Urd needs 4 GiB (virtual, not resident \
+         memory): lift the limit with `ulimit -v unlimited`, or LimitAS=infinity in a systemd \
+         unit; MemoryMax= and a container's limit bound memory",
         allowed >> 30
     )]
     Addresses { allowed: u64 },
     #[error(
-        "this process may use {} MiB of memory, and {shards} shards need {} MiB before there are any data: raise the limit with \
-         MemoryMax= in a systemd unit, `--memory` for a container, or resources.limits.memory in Kubernetes, or give --shards",
+        "this process may use {} MiB of memory, and {shards} shards need {} MiB even without \
+         data: raise the limit with MemoryMax= in a systemd unit, `--memory` for a container, or \
+         resources.limits.memory in Kubernetes, or lower --shards",
         allowed >> 20,
         needed >> 20
     )]

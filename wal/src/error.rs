@@ -73,7 +73,7 @@ pub enum AppendError {
     TooLarge { bytes: usize, bytes_max: usize },
     /// The log refuses all appends, because an earlier write failed or was abandoned. See
     /// [`WriteError`].
-    #[error("the log has failed and accepts nothing more")]
+    #[error("the log has failed and accepts no more writes")]
     Failed,
 }
 

@@ -435,7 +435,7 @@ pub(crate) async fn examine<D: ReadDisk>(
         !name.starts_with('.') && **name != "lost+found" && !segment::is_owner_file(name)
     };
     for name in scan.unknown_files.iter().filter(deserves_warning) {
-        warnings.push(format!("{}: not a file of the log, left alone", disk.path(name)));
+        warnings.push(format!("{}: ignored because it is not a log file", disk.path(name)));
     }
     Ok((scan, warnings))
 }

@@ -19,7 +19,7 @@ const METRICS: &str = "\
 # HELP etcd_server_has_leader 1 if this member knows a leader, otherwise 0.
 # TYPE etcd_server_has_leader gauge
 etcd_server_has_leader 0
-# HELP etcd_server_is_leader 1 if this member leads, otherwise 0.
+# HELP etcd_server_is_leader 1 if this member is the leader, otherwise 0.
 # TYPE etcd_server_is_leader gauge
 etcd_server_is_leader 0
 # HELP urd_damaged Whether this member knows of damage in its files that is not repaired yet.

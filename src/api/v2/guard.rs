@@ -141,7 +141,7 @@ fn log_denial<N: Tasks>(node: &N, client: &ClientInfo, user: &str) {
             address,
             reason = NEEDS_ROOT,
             left_out = suppressed_lines,
-            "refused a request of v2"
+            "refused a v2 request"
         );
     }
 }

@@ -194,9 +194,10 @@ impl IdentityMismatch {
     /// Explains the mismatch to an operator, and how to resolve it.
     #[must_use]
     pub fn explain(&self, own: MemberId, peer: MemberId) -> String {
-        const WAYS_OUT: &str = "They exchange no vote, entry or snapshot, and each keeps its data. To go on with the data of the \
-            majority, move the data directory of the other member away, and let it join again. To go on with the data of that \
-            member, stop all, start it with --force-new-cluster, and add the others with empty directories";
+        const WAYS_OUT: &str = "They exchange no votes, entries or snapshots, and each keeps its data. To continue \
+             with the majority's data, move the other member's data directory away and let it \
+             rejoin. To continue with that member's data, stop all members, start it with \
+             --force-new-cluster, and add the others with empty data directories";
         let cause = match *self {
             Self::History { own: here, other } => format!(
                 "members {own} and {peer} have different histories: {own} has {}, and {peer} has {}",
@@ -213,16 +214,19 @@ impl IdentityMismatch {
             ),
             Self::Disk { member, known, found } if known.succeeds(found) => {
                 return format!(
-                    "member {member} runs on the disk {found} of an interrupted join, but has since started over on the disk \
-                     {known}. Start it on that newer data directory, or move the present one away and start it empty. See \
+                    "member {member} runs on the disk {found} of an interrupted join, but has \
+                     since started over on the disk {known}. Start it on that newer data \
+                     directory, or move the current one away and start it empty. See \
                      docs/operating/histories.md"
                 );
             }
             Self::Disk { member, known, found } => {
                 return format!(
-                    "member {member} has the disk {found}, and is known with the disk {known}. It has lost its votes and entries, \
-                     so it takes no part under this id. Either start it on its former data directory, or move the present one \
-                     away and replace the member: with --auto-rejoin, or by `member remove` and `member add`. See docs/operating/histories.md"
+                    "member {member} has the disk {found}, and is known with the disk {known}. It \
+                     has lost its votes and entries, so it cannot participate under this id. \
+                     Either start it on its former data directory, or move the current one away \
+                     and replace the member: with --auto-rejoin, or by `member remove` and \
+                     `member add`. See docs/operating/histories.md"
                 );
             }
         };

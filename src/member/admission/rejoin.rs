@@ -57,7 +57,7 @@ pub enum RejoinChange {
 /// Why a [`RejoinRequest`] is refused for now. In the texts, "it" is the member that decides.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RejoinRefusal {
-    #[error("it does not lead")]
+    #[error("it is not the leader")]
     NotLeader,
     #[error("member {0} has these peer URLs now")]
     UrlsTaken(MemberId),

@@ -133,7 +133,7 @@ pub(super) async fn examine<D: Disk>(
 ) -> Result<(RepairFindings, SalvagedPieces), Setback> {
     if Marker::find(&files.store).await? == Some(Marker::Replace) {
         let damage =
-            "this member's data are marked to be replaced (the file repair.replace)".to_owned();
+            "this member's data is marked to be replaced (the file repair.replace)".to_owned();
         RarePath::RepairResumed.mark_test_coverage();
         let store = Err(damage.clone());
         let log = LogState::Lost { damage };

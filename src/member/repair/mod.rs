@@ -294,7 +294,7 @@ impl<D: Disk> Repair<D> {
         RarePath::RepairByRebuild.mark_test_coverage();
         tracing::info!(
             records_of_peers = missing_records.len(),
-            "building the store anew from its history"
+            "rebuilding the store from its history"
         );
         match salvage
             .rebuild(&self.files.store, self.records_from_peers.clone(), self.files.engine_sizes)

@@ -116,7 +116,7 @@ impl ApplyDurations {
     pub(super) fn render(&self, page: &mut MetricsPage) {
         page.begin_metric(
             "etcd_server_apply_duration_seconds",
-            "Durations of applying the batch of each request.",
+            "Time to apply the batch that contains each request.",
             "histogram",
         );
         for (index, (histogram, operation)) in

@@ -10,11 +10,11 @@ pub(super) fn render(page: &mut MetricsPage, status: &ArchiveStatus) {
     if !status.is_on.load(Relaxed) {
         return;
     }
-    let help = "Whether writing the archive fails, for example because its disk is full.";
+    let help = "Whether archiving is failing, for example because the archive's disk is full.";
     page.gauge("urd_archive_failing", help, u8::from(status.is_failing.load(Relaxed)));
     let help = "Times that the archive missed entries and needed a new base.";
     page.counter("urd_archive_gaps_total", help, status.gaps.load(Relaxed));
-    let help = "Whether a restore takes this cluster's data only if it names their timeline.";
+    let help = "Whether restoring this cluster's data requires naming its timeline explicitly.";
     page.gauge("urd_archive_needs_name", help, u8::from(status.needs_name.load(Relaxed)));
     let help = "Times that an expired file of the archive could not be removed.";
     let refused = status.refused_removals.load(Relaxed);

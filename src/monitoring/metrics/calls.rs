@@ -35,7 +35,7 @@ pub(super) fn render<'a>(
             with_labels(*method, |labels| page.series(labels, count));
         }
     }
-    page.begin_metric("grpc_server_handled_total", "gRPC calls ended, by status code.", "counter");
+    page.begin_metric("grpc_server_handled_total", "gRPC calls completed, by status code.", "counter");
     for method in Method::ALL.iter() {
         for (code_number, code) in CODE_NAMES.iter().enumerate() {
             let count: u64 =
@@ -47,7 +47,7 @@ pub(super) fn render<'a>(
             });
         }
     }
-    page.begin_metric("grpc_server_handling_seconds", "Durations of gRPC calls.", "histogram");
+    page.begin_metric("grpc_server_handling_seconds", "Latency of gRPC calls.", "histogram");
     for method in Method::ALL.iter() {
         let durations = Histogram::new(&BOUNDS);
         counters_of_shards(*method).for_each(|it| durations.add(&it.durations));
@@ -75,7 +75,7 @@ pub(super) fn render_requests<'a>(
 ) {
     page.begin_metric(
         "etcd_server_request_duration_seconds",
-        "Durations of reads, and of requests that go through raft.",
+        "Latency of reads, and of requests that go through raft.",
         "histogram",
     );
     for (method, kind) in Method::ALL.iter().filter_map(|it| Some((*it, request_type(*it)?))) {

@@ -45,27 +45,29 @@ impl Default for DiskMetrics {
 
 impl DiskMetrics {
     pub(super) fn render(&self, page: &mut MetricsPage, own_id: MemberId, published: &Published) {
-        let help = "Durable writes of the log.";
+        let help = "Latency of durable WAL writes.";
         page.histogram(&self.log_writes, "etcd_disk_wal_fsync_duration_seconds", help);
-        let help = "The same durations: a write of the log includes its flush.";
+        let help = "Latency of WAL writes. It equals the fsync latency, because each write includes its \
+             flush.";
         page.histogram(&self.log_writes, "etcd_disk_wal_write_duration_seconds", help);
         let bytes = self.log_bytes.load(Relaxed);
-        page.gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log.", bytes);
+        page.gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the WAL.", bytes);
         let help = "Time from entries being durable in the logs of a quorum until readers see them. Writes do not wait for \
                     checkpoints.";
         page.histogram(&self.commits, "etcd_disk_backend_commit_duration_seconds", help);
         let help =
             "Durations of checkpoints of the store. They are written slowly in the background.";
         page.histogram(&self.checkpoints, "urd_disk_checkpoint_duration_seconds", help);
-        let help = "Time in which a checkpoint was written and flushed.";
+        let help = "Time to write and flush a checkpoint.";
         page.histogram(&self.checkpoint_writes, "etcd_snap_fsync_duration_seconds", help);
         let help = "Durations of defragmentations of the store's files.";
         page.histogram(&self.defragmentations, "etcd_disk_backend_defrag_duration_seconds", help);
         let under_way = self.defragmentations_under_way.load(Relaxed);
         let help = "Whether a defragmentation is in progress.";
         page.gauge("etcd_disk_defrag_inflight", help, under_way);
-        let help = "Whether the disk has no space for the reserve, a checkpoint or the log. Requests that add data fail if no \
-                    majority of the voters has a reserve, and all writes at this member if its log is full. Reads go on.";
+        let help = "Whether the disk has no space for the reserve, a checkpoint or the log. Requests \
+             that add data fail if no majority of the voters has a reserve, and all writes fail \
+             on this member if its log is full. Reads continue.";
         page.gauge("urd_disk_full", help, u8::from(published.is_disk_full));
         let help = "Whether this member cannot keep up with the cluster, and sends its clients to the others.";
         page.gauge("urd_sheds_clients", help, u8::from(published.sheds_clients));
@@ -76,7 +78,7 @@ impl DiskMetrics {
             let is_slow = u8::from(published.slow_disks.contains(&member));
             page.series(&[("server_id", &member)], is_slow);
         }
-        let help = "Transfers of leadership by this member because its disk was slow.";
+        let help = "Leadership transfers by this member because its disk was slow.";
         let transfers = self.transfers.load(Relaxed);
         page.counter("urd_disk_leader_transfers_total", help, transfers);
     }

@@ -8,11 +8,11 @@ pub(super) fn render(page: &mut MetricsPage, memory: &MemoryBudget) {
     #[rustfmt::skip] // Keeps the form of a table.
     page.gauges(&[
         ("urd_memory_limit_bytes", "Memory that the process may use, in bytes (--memory-limit).", &memory.limit()),
-        ("urd_memory_requests_limit_bytes", "The part of it for requests and responses.", &memory.budget()),
-        ("urd_memory_requests_bytes", "Memory that requests and responses of clients use.", &memory.used()),
-        ("urd_memory_reads_waiting", "Large reads that wait for their turn or for memory.", &memory.waiting()),
+        ("urd_memory_requests_limit_bytes", "Part of the memory limit that is available for requests and responses, in bytes.", &memory.budget()),
+        ("urd_memory_requests_bytes", "Memory used by client requests and responses.", &memory.used()),
+        ("urd_memory_reads_waiting", "Large reads waiting for their turn or for memory.", &memory.waiting()),
     ]);
     let help =
-        "Requests refused under memory pressure, or because their client has too many under way.";
+        "Requests refused under memory pressure, or because their client has too many in flight.";
     page.counter("urd_memory_requests_refused_total", help, memory.refused());
 }

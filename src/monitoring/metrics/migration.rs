@@ -24,7 +24,7 @@ impl MigrationMetrics {
             let help =
                 "Leases that do not expire because etcd may still renew them. 0 on followers.";
             page.gauge("urd_migration_held_leases", help, self.held_leases.load(Relaxed));
-            let help = "Watchers that are left at etcd after the switch. 0 on followers.";
+            let help = "Watchers still connected to etcd after the switch. 0 on followers.";
             page.gauge("urd_migration_source_watchers", help, self.watchers.load(Relaxed));
         }
         if let Some(migration_record) = published.view.migration_record() {
@@ -40,7 +40,7 @@ impl MigrationMetrics {
             ]);
         }
         if published.view.lease_hold().is_some() || published.view.migration_record().is_some() {
-            let help = "Errors that interrupted the copying from etcd.";
+            let help = "Errors that interrupted replication from etcd.";
             page.counter("urd_migration_failures_total", help, self.failures.load(Relaxed));
         }
     }

@@ -16,7 +16,7 @@ pub(super) fn render(page: &mut MetricsPage, Observers { audit, traces }: &Obser
     #[rustfmt::skip] // Keeps the form of a table.
     page.counters(&[
         ("urd_audit_lines_total", "Lines written to the audit log.", &audit.written),
-        ("urd_audit_lines_lost_total", "Lines that are missing in the audit log, because the disk was too slow or full.",
+        ("urd_audit_lines_lost_total", "Audit log lines dropped because the disk was too slow or full.",
             &audit.lost),
         ("urd_traces_spans_exported_total", "Spans that the collector has accepted.", &traces.exported),
         ("urd_traces_spans_lost_total", "Spans that were lost, because the collector was too slow or could not be reached.",

@@ -48,7 +48,7 @@ const PEER_METRICS: [Metric; 15] = [
         |peer| NumberWithLocalLabel(peer.is_active.into())),
     ("etcd_network_disconnected_peers_total", "Times that the connection to a member was lost.", "counter", "Remote",
         |peer| NumberWithLocalLabel(peer.disconnects)),
-    ("etcd_network_peer_round_trip_time_seconds", "Round trips to members, measured several times a second.", "histogram", "To",
+    ("etcd_network_peer_round_trip_time_seconds", "Round-trip time to other members, measured several times per second.", "histogram", "To",
         |peer| RoundTripTimes(&peer.round_trip_times)),
     ("etcd_network_snapshot_send_total_duration_seconds", "Durations of sending snapshots.", "histogram", "To",
         |peer| TransferDurations(&peer.snapshots_sent.succeeded)),
@@ -62,7 +62,7 @@ pub(super) fn render(
     own_id: MemberId,
     published: &Published,
 ) {
-    page.begin_metric("etcd_network_known_peers", "Members, this one included.", "gauge");
+    page.begin_metric("etcd_network_known_peers", "Known members, including this one.", "gauge");
     for member in published.view.members().iter() {
         page.series(&[("Local", &own_id), ("Remote", &MemberId(member.id))], 1);
     }

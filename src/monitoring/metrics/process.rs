@@ -27,10 +27,10 @@ pub(super) fn render(page: &mut MetricsPage) {
     // For an unlimited resource, report `u64::MAX`, as Prometheus' Go client does.
     let limit = |resource| getrlimit(resource).current.unwrap_or(u64::MAX);
     let name = "process_virtual_memory_max_bytes";
-    page.gauge(name, "Limit of the virtual memory, in bytes.", limit(Resource::As));
+    page.gauge(name, "Virtual memory limit, in bytes.", limit(Resource::As));
     let descriptors_max = limit(Resource::Nofile);
-    page.gauge("process_max_fds", "Limit of the open file descriptors.", descriptors_max);
-    page.gauge("os_fd_limit", "Limit of the open file descriptors.", descriptors_max);
+    page.gauge("process_max_fds", "Maximum number of open file descriptors.", descriptors_max);
+    page.gauge("os_fd_limit", "Maximum number of open file descriptors.", descriptors_max);
     if let Some(open) = open_descriptors() {
         page.gauge("process_open_fds", "Open file descriptors.", open);
         page.gauge("os_fd_used", "Open file descriptors.", open);
@@ -44,7 +44,7 @@ pub(super) fn render(page: &mut MetricsPage) {
 fn render_io(page: &mut MetricsPage) {
     let choice = runtime::choice();
 
-    let help = "The interface to the kernel, uring or epoll, and how to enable io_uring.";
+    let help = "The I/O backend in use, uring or epoll, and how to enable io_uring.";
     page.info(
         "urd_io_info",
         help,
@@ -69,7 +69,7 @@ fn render_stat(page: &mut MetricsPage, stat: &str, boot_time: Option<u64>) {
     }
     if let (Some(start_ticks), Some(boot_time)) = (number(field::START_TICKS), boot_time) {
         let seconds = boot_time as f64 + start_ticks as f64 / ticks_per_second;
-        page.gauge("process_start_time_seconds", "Unix time of the start, in seconds.", seconds);
+        page.gauge("process_start_time_seconds", "Process start time, in seconds since the Unix epoch.", seconds);
     }
     if let Some(bytes) = number(field::VIRTUAL_BYTES) {
         page.gauge("process_virtual_memory_bytes", "Virtual memory, in bytes.", bytes);

@@ -26,7 +26,7 @@ pub struct Saved {
 pub fn text(saved: &Saved, calls: &CallCounters) -> String {
     let mut page = MetricsPage::with_capacity(64 * 1024);
     let name = "etcd_grpc_proxy_watchers_coalescing_total";
-    page.gauge(name, "Watchers that share the watch of another one.", saved.watchers);
+    page.gauge(name, "Watchers coalesced onto an existing watch.", saved.watchers);
     let name = "etcd_grpc_proxy_events_coalescing_total";
     page.counter(name, "Watch responses that the cluster did not have to send.", saved.events);
     page.gauge("etcd_grpc_proxy_cache_keys_total", "Responses in the cache.", saved.cached);

@@ -11,7 +11,8 @@ pub(super) fn render(page: &mut MetricsPage, scrubs: &Scrubs) {
         ("urd_damaged", "Whether this member knows of damage in its files that is not repaired yet.",
             &u8::from(state.damage.is_some())),
         ("urd_scrub_last_time_seconds",
-            "Unix time of the last scrub that has found no damage, in seconds; 0 before the first one.",
+            "Unix time of the last scrub that found no damage, in seconds; 0 before the first \
+             one.",
             &state.scrubbed),
         ("urd_repair_last_time_seconds",
             "Unix time of the last repair of this member's files, in seconds; 0 if there was none.",

@@ -65,17 +65,17 @@ impl ServerMetrics {
         let leads = published.leader == Some(identity.member);
         let has_leader = u8::from(published.leader.is_some());
         page.gauge("etcd_server_has_leader", "Whether a leader is known.", has_leader);
-        page.gauge("etcd_server_is_leader", "Whether this member leads.", u8::from(leads));
+        page.gauge("etcd_server_is_leader", "Whether this member is the leader.", u8::from(leads));
         let is_learner = u8::from(published.view.members().is_learner(identity.member));
         page.gauge("etcd_server_is_learner", "Whether this member is a learner.", is_learner);
-        let help = "Bytes of data at which writes are rejected; negative: no quota.";
+        let help = "Space quota in bytes, at which writes are rejected. Negative if there is no quota.";
         page.gauge("etcd_server_quota_backend_bytes", help, limits.quota_bytes);
-        let help = "Whether 80 % of the space quota are used.";
+        let help = "Whether at least 80% of the space quota is used.";
         let nearly_used = self.quota_nearly_used.load(Relaxed);
         page.gauge("urd_server_quota_nearly_used", help, nearly_used);
-        let help = "Disk space of the log that is kept only for members that lag.";
+        let help = "Disk space used by log entries that are retained only for lagging members.";
         page.gauge("urd_server_retained_log_bytes", help, self.retained_log_bytes.load(Relaxed));
-        let help = "Version of etcd whose API this member has.";
+        let help = "Version of the etcd API that this member implements.";
         page.info("etcd_server_version", help, &[("server_version", &ETCD_VERSION)]);
         let members = published.view.members();
         // Keep only the major and the minor version.
@@ -83,7 +83,7 @@ impl ServerMetrics {
         let help = "Cluster version of etcd's API.";
         page.info("etcd_cluster_version", help, &[("cluster_version", &cluster)]);
         let help =
-            "Protocol version that all members understand. It is raised at the end of an upgrade.";
+            "Protocol version that all members support. It is raised at the end of an upgrade.";
         page.gauge("urd_cluster_version", help, members.version());
         page.info("etcd_server_id", "This member's id.", &[("server_id", &identity.member)]);
         self.render_proposals(page, published);
@@ -115,7 +115,7 @@ impl ServerMetrics {
             ("etcd_server_slow_apply_total", "Times that applying entries took longer than --warning-apply-duration.",
                 &self.slow_applies),
             ("urd_server_requests_applied_total", "Requests applied.", &self.requests_applied),
-            ("urd_server_writes_applied_total", "Requests applied, without refused ones and alarms.", &self.writes_applied),
+            ("urd_server_writes_applied_total", "Requests applied, excluding refused requests and alarms.", &self.writes_applied),
             ("urd_server_entries_touched_total", "Entries whose pages were prefetched because memory was short.",
                 &self.entries_prefetched),
             ("urd_server_catch_up_overruns_total", "Snapshots after which the receiver has not caught up in time.",
@@ -126,12 +126,12 @@ impl ServerMetrics {
     fn render_events(&self, page: &mut MetricsPage) {
         #[rustfmt::skip] // Keeps the form of a table.
         page.counters(&[
-            ("etcd_server_leader_changes_seen_total", "Changes of the leader that this member has seen.", &self.leader_changes),
+            ("etcd_server_leader_changes_seen_total", "Leader changes that this member has seen.", &self.leader_changes),
             ("etcd_server_heartbeat_send_failures_total",
                 "Heartbeats that this member sent too late as the leader, because it was overloaded.",
                 &self.heartbeats_late),
             ("etcd_server_slow_read_indexes_total",
-                "Read index requests that were repeated because no response arrived in time.",
+                "Read index requests that were retried because no response arrived in time.",
                 &self.read_indexes_repeated),
             ("etcd_server_read_indexes_failed_total", "Read index requests that failed.", &self.read_indexes_failed),
             ("etcd_server_learner_promote_successes", "Learners that this member promoted as the leader.",

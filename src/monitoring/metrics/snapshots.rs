@@ -71,17 +71,18 @@ impl SnapshotMetrics {
             "etcd_disk_backend_snapshot_duration_seconds",
             help,
         );
-        let help = "Time to receive a snapshot of the leader and to make it durable.";
+        let help = "Time to receive a snapshot from the leader and to make it durable.";
         page.histogram(&self.save_durations, "etcd_snap_db_save_total_duration_seconds", help);
         let help =
-            "Time to write and flush a snapshot of the leader, without waiting for the network.";
+            "Time to write and flush a snapshot from the leader, without waiting for the network.";
         page.histogram(&self.flush_durations, "etcd_snap_db_fsync_duration_seconds", help);
         let running_downloads = self.running_downloads.lock();
         let help = "Snapshot downloads in progress. Each keeps obsolete data files on the disk.";
         page.gauge("urd_snapshots_under_way", help, running_downloads.len());
         let oldest =
             running_downloads.values().min().map_or(0, |started_at| started_at.elapsed().as_secs());
-        let help = "Seconds since the start of the oldest snapshot download in progress; 0: none.";
+        let help = "Seconds since the start of the oldest snapshot download in progress, or 0 if there \
+             is none.";
         page.gauge("urd_snapshots_oldest_seconds", help, oldest);
     }
 }

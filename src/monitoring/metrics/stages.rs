@@ -82,7 +82,7 @@ impl Metrics {
 
 impl StageHistograms {
     pub(super) fn render(&self, page: &mut MetricsPage) {
-        let help = "Time that writes of this member's clients spend in each stage.";
+        let help = "Time that writes from this member's clients spend in each stage.";
         page.begin_metric("urd_put_stage_duration_seconds", help, "histogram");
         for (stage, durations) in STAGE_NAMES.iter().zip(&self.by_stage) {
             page.histogram_series(durations, &[("stage", stage)]);

@@ -107,11 +107,11 @@ impl StoreMetrics {
         let counts = &self.counts;
         #[rustfmt::skip] // Keeps the form of a table.
         page.gauges(&[
-            ("etcd_mvcc_db_total_size_in_bytes", "Bytes of the store.", &sizes.bytes),
-            ("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of the data that are kept.", &sizes.bytes_in_use),
-            ("urd_store_files", "Files of the store.", &sizes.files),
-            ("urd_store_runs", "Runs in files that a look-up may have to ask.", &sizes.runs),
-            ("urd_store_unwritten_bytes", "Bytes of changes that are in no file yet.",
+            ("etcd_mvcc_db_total_size_in_bytes", "Size of the store, in bytes.", &sizes.bytes),
+            ("etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the retained data, in bytes.", &sizes.bytes_in_use),
+            ("urd_store_files", "Number of files in the store.", &sizes.files),
+            ("urd_store_runs", "Sorted runs on disk that a lookup may have to search.", &sizes.runs),
+            ("urd_store_unwritten_bytes", "Bytes of changes in memory that have not been checkpointed yet.",
                 &(sizes.unwritten_bytes + sizes.flushing_bytes)),
             ("etcd_debugging_mvcc_keys_total", "Keys.", &view.live_keys()),
             ("etcd_debugging_mvcc_current_revision", "Current revision.", &view.revision().0),
@@ -170,6 +170,6 @@ impl StoreMetrics {
         page.counter(name, "Old versions of keys removed by compactions.", removed);
         let name = "etcd_debugging_mvcc_db_compaction_last";
         let last = self.counts.last_compaction_unix_seconds.load(Relaxed);
-        page.gauge(name, "Unix time of the end of the last compaction.", last);
+        page.gauge(name, "Unix time at which the last compaction finished.", last);
     }
 }

@@ -33,7 +33,7 @@ pub(super) fn render(page: &mut MetricsPage, tally: &V2Tally, published: &Publis
     ];
     page.begin_metric(
         "etcd_debugging_store_writes_total",
-        "Changes of v2 keys, failed ones included.",
+        "Writes to v2 keys, including failed ones.",
         "counter",
     );
     for (action, outcomes) in &writes {
@@ -41,7 +41,7 @@ pub(super) fn render(page: &mut MetricsPage, tally: &V2Tally, published: &Publis
     }
     page.begin_metric(
         "etcd_debugging_store_writes_failed_total",
-        "Changes of v2 keys that failed.",
+        "Failed writes to v2 keys.",
         "counter",
     );
     for (action, outcomes) in &writes {
@@ -50,7 +50,7 @@ pub(super) fn render(page: &mut MetricsPage, tally: &V2Tally, published: &Publis
     let name = "etcd_debugging_store_expires_total";
     page.counter(name, "Expired v2 keys.", counts.expired);
     let name = "etcd_debugging_store_watch_requests_total";
-    page.counter(name, "Requests that wait for changes of v2 keys.", tally.waits.load(Relaxed));
+    page.counter(name, "Watch requests for v2 keys.", tally.waits.load(Relaxed));
     let waiting = tally.waiters.load(Relaxed);
-    page.gauge("etcd_debugging_store_watchers", "Such requests in progress.", waiting);
+    page.gauge("etcd_debugging_store_watchers", "Active watch requests for v2 keys.", waiting);
 }

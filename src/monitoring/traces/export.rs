@@ -191,7 +191,7 @@ impl Collector {
                 collector,
                 lost,
                 reason,
-                "spans are lost: the collector does not take them"
+                "spans are lost: the collector does not accept them"
             );
         }
     }

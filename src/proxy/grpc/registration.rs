@@ -31,7 +31,7 @@ pub(super) async fn stay_registered(proxy: Rc<Proxy>, resolver: RegistrationSett
         match register_until_expiry(&proxy, &resolver).await {
             Ok(()) => tracing::warn!("the lease of this proxy has expired; registering again"),
             Err(status) => {
-                tracing::warn!(reason = %status.message, "cannot register this proxy; trying again");
+                tracing::warn!(reason = %status.message, "cannot register this proxy; retrying");
             }
         }
         runtime::sleep(RETRY_PAUSE).await;

@@ -84,5 +84,5 @@ fn write_ends(file: LogEndFile, mut last_end: LogPosition, ends: &Receiver<LogPo
 }
 
 fn warn_of_write_failure(error: &io::Error) {
-    tracing::warn!(%error, "cannot write the file log-end: the next start may not detect a lost end of the log");
+    tracing::warn!(%error, "cannot write the file log-end: the next startup may not detect a truncated log");
 }

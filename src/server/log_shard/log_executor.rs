@@ -380,6 +380,7 @@ fn connect_shards(
 /// instead of only the executor's, so that it does not delay the shards.
 async fn lower_blocking_thread_priority(cpus: Vec<usize>) {
     if let Err(error) = runtime::spawn_blocking(move || runtime::make_background(&cpus)).await {
-        tracing::info!(%error, "blocking work runs at the shards' own priority");
+        tracing::info!(%error, "cannot lower the priority of blocking work: it runs at the same priority as the \
+             shards");
     }
 }

@@ -50,7 +50,7 @@ impl Rejoins {
     /// change, or the reason for refusing, in which "it" is this member.
     pub async fn respond(self: Rc<Self>, body: Bytes) -> Result<Bytes, String> {
         let _request_guard =
-            self.request_lock.try_lock().map_err(|_| "it replaces a member now")?;
+            self.request_lock.try_lock().map_err(|_| "it is already replacing a member")?;
         let mut request = RejoinRequest::decode(body).map_err(|error| error.to_string())?;
         // The URLs identify the member, in any order.
         request.peer_urls.sort_unstable();

@@ -154,7 +154,7 @@ impl SnapshotSender {
         let to = MemberId(message.to);
         let index = message.get_snapshot().get_metadata().index;
         runtime::spawn_local(async move {
-            tracing::info!(%to, index, "sending a snapshot to a member that lags");
+            tracing::info!(%to, index, "sending a snapshot to a lagging member");
             let sent = match message.write_to_bytes() {
                 Err(error) => Err(source_error(error)),
                 Ok(header) => self.stream(to, header.into(), view).await,
@@ -198,7 +198,7 @@ impl SnapshotSender {
         tracker.start(0);
         let next_chunk = async |reply: Bytes| {
             // The export moves to the reading thread and back for each chunk.
-            let mut source = export.take().ok_or("the chunk before has failed")?;
+            let mut source = export.take().ok_or("the previous chunk failed")?;
             source.take_reply(&reply);
             // Read on another thread, so that the log shard does not wait for the disk.
             let read_chunk = move || {

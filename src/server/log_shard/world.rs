@@ -283,7 +283,7 @@ impl World for ServerWorld {
             let response = match transport.request(to, kind as u8, body, timeout).await {
                 Ok(body) => PeerResponse::decode(kind, body),
                 Err(error) => {
-                    tracing::debug!(%to, %error, "no response of the leader");
+                    tracing::debug!(%to, %error, "no response from the leader");
                     None
                 }
             };

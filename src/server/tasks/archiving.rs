@@ -43,7 +43,7 @@ pub fn start(
     let cpus = shared.shards.cpus.clone();
     let lower_thread_priority = move || {
         if let Err(error) = runtime::make_background(&cpus) {
-            tracing::info!(%error, "the archive is written at the shards' own priority");
+            tracing::info!(%error, "cannot lower the archiver's priority: it runs at the same priority as the shards");
         }
     };
     let MemberIdentity { cluster, member } = shared.identity;

@@ -46,12 +46,12 @@ fn check_and_mark(migration: &Migration, view: &View, state_dir: &Path) -> Resul
     if let Some(migration_record) = view.migration_record() {
         match (migration_record.phase(), migration.client()) {
             (Phase::Aborted, _) => tracing::warn!(
-                "the migration from etcd was aborted, so this cluster takes no requests: start another one with empty \
-                 data directories"
+                "the migration from etcd was aborted, so this cluster refuses requests: start a \
+                 new cluster with empty data directories"
             ),
             (_, None) => tracing::warn!(
-                "this cluster follows an etcd, and this member lacks --migrate-from: it can neither copy changes nor pass \
-                 writes on"
+                "this cluster follows an etcd, and this member lacks --migrate-from: it can \
+                 neither copy changes nor forward writes"
             ),
             (phase, Some(_)) => {
                 tracing::info!(

@@ -170,7 +170,7 @@ impl Scrubber {
         let damage = self.restarter().first_damage();
         let ended_at = SystemTime::now();
         if damage.is_none() {
-            tracing::info!(bytes = read_bytes, "the scrub has found no damage");
+            tracing::info!(bytes = read_bytes, "the scrub found no damage");
         }
         self.shard.state().scrubs.update(|it| {
             if damage.is_none() {
@@ -313,11 +313,12 @@ impl Scrubber {
             if !has_warned {
                 has_warned = true;
                 tracing::warn!(
-                    "this member goes on with the damage: {}",
+                    "this member keeps running despite the damage: {}",
                     if is_alone {
-                        "no other one has its data. Try to take a backup before it stops"
+                        "no other member has its data. Try to take a backup before it stops"
                     } else {
-                        "the others have no majority without it, or repair their files first"
+                        "the others have no quorum without it, or are repairing their own files \
+                         first"
                     }
                 );
             }

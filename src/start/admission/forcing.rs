@@ -53,7 +53,7 @@ pub async fn check_majority_is_lost(
     tracing::info!(
         asked = asked_urls.len(),
         running = running_members.len(),
-        "no majority of the other members runs"
+        "the other members have no running majority"
     );
     Ok(stop.check()?)
 }

@@ -115,7 +115,7 @@ pub fn run(
         return session.decide_alone(newcomer);
     }
     let listeners = if must_respond { open_peer_listeners(config, start)? } else { Vec::new() };
-    tracing::info!("asking the other members for the members of the cluster");
+    tracing::info!("asking the other members for the member list");
     start.run_on_executor(
         "urd-admission",
         move || session.run(newcomer, listeners),
@@ -305,9 +305,9 @@ impl Session {
             }
         }
         let text = format!(
-            "--auto-rejoin cannot replace the former member yet: {}. That needs a leader. If a majority is lost for good, start \
-             a member that has data with --force-new-cluster. If this member has never run, start it once without \
-             --auto-rejoin",
+            "--auto-rejoin cannot replace the former member yet: {}. That needs a leader. If \
+             quorum is permanently lost, start a member that has data with --force-new-cluster. \
+             If this member has never run, start it once without --auto-rejoin",
             reasons.join("; ")
         );
         if warnings.admit(&text) {

@@ -85,8 +85,9 @@ impl Agent {
         let advice = self.decider.decide(&seen, self.started_at.elapsed());
         if advice == Advice::StayApart && self.fork_warnings.admit() {
             tracing::error!(
-                "most members run {}, and nothing shows that they have this member's writes, so it does not follow them. If they \
-                 were put back on older copies, stop this member and keep its data. Otherwise stop it and switch it by hand: see \
+                "most members run {}, and nothing shows that they have this member's writes, so \
+                 it does not follow them. If they were restored from older copies, stop this \
+                 member and keep its data. Otherwise stop it and switch it by hand: see \
                  docs/migrating/other-ways.md",
                 local.report.runs.other()
             );

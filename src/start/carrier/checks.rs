@@ -66,7 +66,8 @@ pub(super) fn memory(config: &Config, etcd_bytes: u64, database_bytes: u64) -> R
         return Ok(());
     }
     Err(format!(
-        "the limit is {} MB, and the conversion needs {} MB beside etcd's: raise the limit",
+        "the limit is {} MB, and the conversion needs {} MB in addition to etcd's: raise the \
+         limit",
         limit_bytes / MEGABYTE,
         needed_bytes.next_multiple_of(10 * MEGABYTE) / MEGABYTE
     ))
@@ -76,7 +77,7 @@ pub(super) fn memory(config: &Config, etcd_bytes: u64, database_bytes: u64) -> R
 /// text rarely changes.
 pub(super) fn space_for_etcd(config: &Config, database_bytes: Option<u64>) -> TakeoverCheck {
     let outcome = || {
-        let database_bytes = database_bytes.ok_or("the data are damaged: run `urdctl scrub`")?;
+        let database_bytes = database_bytes.ok_or("the data is damaged: run `urdctl scrub`")?;
         // The new database has no free pages, so etcd's first writes enlarge it.
         let quota_needed = database_bytes + database_bytes / 10;
         if u64::try_from(config.quota_bytes).is_ok_and(|quota| quota < quota_needed) {

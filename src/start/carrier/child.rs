@@ -102,7 +102,7 @@ pub fn become_etcd_if_child() -> io::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
     // The kernel sends no signal for a parent that has died before that call.
     if parent_pid.parse() != Ok(Pid::as_raw(getppid())) {
-        return Err(io::Error::other("the process that carries etcd has ended"));
+        return Err(io::Error::other("the process that carries etcd has exited"));
     }
     let error = EtcdBinary { path: path.into() }.command().env_remove(BECOME_ETCD_VARIABLE).exec();
     Err(io::Error::new(error.kind(), format!("cannot run the carried etcd {path}: {error}")))

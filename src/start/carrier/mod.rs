@@ -160,7 +160,7 @@ impl Carrier {
 fn restart(stop: &Stop, failure: Option<&dyn std::error::Error>) -> Result<ExitCode, CarrierError> {
     let mut command = process::again();
     if let Some(error) = failure {
-        tracing::error!("the switch has failed, and the member goes on as before: {error}");
+        tracing::error!("the switch has failed, and the member continues as before: {error}");
         command.env(SWITCH_FAILED_VARIABLE, error.to_string());
     }
     if stop.is_signalled() {

@@ -154,7 +154,7 @@ pub(super) fn revert(config: &Config, committed_term: Term) -> Result<(), revert
         RevertOptions { has_v2: true, drops_uncommitted: committed_term > member.last_term() };
     match Revert::new(&config.data_dir, config.wal_dir.as_deref()).run(member, options) {
         Ok(kept_urd_dir) => {
-            tracing::info!(kept = %kept_urd_dir.display(), "the data directory is etcd's again")
+            tracing::info!(kept = %kept_urd_dir.display(), "the data directory was converted back to etcd's format")
         }
         Err(revert::RevertError::Uncommitted(index)) => {
             tracing::warn!(index, "an entry may be uncommitted: starting Urd again to settle it");

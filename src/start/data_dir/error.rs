@@ -28,9 +28,9 @@ pub enum DataDirError {
     )]
     Identity { path: PathBuf, what: String },
     #[error(
-        "{0} holds a member's log or checkpoint, but member/snap has no identity.json for it. A member is `snap` and `wal` \
-         together: move what is left of them away, including these files. Then put both back from the same backup, or begin \
-         without data"
+        "{0} holds a member's log or checkpoint, but member/snap has no identity.json for it. A \
+         member needs both `snap` and `wal`: move what is left of them away, including these \
+         files. Then put both back from the same backup, or begin without data"
     )]
     LogWithoutIdentity(PathBuf),
     #[error(
@@ -39,10 +39,11 @@ pub enum DataDirError {
     )]
     OnlyLink(PathBuf),
     #[error(
-        "{} holds no log, but a member was started with this data directory: {}. A member is `snap` and `wal` together. If the \
-         log is lost, move member/snap away and keep it. Then put both back from the same backup, or remove the member from its \
-         cluster and add it again. As a last resort, `urdutl snapshot restore --without-log` on the old snap/db recovers the \
-         data up to the last checkpoint",
+        "{} holds no log, but a member was started with this data directory: {}. A member needs \
+         both `snap` and `wal`. If the log is lost, move member/snap away and keep it. Then put \
+         both back from the same backup, or remove the member from its cluster and add it again. \
+         As a last resort, `urdutl snapshot restore --without-log` on the old snap/db recovers \
+         the data up to the last checkpoint",
         directory.display(),
         missing_log_remedy(other)
     )]
@@ -68,21 +69,23 @@ pub enum DataDirError {
     )]
     PartlyOverlaid(PathBuf),
     #[error(
-        "a copy was laid over a longer log, and has replaced files in member/snap. That log has later writes, or those of a \
-         drill or of the time before a restore. To start with the data of the copy alone, move these files out of {}: {}",
+        "a copy was laid over a longer log, and has replaced files in member/snap. That log has \
+         later writes, or writes from a recovery drill or from before a restore. To start with \
+         the data of the copy alone, move these files out of {}: {}",
         log.display(),
         later_segments.join(" ")
     )]
     OlderCopyOnTop { log: PathBuf, later_segments: Vec<String> },
     #[error(
-        "the copy is incomplete: the files in {} were copied from a member that was running, or had not stopped in good order. \
-         Take another copy, best of a stopped member, or use `etcdctl snapshot save`. The start has found: {found}",
+        "the copy is incomplete: the files in {} were copied from a member that was running, or \
+         had not stopped cleanly. Take another copy, best of a stopped member, or use `etcdctl \
+         snapshot save`. Startup found: {found}",
         member.display()
     )]
     IncompleteCopy { member: PathBuf, found: String },
     #[error(
-        "{at} has the data of two members: those of an earlier release of Urd ({at}/identity.json, {at}/tree and {at}/wal), \
-         and {}. Move away either these three or the data in {at}/member",
+        "{at} has the data of two members: that of an earlier release of Urd ({at}/identity.json, \
+         {at}/tree and {at}/wal), and {}. Move away either these three or the data in {at}/member",
         other.display(),
         at = data_dir.display()
     )]
@@ -93,10 +96,11 @@ pub enum DataDirError {
     )]
     MountPoint(PathBuf),
     #[error(
-        "{} has the data of a member of Urd, and {} has other data. To restore a backup, move `member` away before you copy it \
-         in; to keep the member, move the other data away (in member/snap and member/wal, only etcd's files: db, *.snap and \
-         0*.wal). If a backup has both because it was refreshed in place, `urdutl snapshot restore --skip-hash-check` on its \
-         member/snap/db restores the newer ones",
+        "{} has the data of an Urd member, and {} has other data. To restore a backup, move \
+         `member` away before you copy it in; to keep the member, move the other data away (in \
+         member/snap and member/wal, only etcd's files: db, *.snap and 0*.wal). If a backup has \
+         both because it was refreshed in place, `urdutl snapshot restore --skip-hash-check` on \
+         its member/snap/db restores the newer ones",
         state.display(),
         other.display()
     )]
@@ -112,8 +116,8 @@ pub enum DataDirError {
     )]
     LostLogEnd { record: PathBuf, lost: urd_wal::LostEnd },
     #[error(
-        "{directory} is not empty ({}), and holds no member of Urd: begin with an empty directory, or move these files \
-         away",
+        "{directory} is not empty ({}), and holds no member of Urd: start with an empty \
+         directory, or move these files away",
         listed(names)
     )]
     NotEmpty { directory: PathBuf, names: Vec<String> },

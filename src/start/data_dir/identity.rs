@@ -123,11 +123,11 @@ pub(super) fn parse(path: &Path, bytes: &[u8]) -> Result<StoredIdentity, DataDir
         return Err(malformed("the member's id is 0".to_owned()));
     }
     if ids.len() < identity.initial_members.len() {
-        return Err(malformed("two of the first members have the same id".to_owned()));
+        return Err(malformed("two of the initial members have the same id".to_owned()));
     }
     // A member that has joined a running cluster stores no first members.
     if !ids.is_empty() && !ids.contains(&identity.member_id) {
-        return Err(malformed("the member is not among the first members".to_owned()));
+        return Err(malformed("the member is not among the initial members".to_owned()));
     }
     Ok(identity)
 }

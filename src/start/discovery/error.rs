@@ -25,8 +25,8 @@ pub enum DnsError {
 pub enum TokenError {
     /// `--discovery-token` is combined with `--initial-cluster-state=existing`.
     #[error(
-        "discovery URL should not be set when joining existing initial cluster: --discovery-token begins a new cluster, so name \
-         the running members with --initial-cluster instead"
+        "discovery URL should not be set when joining existing initial cluster: --discovery-token \
+         bootstraps a new cluster, so name the running members with --initial-cluster instead"
     )]
     Existing,
     #[error("the discovery cluster: {0}")]

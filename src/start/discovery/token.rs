@@ -213,7 +213,8 @@ impl Registration {
             tracing::warn!(
                 reason = status.message(),
                 ?pause,
-                "the discovery cluster cannot be used yet, trying again: is --discovery-endpoints right?"
+                "the discovery cluster cannot be used yet, retrying: is --discovery-endpoints \
+                 right?"
             );
             // This may block: the thread runs no other task, and the client's connections have
             // their own thread.

@@ -36,9 +36,10 @@ pub async fn save_if_in_doubt<D: Disk>(
             )
         })?;
         tracing::warn!(
-            "the cluster has run etcd since this member last took part, so its former data were saved in {}. Delete that \
-             directory after a regular revert. If other members were started on older copies, it may have the only copy of \
-             some writes. See docs/operating/histories.md",
+            "the cluster has run etcd since this member last participated, so its former data \
+             were saved in {}. Delete that directory after a planned rollback. If other members \
+             were started on older copies, it may have the only copy of some writes. See \
+             docs/operating/histories.md",
             path.display()
         );
         Ok(())

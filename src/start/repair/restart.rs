@@ -35,7 +35,7 @@ const RESTART_VARIABLE: &str = "_URD_RESTART";
 static RESTART_PIPE: AtomicI32 = AtomicI32::new(-1);
 
 /// The reason for a repair after a comparison of the members' hashes.
-const DATA_DIFFER: &str = "its keys differ from those of most members";
+const DATA_DIFFER: &str = "its keys differ from those of the majority";
 
 /// The byte that wakes the thread `urd-restart`.
 #[repr(u8)]

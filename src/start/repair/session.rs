@@ -147,7 +147,7 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
     let kept_dir = state.join(DIFFERING_DIR);
     match kept_files::keep(config, &kept_dir, /* reuses_log */ false) {
         Ok(()) => {
-            tracing::warn!("the data that differ stay in {}: remove it later", kept_dir.display())
+            tracing::warn!("the divergent data is kept in {}: remove it later", kept_dir.display())
         }
         Err(error) => tracing::warn!(%error, "cannot keep the data in {}", kept_dir.display()),
     }
@@ -230,7 +230,7 @@ impl Session {
                 return Err(self.unrepairable_error(setback, repair.damage()));
             }
             if warnings.admit() {
-                tracing::error!("the repair waits: {setback}. See docs/operating/repair.md if that lasts");
+                tracing::error!("the repair waits: {setback}. See docs/operating/repair.md if this persists");
             }
             runtime::sleep(repair_peers.retry_pause.get()).await;
             repair_peers.update_members().await;
@@ -279,9 +279,10 @@ impl Session {
         let restore_advice = restore_advice(&self.config);
         let marker_pattern = self.config.engine_dir().join("repair.*");
         let others = if self.config.force_new_cluster {
-            "--force-new-cluster takes no data from other members, so start without it if they run. Otherwise"
+            "--force-new-cluster takes no data from other members, so start without it if they \
+             are running. Otherwise"
         } else {
-            "No other member has these data"
+            "No other member has this data"
         };
         RunError::Repair(format!(
             "{damage}. {others}: move the data directory away, and {restore_advice}. If only values are damaged, the member may \

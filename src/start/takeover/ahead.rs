@@ -109,7 +109,7 @@ impl LiveConversion {
                 Err(import::ImportError::database(&self.database_path(), error).into())
             }
             Err(ConversionFailure::Outdated(orphans)) => {
-                tracing::debug!("beginning the conversion of etcd's data again");
+                tracing::debug!("restarting the conversion of etcd's data");
                 let Self { paths, owner, new_member, .. } = self;
                 // This removes the outdated files, and releases the lock of the directory that the
                 // new attempt needs.

@@ -120,7 +120,7 @@ impl TakeOverPaths {
         if self.member_dir.join(BUILT_STATE_DIR).exists()
             && self.kept_etcd_dir().join("snap").exists()
         {
-            tracing::info!("completing an interrupted take-over of etcd's data");
+            tracing::info!("completing an interrupted takeover of etcd's data");
             return self.finish_takeover();
         }
         Ok(())

@@ -199,7 +199,8 @@ impl<'a> LockedEtcdData<'a> {
         tracing::info!(
             took = ?started_at.elapsed(),
             kept = %paths.kept_etcd_dir().display(),
-            "took over the data of etcd: the cluster serves once most members run Urd, and `urdutl revert` goes back"
+            "took over the data of etcd: the cluster serves requests once a majority runs Urd; to \
+             roll back, use `urdutl revert`"
         );
         Ok(())
     }
@@ -262,7 +263,7 @@ impl<'a> LockedEtcdData<'a> {
         }
         self.restore_directory_identity(&end, &new_member, &mut store)?;
         if store.members().get(own_id).is_none() && !store.members().is_removed(own_id) {
-            tracing::warn!("etcd had not joined its cluster yet: this member begins without data");
+            tracing::warn!("etcd had not joined its cluster yet: this member starts without data");
             return Ok(new_member.finish_with(None, &hard_state, &[])?);
         }
         tracing::info!(

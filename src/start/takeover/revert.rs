@@ -48,14 +48,15 @@ pub enum RevertError {
     #[error("{0}")]
     Unreadable(String),
     #[error(
-        "this member has no complete data yet: it has not joined its cluster, or copies another one. Remove it from the cluster, \
-         and add it again with an empty data directory"
+        "this member has no complete data yet: it has not joined its cluster, or is still copying \
+         another one. Remove it from the cluster, and add it again with an empty data directory"
     )]
     NoData,
     #[error(
-        "entry {0} of the log may be uncommitted, and etcd's log has no form for it. Nothing was changed. Either revert the \
-         other members, wait until etcd serves there, and repeat this command with --drop-uncommitted; or start Urd on all \
-         members without clients, stop it with SIGTERM, and repeat this command on each"
+        "entry {0} of the log may be uncommitted, and etcd's log cannot represent it. Nothing was \
+         changed. Either revert the other members, wait until etcd serves there, and repeat this \
+         command with --drop-uncommitted; or start Urd on all members without clients, stop it \
+         with SIGTERM, and repeat this command on each"
     )]
     Uncommitted(u64),
 }

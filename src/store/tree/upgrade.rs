@@ -100,7 +100,7 @@ pub(super) async fn convert<D: Disk>(
 ) -> Result<StagedStore<D>, EngineError> {
     tracing::info!(
         bytes = tree.bytes(),
-        "verifying the data of an earlier release, to convert them"
+        "verifying the data of an earlier release before converting it"
     );
     let measure = move || verify_for_conversion(tree).map(|source| (source.bytes_needed(), source));
     let (needed_bytes, source) = disk.compute(measure).await?;

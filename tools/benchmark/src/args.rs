@@ -22,7 +22,7 @@ pub(crate) struct CommonArgs {
     /// Total number of connections
     #[arg(long, global = true, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) conns: u32,
-    /// Total number of clients, distributed over the connections. Each has one open request
+    /// Total number of clients, distributed over the connections. Each has one request in flight
     #[arg(long, global = true, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) clients: u32,
     /// Print full floating point precision
@@ -47,13 +47,13 @@ pub(crate) struct CommonArgs {
     /// Output format
     #[arg(long, global = true, default_value = "text")]
     pub(crate) output: ReportFormat,
-    /// Threads that generate load; one suffices for some hundred thousand requests per second
+    /// Threads that generate load; one suffices for several hundred thousand requests per second
     #[arg(long, global = true, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub(crate) threads: u32,
     /// Accepted but ignored; a value other than 0 prints a warning
     #[arg(long, global = true, hide = true, default_value = "0", value_parser = duration)]
     pub(crate) spin: Duration,
-    /// Seed of random keys and values
+    /// Seed for random keys and values
     #[arg(long, global = true, default_value_t = 1)]
     pub(crate) seed: u64,
     /// Start no requests after this time, even if --total is not reached; 0 is no limit
@@ -65,19 +65,19 @@ pub(crate) struct CommonArgs {
     #[arg(long, global = true, value_name = "RATES", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) sweep: Vec<u64>,
 
-    /// `NAME[:PASSWORD]` to authenticate with. Without a password the program asks for it
+    /// `NAME[:PASSWORD]` to authenticate with. Prompts for the password if it is omitted
     #[arg(long, global = true, value_name = "NAME")]
     user: Option<Secret>,
-    /// Password of --user, which then has only the name
+    /// Password for --user. If this is set, --user is taken as the name only
     #[arg(long, global = true)]
     password: Option<Secret>,
-    /// TLS client certificate to present to the endpoints, PEM
+    /// TLS client certificate to present to the endpoints, in PEM format
     #[arg(long, global = true, value_name = "FILE")]
     cert: Option<PathBuf>,
-    /// Private key of --cert, PEM
+    /// Private key for --cert, in PEM format
     #[arg(long, global = true, value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Certificates of the CAs to trust, PEM. The system's by default
+    /// Trusted CA certificates in PEM format. Defaults to the system's CAs
     #[arg(long, global = true, value_name = "FILE")]
     cacert: Option<PathBuf>,
     /// Accept any server certificate
@@ -103,7 +103,7 @@ pub(crate) struct PutArgs {
     /// Attach the keys to this lease, in hexadecimal as etcdctl prints it
     #[arg(long, value_name = "ID", value_parser = |text: &str| i64::from_str_radix(text, 16))]
     pub(crate) lease: Option<i64>,
-    /// Interval of compactions (e.g. 30s, 5m); 0 for none
+    /// Interval between compactions (e.g. 30s, 5m); 0 for none
     #[arg(long, default_value = "0", value_parser = duration)]
     pub(crate) compact_interval: Duration,
     /// Number of revisions that a compaction keeps
@@ -118,10 +118,10 @@ pub(crate) struct PutArgs {
 // command.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Pairs {
-    /// Bytes of a key
+    /// Key size in bytes
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) key_size: u32,
-    /// Bytes of a value
+    /// Value size in bytes
     #[arg(long, default_value_t = 8)]
     pub(crate) val_size: u32,
     /// Number of different keys
@@ -152,11 +152,11 @@ pub(crate) struct RangeArgs {
     /// End of the range, exclusive
     #[arg(value_name = "END")]
     pub(crate) end: Option<String>,
-    /// Get random keys of those that `put` and `txn-put` make with the same --key-space-size and
-    /// --key-size
+    /// Get random keys from those that `put` and `txn-put` create with the same --key-space-size
+    /// and --key-size
     #[arg(long, conflicts_with_all = ["range-key", "paginate", "stream"], value_parser = clap::value_parser!(u64).range(1..=i64::MAX as u64))]
     pub(crate) key_space_size: Option<u64>,
-    /// Bytes of a random key, with --key-space-size
+    /// Size of random keys in bytes, with --key-space-size
     #[arg(long, default_value_t = 8, conflicts_with = "range-key", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) key_size: u32,
     #[command(flatten)]
@@ -167,7 +167,7 @@ pub(crate) struct RangeArgs {
     /// Read all pages of --limit keys at the first page's revision. They count as one request
     #[arg(long, requires = "limit", conflicts_with = "stream")]
     pub(crate) paginate: bool,
-    /// Use RangeStream, which etcd has since 3.7
+    /// Use RangeStream, which requires etcd 3.7 or later
     #[arg(long)]
     pub(crate) stream: bool,
     /// Linearizable (l) or serializable (s)
@@ -191,8 +191,8 @@ pub(crate) enum Consistency {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Amount {
-    /// Requests per second on a fixed schedule; 0 starts each when the previous one has its
-    /// response
+    /// Requests per second on a fixed schedule; with 0, each is sent when the previous one
+    /// completes
     #[arg(long, default_value_t = 0)]
     pub(crate) rate: u64,
     /// Total number of requests; 10000 unless --duration ends the run
@@ -261,7 +261,7 @@ pub(crate) struct PageArgs {
     /// servers' CPU and memory. It opens without a network
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) report: Option<PathBuf>,
-    /// Show the run of an earlier --report beside this one
+    /// Compare this run with an earlier --report
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) report_compare: Option<PathBuf>,
 }

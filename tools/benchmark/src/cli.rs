@@ -16,8 +16,8 @@ use urd_tools::tls::HTTP_2;
 /// Measures an etcd-compatible server.
 ///
 /// Without --rate, a latency is the time from sending a request to its response, and there are as
-/// many open requests as clients. With --rate, it is the time since the request was due. So a delay
-/// of the server counts for all requests that were due meanwhile.
+/// many requests in flight as clients. With --rate, it is the time since the request was scheduled,
+/// so a server stall counts against every request scheduled during it.
 #[derive(Debug, Parser)]
 #[command(name = "benchmark", version, args_override_self = true)]
 pub(crate) struct Cli {
@@ -38,14 +38,14 @@ pub(crate) enum WorkloadArgs {
     Range(RangeArgs),
     /// Benchmark watch: creates watchers, then puts the watched keys
     ///
-    /// The report has the creations, one after the other on each stream; the puts; the events, with
-    /// the delay from the put's response to the event's arrival (0 if the event came first); and
-    /// the events' delay from the time the put was due (event-from-put). Every watcher must get
-    /// every event once, in order.
+    /// The report covers the watch creations, one after the other on each stream; the puts; the
+    /// events, with the delay from the put's response to the event's arrival (0 if the event came
+    /// first); and the events' delay from the time the put was due (event-from-put). Every watcher
+    /// must get every event once, in order.
     Watch(watch::WatchArgs),
     /// Benchmark watch latency: one put at a time, until all watchers have its event
     ///
-    /// The report has the latencies of watch creations, puts and events, and from each put to its
+    /// The report shows the latencies of watch creations, puts and events, and from each put to its
     /// last event (all-events).
     WatchLatency(watch_latency::WatchLatencyArgs),
     /// Benchmark serializable gets while watchers catch up from an old revision
@@ -63,11 +63,11 @@ pub(crate) enum WorkloadArgs {
     /// Benchmark new connections: each request makes and closes one, with TLS if the endpoint uses
     /// it
     Connect(connect::ConnectArgs),
-    /// Benchmark puts beside clients that list everything
+    /// Benchmark puts while other clients list all keys
     ///
-    /// Puts at a fixed rate run alone at first, and then beside clients that list 100 MB in a loop.
-    /// The report has the puts of both halves. Their latency counts from the time when they were
-    /// due.
+    /// Puts at a fixed rate run alone at first, and then alongside clients that list 100 MB in a
+    /// loop. The report shows the puts of both halves. Their latency is measured from their
+    /// scheduled time.
     Fairness(fairness::FairnessArgs),
     /// Benchmark puts or ranges as JSON over HTTP/1.1
     Gateway(gateway::GatewayArgs),
@@ -76,7 +76,7 @@ pub(crate) enum WorkloadArgs {
     /// Objects are created, updated and deleted by transactions that compare one mod revision, and
     /// read the object if that revision differs. A list reads all its pages at the revision of its
     /// first page. Watchers with previous values and progress notifications watch --prefix. They
-    /// must get every event once, in order. Event objects share leases of an hour.
+    /// must get every event once, in order. Event objects share one-hour leases.
     Kubernetes(kubernetes::KubernetesArgs),
 }
 

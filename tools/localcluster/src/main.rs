@@ -34,7 +34,7 @@ use std::process::ExitCode;
 /// Runs a cluster of several members on this machine.
 ///
 /// Members are named infra1, infra2 and so on. Each has a data directory and a log file under
-/// --dir, and keeps running when this program ends.
+/// --dir, and keeps running after this program exits.
 #[derive(Debug, Parser)]
 #[command(name = "localcluster", version)]
 struct Cli {
@@ -51,7 +51,7 @@ enum Command {
     Status(status::Args),
     /// Stop a member, or all members, with SIGTERM
     ///
-    /// A paused member is resumed, so that it can end.
+    /// A paused member is resumed, so that it can exit.
     Stop(stop::Args),
     /// Restart a member, or all members one after the other
     ///

@@ -22,9 +22,9 @@ const MEMBERS_WELL_KNOWN_MAX: u16 = 6;
 const PORT_STEP: u16 = 2;
 const MEMBERS_DEFAULT: u16 = 3;
 
-/// Start all members, and wait until they respond and one leads
+/// Start all members, and wait until they respond and have elected a leader
 ///
-/// The first start creates the cluster. Later ones start its members again with the same settings.
+/// The first start creates the cluster. Later starts bring up its members with the same settings.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Number of members; 3 by default
@@ -41,7 +41,7 @@ pub(crate) struct Args {
     /// peer
     #[arg(long)]
     tls: bool,
-    /// How long the start may take
+    /// Startup timeout
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = seconds)]
     timeout: Duration,
     /// Flags for every member, after --

@@ -13,7 +13,7 @@ use urd_tools::flags::seconds;
 pub(crate) struct Args {
     /// Name of the member, such as infra1; all members by default
     pub(crate) name: Option<String>,
-    /// Timeout of each stop and each start
+    /// Timeout for stopping or starting each member
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = seconds)]
     pub(crate) timeout: Duration,
 }

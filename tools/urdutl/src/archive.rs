@@ -33,7 +33,7 @@ pub(crate) enum Command {
 /// Each line is a range without a gap. A gap has missing entries, for example because the archive's
 /// disk was full, or because the member was down and got a snapshot from the others. If the archive
 /// has several timelines or a branch, a line before the ranges names each timeline. The exit code
-/// is 1 if a file in a directory is cut short, or if the newest state cannot be restored because a
+/// is 1 if a file in a directory is truncated, or if the newest state cannot be restored because a
 /// file is missing.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {

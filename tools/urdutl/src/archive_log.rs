@@ -31,8 +31,8 @@ use crate::output::Format;
 ///
 /// Each line has the time, the revision, PUT or DELETE, and the key. With --write-out=json it is an
 /// object, with the key and any value in base64. The command replays the archive in a temporary
-/// directory, which needs space for a copy of the data: the variable TMPDIR chooses its place. The
-/// exit code is 1 if a file is damaged or missing.
+/// directory, which needs space for a copy of the data; set TMPDIR to choose its location. The exit
+/// code is 1 if a file is damaged or missing.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]

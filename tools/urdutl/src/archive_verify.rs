@@ -29,12 +29,12 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(600);
 /// Restore the newest state of an archive in a temporary directory, check it, and compare HashKV
 /// with the cluster
 ///
-/// The directory needs space for a copy of the data: the variable TMPDIR chooses its place. The
-/// exit code is 1 if a file is damaged or missing, or if the hashes differ. It is 2 if the cluster
-/// cannot be asked.
+/// The directory needs space for a copy of the data; set TMPDIR to choose its location. The exit
+/// code is 1 if a file is damaged or missing, or if the hashes differ. It is 2 if the cluster
+/// cannot be queried.
 ///
-/// As for urdctl, ETCDCTL_USER, ETCDCTL_PASSWORD, ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY
-/// stand in for their flags.
+/// As for urdctl, ETCDCTL_USER, ETCDCTL_PASSWORD, ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY can
+/// be used instead of the flags.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -48,10 +48,10 @@ pub(crate) struct Args {
     /// A client certificate for the cluster at --endpoints
     #[arg(long, value_name = "FILE", requires_all = ["endpoints", "key"])]
     cert: Option<PathBuf>,
-    /// The key of --cert
+    /// Private key for --cert
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// The user to log in as at --endpoints. It needs the role root
+    /// The user to log in as at --endpoints. It needs the root role
     #[arg(long, value_name = "NAME[:PASSWORD]", requires = "endpoints")]
     user: Option<Secret>,
     /// The password of --user. Without one, it is read from standard input

@@ -11,9 +11,9 @@ use urd_store::storage;
 use crate::failure::{Failure, complain};
 use crate::member::OfflineMember;
 
-/// Give the space of a stopped member's compacted data back to the file system
+/// Return the space used by a stopped member's compacted data to the file system
 ///
-/// Needs space for a copy of the data. An interruption loses nothing.
+/// Needs space for a copy of the data. It is safe to interrupt.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The data directory, as the server's --data-dir

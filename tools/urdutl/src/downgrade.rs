@@ -11,11 +11,11 @@ use urd_wal::disk::read_only::ReadOnlyDisk;
 use crate::failure::Failure;
 use crate::member::{Directories, OfflineMember, check_store};
 
-/// Make a stopped member's data readable for an earlier release of Urd
+/// Make a stopped member's data readable by an earlier release of Urd
 ///
-/// The earlier release must understand the cluster version, which `status` prints. Below cluster
-/// version 11, this needs free disk space of up to twice the data's size. An interruption loses
-/// nothing. The next start of this release converts the data again.
+/// The earlier release must support the cluster version, which `status` prints. Below cluster
+/// version 11, this needs free disk space of up to twice the data's size. It is safe to interrupt.
+/// The next start of this release converts the data again.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]

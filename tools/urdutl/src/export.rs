@@ -17,8 +17,8 @@ use crate::target::NewMemberArgs;
 /// Revisions, leases, users and roles are kept. v2 keys keep their indexes, for an etcd with the v2
 /// API (3.4 and 3.5 with --enable-v2).
 ///
-/// The only member of a cluster keeps its name and URLs. For any other cluster, give the first
-/// members of the new one, and run this once for each of them, with the same --data-dir.
+/// A single-member cluster keeps its name and URLs. For any other cluster, list the initial members
+/// of the new one, and run this once for each of them, with the same --data-dir.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]

@@ -17,7 +17,7 @@ use crate::target::NewMemberArgs;
 /// Reads the database, the log and the v2 keys of etcd 3.4 to 3.7, and changes nothing there.
 /// Revisions, leases, users and roles are kept, and v2 keys keep their indexes.
 ///
-/// The only member of a cluster keeps its name and peer URLs. For a larger cluster, list the new
+/// A single-member cluster keeps its name and peer URLs. For a larger cluster, list the new
 /// cluster's members in --initial-cluster, and run this command once for each of them, with a copy
 /// of the same etcd data directory.
 #[derive(Debug, clap::Args)]

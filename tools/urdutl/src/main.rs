@@ -53,7 +53,7 @@ use urd_tools::flags;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 const LOCK_RETRY: Duration = Duration::from_millis(50);
 
-/// Reads a data directory of Urd that no server uses, and restores backups.
+/// Inspects the data directory of a stopped Urd member, and restores backups.
 ///
 /// Only defrag, downgrade and revert change existing data. Exit codes: 0, success; 1, data is
 /// damaged; 2, the command line is wrong, or the directory cannot be read (it is missing, or a
@@ -65,7 +65,7 @@ struct Cli {
     /// `fields`
     #[arg(short, long, global = true, value_name = "FORMAT", default_value = "simple")]
     write_out: Format,
-    /// How long to wait for data that a server has locked; 0 means for ever [default: not at all;
+    /// How long to wait for data that a server has locked; 0 means forever [default: do not wait;
     /// 10s under the name etcdutl]
     #[arg(long, global = true, value_name = "TIME", value_parser = flags::duration)]
     timeout: Option<Duration>,
@@ -112,7 +112,7 @@ struct MigrateArgs {
     /// The version of etcd to migrate to, like 3.6
     #[arg(long, value_name = "VERSION")]
     target_version: String,
-    /// Without effect: etcdutl has this flag
+    /// Ignored; accepted for compatibility with etcdutl
     #[arg(long = "force")]
     _force: bool,
 }

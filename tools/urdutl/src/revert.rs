@@ -13,7 +13,7 @@ const REMOVING_V2: &str =
 
 /// Turn a stopped member's data directory into one for etcd 3.4 to 3.7
 ///
-/// Run this on each member, and start etcd with the same flags. It is the same cluster then, with
+/// Run this on each member, and start etcd with the same flags. The cluster keeps its identity and
 /// all writes that Urd has acknowledged. Urd's files are kept in member/urd.reverted.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {

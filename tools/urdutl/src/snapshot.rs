@@ -29,7 +29,7 @@ pub(crate) enum Command {
 /// compared with the SHA-256 at its end.
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatusArgs {
-    /// The backup
+    /// The snapshot file
     file: PathBuf,
     /// Also print the origin and the timeline of the data, and the raft index at which the backup
     /// was taken
@@ -44,26 +44,27 @@ pub(crate) struct StatusArgs {
 /// and roles are kept.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
-    /// The backup: of etcd 3.4 to 3.7, or of Urd
+    /// A snapshot file from Urd or from etcd 3.4 to 3.7
     file: PathBuf,
     #[command(flatten)]
     target: NewMemberArgs,
-    /// Do not compare the file with the hash at its end. A copy of a member's database has none
+    /// Skip the integrity check. Required for a database copied from a data directory, which has no
+    /// hash
     #[arg(long)]
     skip_hash_check: bool,
-    /// Restore a member of Urd even if its log is lost or unusable. The writes since its last
-    /// checkpoint are then missing, which may be all
+    /// Restore an Urd member even if its log is lost or unusable. This loses the writes since its
+    /// last checkpoint, which may be all of its data
     #[arg(long)]
     without_log: bool,
     /// Add this to the newest revision, so that clients never see a revision from after the backup
     /// again
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     bump_revision: u64,
-    /// Mark all restored revisions as compacted, so that watches from before the restore end. Needs
-    /// --bump-revision
+    /// Mark all restored revisions as compacted, so that watches from before the restore are
+    /// canceled. Needs --bump-revision
     #[arg(long)]
     mark_compacted: bool,
-    /// Without effect: etcdutl has this flag
+    /// Ignored; accepted for compatibility with etcdutl
     #[arg(long, value_name = "BYTES")]
     initial_memory_map_size: Option<u64>,
 }

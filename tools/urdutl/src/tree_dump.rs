@@ -22,7 +22,7 @@ pub(crate) struct Args {
     /// Print only keys with this prefix
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: OsString,
-    /// Print only the keys, each once, also deleted ones
+    /// Print only the keys, once each, including deleted ones
     #[arg(long)]
     keys_only: bool,
     /// Apply the log's committed entries first, in memory

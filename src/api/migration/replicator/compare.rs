@@ -211,7 +211,7 @@ impl<M: MigratingMember> Replicator<M> {
         if is_equal {
             return Ok(());
         }
-        tracing::info!("users have changed at etcd: taking a snapshot for their passwords");
+        tracing::info!("users have changed in etcd: taking a snapshot to copy their passwords");
         let snapshot = self.download_snapshot().await?;
         self.copy_users(&snapshot.database).await
     }

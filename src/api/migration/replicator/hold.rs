@@ -76,8 +76,8 @@ impl<M: MigratingMember> Replicator<M> {
                     tracing::warn!(
                         %reason,
                         leases = held_count,
-                        "leases from etcd do not expire while etcd cannot be asked about them: if etcd is stopped for good, run \
-                         `urdctl migrate release`"
+                        "leases from etcd do not expire while etcd cannot be asked about them: if \
+                         etcd is stopped permanently, run `urdctl migrate release`"
                     );
                 }
                 break;

@@ -163,7 +163,7 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
                 failures += 1;
                 replicator.member.record_failure(interruption.to_string());
                 match failures {
-                    1 => tracing::warn!(%interruption, "cannot follow etcd; trying again"),
+                    1 => tracing::warn!(%interruption, "cannot follow etcd; retrying"),
                     _ => tracing::debug!(%interruption, failures, "cannot follow etcd"),
                 }
                 tokio::time::sleep(pause).await;
@@ -252,7 +252,8 @@ impl<M: MigratingMember> Replicator<M> {
             self.version_polls.update(|polls| polls + 1);
             if self.version_polls.get() == VERSION_POLLS_UNTIL_WARNING {
                 tracing::warn!(
-                    "the migration cannot begin: a member of this cluster has not started yet, or has an older version"
+                    "the migration cannot start: a member of this cluster has not started yet, or \
+                     has an older version"
                 );
             }
             return Ok(());

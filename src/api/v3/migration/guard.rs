@@ -37,7 +37,8 @@ pub async fn guard<N: LogAccess>(node: Rc<N>) {
                 let is_disarmed = keep_etcd_read_only(&client).await == Ok(false);
                 if is_disarmed && !std::mem::replace(&mut has_warned, true) {
                     tracing::error!(
-                        "the alarms of the switch were disarmed: etcd takes writes, and this cluster does not get them"
+                        "the alarms of the switch were disarmed: etcd is accepting writes that \
+                         this cluster does not receive"
                     );
                 }
             }
@@ -82,7 +83,7 @@ async fn keep_etcd_read_only(client: &Client) -> Result<bool, Status> {
         && alarms::raised_by_switch(client).await? == raised
     {
         tracing::error!(
-            "etcd has taken writes since one of its alarms was disarmed: stopping them again"
+            "etcd has accepted writes since one of its alarms was disarmed: blocking writes again"
         );
         alarms::raise_again(client, alarm.member_id).await?;
     }

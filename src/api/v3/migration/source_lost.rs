@@ -45,7 +45,7 @@ pub(super) async fn finish<N: LogAccess>(
         tracing::warn!(
             revision,
             raised = raised_revision,
-            "the source is declared lost: this cluster takes writes"
+            "the source is declared lost: this cluster accepts writes"
         );
     }
     // Find the leases that still have the placeholder `LEASE_TTL_MAX`: a TTL is copied up to a

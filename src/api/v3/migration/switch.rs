@@ -123,7 +123,7 @@ async fn give_up<N: LogAccess>(
     attempt_id: u64,
     reason: &str,
 ) -> Result<Revision, Status> {
-    tracing::warn!(%reason, "giving the switch up");
+    tracing::warn!(%reason, "aborting the switch");
     let reason = reason.trim_start_matches("urd: ");
     match undo_switch(node, client, &[attempt_id]).await {
         // etcd stays read-only, so its newest revision is the last copied one. It is only
@@ -154,7 +154,7 @@ async fn compare_hashes_after_switch<N: MaintenanceAccess>(
     match compare_hashes(node, client, revision).await {
         Ok(hash) => (hash, named_check(name, Ok(format!("{hash} at revision {revision}")))),
         Err(status) => {
-            tracing::error!(reason = %status.message, "cannot say that the data are equal after the migration");
+            tracing::error!(reason = %status.message, "cannot confirm that the data is equal after the migration");
             (0, named_check(name, Err(status.message.into_owned())))
         }
     }
@@ -249,13 +249,13 @@ pub(super) async fn undo_switch<N: LogAccess>(
         match node.published().view.migration_record().map(|record| record.phase()) {
             None => return Ok(UndoOutcome::MigrationEnded),
             Some(Phase::Aborted) => break,
-            Some(_) => tracing::warn!(reason = %status.message, "cannot end the switch yet"),
+            Some(_) => tracing::warn!(reason = %status.message, "cannot complete the switch yet"),
         }
         node.sleep(RETRY_PAUSE).await;
     }
     let begun = Instant::now();
     while let Err(status) = alarms::disarm(client, attempt_ids).await {
-        tracing::warn!(reason = %status.message, "cannot let etcd take writes again yet");
+        tracing::warn!(reason = %status.message, "cannot unblock writes in etcd yet");
         if begun.elapsed() > SWITCH_TIMEOUT {
             return Err(status);
         }

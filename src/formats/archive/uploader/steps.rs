@@ -242,7 +242,7 @@ impl Uploader {
         self.base_upload.take_if(|base| base.should_give_up(now));
         if !self.status.is_failing.swap(true, Relaxed) {
             tracing::warn!(
-                "cannot archive: {error}; this member still serves requests, and tries again"
+                "cannot archive: {error}; this member still serves requests, and will retry"
             );
         }
     }
@@ -426,8 +426,9 @@ impl Uploader {
         let needs_name = !is_default(&self.inventory.catalogue, series);
         if !self.status.needs_name.swap(needs_name, Relaxed) && needs_name {
             tracing::warn!(
-                "cannot archive as part of the other data in the archive: this cluster has the timeline {series} there, which a \
-                 restore takes only by that name. See `urdutl archive list`"
+                "cannot archive as part of the other data in the archive: this cluster has the \
+                 timeline {series} there, which you must name explicitly to restore it. See \
+                 `urdutl archive list`"
             );
         }
     }
@@ -496,7 +497,7 @@ impl Uploader {
                 self.status.refused_removals.fetch_add(1, Relaxed);
                 // Warn only of the first failure.
                 if self.removals.record_failure(&file) {
-                    tracing::warn!("an old file stays in the archive: {error}");
+                    tracing::warn!("an old file could not be removed from the archive: {error}");
                 }
                 break;
             }

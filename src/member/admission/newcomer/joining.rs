@@ -32,8 +32,9 @@ impl Newcomer {
             .get(&own_identity.member)
             .is_some_and(|it| *it != self.record.directory_id);
         if has_same_data {
-            const REMEDY: &str = "it knows this member with another data directory. Move this one away, and replace the member \
-                with `member remove` and `member add`; or stop all members, and restore all again";
+            const REMEDY: &str = "it knows this member with a different data directory. Move this one away, and \
+                 replace the member with `member remove` and `member add`; or stop all members, \
+                 and restore them all again";
             return knows_other_disk.then(|| Absence::Other(REMEDY.to_owned()));
         }
         let log = describe_log(member.handshake_identity.log);

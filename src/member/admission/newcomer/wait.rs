@@ -54,10 +54,11 @@ impl Wait {
 impl fmt::Display for Wait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Briefly => f.write_str("the founders of the cluster have not agreed yet"),
+            Self::Briefly => f.write_str("the initial members have not yet agreed on bootstrapping the cluster"),
             Self::BootstrapPeers { missing, needs_all } => {
                 f.write_str(if *needs_all {
-                    "with --auto-rejoin a new cluster needs all members of --initial-cluster, since a silent one may have data"
+                    "with --auto-rejoin a new cluster needs all members of --initial-cluster, \
+                     since an unreachable one may have data"
                 } else {
                     "a new cluster needs a majority of the members of --initial-cluster"
                 })?;
@@ -72,7 +73,8 @@ impl fmt::Display for Wait {
                  --restore-from: restore all from the same one, in the same way",
             ),
             Self::DifferentLogs => f.write_str(
-                "the running members have different histories: stop those whose data shall not count. See docs/operating/histories.md",
+                "the running members have different histories: stop those whose data you want to \
+                 discard. See docs/operating/histories.md",
             ),
             Self::ClusterUnreachable => f.write_str("no other member responds any more"),
             Self::LaggingVoters => f.write_str(

@@ -202,7 +202,7 @@ async fn run_upstream(proxy: Rc<Proxy>, upstream_key: usize, identity: WatchIden
         && let Err(end) =
             run_upstream_once(&proxy, upstream_key, &identity, &mut broken_since).await
     {
-        tracing::debug!(reason = %end.message, "the stream of watches to the cluster has broken");
+        tracing::debug!(reason = %end.message, "the watch stream to the cluster was interrupted");
         let since = *broken_since.get_or_insert_with(Instant::now);
         handle_broken_upstream(&mut proxy.hub.borrow_mut(), upstream_key, &end, since);
         runtime::sleep(RECONNECT_PAUSE).await;

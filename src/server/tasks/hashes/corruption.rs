@@ -96,12 +96,12 @@ async fn compare_and_act(
         if member == comparer.own_id {
             shard.host().shared.restarter.stop_to_replace_data();
         } else if poll.majority.is_some() && request_replacement(comparer, member).await {
-            tracing::error!(%member, revision, "a member has other data than most, and replaces them");
+            tracing::error!(%member, revision, "a member's data differs from the majority's, so that member is replacing it");
         } else {
             tracing::error!(
                 %member,
                 revision,
-                "a member holds other data than this one, which leads: raising the alarm CORRUPT"
+                "a member's data differs from the leader's: raising the CORRUPT alarm"
             );
             raise_corrupt_alarm(shard, member);
         }

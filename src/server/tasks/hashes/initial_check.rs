@@ -153,7 +153,7 @@ fn judge(own_id: MemberId, tally: Tally) -> Result<(), RunError> {
         tracing::error!(
             members = differing_ids,
             revision,
-            "other members have other data than most: replace them"
+            "the data of other members differs from the majority's: replace those members"
         );
     } else if agreeing_count == 1 {
         tracing::warn!(

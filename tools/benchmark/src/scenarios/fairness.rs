@@ -61,7 +61,7 @@ pub(crate) struct FairnessArgs {
     /// Number of keys to list
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
-    /// Bytes of the value of each listed key
+    /// Value size of the listed keys, in bytes
     #[arg(long, default_value_t = 1000)]
     val_size: u32,
     /// Linearizable (l) or serializable (s) lists

@@ -27,7 +27,7 @@ pub(crate) struct GatewayArgs {
     operation: Operation,
     #[command(flatten)]
     pub(crate) amount: Amount,
-    /// Bytes of a value
+    /// Value size in bytes
     #[arg(long, default_value_t = 8)]
     val_size: u32,
     /// Number of different keys

@@ -37,7 +37,7 @@ const ATTEMPTS_MAX: usize = 10_000;
 pub(crate) struct StmArgs {
     #[command(flatten)]
     pub(crate) amount: Amount,
-    /// Isolation of transactions
+    /// Transaction isolation level
     #[arg(long, default_value = "r")]
     isolation: Isolation,
     /// Number of different keys
@@ -52,7 +52,7 @@ pub(crate) struct StmArgs {
     /// Kind of locking around each transaction
     #[arg(long, default_value = "stm")]
     stm_locker: Locker,
-    /// Bytes of a value
+    /// Value size in bytes
     #[arg(long, default_value_t = 8)]
     val_size: u32,
 }

@@ -33,13 +33,13 @@ pub(crate) struct WatchArgs {
     /// Let every watcher watch the common prefix of all watched keys instead of one key
     #[arg(long)]
     prefix: bool,
-    /// Puts per second on a fixed schedule; 0 starts each when the previous one has its response
+    /// Puts per second on a fixed schedule; with 0, each is sent when the previous one completes
     #[arg(long, default_value_t = 0)]
     put_rate: u64,
     /// Number of puts; 1000 unless --duration ends the run
     #[arg(long)]
     put_total: Option<u64>,
-    /// Bytes of a key, besides the common prefix
+    /// Key size in bytes, excluding the common prefix
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..))]
     key_size: u32,
     /// Size of the key space that the keys are from; 0 makes all watched keys different
@@ -48,7 +48,7 @@ pub(crate) struct WatchArgs {
     /// Take keys from the key space in order instead of random ones
     #[arg(long, alias = "sequential")]
     sequential_keys: bool,
-    /// Bytes of a value, which begins with the time of its put
+    /// Value size in bytes. Each value starts with the timestamp of its put
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(VALUE_BYTES_MIN as i64..))]
     val_size: u32,
     /// Request the previous key-value pair with each event

@@ -37,7 +37,7 @@ pub(crate) struct WatchGetArgs {
     /// Number of events that each watcher has to catch up with
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..))]
     events: u64,
-    /// Gets per second on a fixed schedule; 0 starts each when the previous one has its response
+    /// Gets per second on a fixed schedule; with 0, each is sent when the previous one completes
     #[arg(long, default_value_t = 0)]
     rate: u64,
     /// The key that the gets read

@@ -46,10 +46,10 @@ pub(crate) struct WatchLatencyArgs {
     /// Number of puts; 1000 unless --duration ends the run
     #[arg(long)]
     put_total: Option<u64>,
-    /// Bytes of the key
+    /// Key size in bytes
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..))]
     key_size: u32,
-    /// Bytes of a value, which begins with the time of its put
+    /// Value size in bytes. Each value starts with the timestamp of its put
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(VALUE_BYTES_MIN as i64..))]
     val_size: u32,
     /// Request the key's previous value with each event

@@ -15,14 +15,14 @@ use crate::{go, prompt};
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Global {
-    /// URLs of members, separated by commas; also as ETCDCTL_ENDPOINTS (by default
+    /// URLs of members, separated by commas; can also be set with ETCDCTL_ENDPOINTS (by default
     /// `http://127.0.0.1:2379,http://127.0.0.1:4001`)
     #[arg(long, global = true, default_value = "", hide_default_value = true)]
     pub(super) endpoints: String,
-    /// An older name of --endpoints; also as ETCDCTL_ENDPOINT
+    /// An older name of --endpoints; can also be set with ETCDCTL_ENDPOINT
     #[arg(long, global = true, default_value = "", hide_default_value = true)]
     endpoint: String,
-    /// The oldest name of --endpoints; also as ETCDCTL_PEERS
+    /// The oldest name of --endpoints; can also be set with ETCDCTL_PEERS
     #[arg(short = 'C', long, global = true, default_value = "", hide_default_value = true)]
     peers: String,
     /// Print requests on standard error
@@ -34,7 +34,7 @@ pub(crate) struct Global {
     /// Output format: simple, extended or json
     #[arg(short, long, global = true, default_value = "simple", value_name = "FORMAT")]
     pub(super) output: String,
-    /// `NAME[:PASSWORD]` to authenticate with; also as ETCDCTL_USERNAME
+    /// `NAME[:PASSWORD]` to authenticate with; can also be set with ETCDCTL_USERNAME
     #[arg(
         short,
         long,
@@ -48,19 +48,20 @@ pub(crate) struct Global {
     /// answer
     #[arg(long, global = true, default_value = "2s", value_parser = go::duration, value_name = "TIME")]
     pub(super) timeout: Duration,
-    /// Timeout of a command, except watches
+    /// Command timeout; does not apply to watches
     #[arg(long, global = true, default_value = "5s", value_parser = go::duration, value_name = "TIME")]
     pub(super) total_timeout: Duration,
-    /// Client certificate to present to the members, PEM; also as ETCDCTL_CERT_FILE
+    /// Client certificate to present to the members, in PEM format; can also be set with
+    /// ETCDCTL_CERT_FILE
     #[arg(long, global = true, value_name = "FILE")]
     cert_file: Option<PathBuf>,
-    /// Private key of --cert-file, PEM; also as ETCDCTL_KEY_FILE
+    /// Private key for --cert-file, in PEM format; can also be set with ETCDCTL_KEY_FILE
     #[arg(long, global = true, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Certificates of the CAs to trust, PEM; also as ETCDCTL_CA_FILE
+    /// Certificates of the CAs to trust, in PEM format; can also be set with ETCDCTL_CA_FILE
     #[arg(long, global = true, value_name = "FILE")]
     ca_file: Option<PathBuf>,
-    /// Domain whose SRV records name the members, instead of --endpoints; also as
+    /// Domain whose SRV records name the members, instead of --endpoints; can also be set with
     /// ETCDCTL_DISCOVERY_SRV
     #[arg(short = 'D', long, global = true, value_name = "DOMAIN")]
     discovery_srv: Option<String>,
@@ -70,7 +71,7 @@ pub(crate) struct Global {
     /// Print the version of urdctl
     #[arg(short, long)]
     version: bool,
-    /// API version: 3 (gRPC) or 2 (HTTP); also as ETCDCTL_API
+    /// API version: 3 (gRPC) or 2 (HTTP); can also be set with ETCDCTL_API
     #[arg(long = "api", global = true, default_value = "2", value_name = "VERSION")]
     _api: String,
 }

@@ -26,7 +26,7 @@ pub(crate) struct HealthArgs {
 pub(crate) enum MemberCommand {
     /// List all members
     List(NoArguments),
-    /// Add a member, and print the settings for its start
+    /// Add a member, and print the settings needed to start it
     #[command(override_usage = "urdctl member add <name> <peerURL>")]
     Add {
         #[arg(value_name = "NAME PEER_URL")]

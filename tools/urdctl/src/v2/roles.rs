@@ -32,7 +32,7 @@ pub(crate) enum RoleCommand {
 pub(crate) struct PermissionArgs {
     #[command(flatten)]
     role: RoleName,
-    /// The key. With a star at its end, all keys with that prefix
+    /// The key. A trailing asterisk matches all keys with that prefix
     #[arg(long, default_value = "", hide_default_value = true)]
     path: String,
     /// Allow reading

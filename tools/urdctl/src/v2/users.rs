@@ -51,7 +51,7 @@ pub(crate) struct UserRoles {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuthCommand {
-    /// Enable authentication. There must be a user root
+    /// Enable authentication. The root user must exist
     Enable(NoArguments),
     /// Disable authentication
     Disable(NoArguments),

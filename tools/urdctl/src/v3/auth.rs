@@ -19,7 +19,7 @@ use crate::output::print;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuthCommand {
-    /// Enable authentication. There must be a user root
+    /// Enable authentication. The root user must exist
     Enable {
         /// First create or replace the user root, with the password of --user=root. If
         /// authentication is enabled already, only check the password

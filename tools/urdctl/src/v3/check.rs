@@ -17,7 +17,7 @@ use crate::output::print_report;
 pub(crate) enum CheckCommand {
     /// Put at a fixed rate for a minute, and check throughput and latency
     Perf(PerfArgs),
-    /// Put many key-value pairs, and print how much memory they take at the first endpoint
+    /// Put many key-value pairs, and print how much memory they use on the first endpoint
     Datascale(datascale::DatascaleArgs),
 }
 

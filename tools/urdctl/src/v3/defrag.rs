@@ -13,11 +13,11 @@ use crate::failure::{Failure, succeed_or_exit};
 use crate::go;
 use crate::output::print_report;
 
-/// Give the space of a member's compacted data back to the file system
+/// Return the space used by a member's compacted data to the file system
 ///
-/// The member merges the files of its index, and rewrites each file of its history that has
-/// compacted changes. Reads and writes go on meanwhile. Members free most of this space by
-/// themselves after a compaction, so the command is rarely needed.
+/// The member merges its index files and rewrites each history file that contains compacted
+/// changes. Reads and writes continue in the meantime. You rarely need this command, because
+/// members free most of this space automatically after a compaction.
 #[derive(Debug, Args)]
 pub(crate) struct DefragArgs {
     /// Include all members of the cluster, not only --endpoints

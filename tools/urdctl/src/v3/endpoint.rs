@@ -28,9 +28,10 @@ enum EndpointCommand {
     Health,
     /// Print the status of each endpoint
     ///
-    /// Simple output has, separated by commas: endpoint, member id, version, storage version, size,
-    /// size in use, share of unused space, quota, leader, learner, raft term, raft index, applied
-    /// index, errors, version of a downgrade, and whether a downgrade is in progress.
+    /// Simple output has these comma-separated fields: endpoint, member id, version, storage
+    /// version, size, size in use, share of unused space, quota, leader, learner, raft term, raft
+    /// index, applied index, errors, downgrade target version, and whether a downgrade is in
+    /// progress.
     Status {
         /// Also print the origin and the timeline of the data
         #[arg(long)]

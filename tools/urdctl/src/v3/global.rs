@@ -32,14 +32,14 @@ pub(crate) struct Global {
     /// Timeout for connecting to an endpoint
     #[arg(long, global = true, default_value = "2s", value_parser = go::duration, value_name = "TIME")]
     pub dial_timeout: Duration,
-    /// Timeout of a short-running command such as get or put, without the time to connect [default:
-    /// 5s]
+    /// Timeout for a short-running command such as get or put, excluding the time to connect
+    /// [default: 5s]
     #[arg(long, global = true, value_parser = go::duration, value_name = "TIME")]
     pub command_timeout: Option<Duration>,
-    /// Interval of keepalive pings on a quiet connection; 10s at least
+    /// Interval between keepalive pings on an idle connection; at least 10s
     #[arg(long, global = true, default_value = "2s", value_parser = go::duration, value_name = "TIME")]
     pub keepalive_time: Duration,
-    /// Timeout of a keepalive ping
+    /// Timeout for a keepalive ping
     #[arg(long, global = true, default_value = "6s", value_parser = go::duration, value_name = "TIME")]
     pub keepalive_timeout: Duration,
     /// Maximum size of a request in bytes; 0 means 2 MiB
@@ -48,29 +48,29 @@ pub(crate) struct Global {
     /// Maximum size of a response in bytes; 0 means 2 GiB
     #[arg(long, global = true, default_value = "0", value_name = "BYTES")]
     pub max_recv_bytes: usize,
-    /// Connect without TLS to endpoints that have no scheme; false: with TLS
+    /// Connect without TLS to endpoints that have no scheme; set to false to use TLS
     #[arg(long, global = true, action = ArgAction::Set, default_value = "true", value_parser = go::flag_bool, num_args = 0..=1,
         require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub insecure_transport: bool,
-    /// Accept any server certificate (only for tests: the server may be anyone)
+    /// Accept any server certificate (insecure; use only for testing)
     #[arg(long, global = true)]
     pub insecure_skip_tls_verify: bool,
-    /// TLS client certificate to present to the endpoints, PEM
+    /// TLS client certificate to present to the endpoints, in PEM format
     #[arg(long, global = true, value_name = "FILE")]
     pub cert: Option<String>,
-    /// Private key of --cert, PEM
+    /// Private key for --cert, in PEM format
     #[arg(long, global = true, value_name = "FILE")]
     pub key: Option<String>,
-    /// Certificates of the CAs to trust, PEM. The system's by default
+    /// Trusted CA certificates in PEM format. Defaults to the system's CAs
     #[arg(long, global = true, value_name = "FILE")]
     pub cacert: Option<String>,
     /// An existing token, instead of --user and --password
     #[arg(long, global = true, value_name = "TOKEN")]
     pub auth_jwt_token: Option<Secret>,
-    /// `NAME[:PASSWORD]` to authenticate with. Without a password the program asks for it
+    /// `NAME[:PASSWORD]` to authenticate with. Prompts for the password if it is omitted
     #[arg(long, global = true, value_name = "NAME")]
     pub user: Option<Secret>,
-    /// Password of --user, which then has only the name
+    /// Password for --user. If this is set, --user is taken as the name only
     #[arg(long, global = true)]
     pub password: Option<Secret>,
     /// Domain whose SRV records name the endpoints, instead of --endpoints
@@ -85,7 +85,7 @@ pub(crate) struct Global {
     #[arg(long, global = true, action = ArgAction::Set, default_value = "true", value_parser = go::flag_bool, num_args = 0..=1,
         require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub insecure_discovery: bool,
-    /// API version: 3 (gRPC) or 2 (HTTP); also as ETCDCTL_API
+    /// API version: 3 (gRPC) or 2 (HTTP); can also be set with ETCDCTL_API
     #[arg(long = "api", global = true, default_value = "3", value_name = "VERSION")]
     pub _api: String,
 }

@@ -44,7 +44,7 @@ pub(crate) struct GetArgs {
     /// Get all keys that begin with KEY
     #[arg(long)]
     prefix: bool,
-    /// Get all keys from KEY on, in byte order
+    /// Get all keys greater than or equal to KEY, in byte order
     #[arg(long)]
     from_key: bool,
     /// The revision to read at; 0 means the newest
@@ -113,10 +113,10 @@ pub(crate) struct DelArgs {
     /// Print the deleted pairs
     #[arg(long)]
     prev_kv: bool,
-    /// Delete all keys from KEY on, in byte order
+    /// Delete all keys greater than or equal to KEY, in byte order
     #[arg(long)]
     from_key: bool,
-    /// Delete from KEY to RANGE_END at once, without a warning and time to interrupt
+    /// Delete from KEY to RANGE_END immediately, without the warning and delay
     #[arg(long)]
     range: bool,
 }

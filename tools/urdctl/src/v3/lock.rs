@@ -17,8 +17,8 @@ use crate::{go, process};
 
 /// Hold a lock until interrupted, or while a program runs
 ///
-/// The program gets ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment. urdctl ends with the
-/// program's exit code. Flags of the program follow `--`.
+/// The program gets ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment. urdctl exits with the
+/// program's exit code. Put the program's flags after `--`.
 #[derive(Debug, Args)]
 #[command(override_usage = "urdctl lock <lockname> [exec-command arg1 arg2 ...]")]
 pub(crate) struct LockArgs {

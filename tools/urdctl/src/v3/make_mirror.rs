@@ -31,7 +31,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Copy keys and all their further changes to another cluster
 ///
-/// Prints the number of copied changes every 30 seconds. Ends only with an error.
+/// Prints the number of copied changes every 30 seconds. Runs until an error occurs.
 #[derive(Debug, Args)]
 #[command(override_usage = "urdctl make-mirror [options] <destination>")]
 pub(crate) struct MakeMirrorArgs {
@@ -53,16 +53,16 @@ pub(crate) struct MakeMirrorArgs {
     /// Strip --prefix from the keys that are written to the destination
     #[arg(long)]
     no_dest_prefix: bool,
-    /// Client certificate for the destination, PEM
+    /// Client certificate for the destination, in PEM format
     #[arg(long, value_name = "FILE")]
     dest_cert: Option<String>,
-    /// Private key of --dest-cert, PEM
+    /// Private key for --dest-cert, in PEM format
     #[arg(long, value_name = "FILE")]
     dest_key: Option<String>,
-    /// Certificates of the destination's CAs to trust, PEM
+    /// Certificates of the destination's CAs to trust, in PEM format
     #[arg(long, value_name = "FILE")]
     dest_cacert: Option<String>,
-    /// Connect without TLS if the destination has no scheme; false: with TLS
+    /// Connect without TLS if the destination has no scheme; set to false to use TLS
     #[arg(long, action = ArgAction::Set, default_value = "true", value_parser = go::flag_bool, num_args = 0..=1,
         require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     dest_insecure_transport: bool,

@@ -19,7 +19,7 @@ use crate::output::print;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {
-    /// Add a member, and print the settings for its start
+    /// Add a member, and print the settings needed to start it
     #[command(override_usage = "urdctl member add <memberName> [options]")]
     Add {
         #[arg(value_name = "NAME")]
@@ -27,10 +27,10 @@ pub(crate) enum MemberCommand {
         /// The new member's peer URLs, separated by commas
         #[arg(long, default_value = "", hide_default_value = true, value_name = "URLS")]
         peer_urls: String,
-        /// Add the member as a learner without a vote
+        /// Add the member as a non-voting learner
         #[arg(long)]
         learner: bool,
-        /// Make the learner a voter once it has caught up
+        /// Promote the learner automatically once it has caught up
         #[arg(long, requires = "learner")]
         auto_promote: bool,
     },
@@ -53,8 +53,8 @@ pub(crate) enum MemberCommand {
     },
     /// List all members
     ///
-    /// Simple output has, separated by commas: id, status, name, peer URLs, client URLs, and
-    /// whether it is a learner.
+    /// Simple output has these comma-separated fields: id, status, name, peer URLs, client URLs,
+    /// and whether it is a learner.
     List {
         /// Linearizable (l) or serializable (s) read of the member list
         #[arg(long, default_value = "l")]
@@ -69,10 +69,10 @@ pub(crate) enum MemberCommand {
         #[arg(value_name = "MEMBER")]
         words: Vec<String>,
     },
-    /// Add and remove members, one at a time, until the cluster has those of a list
+    /// Add and remove members, one at a time, until the membership matches a list
     ///
-    /// Each new member joins as a learner, and must be started. A step that is not possible yet
-    /// waits, and prints why.
+    /// Each new member joins as a learner, and must be started. If a step is not possible yet, the
+    /// command prints the reason and waits.
     Scale(scale::Args),
 }
 

@@ -31,8 +31,8 @@ pub(crate) enum MigrateCommand {
         /// Only check whether the migration can finish, and change nothing
         #[arg(long)]
         dry_run: bool,
-        /// The source cluster is lost for good: allow writes at this cluster anyway. The source's
-        /// last changes may be missing
+        /// The source cluster is permanently lost: allow writes at this cluster anyway. The
+        /// source's last changes may be missing
         #[arg(long)]
         source_lost: bool,
         /// With --source-lost: add this to the cluster's revision. It must exceed the number of

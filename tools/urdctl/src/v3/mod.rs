@@ -69,7 +69,7 @@ use crate::output::print;
 ///
 /// Exit codes are those of etcdctl: 0, success; 1, a general error, such as an unreachable cluster;
 /// 2, a login, or reading or renewing a lease, failed; 3, invalid standard input; 4, invalid value
-/// of a flag; 5, interrupted; 128, wrong arguments. `member scale` ends with 6 if a later run has
+/// of a flag; 5, interrupted; 128, wrong arguments. `member scale` exits with 6 if a later run has
 /// taken over, and `doctor` has its own codes.
 #[derive(Debug, Parser)]
 #[command(name = "urdctl", disable_version_flag = true, infer_subcommands = true)]
@@ -116,7 +116,7 @@ enum Commands {
     #[command(subcommand, alias = "do")]
     Downgrade(downgrade::DowngradeCommand),
     MakeMirror(make_mirror::MakeMirrorArgs),
-    /// Migrate from a running etcd
+    /// Manage a live migration from a running etcd
     #[command(subcommand)]
     Migrate(migrate::MigrateCommand),
     Takeover(takeover::Args),

@@ -11,8 +11,8 @@ use crate::failure::Failure;
 /// Print the progress of snapshot transfers, scrubs and backups on all members (Urd only)
 ///
 /// One endpoint reports for the whole cluster, including members that admit no clients yet. Simple
-/// output has, separated by commas: member, operation, peer, phase, bytes done, bytes left, rate,
-/// and remaining time. It is empty if nothing runs.
+/// output has these comma-separated fields: member, operation, peer, phase, bytes done, bytes left,
+/// rate, and remaining time. It is empty if no operation is running.
 #[derive(Debug, Args)]
 pub(crate) struct ProgressArgs {}
 

@@ -56,7 +56,7 @@ pub(crate) struct RangeFlags {
     /// All keys that begin with KEY
     #[arg(long)]
     prefix: bool,
-    /// All keys from KEY on, in byte order
+    /// All keys greater than or equal to KEY, in byte order
     #[arg(long)]
     from_key: bool,
 }

@@ -22,7 +22,7 @@ const SUPERSEDED_EXIT_CODE: u8 = 6;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The voters that the cluster shall have, as in --initial-cluster
+    /// The desired voting members, in the format of --initial-cluster
     #[arg(value_name = "NAME=PEER_URL,...", value_delimiter = ',', required = true, value_parser = WantedMember::parse)]
     wanted: Vec<WantedMember>,
     /// Only remove members

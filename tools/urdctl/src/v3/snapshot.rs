@@ -25,7 +25,7 @@ use crate::output::print;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
-    /// Save the data of one member, which --endpoints names
+    /// Save a snapshot of the single member given by --endpoints
     ///
     /// There is no time limit unless --command-timeout sets one. The file is named FILE.part until
     /// it is complete.

@@ -28,21 +28,22 @@ const REPORT_AFTER: Duration = Duration::from_secs(5);
 const NO_REPORT_HINT: &str =
     "it is down, carries no etcd, or cannot write to the cluster: see its log";
 
-/// Switch all members from the etcd that they carry to Urd
+/// Complete a rolling migration: switch all members from the bundled etcd to Urd
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Option<Command>,
-    /// Switch as soon as a majority is ready. The other members follow when they are
+    /// Switch as soon as a majority is ready. The other members follow when they are ready
     #[arg(long, global = true)]
     force: bool,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Print the program and the checks of each member. Fails unless all are ready to switch
+    /// Print whether each member runs etcd or Urd, and its readiness checks. Fails unless all are
+    /// ready to switch
     Status,
-    /// Switch all members back to the etcd that they carry
+    /// Roll back a rolling migration: switch all members back to the bundled etcd
     Revert,
 }
 

@@ -52,7 +52,7 @@ struct Flags {
     /// Watch all keys that begin with KEY
     #[arg(long)]
     prefix: bool,
-    /// The revision to begin with; 0 means new events only
+    /// The revision to start watching from; 0 means new events only
     #[arg(long, default_value = "0", value_parser = go::flag_number)]
     rev: i64,
     /// Also print the key-value pair as it was before each event

@@ -50,7 +50,7 @@ pub(crate) struct KubernetesArgs {
     /// Number of objects to create before the measured load begins
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) objects: u64,
-    /// Bytes of an object. By default 1 to 20 KB, mostly small
+    /// Object size in bytes. By default 1 to 20 KB, mostly small
     #[arg(long)]
     val_size: Option<u32>,
     /// Key prefix of the objects. Real Kubernetes API servers do not read keys under the default
@@ -69,15 +69,15 @@ pub(crate) struct KubernetesArgs {
     /// error
     #[arg(long, default_value = "100ms", value_parser = duration)]
     pub(super) progress_interval: Duration,
-    /// Interval of compactions, each up to the revision that was current one interval earlier; 0
-    /// for none
+    /// Interval between compactions, each up to the revision that was current one interval earlier;
+    /// 0 for none
     #[arg(long, default_value = "5m", value_parser = duration)]
     pub(super) compaction_interval: Duration,
     /// Maximum number of objects in a page of a list
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(i64).range(1..))]
     page: i64,
-    /// List only over RangeStream, which etcd has since 3.7. By default lists are paginated, except
-    /// that half of the --watchers use RangeStream if the server has it
+    /// List only over RangeStream, which requires etcd 3.7 or later. By default lists are
+    /// paginated, except that half of the --watchers use RangeStream if the server has it
     #[arg(long)]
     list_stream: bool,
     #[command(flatten)]

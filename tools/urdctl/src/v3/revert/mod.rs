@@ -43,10 +43,11 @@ const ADVICE: [(&str, &str); 4] = [
     ("trying to send message larger than max", "a value needs a higher --max-request-bytes"),
 ];
 
-/// Give a key, or all keys with a prefix, the values of an earlier revision
+/// Revert a key, or all keys with a prefix, to the values of an earlier revision
 ///
-/// It prints what it would change, and asks. Keys that were created later are deleted. A key that
-/// another client changes meanwhile is left alone. The exit code is 1 if any key is not reverted.
+/// The command prints the planned changes and asks for confirmation. It deletes keys that were
+/// created later, and skips any key that another client changes in the meantime. The exit code is 1
+/// if any key is not reverted.
 #[derive(Debug, Args)]
 pub(crate) struct RevertArgs {
     /// The key to revert, or with --prefix a key prefix
@@ -58,7 +59,8 @@ pub(crate) struct RevertArgs {
     /// The revision whose values to restore; `history` lists the revisions of a key
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     to_revision: i64,
-    /// Also put back keys whose lease has ended. They get no lease, and never expire
+    /// Also restore keys whose lease has expired or was revoked. They get no lease, and never
+    /// expire
     #[arg(long)]
     without_ended_leases: bool,
     /// Do not ask for confirmation

@@ -22,8 +22,8 @@ use crate::output::print_report;
 /// finds
 #[derive(Debug, Args)]
 pub(crate) struct ScrubArgs {
-    /// Scrub and compare all members, learners too. Fail unless each is reached, is sound, and
-    /// agrees
+    /// Scrub and compare all members, including learners. Fails if any member is unreachable, is
+    /// damaged, or has different data
     #[arg(long)]
     cluster: bool,
 }
