@@ -30,16 +30,16 @@ pub(super) enum GateEffect {
 /// Urd).
 #[rustfmt::skip] // Keeps the form of a table.
 pub(super) const GATES: &[(&str, &str, GateEffect)] = &[
-    (ALL_ALPHA, "ALPHA", Used("Turns on CompactHashCheck, InitialCorruptCheck and SetMemberLocalAddr.")),
+    (ALL_ALPHA, "ALPHA", Used("Enables CompactHashCheck, InitialCorruptCheck and SetMemberLocalAddr.")),
     ("AllBeta", "BETA", Fixed(true, "none of the beta gates has an effect")),
-    (AUTO_PROMOTE, "ALPHA", Used("Learners become voters once they have caught up. Not in etcd 3.7.")),
+    (AUTO_PROMOTE, "ALPHA", Used("Learners are promoted automatically once they have caught up. etcd 3.7 does not have this gate.")),
     (COMPACT_HASH_CHECK, "ALPHA", Used("The leader compares the members' hashes of the last compaction, once a minute.")),
     ("FastLeaseKeepAlive", "BETA", Fixed(true, "there is only one way to renew a lease")),
-    (INITIAL_CORRUPT_CHECK, "ALPHA", Used("A member compares its data with those of the others before it serves clients.")),
-    (LEASE_CHECKPOINT, "ALPHA", Used("The remaining TTLs of leases survive a leader change. Unlike in etcd, it is on by default.")),
+    (INITIAL_CORRUPT_CHECK, "ALPHA", Used("At startup, a member compares its data with that of its peers before it serves clients.")),
+    (LEASE_CHECKPOINT, "ALPHA", Used("Leases keep their remaining TTL across a leader change. Unlike in etcd, this is enabled by default.")),
     ("LeaseCheckpointPersist", "ALPHA", Fixed(true, "lease checkpoints are always persisted")),
     ("PriorityRequest", "ALPHA", Fixed(false, "requests are applied in the order of the log")),
-    (LOCAL_ADDRESS, "ALPHA", Used("Connections to other members come from the first advertised peer address that is not loopback.")),
+    (LOCAL_ADDRESS, "ALPHA", Used("Outgoing peer connections use the first advertised non-loopback peer address as their source.")),
     ("StopGRPCServiceOnDefrag", "ALPHA", Fixed(false, "requests are served during a defragmentation")),
     ("TxnModeWriteWithSharedBuffer", "BETA", Fixed(true, "it configures bbolt, which Urd does not use")),
 ];
