@@ -38,22 +38,25 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: urd, instance: a }
             exp_annotations:
-              summary: 'The archive of a lacks the last 15 minutes.'
-              description: 'A restore would lose them. The store is slow or away, or --archive-interval is longer.'
+              summary: 'The archive of a is more than 15 minutes behind.'
+              description: 'A restore would lose the writes of that period. The backup storage is slow or unreachable, or --archive-interval is too long for this alert.'
+              runbook: docs/operating/runbooks.md#backups-are-missing-or-old
       - eval_time: 20m
         alertname: UrdRepaired
         exp_alerts:
           - exp_labels: { severity: warning, job: urd, instance: b }
             exp_annotations:
               summary: 'Member b has repaired its files.'
-              description: 'Nothing is lost. Check its disk and its memory.'
+              description: 'No data was lost, but the damage may indicate failing hardware. Check the disk and the memory of this host.'
+              runbook: docs/operating/runbooks.md#damaged-files
       - eval_time: 1m
         alertname: UrdCertificateExpires
         exp_alerts:
           - exp_labels: { severity: warning, job: urd, instance: a, file: c }
             exp_annotations:
-              summary: 'The certificate in c of a expires within two weeks, or has expired.'
-              description: 'Replace the file. The member reads it again without a restart.'
+              summary: 'The certificate in c on a expires within two weeks, or has expired.'
+              description: 'Replace the file with a renewed certificate. The member reloads it without a restart.'
+              runbook: docs/operating/runbooks.md#a-certificate-expires
       - eval_time: 1m
         alertname: UrdMemberDown
       - eval_time: 15m
@@ -62,7 +65,8 @@ tests:
           - exp_labels: { severity: warning, job: urd, instance: c }
             exp_annotations:
               summary: 'Member c does not respond.'
-              description: 'The cluster tolerates the loss of a minority of its members. Start this one again.'
+              description: 'The cluster works only while a quorum of its members runs. Read the log of this member, and start it again.'
+              runbook: docs/operating/runbooks.md#a-member-is-down
       - eval_time: 1m
         alertname: UrdQuorumAtRisk
       - eval_time: 15m
@@ -70,47 +74,54 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: urd }
             exp_annotations:
-              summary: 'The cluster does not survive the loss of another member.'
-              description: '2 members respond. With one less, writes end.'
+              summary: 'The cluster cannot tolerate the loss of another member.'
+              description: 'Only 2 members respond. Writes fail without a quorum, so bring the others back before you restart any more.'
+              runbook: docs/operating/runbooks.md#a-member-is-down
       - eval_time: 15m
         alertname: UrdNoLeader
         exp_alerts:
           - exp_labels: { severity: critical, job: urd, instance: b }
             exp_annotations:
-              summary: 'Member b knows no leader.'
-              description: 'Writes and linearizable reads at this member fail. Check whether it reaches a majority of the members.'
+              summary: 'Member b has no leader.'
+              description: 'Writes and linearizable reads fail on this member. Run `urdctl doctor` to see whether it can reach a quorum.'
+              runbook: docs/operating/runbooks.md#no-leader
       - eval_time: 15m
         alertname: UrdDiskFull
         exp_alerts:
           - exp_labels: { severity: critical, job: urd, instance: b }
             exp_annotations:
               summary: 'The disk of b is full.'
-              description: 'Free some space. Requests that add data fail if no majority of the voters has a reserve. The member rejects all writes if its log is full.'
+              description: 'Free some space or enlarge the volume. Requests that add data fail unless a quorum has space, and this member rejects all writes once its log is full.'
+              runbook: docs/operating/runbooks.md#a-full-disk
       - eval_time: 15m
         alertname: UrdQuotaNearlyUsed
         exp_alerts:
           - exp_labels: { severity: warning, job: urd, instance: a }
             exp_annotations:
-              summary: 'The data use 85% of the quota.'
-              description: 'At 100 % writes are rejected. Delete keys, compact the history, or raise --quota-backend-bytes.'
+              summary: 'The data uses 85% of the quota.'
+              description: 'At 100%, requests that add data fail. Run `urdctl du`, and then delete keys and compact, or raise --quota-backend-bytes.'
+              runbook: docs/operating/runbooks.md#the-quota-is-full
       - eval_time: 15m
         alertname: UrdMemberLags
         exp_alerts:
           - exp_labels: { severity: warning, job: urd, instance: b }
             exp_annotations:
-              summary: 'Member b lags 20k entries.'
-              description: 'Its reads may be old, and it does not count for the quorum of new writes.'
+              summary: 'Member b is 20k entries behind.'
+              description: 'Its serializable reads may be stale, and it may be unable to help commit new writes. Check its disk, its CPU load and its link to the leader.'
+              runbook: docs/operating/runbooks.md#a-member-lags
       - eval_time: 20m
         alertname: UrdSlowWrites
         exp_alerts:
           - exp_labels: { severity: warning, job: urd, instance: a, stage: log }
             exp_annotations:
-              summary: 'Writes at a are slow in the stage log.'
-              description: 'One write in a hundred spends 521.7ms there. Slow disks show in the stage log, slow members and networks in replicate, and overload in queue.'
+              summary: 'Writes on a are slow in the log stage.'
+              description: 'The 99th percentile of this stage is 521.7ms. The log stage points to a slow disk, replicate to slow peers or a slow network, and queue to overload.'
+              runbook: docs/operating/runbooks.md#writes-are-slow
       - eval_time: 15m
         alertname: UrdAuditLinesLost
         exp_alerts:
           - exp_labels: { severity: warning, job: urd, instance: b }
             exp_annotations:
-              summary: 'Lines are missing in the audit log of b.'
-              description: 'Its disk is full or too slow.'
+              summary: 'The audit log of b has lost lines.'
+              description: 'The disk that holds the audit log is full or too slow.'
+              runbook: docs/operating/runbooks.md#the-audit-log-loses-lines

@@ -1,6 +1,6 @@
-# Alerts for a cluster of Urd, for Prometheus' `rule_files`. The scrape job must be called `urd`, or change `job="urd"` below.
+# Prometheus alerting rules for Urd. Name the scrape job `urd`, or change `job="urd"` below.
 #
-# They differ from those of etcd's mixin, which work with Urd, too: they know what only Urd measures, such as a full disk.
+# etcd's mixin also works with Urd, but these rules cover conditions that only Urd reports, such as a full disk.
 groups:
   - name: urd
     rules:
@@ -11,7 +11,8 @@ groups:
           severity: warning
         annotations:
           summary: 'Member {{ $labels.instance }} does not respond.'
-          description: 'The cluster tolerates the loss of a minority of its members. Start this one again.'
+          description: 'The cluster works only while a quorum of its members runs. Read the log of this member, and start it again.'
+          runbook: docs/operating/runbooks.md#a-member-is-down
 
       - alert: UrdQuorumAtRisk
         expr: |
@@ -21,8 +22,9 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: 'The cluster does not survive the loss of another member.'
-          description: '{{ $value }} members respond. With one less, writes end.'
+          summary: 'The cluster cannot tolerate the loss of another member.'
+          description: 'Only {{ $value }} members respond. Writes fail without a quorum, so bring the others back before you restart any more.'
+          runbook: docs/operating/runbooks.md#a-member-is-down
 
       - alert: UrdNoLeader
         expr: etcd_server_has_leader{job="urd"} == 0
@@ -30,8 +32,9 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: 'Member {{ $labels.instance }} knows no leader.'
-          description: 'Writes and linearizable reads at this member fail. Check whether it reaches a majority of the members.'
+          summary: 'Member {{ $labels.instance }} has no leader.'
+          description: 'Writes and linearizable reads fail on this member. Run `urdctl doctor` to see whether it can reach a quorum.'
+          runbook: docs/operating/runbooks.md#no-leader
 
       - alert: UrdLeaderChanges
         expr: increase(etcd_server_leader_changes_seen_total{job="urd"}[15m]) > 3
@@ -39,7 +42,8 @@ groups:
           severity: warning
         annotations:
           summary: 'The leader changes often.'
-          description: 'Member {{ $labels.instance }} has seen {{ $value | humanize }} changes in 15 minutes. Check the disks, the network, and the CPUs of the members.'
+          description: 'Member {{ $labels.instance }} has seen {{ $value | humanize }} leader changes in 15 minutes. Check the disks, the network and the CPU load of the members.'
+          runbook: docs/operating/runbooks.md#the-leader-changes-often
 
       - alert: UrdDiskFull
         expr: urd_disk_full{job="urd"} == 1
@@ -48,7 +52,8 @@ groups:
           severity: critical
         annotations:
           summary: 'The disk of {{ $labels.instance }} is full.'
-          description: 'Free some space. Requests that add data fail if no majority of the voters has a reserve. The member rejects all writes if its log is full.'
+          description: 'Free some space or enlarge the volume. Requests that add data fail unless a quorum has space, and this member rejects all writes once its log is full.'
+          runbook: docs/operating/runbooks.md#a-full-disk
 
       - alert: UrdQuotaNearlyUsed
         expr: etcd_mvcc_db_total_size_in_use_in_bytes{job="urd"} / (etcd_server_quota_backend_bytes{job="urd"} > 0) > 0.8
@@ -56,16 +61,18 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'The data use {{ $value | humanizePercentage }} of the quota.'
-          description: 'At 100 % writes are rejected. Delete keys, compact the history, or raise --quota-backend-bytes.'
+          summary: 'The data uses {{ $value | humanizePercentage }} of the quota.'
+          description: 'At 100%, requests that add data fail. Run `urdctl du`, and then delete keys and compact, or raise --quota-backend-bytes.'
+          runbook: docs/operating/runbooks.md#the-quota-is-full
 
       - alert: UrdAlarm
         expr: etcd_debugging_server_alarms{job="urd"} > 0
         labels:
           severity: critical
         annotations:
-          summary: 'The alarm {{ $labels.alarm_type }} is raised.'
-          description: 'The cluster rejects writes. `urdctl alarm list` names the member.'
+          summary: 'The {{ $labels.alarm_type }} alarm is raised.'
+          description: 'The cluster rejects writes. Run `urdctl doctor` to see the affected member and the remedy.'
+          runbook: docs/operating/runbooks.md#an-alarm-is-raised
 
       - alert: UrdFailedRequests
         expr: |
@@ -76,8 +83,9 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $value | humanizePercentage }} of the {{ $labels.grpc_method }} calls at {{ $labels.instance }} fail.'
-          description: 'The log of the member has the reasons.'
+          summary: '{{ $value | humanizePercentage }} of the {{ $labels.grpc_method }} calls on {{ $labels.instance }} fail.'
+          description: 'Check the log of the member, and run `urdctl top --sort-by=errors` to see which clients are affected.'
+          runbook: docs/operating/runbooks.md#requests-fail
 
       - alert: UrdSlowWrites
         expr: |
@@ -86,8 +94,9 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'Writes at {{ $labels.instance }} are slow in the stage {{ $labels.stage }}.'
-          description: 'One write in a hundred spends {{ $value | humanizeDuration }} there. Slow disks show in the stage log, slow members and networks in replicate, and overload in queue.'
+          summary: 'Writes on {{ $labels.instance }} are slow in the {{ $labels.stage }} stage.'
+          description: 'The 99th percentile of this stage is {{ $value | humanizeDuration }}. The log stage points to a slow disk, replicate to slow peers or a slow network, and queue to overload.'
+          runbook: docs/operating/runbooks.md#writes-are-slow
 
       - alert: UrdSlowDisk
         expr: |
@@ -97,7 +106,8 @@ groups:
           severity: warning
         annotations:
           summary: 'The disk of {{ $labels.instance }} is slow.'
-          description: 'One write of the log in a hundred takes {{ $value | humanizeDuration }}. Each write of a client waits for one.'
+          description: 'The 99th percentile of log write latency is {{ $value | humanizeDuration }}. Look for a saturated or failing device.'
+          runbook: docs/operating/runbooks.md#a-slow-disk
 
       - alert: UrdMemberLags
         expr: |
@@ -106,8 +116,9 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'Member {{ $labels.instance }} lags {{ $value | humanize }} entries.'
-          description: 'Its reads may be old, and it does not count for the quorum of new writes.'
+          summary: 'Member {{ $labels.instance }} is {{ $value | humanize }} entries behind.'
+          description: 'Its serializable reads may be stale, and it may be unable to help commit new writes. Check its disk, its CPU load and its link to the leader.'
+          runbook: docs/operating/runbooks.md#a-member-lags
 
       - alert: UrdSlowNetwork
         expr: |
@@ -116,8 +127,9 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'The way from {{ $labels.instance }} to member {{ $labels.To }} is slow.'
-          description: 'One round trip in a hundred takes {{ $value | humanizeDuration }}.'
+          summary: 'The network from {{ $labels.instance }} to member {{ $labels.To }} is slow.'
+          description: 'The 99th percentile of the round-trip time is {{ $value | humanizeDuration }}.'
+          runbook: docs/operating/runbooks.md#the-network-is-slow
 
       - alert: UrdFewDescriptorsLeft
         expr: process_open_fds{job="urd"} / process_max_fds{job="urd"} > 0.8
@@ -126,23 +138,26 @@ groups:
           severity: warning
         annotations:
           summary: 'Member {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors.'
-          description: 'Without descriptors it accepts no connections. Close connections, or raise the limit (LimitNOFILE in systemd).'
+          description: 'When they run out, new connections have to wait. Close unused connections, or raise the limit (LimitNOFILE in systemd).'
+          runbook: docs/operating/runbooks.md#file-descriptors-are-running-out
 
       - alert: UrdCertificateExpires
         expr: urd_certificate_expiry_timestamp_seconds{job="urd"} - time() < 14 * 86400
         labels:
           severity: warning
         annotations:
-          summary: 'The certificate in {{ $labels.file }} of {{ $labels.instance }} expires within two weeks, or has expired.'
-          description: 'Replace the file. The member reads it again without a restart.'
+          summary: 'The certificate in {{ $labels.file }} on {{ $labels.instance }} expires within two weeks, or has expired.'
+          description: 'Replace the file with a renewed certificate. The member reloads it without a restart.'
+          runbook: docs/operating/runbooks.md#a-certificate-expires
 
       - alert: UrdAuditLinesLost
         expr: increase(urd_audit_lines_lost_total{job="urd"}[10m]) > 0
         labels:
           severity: warning
         annotations:
-          summary: 'Lines are missing in the audit log of {{ $labels.instance }}.'
-          description: 'Its disk is full or too slow.'
+          summary: 'The audit log of {{ $labels.instance }} has lost lines.'
+          description: 'The disk that holds the audit log is full or too slow.'
+          runbook: docs/operating/runbooks.md#the-audit-log-loses-lines
 
       - alert: UrdArchiveFailing
         expr: urd_archive_failing{job="urd"} == 1
@@ -151,15 +166,17 @@ groups:
           severity: warning
         annotations:
           summary: 'Member {{ $labels.instance }} cannot write its archive.'
-          description: 'Restores to a point in time end at the last entry that was archived. The log of the member has the reason.'
+          description: 'Writes after the last archived entry cannot be restored. Check the log of the member for the reason.'
+          runbook: docs/operating/runbooks.md#backups-are-missing-or-old
 
       - alert: UrdArchiveOld
         expr: urd_archive_age_seconds{job="urd"} > 900
         labels:
           severity: warning
         annotations:
-          summary: 'The archive of {{ $labels.instance }} lacks the last 15 minutes.'
-          description: 'A restore would lose them. The store is slow or away, or --archive-interval is longer.'
+          summary: 'The archive of {{ $labels.instance }} is more than 15 minutes behind.'
+          description: 'A restore would lose the writes of that period. The backup storage is slow or unreachable, or --archive-interval is too long for this alert.'
+          runbook: docs/operating/runbooks.md#backups-are-missing-or-old
 
       - alert: UrdDamaged
         expr: urd_damaged{job="urd"} == 1
@@ -167,8 +184,9 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: 'Member {{ $labels.instance }} has damaged files, and has not repaired them.'
-          description: 'The log of the member says what it lacks.'
+          summary: 'Member {{ $labels.instance }} has damaged files that it has not repaired.'
+          description: 'Keep the other members running, and check the log of this member to see what the repair is waiting for.'
+          runbook: docs/operating/runbooks.md#damaged-files
 
       - alert: UrdHistoryConflict
         expr: urd_history_conflicts{job="urd"} > 0
@@ -176,8 +194,9 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: 'Member {{ $labels.instance }} refuses a member that has different data.'
-          description: 'The log of the member names it, and the two ways out.'
+          summary: 'Member {{ $labels.instance }} refuses a peer whose data has a different history.'
+          description: 'Do not delete any data, because each side may have writes that the other lacks. Run `urdctl doctor` to see which members disagree.'
+          runbook: docs/operating/recovery.md#resolve-conflicting-histories
 
       - alert: UrdRepaired
         expr: time() - (urd_repair_last_time_seconds{job="urd"} > 0) < 3600
@@ -185,4 +204,5 @@ groups:
           severity: warning
         annotations:
           summary: 'Member {{ $labels.instance }} has repaired its files.'
-          description: 'Nothing is lost. Check its disk and its memory.'
+          description: 'No data was lost, but the damage may indicate failing hardware. Check the disk and the memory of this host.'
+          runbook: docs/operating/runbooks.md#damaged-files
