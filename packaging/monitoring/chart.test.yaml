@@ -15,6 +15,7 @@ tests:
         exp_alerts: &fires
           - exp_labels: { severity: critical, namespace: store, cronjob: urd-verify }
             exp_annotations:
+              runbook: docs/operating/runbooks.md#backups-are-missing-or-old
               summary: 'The backup of store/urd could not be verified.'
               description: 'It may be impossible to restore. The log of the last Job of urd-verify has the reason.'
       - { eval_time: 124m, alertname: UrdBackupNotVerified, exp_alerts: *fires }

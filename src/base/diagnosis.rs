@@ -27,6 +27,7 @@ pub struct DiagnosedMember {
     pub name: String,
     pub client_urls: Vec<String>,
     pub is_leader: bool,
+    pub is_learner: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -53,6 +54,8 @@ pub struct Step {
     pub text: String,
     /// Operators paste this into a shell, so it never has a name that a user has chosen.
     pub command: Option<String>,
+    /// The step gives up on missing members, and so is harmful if they turn out to be running.
+    pub is_last_resort: bool,
 }
 
 macro_rules! checks {
@@ -120,6 +123,11 @@ impl Check {
     }
 }
 
+impl Diagnosis {
+ #[must_use]
+ pub fn finds(&self, check: Check) -> bool { self.findings.iter().any(|it| it.check == check.name()) }
+}
+
 impl Finding {
     #[must_use]
     pub fn down(self) -> Self {
@@ -139,13 +147,19 @@ impl Finding {
 
     #[must_use]
     pub fn advise(mut self, text: impl Into<String>) -> Self {
-        self.steps.push(Step { text: text.into(), command: None });
+        self.steps.push(Step { text: text.into(), command: None, is_last_resort: false });
         self
     }
 
     #[must_use]
     pub fn run(mut self, text: impl Into<String>, command: impl Into<String>) -> Self {
-        self.steps.push(Step { text: text.into(), command: Some(command.into()) });
+        self.steps.push(Step { text: text.into(), command: Some(command.into()), is_last_resort: false });
+        self
+    }
+
+    #[must_use]
+    pub fn last_resort(mut self, text: &str, command: Option<String>) -> Self {
+        self.steps.push(Step { text: text.to_owned(), command, is_last_resort: true });
         self
     }
 }

@@ -356,7 +356,7 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Logging, "warning-unary-request-duration", Duration, "300ms",
         "Log a warning if a unary call takes longer than this."),
     used(Logging, "metrics", Text, "basic",
-        "Label the latency of long calls such as Lock as unary_long (basic) or unary (extensive)."),
+        "Label the latency of long calls such as Lock as long_running (basic) or unary (extensive)."),
     used(Logging, "enable-pprof", Bool, "false",
         "Serve CPU profiles for `go tool pprof` at /debug/pprof/ on the client URLs."),
     used(Logging, "audit-log", Text, "",

@@ -20,10 +20,10 @@ use urd_proto::urdpb::{LoadRow, Operation};
 use urd_rpc::responses;
 
 use crate::busiest::weight;
-use crate::diagnosis::{connected_voters, diagnose};
+use crate::diagnosis::{connected_voters, diagnose, may_lack_users};
 use crate::http::paths::query_number;
 use crate::http::user::{CallerRank, caller_rank};
-use crate::member_report::{MemberReport, UpkeepReport, cluster_load};
+use crate::member_report::{MemberReport, Reported, UpkeepReport, cluster_load};
 use crate::node::{LogAccess, MaintenanceAccess, StateAccess};
 use crate::samples::LoadSample;
 use crate::v2;
@@ -46,6 +46,8 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     } else {
         migration::why_reads_blocked(node).await
     };
+    let reports = (rank >= CallerRank::User).then(|| node.upkeep().member_reports());
+    let reports = reports.filter(|it| !may_lack_users(&**node, it));
     let serving = node.published().serving;
     let status = json!({
         "member": node.state().identity.member.to_string(),
@@ -59,8 +61,8 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
         "root": rank == CallerRank::Root,
         "members": if rank >= CallerRank::User { members_json(&**node) } else { Value::Null },
         "alarms": if rank >= CallerRank::User { alarms_json(&**node) } else { Value::Null },
-        "findings": (rank >= CallerRank::User).then(|| diagnose(&**node, Some(&node.upkeep().member_reports())).findings),
-        "busiest": if rank == CallerRank::Root { busiest_json(&**node) } else { Value::Null },
+        "findings": diagnose(&**node, reports.as_ref().map(|it| &it[..])).findings,
+        "busiest": reports.as_ref().filter(|_| rank == CallerRank::Root).map(|it| busiest_json(&**node, it)),
         "serving": {"state": serving.name(), "text": serving.to_string()},
         "majority": majority_json(&**node),
         "conflicts": conflicts_json(&**node),
@@ -182,13 +184,9 @@ fn alarms_json<N: StateAccess>(node: &N) -> Value {
 }
 
 /// Prefixes are in base64, because keys may contain any bytes.
-fn busiest_json<N: MaintenanceAccess>(node: &N) -> Value {
-    // A starting member may not know yet that authentication is enabled.
-    if node.is_starting() {
-        return Value::Null;
-    }
+fn busiest_json<N: MaintenanceAccess>(node: &N, reports: &[Reported]) -> Value {
     node.upkeep().request_load();
-    let load = cluster_load(&node.upkeep().member_reports());
+    let load = cluster_load(reports);
     let rows = |rows: &[LoadRow], field: &str, name: fn(&[u8]) -> String| -> Value {
         let entry = |row: &LoadRow| {
             json!({

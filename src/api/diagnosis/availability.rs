@@ -1,18 +1,22 @@
 //! Findings about the quorum, the members and the links between them.
 
+use std::time::Duration;
+
 use urd_base::diagnosis::{Check, Finding};
 use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::Member;
 use urd_store::members::has_run;
 
-use super::facts::Facts;
+use super::facts::{Facts, in_words, seconds_since, uptime_seconds};
 use crate::member_report::REPAIRING;
 
 const LAG_ENTRIES_MAX: u64 = 1000;
+const SOURCE_LAG_SECONDS_MAX: i64 = 60;
 
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     let mut findings = Vec::from_iter(histories(facts));
     findings.extend(leader(facts));
+    findings.extend(source_lag(facts));
     findings.extend(facts.refusal.map(|reason| {
         Check::Refusal
             .finds(format!("{} refuses requests", facts.name(facts.own)))
@@ -40,6 +44,25 @@ pub(crate) fn startup(name: &str, reason: &str) -> Finding {
         )
 }
 
+pub(crate) fn repair(name: &str) -> Finding {
+    Check::Damage.finds(format!("{name} is repairing its files, and serves no clients meanwhile"))
+        .because(["it has found damaged or missing files"])
+        .advise("Wait for the repair, and then check its disk. If that takes long, read its log")
+}
+
+/// A standby or a migration that no longer keeps up. Only the leader follows the source.
+fn source_lag(facts: &Facts) -> Option<Finding> {
+    let (_, leader) = facts.reports().find(|(id, it)| it.leader == id.0)?;
+    let caught_up = facts.reports().filter_map(|(_, it)| Some(it.upkeep?.caught_up)).max()?;
+    let seconds = seconds_since(leader, caught_up.cast_signed()).min(uptime_seconds(leader));
+    (facts.is_migrating && facts.refusal.is_none() && seconds > SOURCE_LAG_SECONDS_MAX).then(|| {
+        let time = in_words(Duration::from_secs(seconds.unsigned_abs()));
+        Check::Lag.finds("This cluster lags behind the one that it follows")
+            .because([format!("it has not caught up for {time}")])
+            .run("See what it is waiting for", "urdctl migrate status")
+    })
+}
+
 fn histories(facts: &Facts) -> Option<Finding> {
     let mut evidence: Vec<_> = facts
         .all_conflicts()
@@ -53,12 +76,12 @@ fn histories(facts: &Facts) -> Option<Finding> {
     );
     evidence.extend(facts.serving.has_yielded().then(|| facts.serving.to_string()));
     (!evidence.is_empty()).then(|| {
-        Check::History.finds("Members refuse each other, because their data have different histories")
+        Check::History.finds("Members refuse each other, because their data has different histories")
             .down_if(facts.serving.has_yielded() || !facts.has_leader)
             .because(evidence)
             .advise("Delete nothing: each side may have writes that the other lacks")
-            .run("Stop the minority, and compare its revision and keys with those of the majority", "urdutl status --data-dir DIR")
-            .advise("To keep the majority's data, replace the other members with empty ones. To keep the minority's data, follow the runbook")
+            .run("Stop the members that serve no clients, and compare their keys with the cluster's", "urdutl tree dump --data-dir DIR --replay")
+            .advise("To keep the serving side, replace the others with empty members. However, that side may be the wrong one: see the runbook")
     })
 }
 
@@ -74,9 +97,15 @@ fn leader(facts: &Facts) -> Option<Finding> {
         facts.quorum()
     )];
     Some(if connected_voters < facts.quorum() {
-        Check::Quorum.finds("There is no leader, because the quorum is lost").down().because(evidence)
-            .advise("Start the missing members, or repair the network. The cluster then recovers by itself, and loses nothing")
-            .advise("Only if they are permanently gone, rebuild the cluster from a survivor with --force-new-cluster. That can lose writes, so follow the runbook")
+        let finding = Check::Quorum.finds("There is no leader, because the quorum is lost").down().because(evidence)
+            .advise("Start the missing members, or repair the network. The cluster then recovers by itself, and loses nothing");
+        // A guest cannot ask the other members, and those with another history are running.
+        if facts.details.members.is_empty() || !facts.conflicts.is_empty() {
+            return Some(finding);
+        }
+        let text = "Only if they are permanently gone, rebuild the cluster from a survivor with --force-new-cluster. \
+            That can lose writes, so follow the runbook";
+        finding.last_resort(text, None)
     } else {
         Check::Leader.finds("There is no leader, although a quorum is connected").down().because(evidence)
             .run("An election takes a second or two, so check again. If it lasts, look for stalled disks or CPUs", "urdctl doctor")
@@ -99,8 +128,7 @@ fn reachability(facts: &Facts, member: &Member) -> Option<Finding> {
         .collect();
     if let Err(error) = report {
         if error.contains(REPAIRING) {
-            return Some(Check::Damage.finds(format!("{name} is repairing its files, and serves no clients meanwhile"))
-                .because([error]).advise("Wait for the repair, and then check its disk. Its log says what the repair is waiting for"));
+            return Some(repair(&name));
         }
         if evidence.is_empty() {
             evidence.push(failure(facts.own, error));
@@ -146,7 +174,7 @@ fn absence(facts: &Facts, member: &Member) -> Finding {
     if !facts.has_leader {
         return finding;
     }
-    finding.run("Only if it will not come back, remove it", format!("urdctl member remove {id}"))
+    finding.last_resort("Only if it will not come back, remove it", Some(format!("urdctl member remove {id}")))
 }
 
 fn progress(facts: &Facts, id: MemberId) -> Option<Finding> {
@@ -163,10 +191,10 @@ fn progress(facts: &Facts, id: MemberId) -> Option<Finding> {
     if let Some(reason) = report.health.as_ref().and_then(|it| it.starting.as_ref()) {
         return (id != facts.own).then(|| startup(&name, reason));
     }
-    // This member's report is the earliest, so that a slow response does not look like lag.
+    // The commit index is always the earlier reading, so that a slow response does not look like lag.
     let references = facts.reports().filter(|(other, _)| id == facts.own || *other == facts.own);
     let committed = references.map(|(_, it)| it.committed).max()?;
-    let entries = committed.saturating_sub(report.applied);
+    let entries = committed.saturating_sub(if id == facts.own { facts.details.applied } else { report.applied });
     (entries > LAG_ENTRIES_MAX).then(|| {
         Check::Lag
             .finds(format!("{name} lags behind the cluster"))

@@ -25,6 +25,8 @@ pub(super) struct Facts {
     pub(super) refusal: Option<&'static str>,
     pub(super) is_disk_full: bool,
     pub(super) is_damaged: bool,
+    /// The cluster follows a source, to which it forwards compactions and alarms.
+    pub(super) is_migrating: bool,
     /// The probes and the console's banner show all of the above. This is empty for a guest.
     pub(super) details: Details,
 }
@@ -33,6 +35,8 @@ pub(super) struct Facts {
 pub(super) struct Details {
     pub(super) members: Vec<Member>,
     pub(super) reports: Vec<Reported>,
+    /// By this member, after the reports have arrived.
+    pub(super) applied: u64,
     pub(super) refuses_growth: bool,
     pub(super) revision: Revision,
     pub(super) compacted: Revision,

@@ -15,7 +15,7 @@ use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::AlarmType;
 use urd_store::View;
 
-pub(crate) use self::availability::startup;
+pub(crate) use self::availability::{repair, startup};
 use self::facts::{Details, Facts};
 use crate::member_report::{Reported, member_name};
 use crate::node::MaintenanceAccess;
@@ -30,6 +30,7 @@ pub(crate) fn diagnose<N: MaintenanceAccess>(node: &N, reports: Option<&[Reporte
     let details = reports.map(|reports| Details {
         members: view.members().to_vec(),
         reports: reports.to_vec(),
+        applied: view.applied().0,
         refuses_growth: published.refuses_growth,
         revision: view.revision(),
         compacted: view.compacted(),
@@ -48,12 +49,14 @@ pub(crate) fn diagnose<N: MaintenanceAccess>(node: &N, reports: Option<&[Reporte
         refusal: migration::why_incomplete(node).or(lacks_auth.then_some(required_auth::REASON)),
         is_disk_full: published.is_disk_full,
         is_damaged: node.state().scrubs.get().damage.is_some(),
+        is_migrating: node.state().migration.is_on(),
         details: details.unwrap_or_default(),
     };
     let members = facts.details.members.iter().map(|member| DiagnosedMember {
         id: MemberId(member.id).to_string(),
         name: member_name(member),
         client_urls: member.client_urls.clone(),
+        is_learner: member.is_learner,
         is_leader: published.leader == Some(MemberId(member.id)),
     });
     Diagnosis {
@@ -65,6 +68,12 @@ pub(crate) fn diagnose<N: MaintenanceAccess>(node: &N, reports: Option<&[Reporte
         findings: findings(&facts),
         notes: if reports.is_some() { setup::notes(&facts) } else { Vec::new() },
     }
+}
+
+/// Whether this member may have missed that authentication was enabled, because it lags.
+pub(crate) fn may_lack_users<N: MaintenanceAccess>(node: &N, reports: &[Reported]) -> bool {
+    let mut reports = reports.iter().filter_map(|it| it.report.as_ref().ok());
+    !node.is_auth_enabled() && reports.any(|it| it.health.as_ref().map_or(node.is_starting(), |it| it.is_auth_enabled))
 }
 
 fn findings(facts: &Facts) -> Vec<Finding> {

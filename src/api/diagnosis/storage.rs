@@ -39,7 +39,7 @@ fn full_disks(facts: &Facts) -> Option<Finding> {
         .because(["there is no space for the log or for the next checkpoint"])
         .because(is_down.then_some("no majority has space, so requests that add data fail"))
         .advise("Enlarge the volume, or delete other files on it, but none in the data directory. No restart is needed")
-        .run("If Urd's own data fill it, see what you can delete or compact", "urdctl du"))
+        .run("If Urd's own data fills it, see what you can delete or compact", "urdctl du"))
 }
 
 fn slow_disks(facts: &Facts) -> Option<Finding> {
@@ -93,6 +93,8 @@ fn quota_percent(report: &MemberReport) -> Option<u64> {
 }
 
 fn quota(facts: &Facts) -> Option<Finding> {
+    // `alarm disarm` would clear that alarm too.
+    let is_corrupt = alarm(facts, AlarmType::Corrupt).is_some();
     let alarm = alarm(facts, AlarmType::Nospace);
     let is_full = alarm.is_some();
     let fullest = facts
@@ -121,13 +123,20 @@ fn quota(facts: &Facts) -> Option<Finding> {
         }))
         .run("See which keys take the space", "urdctl du")
         .run("See who writes them, and stop that client if it misbehaves", "urdctl top");
+    if facts.is_migrating {
+        return Some(finding.advise("Raise --quota-backend-bytes here, or free space at the source"));
+    }
     let finding = advise_compaction(facts, finding).advise("If live keys take the space, delete some and compact, or raise --quota-backend-bytes on all members");
-    Some(if is_full { finding.run("Accept writes again", "urdctl alarm disarm") } else { finding })
+    Some(if is_full && !is_corrupt { finding.run("Accept writes again", "urdctl alarm disarm") } else { finding })
 }
 
 fn advise_compaction(facts: &Facts, finding: Finding) -> Finding {
     let details = &facts.details;
-    if details.revision <= details.compacted || details.old_versions == 0 {
+    // Unless writes already fail, the newest tenth of the history stays for watchers that lag.
+    let is_urgent = alarm(facts, AlarmType::Nospace).is_some();
+    let margin = if is_urgent { 0 } else { (details.revision.0 - details.compacted.0) / 10 };
+    let revision = Revision(details.revision.0 - margin);
+    if revision <= details.compacted || details.old_versions == 0 {
         return finding;
     }
     finding
@@ -136,8 +145,8 @@ fn advise_compaction(facts: &Facts, finding: Finding) -> Finding {
             details.live_keys, details.old_versions
         )])
         .run(
-            "Free the history. This permanently discards all old versions",
-            format!("urdctl compaction {} --physical --command-timeout=5m", details.revision),
+            "Free the history. This permanently discards the versions before that revision",
+            format!("urdctl compaction {revision} --physical --command-timeout=5m"),
         )
 }
 
@@ -145,9 +154,10 @@ fn advise_compaction(facts: &Facts, finding: Finding) -> Finding {
 fn compaction(facts: &Facts) -> Option<Finding> {
     let details = &facts.details;
     let report = facts.report(facts.own)?;
-    let is_automatic = facts
-        .health()
-        .any(|(_, it)| it.settings.get("auto-compaction-retention").is_some_and(|it| it != "0"));
+    let is_off = |it: &MemberReport| {
+        it.health.as_ref().and_then(|it| it.settings.get("auto-compaction-retention")).is_some_and(|it| it == "0")
+    };
+    let is_automatic = facts.is_migrating || !facts.reports().all(|(_, it)| is_off(it));
     let is_much = details.old_versions >= OLD_VERSIONS_MAX
         || quota_percent(report) >= Some(UNCOMPACTED_PERCENT);
     let idle_seconds =
@@ -157,8 +167,8 @@ fn compaction(facts: &Facts) -> Option<Finding> {
         return None;
     }
     let finding = Check::Compaction
-        .finds("Nothing compacts the history, so the data keep growing")
+        .finds("Nothing compacts the history, so the data keeps growing")
         .because(["no member compacts automatically, and no client has compacted in the last day"])
-        .advise("Restart the members one at a time with --auto-compaction-retention=1h");
+        .advise("Unless a client such as Kubernetes will compact, set --auto-compaction-retention=1h on all members");
     Some(if quota(facts).is_some() { finding } else { advise_compaction(facts, finding) })
 }

@@ -3,7 +3,7 @@
 use urd_base::diagnosis::Severity;
 use urd_base::ids::{MemberId, Revision};
 use urd_member::serving::ServingState;
-use urd_proto::etcdserverpb::Member;
+use urd_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 
 use super::facts::{DAY_SECONDS, Details, Facts};
 use super::findings;
@@ -13,7 +13,7 @@ const NOW: i64 = 100 * DAY_SECONDS;
 
 /// Three members that have run for long, with a recent backup.
 fn healthy() -> Facts {
-    let health = Some(HealthReport { backed_up_at: NOW, ..Default::default() });
+    let health = Some(HealthReport { backed_up_at: NOW, settings: [("auto-compaction-retention".into(), "0".into())].into(), ..Default::default() });
     let report = MemberReport {
         time: NOW * 1_000_000_000,
         committed: 9000,
@@ -22,6 +22,7 @@ fn healthy() -> Facts {
         ..Default::default()
     };
     let details = Details {
+ applied: 9000,
         members: (0..3)
             .map(|id| Member { id, name: format!("m{id}"), ..Default::default() })
             .collect(),
@@ -80,6 +81,7 @@ fn lag_is_found_at_any_member() {
         assert_eq!(checks(&facts), "");
         report(&mut facts, nth).applied = 10;
         report(&mut facts, nth).committed = 10;
+ facts.details.applied = report(&mut facts, 0).applied;
         assert_eq!(findings(&facts)[0].summary, format!("m{nth} lags behind the cluster"));
     }
 }
@@ -90,5 +92,31 @@ fn the_cluster_is_down_once_no_quorum_can_write() {
     for (nth, severity) in [Severity::Degraded, Severity::Down].into_iter().enumerate() {
         health(&mut facts, nth).pending_write_ms = 9000;
         assert_eq!(findings(&facts)[0].severity, severity);
+    }
+}
+
+#[test]
+fn the_remedy_for_a_full_quota_harms_nothing_else() {
+    let alarm = |kind: AlarmType| AlarmMember { member_id: 0, alarm: kind.into() };
+    let commands = |facts: &Facts| -> String {
+        let quota = findings(facts).into_iter().find(|it| it.check == "quota").unwrap();
+        quota.steps.into_iter().filter_map(|it| it.command).collect()
+    };
+    let mut facts = Facts { alarms: vec![alarm(AlarmType::Nospace)], ..healthy() };
+    facts.details.revision = Revision(9);
+    facts.details.old_versions = 5;
+    assert!(commands(&facts).contains("compaction 9") && commands(&facts).contains("disarm"));
+    facts.alarms.push(alarm(AlarmType::Corrupt));
+    assert!(!commands(&facts).contains("disarm"));
+    facts.is_migrating = true;
+    assert!(!commands(&facts).contains("compaction"), "it would compact the source");
+}
+
+#[test]
+fn a_standby_that_has_lost_its_source_lags() {
+    let mut facts = Facts { is_migrating: true, ..healthy() };
+    for (age, found) in [(5, ""), (600, "lag")] {
+        report(&mut facts, 0).upkeep.get_or_insert_default().caught_up = (NOW - age) as u64;
+        assert_eq!(checks(&facts), found);
     }
 }

@@ -15,7 +15,7 @@ use urd_rpc::scope::Scope;
 use urd_rpc::status::Status;
 
 use super::user::{identify, parse_basic_auth};
-use crate::diagnosis::diagnose;
+use crate::diagnosis::{diagnose, may_lack_users};
 use crate::member_report::Reported;
 use crate::node::{ApiNode, fresh_reports};
 use crate::{required_auth, v3};
@@ -82,13 +82,7 @@ async fn permitted_reports<N: ApiNode>(
         return Err("it has rejected the password or the token".to_owned());
     }
     let reports = fresh_reports(&**node).await.map_err(to_text)?;
-    // A member that has not caught up may have missed that authentication was enabled.
-    let may_have_auth = |it: &Reported| {
-        it.report
-            .as_ref()
-            .is_ok_and(|it| it.health.as_ref().map_or(node.is_starting(), |it| it.is_auth_enabled))
-    };
-    if !needs_login && reports.iter().any(may_have_auth) {
+    if !needs_login && (node.is_auth_enabled() || may_lack_users(&**node, &reports)) {
         return Err(NO_USERS.to_owned());
     }
     Ok(reports.to_vec())

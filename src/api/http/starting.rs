@@ -14,6 +14,7 @@ use urd_rpc::scope::Scope;
 use urd_rpc::service::Service;
 
 use super::pages::is_monitoring;
+use crate::diagnosis::{repair, startup};
 
 const METRICS: &str = "\
 # HELP etcd_server_has_leader 1 if this member knows a leader, otherwise 0.
@@ -68,7 +69,7 @@ fn respond(request: &Request<Bytes>, reason: NotReady) -> Response<Bytes> {
     let mut parameters = request.uri().query().unwrap_or_default().split('&');
     match request.uri().path() {
         diagnosis::PATH => {
-            let findings = vec![crate::diagnosis::startup("The member", reason.text())];
+            let findings = vec![match reason { NotReady::Repairing => repair("The member"), NotReady::Other(text) => startup("The member", text) }];
             json(
                 StatusCode::OK,
                 serde_json::json!(Diagnosis { findings, ..Diagnosis::default() }).to_string(),

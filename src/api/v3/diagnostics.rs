@@ -20,8 +20,8 @@ use super::requests::decode;
 use crate::member_report::{self, member_name};
 use crate::node::{MaintenanceAccess, Tasks, fresh_reports};
 
-/// For each shard. The rankings of one scan can take several megabytes.
-const USAGE_SCANS_MAX: usize = 4;
+/// For each shard, and one more for root. The rankings of one scan can take several megabytes.
+const USAGE_SCANS_MAX: usize = 3;
 
 pub(super) fn usage<N: Tasks>(node: &Rc<N>, message: Bytes, reply: Box<dyn Reply>) {
     respond_in_task(node, reply, async move |node, reply| {
@@ -36,7 +36,8 @@ pub(super) fn usage<N: Tasks>(node: &Rc<N>, message: Bytes, reply: Box<dyn Reply
             return Err(Status::new(Code::InvalidArgument, text));
         }
         let scans = &node.state().usage_scans;
-        if scans.get() >= USAGE_SCANS_MAX || reply.congested() {
+        let is_root = view.auth().check_root(reply.caller()).is_ok();
+        if scans.get() >= USAGE_SCANS_MAX + usize::from(is_root) || reply.congested() {
             return Err(Unavailable::TooManyRequests.into());
         }
         let mut scan = UsageScan::new(view, request);

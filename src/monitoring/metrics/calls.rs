@@ -54,7 +54,7 @@ pub(super) fn render<'a>(
         // etcd has this histogram only with `--metrics=extensive`. Its critical alert for slow
         // `unary` calls must not begin to fire after a migration.
         let kind = if is_slow_by_nature(*method) && !is_extensive {
-            "unary_long"
+            "long_running"
         } else {
             call_type(*method)
         };
@@ -193,7 +193,7 @@ mod tests {
         let mut page = MetricsPage::default();
         render(&mut page, shards.iter(), /* is_extensive */ false);
         assert!(page.text.contains(
-            r#"_count{grpc_method="Lock",grpc_service="v3lockpb.Lock",grpc_type="unary_long"} 0"#
+            r#"_count{grpc_method="Lock",grpc_service="v3lockpb.Lock",grpc_type="long_running"} 0"#
         ));
         page.text
     }

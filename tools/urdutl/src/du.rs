@@ -13,7 +13,8 @@ use crate::output::Format;
 /// Show which prefixes and keys take the space in a snapshot of Urd or etcd
 ///
 /// Sizes are those of the records in the file, whose values are not compressed. The command needs
-/// about 40 bytes of memory for each version of a key.
+/// about 40 bytes of memory for each version of a key. The data of a stopped Urd member is first
+/// converted to a snapshot in memory.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// A snapshot, or member/snap/db of a stopped member

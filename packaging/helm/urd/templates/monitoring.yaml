@@ -40,6 +40,7 @@ spec:
           for: 1h
           labels: { severity: critical }
           annotations:
+            runbook: docs/operating/runbooks.md#backups-are-missing-or-old
             summary: The backup of {{ include "urd.job" . }} could not be verified.
             description: It may be impossible to restore. The log of the last Job of {{ include "urd.name" . }}-verify has the reason.
     {{- end }}

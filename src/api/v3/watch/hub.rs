@@ -183,6 +183,7 @@ impl WatchHub {
         self.streams[stream].sent_bytes += match &output {
             WatchOutput::Short(messages) => messages.total_bytes(),
             WatchOutput::Long(message) => message.payload_len(),
+            // Its parts are counted as they are sent.
             WatchOutput::LargeRevision(_) => 0,
         };
         Some(output)

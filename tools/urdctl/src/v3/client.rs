@@ -410,10 +410,18 @@ impl Policy for CommandPolicy {
 
     async fn dial(&self, endpoint: &String) -> Result<Connection, Unusable<Failure>> {
         let dial_timeout = self.timing.dial_timeout;
-        if let Ok(opened) = tokio::time::timeout(dial_timeout, self.open(endpoint)).await {
+        // The question overlaps the end of the wait, so that it does not delay a failover.
+        let mut cause = None;
+        let asking = async {
+            tokio::time::sleep(dial_timeout - silence::TIMEOUT.min(dial_timeout / 2)).await;
+            cause = self.explain_silence(endpoint).await;
+            std::future::pending().await
+        };
+        let opening = futures_lite::future::or(self.open(endpoint), asking);
+        if let Ok(opened) = tokio::time::timeout(dial_timeout, opening).await {
             return opened.map_err(Unusable::Endpoint);
         }
-        Err(Unusable::Endpoint(match self.explain_silence(endpoint).await {
+        Err(Unusable::Endpoint(match cause {
             Some(cause) => format!("it {cause}"),
             None => format!("no response within {}", go::GoDuration(dial_timeout)),
         }))

@@ -9,7 +9,7 @@ use urd_client::get::send_once;
 use urd_client::http1::HttpRequest;
 
 /// The user has already waited for one timeout.
-const TIMEOUT: Duration = Duration::from_millis(750);
+pub(super) const TIMEOUT: Duration = Duration::from_millis(750);
 
 /// Continues a sentence about the endpoint. `None` if it really does not respond, or knows no cause.
 pub(super) async fn explain(connector: Connector) -> Option<String> {
@@ -27,12 +27,11 @@ async fn ask(connector: Connector) -> Option<String> {
             String::from_utf8_lossy(&get("/health").await?.body).contains("NO LEADER");
         return has_no_leader.then(|| "is running, but has no leader".to_owned());
     };
-    let finds = |check: Check| diagnosis.findings.iter().any(|it| it.check == check.name());
-    let state = if finds(Check::Quorum) {
+    let state = if diagnosis.finds(Check::Quorum) {
         "is running, but has no leader because it cannot reach a quorum"
-    } else if finds(Check::Leader) {
+    } else if diagnosis.finds(Check::Leader) {
         "is running, but has no leader"
-    } else if finds(Check::Startup) {
+    } else if diagnosis.finds(Check::Startup) {
         "is still starting"
     } else {
         return None;

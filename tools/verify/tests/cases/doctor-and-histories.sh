@@ -11,7 +11,7 @@ up 0
 finds 1 'different histories' 'm1 refuses m0' 'Delete nothing'
 ETCDCTL_USER= finds 2 'different histories'
 end_members TERM 0
-urdutl status --data-dir m0 | grep -q revision || wrong "urdutl shows no revision"
+urdutl tree dump --data-dir m0 --replay | grep -q cured || wrong "urdutl does not show the keys"
 mv m0 kept
 up 0 --auto-rejoin
 is_cured

@@ -1,8 +1,10 @@
 #!/bin/bash
 # One member has an older release, another flag, a certificate near its end, and a wrong clock.
 . "$(dirname "$0")/doctor-preamble.sh"
+OLD=${URD_LAST_RELEASE:-$(dirname "$URD")/../released/last/urd}
+[ -x "$OLD" ] || untried "it needs the last release: run tools/released.sh last"
 up 01
-URD=$URD_THIRD_RELEASE up 2
+URD=$OLD up 2
 finds 1 'different versions' '0.3.0 on m2'
 
 restart 2 --max-txn-ops=500

@@ -275,6 +275,7 @@ fn run(name: &str) {
         .args(["--net", "timeout", timeout, "bash"])
         .arg(case)
         .env("URD", Program::Subject.path())
+        .env("URD_LAST_RELEASE", Program::LastRelease.path())
         .env("URD_THIRD_RELEASE", Program::ThirdRelease.path())
         .envs(std::env::var_os("URD_TEST_IO").map(|io| ("ETCD_IO", io)))
         .output()

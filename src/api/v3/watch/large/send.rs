@@ -65,6 +65,7 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
                 // End the turn: the scan used CPU time, although it found no events.
                 credit = Credit::default();
             } else {
+                state.watchers.borrow_mut().streams[stream_id].sent_bytes += part.len();
                 stream.send_part(part);
             }
         }

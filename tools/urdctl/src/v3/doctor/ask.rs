@@ -16,10 +16,10 @@ use urd_tools::tls::first_cause;
 use crate::go::GoDuration;
 use crate::v3::client::Client;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Answer {
-    /// `None` if no member has given a diagnosis.
-    pub(super) endpoint: Option<String>,
+    /// Empty if no member has given a diagnosis.
+    pub(super) endpoint: String,
     pub(super) diagnosis: Diagnosis,
     /// The whole response, for a bundle.
     pub(super) document: Value,
@@ -56,17 +56,14 @@ impl Inquiry<'_> {
         {
             let others = diagnosis.members.iter().filter(|it| it.id != diagnosis.member);
             let urls = others.flat_map(|it| &it.client_urls).filter(|url| !endpoints.contains(url));
-            let mut more: Vec<_> =
-                join_all(urls.map(|url| self.ask(url))).await.into_iter().flatten().collect();
-            more.retain(|it| it.diagnosis.cluster == diagnosis.cluster);
-            answers.extend(more);
+            let more = join_all(urls.map(|url| self.ask_if_in(&diagnosis.cluster, url))).await;
+            answers.extend(more.into_iter().flatten());
         }
         answers.sort_by_key(|it| (!it.diagnosis.has_leader, !it.diagnosis.is_complete));
-        let mut answers = answers.into_iter();
-        let mut best = answers.next().unwrap_or_default();
-        for other in answers {
-            add_other_view(&mut best.diagnosis, other);
-        }
+        let mut best = answers.first().cloned().unwrap_or_default();
+        best.diagnosis.findings.extend(other_clusters(&answers));
+        answers.retain(|it| it.diagnosis.cluster == best.diagnosis.cluster);
+        correct_for_partition(&mut best.diagnosis, &answers);
         if !unreachable.is_empty() {
             best.diagnosis
                 .findings
@@ -78,7 +75,6 @@ impl Inquiry<'_> {
 
     async fn ask(&self, endpoint: &str) -> Result<Answer, NoAnswer> {
         let query = if self.wants_bundle { "?bundle" } else { "" };
-        let mut request = HttpRequest::new("GET", &format!("{}{query}", diagnosis::PATH));
         let authorization = match self.client.credentials() {
             ClientCredentials::Password { user, password } => {
                 let password = password.reveal().trim_end_matches(['\r', '\n']);
@@ -87,6 +83,17 @@ impl Inquiry<'_> {
             ClientCredentials::Token(token) => Some(token.reveal().to_owned()),
             ClientCredentials::None | ClientCredentials::PasswordFile { .. } => None,
         };
+        self.get(endpoint, query, authorization).await
+    }
+
+    /// The address of a lost member may have another owner by now, who must not get the password.
+    async fn ask_if_in(&self, cluster: &str, url: &str) -> Option<Answer> {
+        self.get(url, "?brief", None).await.ok().filter(|it| it.diagnosis.cluster == cluster)?;
+        self.ask(url).await.ok()
+    }
+
+    async fn get(&self, endpoint: &str, query: &str, authorization: Option<String>) -> Result<Answer, NoAnswer> {
+        let mut request = HttpRequest::new("GET", &format!("{}{query}", diagnosis::PATH));
         request.headers.extend(authorization.map(|value| ("Authorization", value)));
         let unreachable = |reason: String| NoAnswer::Unreachable(format!("{endpoint}: {reason}"));
         let connector = self.client.connector(endpoint).map_err(unreachable)?;
@@ -104,7 +111,7 @@ impl Inquiry<'_> {
         let document: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         match Diagnosis::deserialize(&document) {
             Ok(diagnosis) if response.status == 200 => {
-                Ok(Answer { endpoint: Some(endpoint.to_owned()), diagnosis, document })
+                Ok(Answer { endpoint: endpoint.to_owned(), diagnosis, document })
             }
             _ => Err(NoAnswer::Unsupported(format!(
                 "{endpoint} gave no diagnosis (HTTP status {}). Use the client URL of a member that runs Urd 0.4 or later",
@@ -114,22 +121,31 @@ impl Inquiry<'_> {
     }
 }
 
-/// Adds what `best` cannot know about a member that only this client reaches.
-fn add_other_view(best: &mut Diagnosis, other: Answer) {
-    let endpoint = other.endpoint.unwrap_or_default();
-    let Diagnosis { cluster, member, has_leader, findings, .. } = other.diagnosis;
-    if !cluster.is_empty() && cluster != best.cluster {
-        best.findings.push(Check::Endpoint.finds("The endpoints belong to different clusters")
-            .because([format!("{endpoint} is in cluster {cluster}, not in {}", best.cluster)])
-            .advise("Correct --endpoints. If they should be one cluster, stop the clients' writes, and decide which data to keep"));
-    } else if findings.iter().any(|it| it.check == Check::Quorum.name())
-        && !has_leader
-        && !best.findings.iter().any(|it| it.check == Check::History.name())
-    {
-        let name = best.members.iter().find(|it| it.id == member).map_or(&member, |it| &it.name);
-        best.findings.insert(0, Check::Network.finds(format!("{name} is running, but is cut off from a quorum"))
+fn other_clusters(answers: &[Answer]) -> Option<Finding> {
+    let known = || answers.iter().filter(|it| !it.diagnosis.cluster.is_empty());
+    let first = &known().next()?.diagnosis.cluster;
+    known().any(|it| it.diagnosis.cluster != *first).then(|| {
+        Check::Endpoint.finds("The endpoints belong to different clusters")
+            .because(known().map(|it| format!("{} is in cluster {}", it.endpoint, it.diagnosis.cluster)))
+            .advise("Correct --endpoints. If they should be one cluster, stop all writes first")
+    })
+}
+
+/// Members cannot tell a partition from a crash, but this client may reach both sides.
+fn correct_for_partition(best: &mut Diagnosis, answers: &[Answer]) {
+    let voters = || best.members.iter().filter(|it| !it.is_learner);
+    let running = voters().filter(|voter| answers.iter().any(|it| it.diagnosis.member == voter.id));
+    if !best.has_leader && running.count() <= voters().count() / 2 || best.finds(Check::History) {
+        return;
+    }
+    for Answer { endpoint, diagnosis, .. } in answers.iter().filter(|it| it.diagnosis.finds(Check::Quorum)) {
+        let member = best.members.iter().find(|it| it.id == diagnosis.member);
+        let name = member.map_or(&diagnosis.member, |it| &it.name);
+        let finding = Check::Network.finds(format!("{name} is running, but is cut off from a quorum"))
             .because([format!("it responds at {endpoint}, and has no leader")])
-            .advise("Check the firewalls, DNS and peer certificates between the members. Do not remove it, and do not force a new cluster"));
+            .advise("Check the firewalls, DNS and peer certificates between the members");
+        best.findings.iter_mut().for_each(|it| it.steps.retain(|step| !step.is_last_resort));
+        best.findings.insert(0, finding);
     }
 }
 

@@ -41,7 +41,7 @@ pub(crate) struct DoctorArgs {
 
 pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<(), Failure> {
     let is_json = global.wants_json()?;
-    let client = &Client::new(global)?;
+    let client = &Client::new(global).map_err(|it| it.set_exit_code(Health::Unknown as u8))?;
     let inquiry =
         Inquiry { client, timeout: global.short_timeout(), wants_bundle: args.bundle.is_some() };
     let Answer { endpoint, mut diagnosis, document } = inquiry.run().await;
@@ -53,9 +53,7 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<(), Failure
         "metrics": document["metrics"],
     });
     diagnosis.findings.retain(|it| !args.ignore.contains(&it.check));
-    if let Some(endpoint) = &endpoint {
-        report::add_connection_flags(&mut diagnosis, global, endpoint);
-    }
+    report::add_connection_flags(&mut diagnosis, global, &endpoint);
     let health = Health::of(&diagnosis);
     if is_json {
         let mut output = json!(diagnosis);
