@@ -69,7 +69,8 @@ fn run(config: &Config, warnings: &[String], carrier: Option<Carrier>) -> ExitCo
             return ExitCode::FAILURE;
         }
     };
-    let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
+    let data_dir =
+        std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
     tracing::info!(version = env!("CARGO_PKG_VERSION"), name = config.name, "data-dir" = %data_dir.display(), "starting Urd");
     for warning in warnings {
         tracing::warn!("{warning}");

@@ -124,8 +124,10 @@ impl Check {
 }
 
 impl Diagnosis {
- #[must_use]
- pub fn finds(&self, check: Check) -> bool { self.findings.iter().any(|it| it.check == check.name()) }
+    #[must_use]
+    pub fn finds(&self, check: Check) -> bool {
+        self.findings.iter().any(|it| it.check == check.name())
+    }
 }
 
 impl Finding {
@@ -153,7 +155,11 @@ impl Finding {
 
     #[must_use]
     pub fn run(mut self, text: impl Into<String>, command: impl Into<String>) -> Self {
-        self.steps.push(Step { text: text.into(), command: Some(command.into()), is_last_resort: false });
+        self.steps.push(Step {
+            text: text.into(),
+            command: Some(command.into()),
+            is_last_resort: false,
+        });
         self
     }
 

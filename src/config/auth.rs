@@ -107,7 +107,9 @@ impl TokenOptions {
             "" => Ok(Self::None),
             "simple" => Ok(Self::Simple { ttl: simple_ttl }),
             "jwt" => JwtOptions::parse(&settings).map(Self::Jwt),
-            other => Err(format!("unknown kind of token {other:?}; the choices are simple and jwt")),
+            other => {
+                Err(format!("unknown kind of token {other:?}; the choices are simple and jwt"))
+            }
         }
     }
 }

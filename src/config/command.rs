@@ -9,7 +9,8 @@ use super::table::FLAGS;
 
 const ABOUT: &str = "A durable, distributed key-value store for metadata that speaks etcd's APIs";
 
-const DESCRIPTION: &str = "Starts a member of a cluster. Without flags, it is the only member, listens on \
+const DESCRIPTION: &str =
+    "Starts a member of a cluster. Without flags, it is the only member, listens on \
 localhost and keeps its data in default.urd.
 
 Each flag can also be set by an environment variable: ETCD_DATA_DIR sets --data-dir. The command \

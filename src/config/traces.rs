@@ -65,7 +65,8 @@ fn parse_collector_address(text: &str) -> Result<String, String> {
     match port {
         Some(1..) if !address.contains('/') => Ok(address.to_owned()),
         _ => {
-            Err("must be HOST:PORT of a collector that accepts OTLP over gRPC without TLS".to_owned())
+            Err("must be HOST:PORT of a collector that accepts OTLP over gRPC without TLS"
+                .to_owned())
         }
     }
 }

@@ -39,7 +39,8 @@ fn resets_when_removed(
     let resets = settings.read("reset-when-removed", |text| match values::boolean(text)? {
         true if !has_auto_rejoin => {
             Err("it needs --auto-rejoin, so that the empty member does not bootstrap a new \
-                 cluster".to_owned())
+                 cluster"
+                .to_owned())
         }
         resets => Ok(resets),
     })?;

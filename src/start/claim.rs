@@ -119,7 +119,9 @@ impl IdentityClaim {
         start: StartContext<'_>,
     ) -> Result<Self, RunError> {
         if config.force_new_cluster {
-            tracing::warn!("ignoring --force-new-cluster: this member has no data to continue from");
+            tracing::warn!(
+                "ignoring --force-new-cluster: this member has no data to continue from"
+            );
         }
         if matches!(config.discovery, Some(Discovery::Registry(_)))
             && start.listeners.get().is_none()

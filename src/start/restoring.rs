@@ -43,8 +43,10 @@ pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
     let thread_restore = restore.clone();
     let backup = stop.run_on_thread(move || open_backup(&thread_restore))?;
     if joins_running_cluster(config, start)? {
-        tracing::info!("ignoring --restore-from: the cluster is running, and this member will get its data \
-             from the others");
+        tracing::info!(
+            "ignoring --restore-from: the cluster is running, and this member will get its data \
+             from the others"
+        );
         return Ok(());
     }
     // A backup that cannot be opened is an error only now: a member that joins does not need it.

@@ -84,8 +84,8 @@ fn assign(shards: Option<NonZeroUsize>, cpus: &[usize], first_cpu_index: u64) ->
 
 /// The CPUs that this thread may use, ascending.
 fn allowed_cpus() -> Result<Vec<usize>, CpuError> {
-    let affinity =
-        sched_getaffinity(None).map_err(|error| CpuError(format!("determine the available CPUs: {error}")))?;
+    let affinity = sched_getaffinity(None)
+        .map_err(|error| CpuError(format!("determine the available CPUs: {error}")))?;
     Ok((0..CpuSet::MAX_CPU).filter(|cpu| affinity.is_set(*cpu)).collect())
 }
 

@@ -45,7 +45,8 @@ pub(crate) fn startup(name: &str, reason: &str) -> Finding {
 }
 
 pub(crate) fn repair(name: &str) -> Finding {
-    Check::Damage.finds(format!("{name} is repairing its files, and serves no clients meanwhile"))
+    Check::Damage
+        .finds(format!("{name} is repairing its files, and serves no clients meanwhile"))
         .because(["it has found damaged or missing files"])
         .advise("Wait for the repair, and then check its disk. If that takes long, read its log")
 }
@@ -57,7 +58,8 @@ fn source_lag(facts: &Facts) -> Option<Finding> {
     let seconds = seconds_since(leader, caught_up.cast_signed()).min(uptime_seconds(leader));
     (facts.is_migrating && facts.refusal.is_none() && seconds > SOURCE_LAG_SECONDS_MAX).then(|| {
         let time = in_words(Duration::from_secs(seconds.unsigned_abs()));
-        Check::Lag.finds("This cluster lags behind the one that it follows")
+        Check::Lag
+            .finds("This cluster lags behind the one that it follows")
             .because([format!("it has not caught up for {time}")])
             .run("See what it is waiting for", "urdctl migrate status")
     })
@@ -174,7 +176,10 @@ fn absence(facts: &Facts, member: &Member) -> Finding {
     if !facts.has_leader {
         return finding;
     }
-    finding.last_resort("Only if it will not come back, remove it", Some(format!("urdctl member remove {id}")))
+    finding.last_resort(
+        "Only if it will not come back, remove it",
+        Some(format!("urdctl member remove {id}")),
+    )
 }
 
 fn progress(facts: &Facts, id: MemberId) -> Option<Finding> {
@@ -194,7 +199,11 @@ fn progress(facts: &Facts, id: MemberId) -> Option<Finding> {
     // The commit index is always the earlier reading, so that a slow response does not look like lag.
     let references = facts.reports().filter(|(other, _)| id == facts.own || *other == facts.own);
     let committed = references.map(|(_, it)| it.committed).max()?;
-    let entries = committed.saturating_sub(if id == facts.own { facts.details.applied } else { report.applied });
+    let entries = committed.saturating_sub(if id == facts.own {
+        facts.details.applied
+    } else {
+        report.applied
+    });
     (entries > LAG_ENTRIES_MAX).then(|| {
         Check::Lag
             .finds(format!("{name} lags behind the cluster"))

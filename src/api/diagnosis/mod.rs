@@ -73,7 +73,8 @@ pub(crate) fn diagnose<N: MaintenanceAccess>(node: &N, reports: Option<&[Reporte
 /// Whether this member may have missed that authentication was enabled, because it lags.
 pub(crate) fn may_lack_users<N: MaintenanceAccess>(node: &N, reports: &[Reported]) -> bool {
     let mut reports = reports.iter().filter_map(|it| it.report.as_ref().ok());
-    !node.is_auth_enabled() && reports.any(|it| it.health.as_ref().map_or(node.is_starting(), |it| it.is_auth_enabled))
+    !node.is_auth_enabled()
+        && reports.any(|it| it.health.as_ref().map_or(node.is_starting(), |it| it.is_auth_enabled))
 }
 
 fn findings(facts: &Facts) -> Vec<Finding> {

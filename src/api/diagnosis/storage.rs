@@ -124,10 +124,16 @@ fn quota(facts: &Facts) -> Option<Finding> {
         .run("See which keys take the space", "urdctl du")
         .run("See who writes them, and stop that client if it misbehaves", "urdctl top");
     if facts.is_migrating {
-        return Some(finding.advise("Raise --quota-backend-bytes here, or free space at the source"));
+        return Some(
+            finding.advise("Raise --quota-backend-bytes here, or free space at the source"),
+        );
     }
     let finding = advise_compaction(facts, finding).advise("If live keys take the space, delete some and compact, or raise --quota-backend-bytes on all members");
-    Some(if is_full && !is_corrupt { finding.run("Accept writes again", "urdctl alarm disarm") } else { finding })
+    Some(if is_full && !is_corrupt {
+        finding.run("Accept writes again", "urdctl alarm disarm")
+    } else {
+        finding
+    })
 }
 
 fn advise_compaction(facts: &Facts, finding: Finding) -> Finding {
@@ -155,7 +161,10 @@ fn compaction(facts: &Facts) -> Option<Finding> {
     let details = &facts.details;
     let report = facts.report(facts.own)?;
     let is_off = |it: &MemberReport| {
-        it.health.as_ref().and_then(|it| it.settings.get("auto-compaction-retention")).is_some_and(|it| it == "0")
+        it.health
+            .as_ref()
+            .and_then(|it| it.settings.get("auto-compaction-retention"))
+            .is_some_and(|it| it == "0")
     };
     let is_automatic = facts.is_migrating || !facts.reports().all(|(_, it)| is_off(it));
     let is_much = details.old_versions >= OLD_VERSIONS_MAX

@@ -13,7 +13,11 @@ const NOW: i64 = 100 * DAY_SECONDS;
 
 /// Three members that have run for long, with a recent backup.
 fn healthy() -> Facts {
-    let health = Some(HealthReport { backed_up_at: NOW, settings: [("auto-compaction-retention".into(), "0".into())].into(), ..Default::default() });
+    let health = Some(HealthReport {
+        backed_up_at: NOW,
+        settings: [("auto-compaction-retention".into(), "0".into())].into(),
+        ..Default::default()
+    });
     let report = MemberReport {
         time: NOW * 1_000_000_000,
         committed: 9000,
@@ -22,7 +26,7 @@ fn healthy() -> Facts {
         ..Default::default()
     };
     let details = Details {
- applied: 9000,
+        applied: 9000,
         members: (0..3)
             .map(|id| Member { id, name: format!("m{id}"), ..Default::default() })
             .collect(),
@@ -81,7 +85,7 @@ fn lag_is_found_at_any_member() {
         assert_eq!(checks(&facts), "");
         report(&mut facts, nth).applied = 10;
         report(&mut facts, nth).committed = 10;
- facts.details.applied = report(&mut facts, 0).applied;
+        facts.details.applied = report(&mut facts, 0).applied;
         assert_eq!(findings(&facts)[0].summary, format!("m{nth} lags behind the cluster"));
     }
 }

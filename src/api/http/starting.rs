@@ -69,7 +69,10 @@ fn respond(request: &Request<Bytes>, reason: NotReady) -> Response<Bytes> {
     let mut parameters = request.uri().query().unwrap_or_default().split('&');
     match request.uri().path() {
         diagnosis::PATH => {
-            let findings = vec![match reason { NotReady::Repairing => repair("The member"), NotReady::Other(text) => startup("The member", text) }];
+            let findings = vec![match reason {
+                NotReady::Repairing => repair("The member"),
+                NotReady::Other(text) => startup("The member", text),
+            }];
             json(
                 StatusCode::OK,
                 serde_json::json!(Diagnosis { findings, ..Diagnosis::default() }).to_string(),

@@ -52,7 +52,10 @@ pub(super) async fn unless_stalled<N: Tasks, T>(
 ) -> Option<T> {
     let on_timeout = || {
         let seconds = timeout.as_secs();
-        tracing::warn!(seconds, "ending a {stream_kind}: its client has not read any data within the timeout");
+        tracing::warn!(
+            seconds,
+            "ending a {stream_kind}: its client has not read any data within the timeout"
+        );
         None
     };
     with_timeout(node, timeout, async { Some(ready.await) }, on_timeout).await

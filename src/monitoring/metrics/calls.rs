@@ -35,7 +35,11 @@ pub(super) fn render<'a>(
             with_labels(*method, |labels| page.series(labels, count));
         }
     }
-    page.begin_metric("grpc_server_handled_total", "gRPC calls completed, by status code.", "counter");
+    page.begin_metric(
+        "grpc_server_handled_total",
+        "gRPC calls completed, by status code.",
+        "counter",
+    );
     for method in Method::ALL.iter() {
         for (code_number, code) in CODE_NAMES.iter().enumerate() {
             let count: u64 =

@@ -69,7 +69,11 @@ fn render_stat(page: &mut MetricsPage, stat: &str, boot_time: Option<u64>) {
     }
     if let (Some(start_ticks), Some(boot_time)) = (number(field::START_TICKS), boot_time) {
         let seconds = boot_time as f64 + start_ticks as f64 / ticks_per_second;
-        page.gauge("process_start_time_seconds", "Process start time, in seconds since the Unix epoch.", seconds);
+        page.gauge(
+            "process_start_time_seconds",
+            "Process start time, in seconds since the Unix epoch.",
+            seconds,
+        );
     }
     if let Some(bytes) = number(field::VIRTUAL_BYTES) {
         page.gauge("process_virtual_memory_bytes", "Virtual memory, in bytes.", bytes);

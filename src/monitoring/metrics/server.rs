@@ -68,7 +68,8 @@ impl ServerMetrics {
         page.gauge("etcd_server_is_leader", "Whether this member is the leader.", u8::from(leads));
         let is_learner = u8::from(published.view.members().is_learner(identity.member));
         page.gauge("etcd_server_is_learner", "Whether this member is a learner.", is_learner);
-        let help = "Space quota in bytes, at which writes are rejected. Negative if there is no quota.";
+        let help =
+            "Space quota in bytes, at which writes are rejected. Negative if there is no quota.";
         page.gauge("etcd_server_quota_backend_bytes", help, limits.quota_bytes);
         let help = "Whether at least 80% of the space quota is used.";
         let nearly_used = self.quota_nearly_used.load(Relaxed);

@@ -230,7 +230,9 @@ impl Session {
                 return Err(self.unrepairable_error(setback, repair.damage()));
             }
             if warnings.admit() {
-                tracing::error!("the repair waits: {setback}. See docs/operating/repair.md if this persists");
+                tracing::error!(
+                    "the repair waits: {setback}. See docs/operating/repair.md if this persists"
+                );
             }
             runtime::sleep(repair_peers.retry_pause.get()).await;
             repair_peers.update_members().await;

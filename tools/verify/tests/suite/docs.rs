@@ -257,8 +257,11 @@ fn pages() -> Vec<PathBuf> {
         .ancestors()
         .find(|folder| folder.join("Cargo.lock").is_file())
         .expect("the repository has a Cargo.lock");
-    let list = |folder: PathBuf| fs::read_dir(folder).expect("read docs").map(|entry| entry.expect("read docs").path());
-    let pages = list(top.join("docs")).flat_map(|path| if path.is_dir() { list(path).collect() } else { vec![path] });
+    let list = |folder: PathBuf| {
+        fs::read_dir(folder).expect("read docs").map(|entry| entry.expect("read docs").path())
+    };
+    let pages = list(top.join("docs"))
+        .flat_map(|path| if path.is_dir() { list(path).collect() } else { vec![path] });
     let is_page = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "md");
     let at_top = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"];
     pages.filter(is_page).chain(at_top.map(|name| top.join(name))).collect()
@@ -367,7 +370,9 @@ fn commands_run_as_printed() {
     let parts = Mutex::new(parts);
     let next_part = || parts.lock().expect("no thread has panicked").pop();
     let run_parts = || -> Vec<String> {
-        std::iter::from_fn(next_part).flat_map(|(path, section)| complaints(&path, &section, programs)).collect()
+        std::iter::from_fn(next_part)
+            .flat_map(|(path, section)| complaints(&path, &section, programs))
+            .collect()
     };
     let complaints: Vec<String> = std::thread::scope(|scope| {
         let runs: Vec<_> = (0..CONCURRENT_SHELLS).map(|_| scope.spawn(run_parts)).collect();

@@ -210,18 +210,23 @@ async fn the_reference_lists_the_metrics() {
         .argument(format!("--archive-dir={}/archive", files.path().display()))
         .argument(format!("--audit-log={}/audit", files.path().display()))
         .start();
-    wait_for_page("the migration", &standby.endpoint(), |page| page.sum("urd_migration_phase", &[]) == 1.0);
+    wait_for_page("the migration", &standby.endpoint(), |page| {
+        page.sum("urd_migration_phase", &[]) == 1.0
+    });
     let mut rows = BTreeSet::new();
     for endpoint in [endpoint, standby.endpoint()] {
         let text = http::get(&endpoint, "/metrics").expect("read /metrics").body;
         for (help, next) in text.lines().zip(text.lines().skip(1)) {
-            if let Some((name, help)) = help.strip_prefix("# HELP ").and_then(|it| it.split_once(' ')) {
+            if let Some((name, help)) =
+                help.strip_prefix("# HELP ").and_then(|it| it.split_once(' '))
+            {
                 let kind = next.rsplit(' ').next().unwrap();
                 rows.insert(format!("| `{name}` | {kind} | {help} |\n"));
             }
         }
     }
-    let table = String::from("| Metric | Type | Description |\n|---|---|---|\n") + &String::from_iter(rows);
+    let table =
+        String::from("| Metric | Type | Description |\n|---|---|---|\n") + &String::from_iter(rows);
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
     let page = std::fs::read_to_string(path).expect("read the reference");
     let (introduction, listed) = page.split_once(MARKER).expect("the page has its marker");

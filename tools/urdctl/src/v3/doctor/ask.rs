@@ -92,7 +92,12 @@ impl Inquiry<'_> {
         self.ask(url).await.ok()
     }
 
-    async fn get(&self, endpoint: &str, query: &str, authorization: Option<String>) -> Result<Answer, NoAnswer> {
+    async fn get(
+        &self,
+        endpoint: &str,
+        query: &str,
+        authorization: Option<String>,
+    ) -> Result<Answer, NoAnswer> {
         let mut request = HttpRequest::new("GET", &format!("{}{query}", diagnosis::PATH));
         request.headers.extend(authorization.map(|value| ("Authorization", value)));
         let unreachable = |reason: String| NoAnswer::Unreachable(format!("{endpoint}: {reason}"));
@@ -125,8 +130,11 @@ fn other_clusters(answers: &[Answer]) -> Option<Finding> {
     let known = || answers.iter().filter(|it| !it.diagnosis.cluster.is_empty());
     let first = &known().next()?.diagnosis.cluster;
     known().any(|it| it.diagnosis.cluster != *first).then(|| {
-        Check::Endpoint.finds("The endpoints belong to different clusters")
-            .because(known().map(|it| format!("{} is in cluster {}", it.endpoint, it.diagnosis.cluster)))
+        Check::Endpoint
+            .finds("The endpoints belong to different clusters")
+            .because(
+                known().map(|it| format!("{} is in cluster {}", it.endpoint, it.diagnosis.cluster)),
+            )
             .advise("Correct --endpoints. If they should be one cluster, stop all writes first")
     })
 }
@@ -138,10 +146,13 @@ fn correct_for_partition(best: &mut Diagnosis, answers: &[Answer]) {
     if !best.has_leader && running.count() <= voters().count() / 2 || best.finds(Check::History) {
         return;
     }
-    for Answer { endpoint, diagnosis, .. } in answers.iter().filter(|it| it.diagnosis.finds(Check::Quorum)) {
+    for Answer { endpoint, diagnosis, .. } in
+        answers.iter().filter(|it| it.diagnosis.finds(Check::Quorum))
+    {
         let member = best.members.iter().find(|it| it.id == diagnosis.member);
         let name = member.map_or(&diagnosis.member, |it| &it.name);
-        let finding = Check::Network.finds(format!("{name} is running, but is cut off from a quorum"))
+        let finding = Check::Network
+            .finds(format!("{name} is running, but is cut off from a quorum"))
             .because([format!("it responds at {endpoint}, and has no leader")])
             .advise("Check the firewalls, DNS and peer certificates between the members");
         best.findings.iter_mut().for_each(|it| it.steps.retain(|step| !step.is_last_resort));

@@ -71,7 +71,9 @@ pub(super) fn add_connection_flags(diagnosis: &mut Diagnosis, global: &Global, e
     let endpoint = leader.and_then(|it| it.client_urls.first()).map_or(endpoint, String::as_str);
     let variables = options::environment();
     let variable = |flag: &str| {
-        variables.get(&format!("ETCDCTL_{}", flag.to_uppercase().replace('-', "_"))).filter(|it| !it.is_empty())
+        variables
+            .get(&format!("ETCDCTL_{}", flag.to_uppercase().replace('-', "_")))
+            .filter(|it| !it.is_empty())
     };
     let user = global.user.as_ref().and_then(|it| it.reveal().split(':').next());
     let mut flags = String::new();
@@ -81,8 +83,8 @@ pub(super) fn add_connection_flags(diagnosis: &mut Diagnosis, global: &Global, e
         ("cert", global.cert.as_deref()),
         ("key", global.key.as_deref()),
         ("user", user),
- ("insecure-skip-tls-verify", global.insecure_skip_tls_verify.then_some("true")),
- ("insecure-transport", (!global.insecure_transport).then_some("false")),
+        ("insecure-skip-tls-verify", global.insecure_skip_tls_verify.then_some("true")),
+        ("insecure-transport", (!global.insecure_transport).then_some("false")),
     ] {
         // A flag conflicts with its variable.
         if let (Some(value), None) = (value, variable(flag)) {
