@@ -115,6 +115,8 @@ pub struct HealthReport {
     pub backed_up_at: i64,
     #[prost(uint64, tag = "11")]
     pub archive_interval_seconds: u64,
+    #[prost(bool, tag = "12")]
+    pub forces_new_cluster: bool,
 }
 
 /// A member's connection with one peer.

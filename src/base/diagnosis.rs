@@ -13,6 +13,9 @@ pub struct Diagnosis {
     pub has_leader: bool,
     /// False if only this member's public state was checked.
     pub is_complete: bool,
+    /// Of this member's own data, and 0 for a guest.
+    pub keys: u64,
+    pub revision: i64,
     /// Empty for a guest.
     pub members: Vec<DiagnosedMember>,
     /// The most severe first.
@@ -44,6 +47,8 @@ pub struct Finding {
     pub check: String,
     pub severity: Severity,
     pub summary: String,
+    /// The id of the member that seems to be down, for [`Check::Member`].
+    pub absent_member: Option<String>,
     pub evidence: Vec<String>,
     pub steps: Vec<Step>,
     pub page: String,
@@ -116,6 +121,7 @@ impl Check {
             check: self.name().to_owned(),
             severity: Severity::Degraded,
             summary: summary.into(),
+            absent_member: None,
             evidence: Vec::new(),
             steps: Vec::new(),
             page: self.page().to_owned(),

@@ -181,7 +181,7 @@ mod tests {
         for (text, part) in [
             ("Simple", "unknown kind of token"),
             ("jwt", "sign-method="),
-            ("jwt,sign-method=none", "there are HS256"),
+            ("jwt,sign-method=none", "the choices are HS256"),
             ("jwt,sign-method=RS256,ttl=x", "ttl=x: "),
             ("jwt,sign-method", "must have the form name=value"),
             ("jwt,a=b=c", "must have the form name=value"),

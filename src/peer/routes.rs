@@ -57,10 +57,16 @@ impl RemotePeer {
         let calling_back = async {
             loop {
                 self.callbacks.wait_until_possible().await;
-                if self.occupant.borrow().is_at_recorded_address && !has_dial_failed.get() {
+                let is_dial_preferred =
+                    self.occupant.borrow().is_at_recorded_address && !has_dial_failed.get();
+                if is_dial_preferred {
                     shared.host.sleep(CALLBACK_DELAY).await;
                 }
                 if let Some(connected) = self.connect_by_callback(shared, purpose).await {
+                    if is_dial_preferred {
+                        // The dial is dropped before it can record its own failure.
+                        self.traffic.borrow_mut().dial_error.get_or_insert("no response".into());
+                    }
                     return connected;
                 }
             }

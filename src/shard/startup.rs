@@ -19,6 +19,7 @@ pub struct Startup {
     pub started_unix_nanoseconds: i64,
     pub cluster_wide_flags: BTreeMap<String, String>,
     pub archive_interval: Option<Duration>,
+    pub forces_new_cluster: bool,
 }
 
 impl Startup {
@@ -37,6 +38,7 @@ impl Startup {
             started_unix_nanoseconds: unix_nanoseconds(),
             cluster_wide_flags: config.cluster_wide_flags(),
             archive_interval: config.archive.as_ref().map(|it| it.interval),
+            forces_new_cluster: config.force_new_cluster,
         })
     }
 }

@@ -55,10 +55,12 @@ pub enum RunError {
     )]
     Join { cluster: String, reason: String },
     #[error(
-        "member {0} has already been bootstrapped (its data directory is gone, and with it its votes. If the other members \
-         have a quorum, run `member remove` and `member add` there, and start this one with --initial-cluster-state=existing; \
-         --auto-rejoin on all members does that for you. If they cannot regain a quorum, as in a cluster of two, restart the \
-         one with the newest data once with --force-new-cluster, and then add this one)"
+        "member {0} has already been bootstrapped (its data directory is empty, so first check that its \
+         volume is mounted. If the data is lost and the other members have a quorum, run `member \
+         remove` and `member add` there, and start this one with --initial-cluster-state=existing; \
+         --auto-rejoin on all members does that for you. If they cannot regain a quorum, as in a \
+         cluster of two, start the one with the newest data once with --force-new-cluster, which \
+         can lose writes, and then add this one. See docs/operating/recovery.md)"
     )]
     AlreadyBootstrapped(MemberId),
     #[error(

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use urd_proto::urdpb::{Load, LoadRow};
 
+use super::keys::folder_of;
+
 const ROWS_MAX: usize = 64;
 /// Rankings count this many bytes like one request.
 const BYTES_PER_REQUEST: f64 = 1024.0;
@@ -60,7 +62,9 @@ pub fn sum<'a>(loads: impl Iterator<Item = &'a Load> + Clone) -> Load {
 pub(super) struct Table(Vec<(f64, LoadRow)>);
 
 impl Table {
-    pub(super) fn add(&mut self, name: &[u8], row: &LoadRow) {
+    /// Returns the row that had to make room.
+    pub(super) fn add(&mut self, name: &[u8], row: &LoadRow) -> Option<LoadRow> {
+        let mut evicted = None;
         let at = self.0.iter().position(|(_, it)| it.name == name).unwrap_or_else(|| {
             if self.0.len() < ROWS_MAX {
                 self.0.push(Default::default());
@@ -68,12 +72,14 @@ impl Table {
             let weights = self.0.iter().map(|(weight, _)| weight).enumerate();
             let lightest = weights.min_by(|one, other| one.1.total_cmp(other.1));
             let (at, _) = lightest.expect("invariant: the table is not empty");
-            self.0[at].1 = LoadRow { name: Bytes::copy_from_slice(name), ..LoadRow::default() };
+            let empty = LoadRow { name: Bytes::copy_from_slice(name), ..LoadRow::default() };
+            evicted = Some(std::mem::replace(&mut self.0[at].1, empty));
             at
         });
         let (total_weight, sum) = &mut self.0[at];
         *total_weight += weight(row);
         add_row(sum, row, 1.0);
+        evicted.filter(|it| weight(it) > 0.0)
     }
 
     fn rows(&self) -> impl Iterator<Item = &LoadRow> {
@@ -81,9 +87,29 @@ impl Table {
     }
 }
 
+/// A row that one table evicts counts for its parent in the next. So a load that is spread over
+/// `/jobs/1/`, `/jobs/2/` and so on appears as `/jobs/`.
+#[derive(Default)]
+pub(super) struct PrefixTables([Table; 4]);
+
+impl PrefixTables {
+    pub(super) fn add(&mut self, name: &[u8], row: &LoadRow) {
+        let [first, coarser @ ..] = &mut self.0;
+        let mut evicted = first.add(name, row);
+        for table in coarser {
+            let Some(row) = evicted else { return };
+            evicted = table.add(folder_of(row.name.strip_suffix(b"/").unwrap_or(&row.name)), &row);
+        }
+    }
+
+    fn rows(&self) -> impl Iterator<Item = &LoadRow> {
+        self.0.iter().flat_map(Table::rows)
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Tables {
-    pub(super) prefixes: Table,
+    pub(super) prefixes: PrefixTables,
     pub(super) users: Table,
     pub(super) clients: Table,
 }
@@ -102,6 +128,21 @@ pub(super) fn rates(tables: &[&Tables], seconds: f64) -> Load {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_scattered_load_counts_for_its_common_prefix() {
+        let request = LoadRow { requests: 1.0, ..LoadRow::default() };
+        let mut tables = Tables::default();
+        for number in 0..1000 {
+            tables.prefixes.add(format!("/jobs/{number}/state/").as_bytes(), &request);
+            if number % 10 == 0 {
+                tables.prefixes.add(b"/quiet/", &request);
+            }
+        }
+        let rows = rates(&[&tables], 1.0).prefixes;
+        assert!(rows[0].name == "/jobs/" && rows[0].requests > 800.0, "{:?}", rows[0]);
+        assert_eq!((&rows[1].name[..], rows[1].requests), (&b"/quiet/"[..], 100.0));
+    }
 
     #[test]
     fn rare_large_writes_outrank_many_small_requests() {

@@ -81,9 +81,12 @@ fn histories(facts: &Facts) -> Option<Finding> {
         Check::History.finds("Members refuse each other, because their data has different histories")
             .down_if(facts.serving.has_yielded() || !facts.has_leader)
             .because(evidence)
-            .advise("Delete nothing: each side may have writes that the other lacks")
-            .run("Stop the members that serve no clients, and compare their keys with the cluster's", "urdutl tree dump --data-dir DIR --replay")
-            .advise("To keep the serving side, replace the others with empty members. However, that side may be the wrong one: see the runbook")
+            .advise("Stop the clients. Delete nothing: each side may have writes that the other lacks")
+            .run(
+                "Compare the sides, because the serving one may be empty or old. For a stopped member",
+                "urdutl tree dump --data-dir DIR --replay",
+            )
+            .advise("Choose the data to keep, and follow the runbook for that side")
     })
 }
 
@@ -99,8 +102,11 @@ fn leader(facts: &Facts) -> Option<Finding> {
         facts.quorum()
     )];
     Some(if connected_voters < facts.quorum() {
-        let finding = Check::Quorum.finds("There is no leader, because the quorum is lost").down().because(evidence)
-            .advise("Start the missing members, or repair the network. The cluster then recovers by itself, and loses nothing");
+        let finding = Check::Quorum.finds("There is no leader, because the quorum is lost");
+        let finding = finding.down().because(evidence).advise(
+            "Start the missing members, or repair the network. The cluster then recovers by \
+             itself, and loses nothing",
+        );
         // A guest cannot ask the other members, and those with another history are running.
         if facts.details.members.is_empty() || !facts.conflicts.is_empty() {
             return Some(finding);
@@ -109,8 +115,12 @@ fn leader(facts: &Facts) -> Option<Finding> {
             That can lose writes, so follow the runbook";
         finding.last_resort(text, None)
     } else {
-        Check::Leader.finds("There is no leader, although a quorum is connected").down().because(evidence)
-            .run("An election takes a second or two, so check again. If it lasts, look for stalled disks or CPUs", "urdctl doctor")
+        let finding = Check::Leader.finds("There is no leader, although a quorum is connected");
+        finding.down().because(evidence).run(
+            "An election takes a second or two, so check again. If it lasts, look for stalled \
+             disks or CPUs",
+            "urdctl doctor",
+        )
     })
 }
 
@@ -122,8 +132,10 @@ fn reachability(facts: &Facts, member: &Member) -> Option<Finding> {
     }
     let name = facts.name(id);
     let urls = member.peer_urls.join(", ");
-    let failure =
-        |from, error: &str| format!("{} cannot reach it at {urls}: {error}", facts.name(from));
+    let failure = |from, error: &str| {
+        let error = error.strip_prefix(&format!("{urls}: ")).unwrap_or(error);
+        format!("{} cannot reach it at {urls}: {error}", facts.name(from))
+    };
     let mut evidence: Vec<_> = facts
         .links_to(id)
         .filter_map(|(from, link)| Some(failure(from, link.error.as_ref()?)))
@@ -143,6 +155,7 @@ fn reachability(facts: &Facts, member: &Member) -> Option<Finding> {
         true if report.is_ok() => format!(
             "{name} cannot be reached at its peer URL, and works only through its own connections"
         ),
+        _ if report.is_err() => format!("{name} does not respond to some members"),
         _ => format!("{name} is running, but some members cannot reach it"),
     };
     (!evidence.is_empty()).then(|| {
@@ -173,13 +186,16 @@ fn absence(facts: &Facts, member: &Member) -> Finding {
             .finds(format!("{name} was added to the cluster, but has never started"))
             .advise("Start it with an empty data directory and --initial-cluster-state=existing")
     };
-    if !facts.has_leader {
+    let finding = Finding { absent_member: Some(id.to_string()), ..finding };
+    if !facts.has_leader || facts.connected_voters < facts.quorum() {
         return finding;
     }
-    finding.last_resort(
-        "Only if it will not come back, remove it",
-        Some(format!("urdctl member remove {id}")),
-    )
+    let text = if has_run(member) {
+        "Only if it will not come back, remove it, and then add a replacement"
+    } else {
+        "If it was added by mistake, remove it"
+    };
+    finding.last_resort(text, Some(format!("urdctl member remove {id}")))
 }
 
 fn progress(facts: &Facts, id: MemberId) -> Option<Finding> {

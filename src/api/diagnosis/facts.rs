@@ -38,6 +38,8 @@ pub(super) struct Details {
     /// By this member, after the reports have arrived.
     pub(super) applied: u64,
     pub(super) refuses_growth: bool,
+    /// A live migration is finished, but not released.
+    pub(super) holds_leases: bool,
     pub(super) revision: Revision,
     pub(super) compacted: Revision,
     pub(super) live_keys: u64,
@@ -47,7 +49,11 @@ pub(super) struct Details {
 impl Facts {
     pub(super) fn name(&self, id: MemberId) -> String {
         let member = self.details.members.iter().find(|it| it.id == id.0);
-        member.map_or_else(|| format!("member {id}"), member_name)
+        match member {
+            Some(member) => member_name(member),
+            None if self.details.members.is_empty() => format!("member {id}"),
+            None => format!("ID {id} (not in the member list)"),
+        }
     }
 
     pub(super) fn names(&self, ids: impl IntoIterator<Item = MemberId>) -> String {

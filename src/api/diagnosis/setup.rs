@@ -16,7 +16,7 @@ const ARCHIVE_DELAY_SECONDS_MAX: u64 = 900;
 const BACKUP_AGE_SECONDS_MAX: i64 = 2 * DAY_SECONDS;
 
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
-    let checks = [versions, certificates, clocks, archives, snapshots];
+    let checks = [forced_cluster, versions, certificates, clocks, archives, snapshots];
     checks.iter().filter_map(|check| check(facts)).chain(settings(facts)).collect()
 }
 
@@ -31,11 +31,24 @@ fn differences<'a>(
     (members.len() > 1).then(|| members.into_iter().map(line).collect())
 }
 
+fn forced_cluster(facts: &Facts) -> Option<Finding> {
+    let (id, _) = facts.health().find(|(_, it)| it.forces_new_cluster)?;
+    Some(
+        Check::Settings
+            .finds(format!("{} is running with --force-new-cluster", facts.name(id)))
+            .because(["a restart with this flag can split the cluster"])
+            .advise("Remove the flag, and restart that member"),
+    )
+}
+
 fn versions(facts: &Facts) -> Option<Finding> {
     Some(
         Check::Version
             .finds("The members run different versions of Urd")
             .because(differences(facts, facts.reports().map(|(id, it)| (id, &it.version)))?)
+            .advise(
+                "Check whether a member is held back on purpose: upgrading the last one is final",
+            )
             .advise("Finish the upgrade or roll it back, restarting one member at a time"),
     )
 }
@@ -69,8 +82,13 @@ fn certificates(facts: &Facts) -> Option<Finding> {
         }
     }
     (!evidence.is_empty()).then(|| {
-        Check::Certificate.finds(summary).because(evidence)
-            .advise("Replace the file with a renewed certificate. The member reloads it within seconds, without a restart")
+        Check::Certificate
+            .finds(summary)
+            .because(evidence)
+            .advise(
+                "Replace the certificate and its key. The member reloads them without a restart",
+            )
+            .advise("If the finding remains after a few seconds, the member's log says why")
     })
 }
 
@@ -138,12 +156,15 @@ fn snapshots(facts: &Facts) -> Option<Finding> {
     (!has_backup(facts) && would_know_of_backup(facts)).then(|| {
         Check::Backup.finds("The cluster has no recent backup")
             .because(["no member has an archive, and no client has saved a snapshot for two days"])
-            .run("Save a snapshot now, and then set --archive-url or schedule this command", "urdctl snapshot save backup.db")
+            .run(
+                "Save a snapshot now, and then set --archive-url or schedule this command",
+                "urdctl snapshot save backup.db",
+            )
             .advise("If you back up in another way, such as volume snapshots, pass --ignore=backup to urdctl doctor")
     })
 }
 
-/// What could not be checked.
+/// Cautions, and what could not be checked.
 pub(super) fn notes(facts: &Facts) -> Vec<String> {
     let older = facts.reports().filter(|(_, it)| it.health.is_none());
     let mut notes: Vec<_> = older
@@ -151,8 +172,23 @@ pub(super) fn notes(facts: &Facts) -> Vec<String> {
             format!("{} runs Urd {}, which supports only some checks", facts.name(id), it.version)
         })
         .collect();
-    if !has_backup(facts) && !would_know_of_backup(facts) {
-        notes.push("No backup is known: there is no archive, and members forget saved snapshots when they restart".to_owned());
-    }
+    let fixed = [
+        (
+            facts.connected_voters == facts.quorum() && facts.connected_voters < facts.voters,
+            "The quorum needs every voting member that is still connected, so do not restart one",
+        ),
+        (facts.is_migrating, "This cluster follows another one; see `urdctl migrate status`"),
+        (
+            facts.details.holds_leases,
+            "Leases that were copied from etcd may not expire until you stop etcd and run `urdctl \
+             migrate release`",
+        ),
+        (
+            !has_backup(facts) && !would_know_of_backup(facts),
+            "No backup is known: there is no archive, and members forget saved snapshots when \
+             they restart",
+        ),
+    ];
+    notes.extend(fixed.into_iter().filter(|(applies, _)| *applies).map(|(_, it)| it.to_owned()));
     notes
 }

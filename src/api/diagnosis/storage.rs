@@ -35,11 +35,18 @@ fn affected(
 fn full_disks(facts: &Facts) -> Option<Finding> {
     let names = affected(facts, facts.is_disk_full, |it| it.is_disk_full)?;
     let is_down = facts.details.refuses_growth;
-    Some(Check::FullDisk.finds(format!("The disk of {names} is full")).down_if(is_down)
-        .because(["there is no space for the log or for the next checkpoint"])
-        .because(is_down.then_some("no majority has space, so requests that add data fail"))
-        .advise("Enlarge the volume, or delete other files on it, but none in the data directory. No restart is needed")
-        .run("If Urd's own data fills it, see what you can delete or compact", "urdctl du"))
+    Some(
+        Check::FullDisk
+            .finds(format!("The disk of {names} is full"))
+            .down_if(is_down)
+            .because(["there is no space for the log or for the next checkpoint"])
+            .because(is_down.then_some("no majority has space, so requests that add data fail"))
+            .run("On that host, find the volume of --data-dir or --wal-dir", "df -h")
+            .advise(
+                "Enlarge it, or delete other files on it, but none of Urd's. No restart is needed",
+            )
+            .run("If Urd's own data fills it, see what you can delete or compact", "urdctl du"),
+    )
 }
 
 fn slow_disks(facts: &Facts) -> Option<Finding> {
@@ -53,14 +60,31 @@ fn slow_disks(facts: &Facts) -> Option<Finding> {
     }
     let stalled_voters = stalled.clone().filter(|(id, _)| facts.is_voter(*id)).count();
     let slow = Some(facts.names(slow)).filter(|it| !it.is_empty());
-    Some(Check::SlowDisk.finds(format!("The disk of {names} is slow or stalled"))
-        .down_if(stalled_voters > 0 && facts.connected_voters < facts.quorum() + stalled_voters)
-        .because(stalled.map(|(id, it)| {
-            format!("{} has been waiting {} for a write", facts.name(id), in_words(Duration::from_millis(it.pending_write_ms)))
-        }))
-        .because(slow.map(|names| format!("most writes of {names} take longer than --heartbeat-interval")))
-        .run("On that host, look for a saturated or failing device", "iostat -x 1 5; dmesg | tail")
-        .advise("Stop other users of the disk, thaw a frozen file system, or move the data to a faster SSD"))
+    Some(
+        Check::SlowDisk
+            .finds(format!("The disk of {names} is slow or stalled"))
+            .down_if(stalled_voters > 0 && facts.connected_voters < facts.quorum() + stalled_voters)
+            .because(stalled.map(|(id, it)| {
+                format!(
+                    "{} has been waiting {} for a write",
+                    facts.name(id),
+                    in_words(Duration::from_millis(it.pending_write_ms))
+                )
+            }))
+            .because(slow.map(|names| {
+                format!("most writes of {names} take longer than --heartbeat-interval")
+            }))
+            .run(
+                "On that host, look for a saturated or failing device",
+                "iostat -x 1 5; dmesg | tail",
+            )
+            .advise(
+                "Stop other users of the disk, thaw it with `fsfreeze -u`, or move to a faster SSD",
+            )
+            .advise(
+                "Check again after 30 seconds, because an idle member is slow to notice a recovery",
+            ),
+    )
 }
 
 fn damage(facts: &Facts) -> Option<Finding> {
@@ -128,7 +152,10 @@ fn quota(facts: &Facts) -> Option<Finding> {
             finding.advise("Raise --quota-backend-bytes here, or free space at the source"),
         );
     }
-    let finding = advise_compaction(facts, finding).advise("If live keys take the space, delete some and compact, or raise --quota-backend-bytes on all members");
+    let finding = advise_compaction(facts, finding).advise(
+        "If live keys take the space, delete some and compact, or raise --quota-backend-bytes on \
+         all members",
+    );
     Some(if is_full && !is_corrupt {
         finding.run("Accept writes again", "urdctl alarm disarm")
     } else {
@@ -167,17 +194,21 @@ fn compaction(facts: &Facts) -> Option<Finding> {
             .is_some_and(|it| it == "0")
     };
     let is_automatic = facts.is_migrating || !facts.reports().all(|(_, it)| is_off(it));
-    let is_much = details.old_versions >= OLD_VERSIONS_MAX
-        || quota_percent(report) >= Some(UNCOMPACTED_PERCENT);
+    // A few old versions can be most of the bytes.
+    let is_much = details.old_versions >= OLD_VERSIONS_MAX.max(details.live_keys)
+        || details.old_versions > 0 && quota_percent(report) >= Some(UNCOMPACTED_PERCENT);
     let idle_seconds =
         seconds_since(report, report.health.as_ref()?.compacted_at).min(uptime_seconds(report));
     let is_recent = details.compacted > Revision(0) && idle_seconds < DAY_SECONDS;
-    if is_automatic || is_recent || !is_much || details.old_versions <= details.live_keys {
+    if is_automatic || is_recent || !is_much {
         return None;
     }
     let finding = Check::Compaction
         .finds("Nothing compacts the history, so the data keeps growing")
         .because(["no member compacts automatically, and no client has compacted in the last day"])
-        .advise("Unless a client such as Kubernetes will compact, set --auto-compaction-retention=1h on all members");
+        .advise(
+            "Unless a client such as Kubernetes will compact, set --auto-compaction-retention=1h \
+             on all members",
+        );
     Some(if quota(facts).is_some() { finding } else { advise_compaction(facts, finding) })
 }

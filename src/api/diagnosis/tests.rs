@@ -124,3 +124,14 @@ fn a_standby_that_has_lost_its_source_lags() {
         assert_eq!(checks(&facts), found);
     }
 }
+
+#[test]
+fn a_few_large_old_versions_need_a_compaction() {
+    let mut facts = healthy();
+    facts.details.live_keys = 1000;
+    report(&mut facts, 0).quota_bytes = 100;
+    report(&mut facts, 0).bytes_in_use = 60;
+    assert_eq!(checks(&facts), "");
+    facts.details.old_versions = 10;
+    assert_eq!(checks(&facts), "compaction");
+}

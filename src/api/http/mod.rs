@@ -121,8 +121,13 @@ async fn serve_v2<N: ApiNode>(
         .map(|it| (it, request.extensions_mut().get_or_insert_default::<v2::ProvenUser>().clone()));
     let response = v2::serve(node, client, request).await;
     if let Some((mut sample, user)) = sample {
-        sample.user = user.0.get().cloned();
-        sample.set_key(request.uri().path().as_bytes());
+        // Only v3's authentication guards the samples.
+        if node.published().view.v2_auth_enabled() && !node.is_auth_enabled() {
+            sample.set_key(b"/v2/");
+        } else {
+            sample.user = user.0.get().cloned();
+            sample.set_key(request.uri().path().as_bytes());
+        }
         let sent_bytes = if let Body::Whole(bytes) = response.body() { bytes.len() } else { 0 };
         sample.count(sent_bytes, !response.status().is_success());
     }

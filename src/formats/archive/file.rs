@@ -41,7 +41,7 @@ pub(super) const TRAILER_BYTES: usize = 52;
 /// Why a file of an archive cannot be read or written.
 #[derive(Debug, Error)]
 pub enum ArchiveFileError {
-    #[error("{action} {}: {source}", file.display())]
+    #[error("failed to {action} {}: {source}", file.display())]
     Io { action: &'static str, file: PathBuf, source: io::Error },
     #[error("{}: damaged: {what}", file.display())]
     Damaged { file: PathBuf, what: String },

@@ -83,7 +83,7 @@ impl DraftFile {
     fn sync(&mut self) -> Result<(), ArchiveFileError> {
         self.unsynced_bytes = 0;
         let synced = self.writer.flush().and_then(|()| self.writer.get_ref().sync_data());
-        synced.map_err(ArchiveFileError::io("make durable", &self.draft_path))
+        synced.map_err(ArchiveFileError::io("sync", &self.draft_path))
     }
 
     /// Syncs a complete archive file, and gives it its final name. Returns the file's length.
@@ -93,12 +93,11 @@ impl DraftFile {
         let io_error = |action| ArchiveFileError::io(action, &self.draft_path);
         // Releases preallocated space that was not used.
         self.writer.get_ref().set_len(self.written_bytes).map_err(io_error("cut"))?;
-        self.writer.get_ref().sync_all().map_err(io_error("make durable"))?;
+        self.writer.get_ref().sync_all().map_err(io_error("sync"))?;
         fs::rename(&self.draft_path, directory.join(self.file.name()))
             .map_err(io_error("rename"))?;
         self.has_final_name = true;
-        sync_path(directory)
-            .map_err(ArchiveFileError::io("make durable the names in", directory))?;
+        sync_path(directory).map_err(ArchiveFileError::io("sync the directory", directory))?;
         Ok(self.written_bytes)
     }
 }

@@ -195,8 +195,8 @@ impl IdentityMismatch {
     #[must_use]
     pub fn explain(&self, own: MemberId, peer: MemberId) -> String {
         const WAYS_OUT: &str = "They exchange no votes, entries or snapshots, and each keeps its data. To continue \
-             with the majority's data, move the other member's data directory away and let it \
-             rejoin. To continue with that member's data, stop all members, start it with \
+             with the majority's data, move the other member's data directory away and replace that \
+             member. To continue with that member's data, stop all members, start it with \
              --force-new-cluster, and add the others with empty data directories";
         let cause = match *self {
             Self::History { own: here, other } => format!(
@@ -230,6 +230,6 @@ impl IdentityMismatch {
                 );
             }
         };
-        format!("{cause}. {WAYS_OUT}. See docs/operating/histories.md")
+        format!("{cause}. {WAYS_OUT}. See docs/operating/recovery.md")
     }
 }

@@ -134,6 +134,7 @@ fn health_report(shared: &MemberShared) -> HealthReport {
         compacted_at: metrics.last_compaction_unix_seconds().cast_signed(),
         backed_up_at: shared.console.backed_up.load(Relaxed) / 1_000_000_000,
         archive_interval_seconds: startup.archive_interval.unwrap_or_default().as_secs(),
+        forces_new_cluster: startup.forces_new_cluster,
     }
 }
 

@@ -159,7 +159,7 @@ fn explain_alert(text: &str) -> Option<String> {
     let (_, alert) = text.split_once(ALERT_RECEIVED)?;
     Some(if alert.contains("certificate") && !alert.ends_with("is revoked") {
         format!(
-            "the server wants a certificate that it accepts, which --cert and --key name ({alert})"
+            "the server requires a client certificate that it trusts; pass --cert and --key ({alert})"
         )
     } else {
         format!("the server has ended the handshake of TLS ({alert})")

@@ -10,7 +10,7 @@ urdctl put private-key private-value >/dev/null && urdctl doctor --bundle >/dev/
 grep -q quota-backend-bytes urd-doctor.json && ! grep -qE 'private-|hunter2' urd-doctor.json || wrong "the bundle is wrong"
 
 end_members KILL 2
-finds 1 'm2 is down' 'm1 cannot reach it.*refused'
+finds 1 'm2 is down' 'm1 cannot reach it.*refused' 'do not restart'
 logs 0 '"warn".*lost TCP streaming connection' || wrong "no warning of the lost member"
 
 end_members KILL 1

@@ -21,7 +21,8 @@ is_cured
 post() { curl -fsm 30 --cacert ca.crt "$(url 0)/v3/$1" -d "${@:2}"; }
 token=$(post auth/authenticate '{"name":"root","password":"hunter2"}' | sed 's/.*"token":"\([^"]*\)".*/\1/')
 post maintenance/alarm '{"action":"ACTIVATE","alarm":"CORRUPT","memberID":1}' -H "Authorization: $token" >/dev/null
-finds 2 CORRUPT
+finds 2 'CORRUPT.*not in the member list'
+logs 0 'alarm raised.*CORRUPT' || wrong "the alarm is not logged"
 follow_advice
 is_cured
 right

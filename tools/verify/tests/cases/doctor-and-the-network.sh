@@ -13,7 +13,7 @@ is_cured
 openssl req -x509 "${KEY[@]}" -subj /CN=other -addext subjectAltName=IP:127.0.0.1 -keyout other.key -out other.crt 2>/dev/null
 restart 0 --peer-cert-file=other.crt --peer-key-file=other.key
 finds 1 'm0 is running, but is cut off' 'cannot reach it.*certificate'
-grep -E 'force-new-cluster|member remove' report && wrong "it gives up on a running member"
+grep -E 'force-new-cluster|member remove|is down' report && wrong "it gives up on a running member"
 restart 0
 is_cured
 right

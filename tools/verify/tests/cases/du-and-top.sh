@@ -30,4 +30,12 @@ has '[it["prefixes"][0][field] for field in ("name", "largest_sender")] == ["/ap
 has '[p["name"] for p in it["prefixes"] if p["errors_per_second"] == p["requests_per_second"] > 0] == ["/forbidden/"]' <out
 has '[p["name"] for p in it["prefixes"] + it["users"] if p["watchers"] == 1] == ["/app/watched/", "app"]' <out
 timeout 60 urdctl top | grep -F '/app/big/ (app@127.0.0.1)' || wrong "top does not print once in a pipe"
+
+# Anybody may run `top` if only v2 has authentication.
+v2() { curl -fsm 30 --cacert ca.crt -u root:hunter2 -X PUT "$(url 0)/v2/$1" "${@:2}"; }
+urdctl auth disable >/dev/null && v2 auth/users/root -d '{"user":"root","password":"hunter2"}' && v2 auth/enable || wrong "no v2 login"
+v2_load() { while sleep 0.2; do v2 keys/secret/key -d value=1; done; }
+run v2_load
+shows_v2() { ETCDCTL_USER= urdctl top --limit=64 >out && grep -qF ' /v2/ ' out; }
+eventually shows_v2 && ! grep -q secret out || wrong "top shows a guest: $(cat out)"
 right

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use futures_util::future::join_all;
 use serde::Deserialize;
 use serde_json::Value;
-use urd_base::diagnosis::{self, Check, Diagnosis, Finding};
+use urd_base::diagnosis::{self, Check, DiagnosedMember, Diagnosis, Finding};
 use urd_client::get::send_once;
 use urd_client::http1::HttpRequest;
 use urd_tools::login::ClientCredentials;
@@ -50,7 +50,8 @@ impl Inquiry<'_> {
         }
         // To a member that is cut off, the quorum looks lost. An operator who acted on that alone
         // would split the cluster.
-        if !answers.iter().any(|it| it.diagnosis.has_leader)
+        let is_conclusive = |it: &Diagnosis| it.has_leader && !it.finds(Check::History);
+        if !answers.iter().any(|it| is_conclusive(&it.diagnosis))
             && let Some(Answer { diagnosis, .. }) =
                 answers.iter().find(|it| it.diagnosis.is_complete)
         {
@@ -64,6 +65,7 @@ impl Inquiry<'_> {
         best.diagnosis.findings.extend(other_clusters(&answers));
         answers.retain(|it| it.diagnosis.cluster == best.diagnosis.cluster);
         correct_for_partition(&mut best.diagnosis, &answers);
+        describe_sides(&mut best.diagnosis, &answers);
         if !unreachable.is_empty() {
             best.diagnosis
                 .findings
@@ -119,7 +121,8 @@ impl Inquiry<'_> {
                 Ok(Answer { endpoint: endpoint.to_owned(), diagnosis, document })
             }
             _ => Err(NoAnswer::Unsupported(format!(
-                "{endpoint} gave no diagnosis (HTTP status {}). Use the client URL of a member that runs Urd 0.4 or later",
+                "{endpoint} gave no diagnosis (HTTP status {}). Use the client URL of a member \
+                 that runs Urd 0.4 or later",
                 response.status
             ))),
         }
@@ -149,15 +152,33 @@ fn correct_for_partition(best: &mut Diagnosis, answers: &[Answer]) {
     for Answer { endpoint, diagnosis, .. } in
         answers.iter().filter(|it| it.diagnosis.finds(Check::Quorum))
     {
-        let member = best.members.iter().find(|it| it.id == diagnosis.member);
-        let name = member.map_or(&diagnosis.member, |it| &it.name);
+        let name = member_name(&best.members, &diagnosis.member);
+        let is_refuted = |it: &mut Finding| it.absent_member.as_ref() == Some(&diagnosis.member);
         let finding = Check::Network
             .finds(format!("{name} is running, but is cut off from a quorum"))
             .because([format!("it responds at {endpoint}, and has no leader")])
+            .because(best.findings.extract_if(.., is_refuted).flat_map(|it| it.evidence))
             .advise("Check the firewalls, DNS and peer certificates between the members");
         best.findings.iter_mut().for_each(|it| it.steps.retain(|step| !step.is_last_resort));
         best.findings.insert(0, finding);
     }
+}
+
+/// Members with different histories exchange no reports, so only a client can compare their data.
+fn describe_sides(best: &mut Diagnosis, answers: &[Answer]) {
+    let sides = answers.iter().map(|it| &it.diagnosis).filter(|it| it.is_complete);
+    let lines = sides.map(|Diagnosis { member, keys, revision, has_leader, .. }| {
+        let name = member_name(&best.members, member);
+        let state = if *has_leader { "serving" } else { "not serving" };
+        format!("{name} is {state}; keys: {keys}; revision: {revision}")
+    });
+    if let Some(finding) = best.findings.iter_mut().find(|it| it.check == Check::History.name()) {
+        finding.evidence.splice(..0, lines);
+    }
+}
+
+fn member_name<'a>(members: &'a [DiagnosedMember], id: &'a str) -> &'a str {
+    members.iter().find(|it| it.id == id).map_or(id, |it| &it.name)
 }
 
 fn silent_endpoints(are_all_silent: bool) -> Finding {
@@ -166,5 +187,8 @@ fn silent_endpoints(are_all_silent: bool) -> Finding {
     Check::Endpoint.finds(summary).down_if(are_all_silent)
         .advise("Check --endpoints and the TLS flags, and list all members there: the others may be working")
         .run("On the member's host, see whether it runs; with systemd", "systemctl status urd")
-        .advise("A member that has not opened its data yet responds only at its --listen-metrics-urls, so try that address")
+        .advise(
+            "A new member that waits for its peers responds only at its --listen-metrics-urls, \
+             and so does one that is opening its data. Try that address, or read its log",
+        )
 }

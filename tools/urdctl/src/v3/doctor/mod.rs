@@ -52,7 +52,8 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<(), Failure
         "reports": document["reports"],
         "metrics": document["metrics"],
     });
-    diagnosis.findings.retain(|it| !args.ignore.contains(&it.check));
+    let ignored = diagnosis.findings.extract_if(.., |it| args.ignore.contains(&it.check));
+    diagnosis.notes.extend(ignored.map(|it| format!("--ignore hides a finding of [{}]", it.check)));
     report::add_connection_flags(&mut diagnosis, global, &endpoint);
     let health = Health::of(&diagnosis);
     if is_json {
@@ -70,7 +71,8 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<(), Failure
                     "cannot create {}: {error}; give --bundle another file name",
                     path.display()
                 );
-                Failure::with_exit_code(Health::Unknown as u8, text)
+                let code = if health == Health::Healthy { Health::Unknown } else { health };
+                Failure::with_exit_code(code as u8, text)
             },
         )?;
         eprintln!("Wrote {}", path.display());

@@ -20,6 +20,7 @@ impl Health {
     pub(super) fn of(diagnosis: &Diagnosis) -> Self {
         match diagnosis.findings.iter().map(|it| it.severity).min() {
             Some(Severity::Down) => Self::Down,
+            _ if !diagnosis.has_leader => Self::Unknown,
             Some(Severity::Degraded) => Self::Degraded,
             None if diagnosis.is_complete => Self::Healthy,
             None => Self::Unknown,
@@ -37,7 +38,11 @@ pub(super) fn text(diagnosis: &Diagnosis) -> String {
     let mut members: Vec<_> = diagnosis
         .members
         .iter()
-        .map(|it| it.name.clone() + if it.is_leader { " (leader)" } else { "" })
+        .map(|it| match (it.is_leader, it.is_learner) {
+            (true, _) => format!("{} (leader)", it.name),
+            (_, true) => format!("{} (learner)", it.name),
+            _ => it.name.clone(),
+        })
         .collect();
     members.sort();
     lines.extend((!members.is_empty()).then(|| format!("Members: {}", members.join(", "))));
