@@ -528,6 +528,6 @@ pub enum StartError {
     Name(String),
     #[error("read the password for etcd in {path}: {error}")]
     Password { path: PathBuf, error: io::Error },
-    #[error("start the thread of the client for etcd: {0}")]
+    #[error("cannot start the etcd client thread: {0}")]
     Thread(#[from] io::Error),
 }

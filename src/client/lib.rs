@@ -359,7 +359,7 @@ impl Client {
 }
 
 fn client_ended_status() -> Status {
-    Status::unavailable("the client for etcd has ended")
+    Status::unavailable("the etcd client has stopped")
 }
 
 fn request_channel<Q: Send + 'static>() -> (RequestSender<Q>, impl Stream<Item = Q> + Send + 'static)

@@ -72,7 +72,7 @@ impl EngineReader {
             entry.id == ChangeId::default()
         })?;
         if table_bytes != self.table_bytes {
-            return Err(mismatch("the tables have another size"));
+            return Err(mismatch("the tables have an unexpected size"));
         }
         Ok(())
     }
@@ -172,7 +172,7 @@ fn check_segment(
     }
     if dead_records + part.kept_records() != records.len() as u64 || dead_bytes != part.dead_bytes()
     {
-        return Err(blob.damage(0, "the marks of its dead records have another size"));
+        return Err(blob.damage(0, "its dead record markers have an unexpected size"));
     }
     Ok(())
 }

@@ -274,7 +274,7 @@ impl<D: Disk> EngineImport<D> {
     }
 
     fn parse_chunk<'a>(&self, chunk: &'a [u8]) -> Result<(ChunkPosition, &'a [u8]), String> {
-        const NO_HEADER: &str = "a chunk has no head";
+        const NO_HEADER: &str = "a chunk has no header";
         let mut input = ByteReader { unread: chunk.strip_prefix(&MAGIC).unwrap_or_default() };
         let format = input.u32().ok_or(NO_HEADER)?;
         let position = ChunkPosition::decode(&mut input).ok_or(NO_HEADER)?;
@@ -290,7 +290,7 @@ impl<D: Disk> EngineImport<D> {
         let has_whole_pages = !data.is_empty() && data.len().is_multiple_of(PAGE_BYTES);
         if !is_known_kind || !has_whole_pages || !position.follows(self.received_end, &self.offered)
         {
-            return Err("a chunk does not follow the one before".to_owned());
+            return Err("a chunk is out of sequence".to_owned());
         }
         Ok((position, data))
     }
@@ -387,7 +387,7 @@ impl<D: Disk> EngineImport<D> {
         let bytes = BlobStorage::Heap(std::mem::take(&mut self.received_manifest));
         let mut manifest = Manifest::decode(&Blob::of_manifest("manifest".to_owned(), bytes)?)?;
         if !manifest.files.iter().map(|file| file.id.number).eq(0..data_file_count) {
-            return Err(EngineError::Refused("the manifest lists other files".to_owned()));
+            return Err(EngineError::Refused("the files do not match the manifest".to_owned()));
         }
         let disk = &self.staging.disk;
         for file in &mut manifest.files {

@@ -175,13 +175,14 @@ impl Members {
         for member in &self.list {
             let id = MemberId(member.id);
             if self.is_removed(id) {
-                faults.push(format!("member {id} was removed, and is there"));
+                faults.push(format!("member {id} was removed but is still listed"));
             }
             // Deduplicate a member's own URLs first: as in etcd, it may name one twice.
             let member_urls: BTreeSet<&String> = member.peer_urls.iter().collect();
             for url in member_urls {
                 if !seen_urls.insert(url) {
-                    faults.push(format!("member {id} has the peer URL {url} of another one"));
+                    faults
+                        .push(format!("member {id} shares the peer URL {url} with another member"));
                 }
             }
         }

@@ -76,14 +76,14 @@ impl Store {
             Some(record) => StoreMeta::decode(record)
                 .ok_or_else(|| StoreFault::new("the store's numbers are not readable"))?,
             None if engine.statistics().records == 0 => return Ok(Self::with_empty_engine(engine)),
-            None => return Err(StoreFault::new("there are records, but not the store's numbers")),
+            None => return Err(StoreFault::new("the store has records but no metadata")),
         };
         let stored_meta = Some(meta);
         let stored_v2 = engine.get(V2_NUMBERS_KEY)?.and_then(V2Meta::decode);
         // The engine itself knows how far it has removed compacted changes.
         meta.finished_compaction = finished_compaction_of(&engine);
         if meta.finished_compaction > meta.compacted {
-            return Err(StoreFault::new("changes are removed that are not compacted"));
+            return Err(StoreFault::new("uncompacted changes have been removed"));
         }
         let state = StoreState::open(&engine, meta)?;
         // Assume that all compacted changes may be gone: the data may come from a member or an etcd

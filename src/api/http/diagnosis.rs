@@ -32,7 +32,9 @@ pub(super) async fn serve<N: ApiNode>(
     }
     let query = request.uri().query();
     let reports = match scope {
-        Scope::Metrics => Err("a metrics address shows no more; use a client address".to_owned()),
+        Scope::Metrics => {
+            Err("details are not available on a metrics address; use a client address".to_owned())
+        }
         _ if query == Some("brief") => Err("the request was brief".to_owned()),
         _ => permitted_reports(node, client, request).await,
     };

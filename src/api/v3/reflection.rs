@@ -111,7 +111,7 @@ fn respond(message: &Bytes) -> Result<ServerReflectionResponse, Status> {
     }
     let request: ServerReflectionRequest = decode(message)?;
     let Some(query) = &request.message_request else {
-        return Err(Status::new(Code::InvalidArgument, "the reflection request asks for nothing"));
+        return Err(Status::new(Code::InvalidArgument, "the reflection request is empty"));
     };
     let response = find(query).unwrap_or_else(|missing| {
         let error_code = Code::NotFound as i32;

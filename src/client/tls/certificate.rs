@@ -178,10 +178,10 @@ impl Certificate {
         let serial_bytes = DerReader::new(fields.serial.encoded).read_integer_bytes(INTEGER);
         let serial_bytes = serial_bytes.ok_or("has an invalid serial number")?;
         if fields.algorithm.encoded != fields.outer_algorithm.encoded {
-            return Err("does not name one algorithm for its signature".to_owned());
+            return Err("has inconsistent signature algorithms".to_owned());
         }
         let algorithm = DerReader::new(fields.algorithm.encoded).read_algorithm();
-        let algorithm = algorithm.ok_or("has an invalid algorithm for its signature")?;
+        let algorithm = algorithm.ok_or("has an invalid signature algorithm")?;
         parse_attributes(fields.issuer).ok_or("has an invalid issuer")?;
         Ok(Self {
             der: der.to_vec(),

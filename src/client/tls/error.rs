@@ -62,7 +62,7 @@ pub enum TlsFileCause {
     #[error("{0}")]
     Invalid(String),
     #[error(
-        "the key is encrypted with a passphrase; `openssl pkey -in FILE -out NEW` writes it without"
+        "the key is encrypted with a passphrase; `openssl pkey -in FILE -out NEW` removes the passphrase"
     )]
     Encrypted,
     #[error("unsupported key ({0}); {SUPPORTED_KEYS}")]

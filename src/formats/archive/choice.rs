@@ -52,7 +52,7 @@ pub fn choose<'a>(
         [] => return Err(unknown_name_error()),
         [only] => only,
         ref several => {
-            let reason = format!("the archive has {} timelines that may be meant", several.len());
+            let reason = format!("the archive has {} candidate timelines", several.len());
             return Err(ask_for_timeline_error(reason, several));
         }
     };

@@ -163,11 +163,11 @@ pub(super) fn decode_head(
         });
     }
     if !has_valid_checksum(head) {
-        return Err(ArchiveFileError::damaged(path, "the checksum of its head is wrong"));
+        return Err(ArchiveFileError::damaged(path, "its header checksum does not match"));
     }
     let from_head = (u32_at(head, 12), u64_at(head, 32), Index(u64_at(head, 40)));
     if from_head != (kind_number(file.kind), end_hash_or_legacy_number(file), file.first_index) {
-        return Err(ArchiveFileError::damaged(path, "its head does not fit its name"));
+        return Err(ArchiveFileError::damaged(path, "its header does not match its file name"));
     }
     Ok(ArchiveOwner { cluster: ClusterId(u64_at(head, 16)), member: MemberId(u64_at(head, 24)) })
 }

@@ -122,10 +122,10 @@ impl LogReader {
         let trailer =
             read_trailer(&mut source.input).map_err(ArchiveFileError::io("read", &source.path))?;
         let Some(LogTrailer { record_count, end }) = decode_trailer(&trailer) else {
-            return Err(source.damaged("it does not end as a log of an archive"));
+            return Err(source.damaged("it has no archive log trailer"));
         };
         if end != file.end {
-            return Err(source.damaged("its end does not fit its name"));
+            return Err(source.damaged("its trailer does not match its file name"));
         }
         Ok(Self {
             source,
@@ -139,7 +139,7 @@ impl LogReader {
         if self.records_left == 0 {
             return match self.source.unread_bytes {
                 0 if self.next_index == self.last_index.next() => Ok(None),
-                _ => Err(self.source.damaged("it has other entries than its end says")),
+                _ => Err(self.source.damaged("its entries do not match its trailer")),
             };
         }
         self.records_left -= 1;

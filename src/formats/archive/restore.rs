@@ -31,7 +31,7 @@ pub enum RestoreError {
     /// The base snapshot is damaged, or the files of the restored store cannot be written.
     #[error(transparent)]
     Storage(#[from] EngineError),
-    #[error("the base is not one of a store: {0}")]
+    #[error("the base is not a valid store snapshot: {0}")]
     Store(#[from] StoreFault),
     /// The requested state is incomplete, because a migration was still copying the data.
     #[error(
@@ -156,7 +156,7 @@ impl<D: Disk> Restored<D> {
         let imported = import.finish().await.map_err(|it| name_damaged_file(&reader, it))?;
         let store = Store::open(imported.install().await?)?;
         if store.applied() != base.end.index {
-            return Err(reader.damaged("it has another state than its name says").into());
+            return Err(reader.damaged("its state does not match its file name").into());
         }
         Ok(Self { store, disk, moment: base.end, owner })
     }

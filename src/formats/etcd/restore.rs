@@ -148,7 +148,7 @@ pub(super) fn records<T, E: ToString>(
 }
 
 fn decode<M: Message + Default>(message: &[u8]) -> Result<M, &'static str> {
-    M::decode(message).map_err(|_| "not the message of this bucket")
+    M::decode(message).map_err(|_| "not a valid message for this bucket")
 }
 
 /// Decodes a record of etcd's bucket `key`. `None` for the keyless placeholder that a restore with
@@ -162,7 +162,7 @@ pub fn change<'a>(
         return Ok(None);
     }
     if !change_key.is_deletion && Revision(record.mod_revision) != change_key.main {
-        return Err(refused(buckets::KEY, key, "its value is of another revision"));
+        return Err(refused(buckets::KEY, key, "its value belongs to a different revision"));
     }
     let KeyValue { key, create_revision, version, lease, value, .. } = record;
     let create_revision = Revision(create_revision);

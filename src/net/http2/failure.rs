@@ -21,5 +21,5 @@ pub(super) fn protocol_error(reason: &'static str) -> Http2Failure {
 }
 
 pub(super) fn frame_size_error() -> Http2Failure {
-    Http2Failure::Protocol(ErrorCode::FRAME_SIZE_ERROR, "frame of a wrong size")
+    Http2Failure::Protocol(ErrorCode::FRAME_SIZE_ERROR, "invalid frame size")
 }

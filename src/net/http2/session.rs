@@ -647,7 +647,7 @@ fn strip_padding(head: FrameHead, payload: &[u8]) -> Result<&[u8], Http2Failure>
     let length = rest.len().checked_sub(usize::from(padding));
     length
         .and_then(|length| rest.get(..length))
-        .ok_or_else(|| protocol_error("more padding than frame"))
+        .ok_or_else(|| protocol_error("padding exceeds the frame length"))
 }
 
 #[cfg(test)]

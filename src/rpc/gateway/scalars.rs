@@ -60,7 +60,7 @@ pub(super) fn expected_form(kind: FieldKind) -> &'static str {
         FieldKind::Uint64 => "an unsigned integer of 64 bits",
         FieldKind::String => "a string",
         FieldKind::Bytes => "a string in base64",
-        FieldKind::Enum(_) => "a name or a number of its enumeration",
+        FieldKind::Enum(_) => "a valid enum name or number",
         FieldKind::Message(_) => "an object",
     }
 }

@@ -90,7 +90,7 @@ fn newest_meta(map: &Map, warnings: &mut Vec<String>) -> Result<Option<MetaPage>
         (None, [_, _]) => return Err(damage_error(map, 0, invalid_pages.join("; "))),
         (None, _) | (Some(_), []) => {}
         (Some(meta), _) => warnings.push(format!(
-            "{}: {}; taken for an interrupted checkpoint, going on from checkpoint {}",
+            "{}: {}; assuming an interrupted checkpoint and continuing from checkpoint {}",
             map.name(),
             invalid_pages.join("; "),
             meta.checkpoint_number

@@ -124,7 +124,7 @@ impl TreeConverter {
         let meta = meta
             .filter(|it| (it.applied, it.term) == (tree.meta.stamp.index, tree.meta.stamp.term));
         let meta = meta.ok_or_else(|| {
-            tree.invalid("the store's numbers do not match the meta page".to_owned())
+            tree.invalid("the store's metadata does not match the meta page".to_owned())
         })?;
         // Finish an interrupted compaction, except during a migration, which expects to find all
         // versions that it has copied.

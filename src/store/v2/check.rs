@@ -128,7 +128,7 @@ fn check_events(view: &View, report_fault: &mut impl FnMut(String)) -> Checked<(
             || last_index.is_some_and(|last_index| event_index != last_index + 1)
         {
             report_fault(format!(
-                "v2 event {event_index} follows {last_index:?}, kept are {first_index} to {newest_index}"
+                "v2 event {event_index} follows {last_index:?}, but the retained range is {first_index} to {newest_index}"
             ));
         }
         last_index = Some(event_index);
@@ -137,7 +137,9 @@ fn check_events(view: &View, report_fault: &mut impl FnMut(String)) -> Checked<(
         report_fault(format!("the newest v2 event is {last_index:?}, the index {newest_index}"));
     }
     if found_bytes != counted_bytes {
-        report_fault(format!("v2's events have {found_bytes} bytes, counted are {counted_bytes}"));
+        report_fault(format!(
+            "v2's events have {found_bytes} bytes, but the recorded size is {counted_bytes}"
+        ));
     }
     Ok(())
 }

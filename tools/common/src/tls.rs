@@ -162,7 +162,7 @@ fn explain_alert(text: &str) -> Option<String> {
             "the server requires a client certificate that it trusts; pass --cert and --key ({alert})"
         )
     } else {
-        format!("the server has ended the handshake of TLS ({alert})")
+        format!("the server aborted the TLS handshake ({alert})")
     })
 }
 

@@ -84,7 +84,7 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
     }
     let attempt_id = alarms::new_member_id(&**node);
     let on_timeout =
-        || Err(precondition_error(&format!("it was not over within {SWITCH_TIMEOUT:?}")));
+        || Err(precondition_error(&format!("it did not complete within {SWITCH_TIMEOUT:?}")));
     let begun = Instant::now();
     let compares_in_switch = hash_time <= HASH_PAUSE_MAX;
     let switching = switch(node, &client, attempt_id, compares_in_switch);
@@ -190,7 +190,7 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
     };
     let (progress, compared) = zip(settling, comparing).await;
     if has_left_switch(progress.phase) {
-        return Err(precondition_error("somebody else has ended it"));
+        return Err(precondition_error("it was ended by another caller"));
     }
     let hash = compared?;
     check_writes_stopped(client, attempt_id, /* with_nospace */ holds_leases).await?;
@@ -464,7 +464,7 @@ async fn check_etcd_alarms<N: StateAccess>(node: &N, client: &Client) -> Result<
 /// Watchers are only reported. Leases fail the check unless this cluster can hold them.
 async fn check_etcd_clients<N: StateAccess>(node: &N, client: &Client) -> Result<String, String> {
     if !can_hold_leases(node) && has_leases(node).map_err(|status| status.message.into_owned())? {
-        return Err(needs_upgrade("etcd has leases, and goes on renewing them after the switch"));
+        return Err(needs_upgrade("etcd has leases, and keeps renewing them after the switch"));
     }
     Ok(describe_watchers(&watchers::count(client).await))
 }
@@ -523,7 +523,7 @@ async fn check_lag<N: Tasks>(node: &N, revision: Revision) -> Result<String, Str
             "{missing_revisions} revisions of etcd are missing here after {LAG_TIMEOUT:?}"
         ));
     }
-    Ok(format!("revision {revision} was here after {:?}", begun.elapsed()))
+    Ok(format!("revision {revision} was replicated after {:?}", begun.elapsed()))
 }
 
 #[cfg(test)]

@@ -67,11 +67,11 @@ impl BucketAddress {
                 ("style", "path") => address.style = Some(Style::Path),
                 ("style", "virtual") => address.style = Some(Style::Virtual),
                 ("style", name) => {
-                    return Err(format!("unknown style {name:?}: there are path and virtual"));
+                    return Err(format!("unknown style {name:?}: expected path or virtual"));
                 }
                 (name, _) => {
                     return Err(format!(
-                        "unknown parameter {name:?}: there are endpoint, region and style"
+                        "unknown parameter {name:?}: expected endpoint, region or style"
                     ));
                 }
             }

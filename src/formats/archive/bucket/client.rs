@@ -195,7 +195,7 @@ impl BucketClient {
         let token = result.value("NextContinuationToken").map(str::to_owned);
         let next_token = match result.value("IsTruncated").map(str::to_ascii_lowercase).as_deref() {
             Some("false" | "0") => None,
-            Some(_) => Some(token.ok_or("the listing is truncated, and has no token to go on")?),
+            Some(_) => Some(token.ok_or("the listing is truncated but has no continuation token")?),
             None => token,
         };
         Ok(ListingPage { objects, next_token })
@@ -217,7 +217,7 @@ impl BucketClient {
             |keys: &Credentials| request.sign(self.bucket.get_object(Some(keys), &request.key));
         let response = self.send(&request, sign, Ok)?;
         if response.status != StatusCode::PARTIAL_CONTENT && range.start > 0 {
-            return Err(self.invalid_response(&request, "the store ignores ranges"));
+            return Err(self.invalid_response(&request, "the object store ignores range requests"));
         }
         Ok(response.body)
     }

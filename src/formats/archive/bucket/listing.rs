@@ -90,7 +90,7 @@ pub(in crate::archive) fn read_identities(
     // logged.
     let found = file.and_then(|it| it.into_identities().ok()).filter(|it| !it.is_empty());
     let reason =
-        || io::Error::other("it must have private keys as age-keygen writes them, one on a line");
+        || io::Error::other("it must have private keys in age-keygen format, one per line");
     found.ok_or_else(|| ArchiveFileError::io("read", path)(reason()))
 }
 

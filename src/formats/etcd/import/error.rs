@@ -33,7 +33,7 @@ pub enum ImportError {
     #[error(transparent)]
     Snapshot(#[from] snap::SnapFileError),
     #[error(
-        "the log begins with entry {first}, and there is no sound .snap file that it follows{}: v2's keys are lost. `urdutl \
+        "the log begins with entry {first}, and no valid .snap file precedes it{}: v2's keys are lost. `urdutl \
          import` can read the directory of another member instead",
         damaged.as_ref().map_or(String::new(), |error| format!(" ({error})"))
     )]
@@ -44,7 +44,7 @@ pub enum ImportError {
     )]
     Lags { path: PathBuf, found: u64, expected: u64 },
     #[error(
-        "{}: the log is from member {owner:x}, which this database does not know: give the log's directory that etcd had with it",
+        "{}: the log is from member {owner:x}, which this database does not know: specify the matching WAL directory",
         path.display()
     )]
     OtherCluster { path: PathBuf, owner: u64 },

@@ -147,7 +147,7 @@ impl<'a> Replay<'a> {
             if entry.term < last.term {
                 return Err(ImportError::entry(
                     entry.index,
-                    "its term is lower than that of the one before",
+                    "its term is lower than the previous entry's",
                 ));
             }
             last = Position { index: entry.index, term: entry.term };
@@ -168,7 +168,7 @@ impl<'a> Replay<'a> {
         match self.log.term(index) {
             Some(term) => Ok(term),
             None if index == 0 => Ok(0),
-            None => Err(ImportError::entry(index, "it is committed, and missing")),
+            None => Err(ImportError::entry(index, "it is committed but missing")),
         }
     }
 

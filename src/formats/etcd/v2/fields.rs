@@ -63,7 +63,7 @@ pub(super) fn parse_expiration(text: &str) -> Result<Option<i64>, MalformedV2> {
     if text == NEVER {
         return Ok(None);
     }
-    let time =
-        Rfc3339Time::parse(text).ok_or_else(|| MalformedV2::new(format!("{text:?} is no time")))?;
+    let time = Rfc3339Time::parse(text)
+        .ok_or_else(|| MalformedV2::new(format!("{text:?} is not a valid timestamp")))?;
     Ok(Some(time.0))
 }

@@ -74,9 +74,10 @@ impl StoredNode<'_> {
     ) -> Result<(), E> {
         if self.path != path {
             let found = self.path;
-            return Err(
-                MalformedV2::new(format!("node {found:?} is in the place of {path:?}")).into()
-            );
+            return Err(MalformedV2::new(format!(
+                "node {found:?} was found where {path:?} was expected"
+            ))
+            .into());
         }
         let is_directory = self.children.is_some();
         for (name, child) in self.children.into_iter().flatten() {

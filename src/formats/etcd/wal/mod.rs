@@ -66,7 +66,7 @@ pub enum EtcdWalError {
     /// An invalid record before the end of the log.
     #[error("{file}: damaged at offset {offset}: {reason}")]
     Damaged { file: String, offset: usize, reason: &'static str },
-    #[error("the log is not complete: entry {found} comes where entry {expected} should")]
+    #[error("the log is not complete: entry {found} was found where entry {expected} was expected")]
     Entry { expected: u64, found: u64 },
 }
 
@@ -220,7 +220,7 @@ impl EtcdLog {
             // no file was read before.
             if self.checksum != 0 && record.checksum != u64::from(self.checksum) {
                 return Err(
-                    "the file does not follow the one before: the checksum at its beginning is another one",
+                    "the file does not follow the one before: its initial checksum does not match",
                 );
             }
             self.checksum = u32::try_from(record.checksum).map_err(|_| NOT_READABLE)?;

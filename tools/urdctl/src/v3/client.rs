@@ -312,7 +312,7 @@ impl CommandPolicy {
             Ok(Ok(Some(tls))) if tls.config.client_auth_cert_resolver.has_certs() => {
                 "; if the server refuses the client's certificate, its log has the reason"
             }
-            _ => "; if the server wants a certificate, name one with --cert and --key",
+            _ => "; if the server expects a certificate, pass --cert and --key",
         }
     }
 
