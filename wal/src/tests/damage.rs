@@ -412,7 +412,7 @@ fn unknown_files_stay_and_unused_ones_are_removed() {
     disk.put("000000000000004f.spare", vec![1; 100]);
     let (log, recovered) = try_open(&disk).expect("opens");
     assert_eq!(recovered.warnings.len(), 2, "{:?}", recovered.warnings);
-    assert!(recovered.warnings[1].contains("notes.txt: not a file of the log, left alone"));
+    assert!(recovered.warnings[1].contains("notes.txt: ignored because it is not a log file"));
     assert_eq!(disk.bytes("notes.txt"), b"keep me");
     let names = disk.names();
     assert!(!names.iter().any(|name| name.ends_with(".fill") || name.ends_with(".spare")));

@@ -33,7 +33,8 @@ timeout 60 urdctl top | grep -F '/app/big/ (app@127.0.0.1)' || wrong "top does n
 
 # Anybody may run `top` if only v2 has authentication.
 v2() { curl -fsm 30 --cacert ca.crt -u root:hunter2 -X PUT "$(url 0)/v2/$1" "${@:2}"; }
-urdctl auth disable >/dev/null && v2 auth/users/root -d '{"user":"root","password":"hunter2"}' && v2 auth/enable || wrong "no v2 login"
+for n in 0 1 2; do restart $n --initial-root-password-file=; done
+eventually are_ready 0 1 2 && eventually urdctl auth disable >/dev/null && v2 auth/users/root -d '{"user":"root","password":"hunter2"}' && v2 auth/enable || wrong "no v2 login"
 v2_load() { while sleep 0.2; do v2 keys/secret/key -d value=1; done; }
 run v2_load
 shows_v2() { ETCDCTL_USER= urdctl top --limit=64 >out && grep -qF ' /v2/ ' out; }

@@ -20,7 +20,7 @@ for n in $(seq 10); do at 1 put "other-$n" 1 >/dev/null; done
 start_members 0 --enable-console
 eventually has_conflicts 0 2 && eventually has_conflicts 1 1 || wrong "the metrics show no conflict: $(last_words "$T/m0.log")"
 for n in 0 1; do
-    logs $n '"error".*different histories.*join again.*--force-new-cluster' || wrong "member $n does not log the ways out"
+    logs $n '"error".*different histories.*replace that member.*--force-new-cluster' || wrong "member $n does not log the ways out"
     shows() { curl -sm 3 "http://127.0.0.1:$((C + 10 * n))/console/status" | grep -q 'different histories'; }
     eventually shows || wrong "the console of member $n does not show the conflict"
 done
