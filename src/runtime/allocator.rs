@@ -13,6 +13,9 @@ use mimalloc as _;
 /// constant.
 const PURGE_DELAY: c_int = 15;
 const DELAY_MILLISECONDS: c_long = 10_000;
+/// That delay keeps about 100 MB, which the kernel cannot reclaim. Below this limit, it is too much.
+const AMPLE_MEMORY_BYTES: u64 = 1 << 30;
+const SHORT_DELAY_MILLISECONDS: c_long = 100;
 
 // SAFETY: the signatures match `mimalloc.h`, and mimalloc checks that `option` is in range, so any
 // argument is safe.
@@ -25,8 +28,10 @@ unsafe extern "C" {
 
 /// Sets how long mimalloc keeps free memory before it returns it to the kernel.
 /// `MIMALLOC_PURGE_DELAY` overrides this.
-pub fn keep_free_memory() {
-    mi_option_set_default(PURGE_DELAY, DELAY_MILLISECONDS);
+pub fn keep_free_memory(limit_bytes: u64) {
+    let is_ample = limit_bytes >= AMPLE_MEMORY_BYTES;
+    let delay = if is_ample { DELAY_MILLISECONDS } else { SHORT_DELAY_MILLISECONDS };
+    mi_option_set_default(PURGE_DELAY, delay);
 }
 
 #[cfg(test)]
@@ -38,7 +43,9 @@ mod tests {
     #[test]
     fn the_option_is_the_delay() {
         assert_eq!(mi_option_get(PURGE_DELAY), 1000);
-        keep_free_memory();
+        keep_free_memory(96 << 20);
+        assert_eq!(mi_option_get(PURGE_DELAY), SHORT_DELAY_MILLISECONDS);
+        keep_free_memory(u64::MAX);
         assert_eq!(mi_option_get(PURGE_DELAY), DELAY_MILLISECONDS);
     }
 }

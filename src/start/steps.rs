@@ -101,7 +101,7 @@ pub(crate) fn run_with(
     converted_data: Option<LiveConversion>,
     serve: Serve<'_>,
 ) -> Result<(), RunError> {
-    runtime::keep_free_memory();
+    runtime::keep_free_memory(urd_system::memory_limit::of(config.memory_limit));
     let manager = ServiceManager::of_environment();
     let mut config = contents::with_default_data_dir(config);
     config.force_new_cluster |= survivor::must_force_new_cluster(&config);
