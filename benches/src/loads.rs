@@ -35,8 +35,8 @@ pub const SINGLE: &[Workload] = &[
 /// Loads for clusters, as bursts.
 pub const CLUSTER: &[Workload] = &[
     Workload::new("idle", Idle, [0, 0], 0),
-    Workload::new("100 puts a second to the leader", Put, [1, 10], 500).to_leader().at_rate(100),
-    Workload::new("1000 puts a second to the leader", Put, [10, 10], 5_000)
+    Workload::new("100 puts per second to the leader", Put, [1, 10], 500).to_leader().at_rate(100),
+    Workload::new("1000 puts per second to the leader", Put, [10, 10], 5_000)
         .to_leader()
         .at_rate(1_000),
     Workload::new("put to the leader, 1 connection, 1 client", Put, [1, 1], 2_000).to_leader(),
@@ -65,7 +65,7 @@ pub const CLUSTER: &[Workload] = &[
 pub const CONNECTING: &[Workload] = &[
     Workload::new("new connections, 32 at once", Connect, [1, 32], 5_000),
     Workload::new(
-        "2000 puts a second beside 500 new connections a second",
+        "2000 puts per second beside 500 new connections per second",
         PutBesideConnections,
         [10, 100],
         20_000,

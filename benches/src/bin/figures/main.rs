@@ -133,12 +133,12 @@ fn headlines(etcd: &str, tables: &BTreeMap<&str, String>) -> io::Result<String> 
     };
     let mut table = Table::new(["", etcd, "Urd"]);
     table.row(rate(
-        "at best: small puts a second, from 1000 clients on 100 connections to one member",
+        "at best: small puts per second, from 1000 clients on 100 connections to one member",
         "one-member",
         "put, 100 connections, 1000 clients",
     )?);
     table.row(rate(
-        "as usual: Kubernetes' calls a second, with objects of 2 KB, from 100 clients to three members",
+        "as usual: Kubernetes' calls per second, with objects of 2 KB, from 100 clients to three members",
         "three-members",
         "Kubernetes, objects of 2 KB, 100 clients",
     )?);

@@ -57,7 +57,7 @@ pub fn beyond_memory(setup: &FiguresSetup) -> io::Result<String> {
         limited("560 MB, on epoll", "--io=epoll"),
     ];
     let keys = "--key-size=32 --val-size=64 --key-space-size=10000000";
-    columns(&programs, ["puts a second", "p50, ms", "p99, ms"], |program| {
+    columns(&programs, ["puts per second", "p50, ms", "p99, ms"], |program| {
         let server = setup.start(program, 1)?;
         let fill = format!("--conns=4 --clients=32 txn-put {keys} --txn-ops=100 --total=100000");
         setup.load(&server, &fill)?;

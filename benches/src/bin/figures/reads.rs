@@ -41,7 +41,7 @@ pub fn fairness(setup: &FiguresSetup) -> io::Result<String> {
 
 pub fn watches(setup: &FiguresSetup) -> io::Result<String> {
     let labels = [
-        "events a second, of 1,000,000",
+        "events per second, of 1,000,000",
         "from a put's response to its event, p50, ms",
         "from a put's response to its event, p99, ms",
         "CPU for an event, us",
@@ -90,10 +90,10 @@ pub fn watchers(setup: &FiguresSetup) -> io::Result<String> {
 
 pub fn objects(setup: &FiguresSetup) -> io::Result<String> {
     let labels = [
-        "lists in pages of 500, MB a second",
+        "lists in pages of 500, MB per second",
         "CPU for such a list, ms",
-        "lists by `RangeStream`, MB a second",
-        "updates a second",
+        "lists by `RangeStream`, MB per second",
+        "updates per second",
         "written for an update, KB",
     ];
     let updates = "--conns=10 --clients=100 kubernetes --objects=5000 --val-size=20000 --create-weight=0 --delete-weight=0 \

@@ -20,7 +20,7 @@ const ROUNDS: u32 = 2;
 
 type Metric = (&'static str, fn(&Trial) -> f64);
 
-const RATE: Metric = ("requests a second", |it| it.requests_per_second);
+const RATE: Metric = ("requests per second", |it| it.requests_per_second);
 const P50: Metric = ("p50, ms", |it| it.p50_us / 1e3);
 const P99: Metric = ("p99, ms", |it| it.p99_us / 1e3);
 const P99_9: Metric = ("p99.9, ms", |it| it.p99_9_us / 1e3);
@@ -46,7 +46,7 @@ pub fn tls(setup: &FiguresSetup) -> io::Result<String> {
 }
 
 pub fn gateway(setup: &FiguresSetup) -> io::Result<String> {
-    let labels = ["puts a second", "CPU for a put, us", "gets a second", "CPU for a get, us"];
+    let labels = ["puts per second", "CPU for a put, us", "gets per second", "CPU for a get, us"];
     columns(&setup.both(), labels, |program| {
         let server = setup.start(program, 1)?;
         let measure = |call| -> io::Result<[f64; 2]> {

@@ -35,7 +35,8 @@ async fn more_data_than_memory() {
     }
     let Some(group) = MemoryCgroup::create("more-data", LIMIT) else { return };
     // The member enters the group after its start, too late to find the limit by itself.
-    let launch = Launch::new(Program::Subject).on_disk().argument(format!("--memory-limit={LIMIT}"));
+    let launch =
+        Launch::new(Program::Subject).on_disk().argument(format!("--memory-limit={LIMIT}"));
     let mut server = launch.argument(format!("--snapshot-count={SNAPSHOT_COUNT}")).start();
     group.take(server.pid());
     let mut client = Client::connect(&server.endpoint()).await;
