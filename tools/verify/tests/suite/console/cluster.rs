@@ -56,7 +56,7 @@ fn the_overview_shows_upkeep_and_a_lost_majority() {
     cluster.kill(&second);
     browser.wait_for_text(&format!("{second} is down or cut off"));
     browser.wait("[...document.querySelectorAll('.problems code')].some((it) => it.textContent.startsWith('urdctl member remove '))");
-    put(&endpoint, "/busy/a", &"x".repeat(100_000));
+    put(&endpoint, "/busy/a", "x".repeat(100_000));
     browser.wait("document.querySelector('.ranking a')?.textContent === '/busy/'");
     cluster.kill(&third);
     browser.wait_for_text("The majority is lost");
