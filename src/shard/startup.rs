@@ -38,7 +38,9 @@ impl Startup {
             started_unix_nanoseconds: unix_nanoseconds(),
             cluster_wide_flags: config.cluster_wide_flags(),
             archive_interval: config.archive.as_ref().map(|it| it.interval),
-            forces_new_cluster: config.force_new_cluster,
+            // A survivor file sets this too, but only for one start.
+            forces_new_cluster: config.force_new_cluster
+                && config.unattended.survivor_file.is_none(),
         })
     }
 }

@@ -167,13 +167,16 @@ fn correct_for_partition(best: &mut Diagnosis, answers: &[Answer]) {
 /// Members with different histories exchange no reports, so only a client can compare their data.
 fn describe_sides(best: &mut Diagnosis, answers: &[Answer]) {
     let sides = answers.iter().map(|it| &it.diagnosis).filter(|it| it.is_complete);
-    let lines = sides.map(|Diagnosis { member, keys, revision, has_leader, .. }| {
+    let unseen = best.members.iter().filter(|it| sides.clone().all(|side| side.member != it.id));
+    let unseen =
+        unseen.map(|it| format!("{} was not compared: add its client URL to --endpoints", it.name));
+    let lines = sides.clone().map(|Diagnosis { member, keys, revision, has_leader, .. }| {
         let name = member_name(&best.members, member);
         let state = if *has_leader { "serving" } else { "not serving" };
         format!("{name} is {state}; keys: {keys}; revision: {revision}")
     });
     if let Some(finding) = best.findings.iter_mut().find(|it| it.check == Check::History.name()) {
-        finding.evidence.splice(..0, lines);
+        finding.evidence.splice(..0, lines.chain(unseen));
     }
 }
 
