@@ -244,5 +244,5 @@ async fn find_fault<N: LogAccess + MaintenanceAccess>(
 pub const STARTING: &str = "the member is starting";
 const SHEDS_CLIENTS: &str =
     "this member cannot keep up with the cluster, and sends its clients to the others";
-const SHARD_STALLED: &str = "a shard of this member is stalled, possibly waiting for disk I/O";
+const SHARD_STALLED: &str = "a shard of this member does not run: it may wait for the disk";
 const ARBITER: &str = "an arbiter takes no traffic from load balancers";
