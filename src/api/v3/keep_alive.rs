@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use futures_lite::future::or;
+use prost::Message as _;
 use tokio::sync::oneshot;
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::ids::LeaseId;
@@ -120,7 +121,11 @@ impl<N: LeaderAccess> KeepAlives<N> {
         {
             match request {
                 Some(message) => {
-                    self.renew(LeaseId(decode::<LeaseKeepAliveRequest>(&message?)?.id))
+                    let message = message?;
+                    self.renew(
+                        LeaseId(decode::<LeaseKeepAliveRequest>(&message)?.id),
+                        message.len(),
+                    );
                 }
                 None => self.is_input_closed = true,
             }
@@ -130,13 +135,23 @@ impl<N: LeaderAccess> KeepAlives<N> {
 
     /// Starts to renew a lease, and queues the response, whose TTL is filled in later. A denied
     /// renewal ends the stream, after the responses before it.
-    fn renew(&mut self, id: LeaseId) {
+    fn renew(&mut self, id: LeaseId, request_bytes: usize) {
         let published = self.node.published();
         let permitted = self.check_permission(&published.view, id);
         let pending_ttl = permitted.map(|()| renewal::renew(&self.node, id));
         // As in etcd, the response's header has the revision from before the lease is renewed.
         let header = self.node.header(&published);
         let response = LeaseKeepAliveResponse { header: Some(header), id: id.0, ttl: 0 };
+        let node = &*self.node;
+        if let Some(mut sample) =
+            node.state().sampler.sample(&self.credentials.client, request_bytes)
+        {
+            let auth = published.view.auth();
+            let caller =
+                auth.is_enabled().then(|| access::identify(node, auth, &self.credentials).ok()?);
+            sample.user = caller.flatten().map(|it| it.user);
+            sample.count(response.encoded_len(), pending_ttl.is_err());
+        }
         self.pending_responses.push_back(PendingRenewal { response, pending_ttl });
     }
 

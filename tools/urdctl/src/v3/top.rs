@@ -64,17 +64,19 @@ pub(crate) async fn run(global: &Global, args: TopArgs) -> Result<(), Failure> {
     let is_live = !is_json && io::stdout().is_terminal();
     let client = Client::new(global)?;
     let deadline = Instant::now() + WAIT_MAX;
+    let limit = usize::from(args.limit);
     let mut has_drawn = false;
     loop {
         match fetch(&client, &args).await {
             Ok((load, missing)) if is_live => {
                 has_drawn = true;
-                print(format!("{CLEAR_SCREEN}{}", text(&load, &missing)))?;
+                print(format!("{CLEAR_SCREEN}{}", text(&load, &missing, limit)))?;
             }
             Ok((load, missing))
                 if load.seconds >= SAMPLED_SECONDS_MIN || Instant::now() > deadline =>
             {
-                return print(if is_json { json(&load, &missing) } else { text(&load, &missing) });
+                let format = if is_json { json } else { text };
+                return print(format(&load, &missing, limit));
             }
             Ok(_) => {}
             Err(failure) if has_drawn => print(format!("{CLEAR_SCREEN}Retrying: {failure}\n"))?,
@@ -86,20 +88,32 @@ pub(crate) async fn run(global: &Global, args: TopArgs) -> Result<(), Failure> {
     }
 }
 
-/// The rows to show, and the members that they do not cover.
+/// The sorted rows, and the members that they do not cover.
 async fn fetch(client: &Client, args: &TopArgs) -> Result<(Load, Vec<String>), Failure> {
     let LoadResponse { load, missing } = client.call(&LOAD, &LoadRequest {}).await?;
     let mut load = load.unwrap_or_default();
-    for rows in [&mut load.prefixes, &mut load.users, &mut load.clients] {
-        if let Some(column) = args.sort_by {
+    if let Some(column) = args.sort_by {
+        for rows in [&mut load.prefixes, &mut load.users, &mut load.clients] {
             rows.sort_by(|one, other| column.of(other).total_cmp(&column.of(one)));
         }
-        rows.truncate(args.limit.into());
     }
     Ok((load, missing))
 }
 
-fn text(load: &Load, missing: &[String]) -> String {
+/// One row for all that are not shown, because many small rows can be most of the load.
+fn sum(rows: &[LoadRow]) -> LoadRow {
+    let total = |column: Column| rows.iter().map(|row| column.of(row)).sum();
+    LoadRow {
+        requests: total(Column::Requests),
+        received_bytes: total(Column::In),
+        sent_bytes: total(Column::Out),
+        errors: total(Column::Errors),
+        watchers: total(Column::Watchers),
+        ..LoadRow::default()
+    }
+}
+
+fn text(load: &Load, missing: &[String], limit: usize) -> String {
     let mut text = format!("Load of all members, sampled over {:.0} seconds\n", load.seconds);
     text.extend(missing.iter().map(|member| format!("Not included: {}\n", member.escape_debug())));
     let rate = |value: f64| format!("{value:.*}", usize::from(value > 0.0 && value < 10.0));
@@ -108,12 +122,19 @@ fn text(load: &Load, missing: &[String]) -> String {
         ("USER", &load.users, "(no user)"),
         ("CLIENT", &load.clients, "(unknown client)"),
     ] {
-        let rows = rows.iter().map(|row| {
+        let (shown, hidden) = rows.split_at(limit.min(rows.len()));
+        let others = sum(hidden);
+        let others = (!hidden.is_empty())
+            .then(|| (&others, format!("({} more; raise --limit)", hidden.len())));
+        let shown = shown.iter().map(|row| {
             let mut name =
                 if row.name.is_empty() { unnamed.to_owned() } else { escaped(&row.name) };
             if !row.largest_sender.is_empty() {
                 name += &format!(" ({})", escaped(row.largest_sender.as_bytes()));
             }
+            (row, name)
+        });
+        let rows = shown.chain(others).map(|(row, name)| {
             let [received, sent] =
                 [row.received_bytes, row.sent_bytes].map(|it| show_size(it as u64));
             [
@@ -131,7 +152,7 @@ fn text(load: &Load, missing: &[String]) -> String {
     text
 }
 
-fn json(load: &Load, missing: &[String]) -> String {
+fn json(load: &Load, missing: &[String], limit: usize) -> String {
     let row = |row: &LoadRow| {
         json!({
             "name": String::from_utf8_lossy(&row.name),
@@ -144,7 +165,7 @@ fn json(load: &Load, missing: &[String]) -> String {
             "largest_sender": Some(&row.largest_sender).filter(|it| !it.is_empty()),
         })
     };
-    let rows = |rows: &[LoadRow]| rows.iter().map(row).collect::<Value>();
+    let rows = |rows: &[LoadRow]| rows.iter().take(limit).map(row).collect::<Value>();
     let report = json!({
         "seconds": load.seconds,
         "prefixes": rows(&load.prefixes),

@@ -30,6 +30,11 @@ has '[it["prefixes"][0][field] for field in ("name", "largest_sender")] == ["/ap
 has '[p["name"] for p in it["prefixes"] if p["errors_per_second"] == p["requests_per_second"] > 0] == ["/forbidden/"]' <out
 has '[p["name"] for p in it["prefixes"] + it["users"] if p["watchers"] == 1] == ["/app/watched/", "app"]' <out
 timeout 60 urdctl top | grep -F '/app/big/ (app@127.0.0.1)' || wrong "top does not print once in a pipe"
+urdctl top --limit=1 | grep ' more; raise --limit' || wrong "top hides rows silently"
+urdctl user add renewer:secret >/dev/null
+ETCDCTL_USER=renewer:secret run urdctl lease keep-alive "$(urdctl lease grant 15 | awk '{ print $2 }')"
+shows_renewals() { urdctl top | grep ' renewer$'; }
+eventually shows_renewals || wrong "top omits lease renewals"
 
 # Anybody may run `top` if only v2 has authentication.
 v2() { curl -fsm 30 --cacert ca.crt -u root:hunter2 -X PUT "$(url 0)/v2/$1" "${@:2}"; }
