@@ -10,7 +10,9 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use prost::Message;
 use serde::Serialize;
+use tokio::sync::oneshot;
 use urd_base::ids::MemberId;
+use urd_base::mutex::Mutex;
 use urd_base::progress::{OperationKind, Progress};
 use urd_proto::etcdserverpb::Member;
 use urd_proto::urdpb::{Load, Operation};
@@ -21,6 +23,17 @@ use crate::busiest;
 pub const REPAIRING: &str = "repairs its files";
 /// As in etcd.
 pub const CLOCK_OFFSET_MAX: Duration = Duration::from_secs(1);
+
+/// What a member should do besides reporting.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct ReportRequest {
+    /// Starts or prolongs the sampling of its load.
+    #[prost(bool, tag = "1")]
+    pub samples_load: bool,
+    /// Opens a new connection to each peer before it reports its links.
+    #[prost(bool, tag = "2")]
+    pub tests_links: bool,
+}
 
 /// The status that a member reports to its peers. A field is zero if the sender's release does not
 /// have it yet. Its JSON form goes into bug reports, and so leaves out whatever can name a key.
@@ -202,9 +215,21 @@ pub struct MemberReports {
     pub is_wanted: AtomicBool,
     pub is_load_wanted: AtomicBool,
     pub known: ArcSwap<Vec<Reported>>,
+    /// All diagnoses that wait at the same time share one round of tests.
+    link_test_waiters: Mutex<Vec<oneshot::Sender<Arc<Vec<Reported>>>>>,
 }
 
 impl MemberReports {
+    pub fn request_link_tests(&self) -> oneshot::Receiver<Arc<Vec<Reported>>> {
+        let (sender, receiver) = oneshot::channel();
+        self.link_test_waiters.lock().push(sender);
+        receiver
+    }
+
+    pub fn take_link_test_waiters(&self) -> Vec<oneshot::Sender<Arc<Vec<Reported>>>> {
+        std::mem::take(&mut self.link_test_waiters.lock())
+    }
+
     /// Returns the cached status reports of the members, and requests a refresh. Empty until the
     /// first refresh.
     pub fn get(&self) -> Arc<Vec<Reported>> {

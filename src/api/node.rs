@@ -240,6 +240,10 @@ pub trait HostUpkeep {
     fn member_reports(&self) -> Arc<Vec<Reported>> {
         Arc::default()
     }
+    /// Collects new reports, for which each member first opens a new connection to each other.
+    fn reports_with_tested_links(&self) -> oneshot::Receiver<Arc<Vec<Reported>>> {
+        oneshot::channel().1
+    }
     /// Makes all members sample their load for a while, from the next reports on.
     fn request_load(&self) {}
     /// The request rates and put latencies sampled later than `after` (Unix time in milliseconds),

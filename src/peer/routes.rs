@@ -22,6 +22,8 @@ const CALLBACK_DELAY: Duration = Duration::from_millis(500);
 const CALLBACKS_MAX: usize = 16;
 /// How often the recorded address of a peer that has connected from elsewhere is checked.
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Allows for one lost packet, which TCP sends again after a second.
+pub const TEST_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connection to a peer after its handshake, and the process at its other end.
 type Connected = Result<(FrameStream, ProcessId), ConnectionEnd>;
@@ -63,10 +65,6 @@ impl RemotePeer {
                     shared.host.sleep(CALLBACK_DELAY).await;
                 }
                 if let Some(connected) = self.connect_by_callback(shared, purpose).await {
-                    if is_dial_preferred {
-                        // The dial is dropped before it can record its own failure.
-                        self.traffic.borrow_mut().dial_error.get_or_insert("no response".into());
-                    }
                     return connected;
                 }
             }
@@ -201,9 +199,22 @@ impl RemotePeer {
         }
     }
 
+    /// Records whether a new connection would work. A firewall rule or an expired certificate
+    /// spares the established ones. The result is only reported, and changes no connection.
+    pub(super) async fn test_dial(&self, shared: &TransportState) {
+        let dialling = Box::pin(self.process_at_recorded_address(shared));
+        let error = match shared.host.within(TEST_DIAL_TIMEOUT, dialling).await {
+            Some(dialled) => dialled.err().map(|end| end.to_string()),
+            None => Some(format!("a new connection got no response within {TEST_DIAL_TIMEOUT:?}")),
+        };
+        self.traffic.borrow_mut().dial_error = error;
+    }
+
     async fn check_address(&self, shared: &TransportState) {
         if self.occupant.borrow().is_at_recorded_address {
-            self.traffic.borrow_mut().dial_error = None;
+            if self.traffic.borrow().dial_error.is_some() {
+                self.test_dial(shared).await;
+            }
             return;
         }
         let process = self.process_at_recorded_address(shared).await;

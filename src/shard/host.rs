@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use tokio::sync::oneshot;
 use urd_api::member_report::Reported;
 use urd_api::node::MeasuredRead;
 use urd_api::samples::LoadSample;
@@ -213,6 +214,10 @@ impl HostUpkeep for ServerHost {
 
     fn member_reports(&self) -> Arc<Vec<Reported>> {
         self.shared.console.member_reports.get()
+    }
+
+    fn reports_with_tested_links(&self) -> oneshot::Receiver<Arc<Vec<Reported>>> {
+        self.shared.console.member_reports.request_link_tests()
     }
 
     fn request_load(&self) {

@@ -17,7 +17,7 @@ use urd_rpc::status::Status;
 use super::user::{identify, parse_basic_auth};
 use crate::diagnosis::{diagnose, may_lack_users};
 use crate::member_report::Reported;
-use crate::node::{ApiNode, fresh_reports};
+use crate::node::ApiNode;
 use crate::{required_auth, v3};
 
 /// With `?brief`, responds at once with what a guest may see. `?bundle` adds the raw facts.
@@ -83,7 +83,8 @@ async fn permitted_reports<N: ApiNode>(
         );
         return Err("it has rejected the password or the token".to_owned());
     }
-    let reports = fresh_reports(&**node).await.map_err(to_text)?;
+    let reports = node.upkeep().reports_with_tested_links().await;
+    let reports = reports.map_err(|_| "it is stopping")?;
     if !needs_login && (node.is_auth_enabled() || may_lack_users(&**node, &reports)) {
         return Err(NO_USERS.to_owned());
     }

@@ -2,7 +2,7 @@
 //! published data are enough, and hands everything else to the member.
 
 use std::future::ready;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use crate::tasks::hashes::hasher::Hasher;
@@ -11,6 +11,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use raft::eraftpb::Message;
 use tokio::sync::oneshot;
+use urd_api::member_report::ReportRequest;
 use urd_base::ids::{MemberId, Revision};
 use urd_member::PeerEvent;
 use urd_member::admission::{AdmissionResponse, RunningMember};
@@ -58,9 +59,7 @@ impl Handler for PeerService {
                 Ok(Bytes::new())
             }
             (Some(PeerRequestKind::Hash), Some(_)) => return self.respond_with_hash(&body),
-            (Some(PeerRequestKind::Report), Some(_)) => {
-                Ok(member_reports::respond(&self.shared, &body).encode_to_vec().into())
-            }
+            (Some(PeerRequestKind::Report), Some(_)) => return self.respond_with_report(body),
             (Some(kind), Some(_)) => return self.forward_to_member(kind, body),
             (Some(_), None) => Err("only members may send this request"),
             (None, _) => Err("unknown kind of request"),
@@ -99,6 +98,16 @@ impl Handler for PeerService {
 }
 
 impl PeerService {
+    fn respond_with_report(&self, body: Bytes) -> ResponseFuture {
+        let shared = Arc::clone(&self.shared);
+        let transport = self.rejoins.transport.get().and_then(Weak::upgrade);
+        Box::pin(async move {
+            let request = ReportRequest::decode(body).map_err(|error| error.to_string())?;
+            let transport = transport.ok_or("the member is stopping")?;
+            Ok(member_reports::respond(&shared, &transport, request).await.encode_to_vec().into())
+        })
+    }
+
     /// `body` contains only the request's format number.
     fn list_members(&self, body: &[u8]) -> Result<Bytes, &'static str> {
         if !member_list::is_request(body) {

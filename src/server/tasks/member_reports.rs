@@ -7,16 +7,17 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use prost::Message as _;
 use urd_api::member_report::{
-    HealthReport, LinkReport, MemberReport, Reported, UpkeepReport, operation_message,
+    HealthReport, LinkReport, MemberReport, ReportRequest, Reported, UpkeepReport,
+    operation_message,
 };
 use urd_base::ids::MemberId;
 use urd_base::traffic::PeerTraffic;
 use urd_client::tls;
 use urd_member::peer_request::PeerRequestKind;
-use urd_peer::PeerTransport;
+use urd_peer::{PeerTransport, TEST_DIAL_TIMEOUT};
 use urd_runtime as runtime;
 use urd_shard::MemberShared;
 use urd_system::clock::unix_nanoseconds;
@@ -41,17 +42,48 @@ pub async fn run(shared: Arc<MemberShared>, transport: Rc<PeerTransport>) {
     }
 }
 
+/// Collects the reports for `urdctl doctor`. It has its own task because a test can take seconds.
+pub async fn run_link_tests(shared: Arc<MemberShared>, transport: Rc<PeerTransport>) {
+    let take_waiters = || shared.console.member_reports.take_link_test_waiters();
+    loop {
+        runtime::tick(INTERVAL).await;
+        let waiters = take_waiters();
+        if !waiters.is_empty() {
+            let request = ReportRequest { samples_load: false, tests_links: true };
+            let reports = collect(&shared, &transport, request).await;
+            // A latecomer could time out if it had to wait for another round.
+            for waiter in waiters.into_iter().chain(take_waiters()) {
+                waiter.send(Arc::clone(&reports)).ok();
+            }
+        }
+    }
+}
+
 /// Requests the status reports of all members, and caches them for the web console.
 pub async fn refresh(shared: &MemberShared, transport: &PeerTransport) -> Arc<Vec<Reported>> {
-    let is_load_wanted = shared.console.member_reports.is_load_wanted.swap(false, Relaxed);
-    let body = Bytes::from_static(if is_load_wanted { &[1] } else { &[] });
-    let own_entry = Reported::own(shared.identity.member, respond(shared, &body));
+    let samples_load = shared.console.member_reports.is_load_wanted.swap(false, Relaxed);
+    let reports =
+        collect(shared, transport, ReportRequest { samples_load, tests_links: false }).await;
+    shared.console.member_reports.known.store(Arc::clone(&reports));
+    reports
+}
+
+async fn collect(
+    shared: &MemberShared,
+    transport: &PeerTransport,
+    request: ReportRequest,
+) -> Arc<Vec<Reported>> {
+    let body = Bytes::from(request.encode_to_vec());
+    let timeout = if request.tests_links {
+        TIMEOUT + TEST_DIAL_TIMEOUT
+    } else {
+        shared.limits.election_timeout.clamp(TIMEOUT, 3 * TIMEOUT)
+    };
     let published = shared.publication.load_full();
     let members = published.view.members().iter().map(|member| MemberId(member.id));
     let others = members.filter(|member| *member != shared.identity.member);
     let ask = async |member| {
         let asked_at = unix_nanoseconds();
-        let timeout = TIMEOUT.max(shared.limits.election_timeout).min(3 * TIMEOUT);
         let report = exchange(transport, member, body.clone(), timeout).await;
         // The report was made between the request and now.
         let offset = |it: &MemberReport| {
@@ -59,11 +91,11 @@ pub async fn refresh(shared: &MemberShared, transport: &PeerTransport) -> Arc<Ve
         };
         Reported { member, clock_offset: report.as_ref().map_or(0, offset), report }
     };
-    let mut reports = vec![own_entry];
-    reports.extend(join_all(others.map(ask)).await);
-    let reports = Arc::new(reports);
-    shared.console.member_reports.known.store(Arc::clone(&reports));
-    reports
+    // The check for lag relies on this member's report being the first one made.
+    let (own, mut reports) =
+        join(respond(shared, transport, request), join_all(others.map(ask))).await;
+    reports.insert(0, Reported::own(shared.identity.member, own));
+    Arc::new(reports)
 }
 
 /// Requests the report of `member`. Earlier releases do not know this request, and respond with an
@@ -83,11 +115,26 @@ async fn exchange(
     MemberReport::decode(body).map_err(|error| error.to_string())
 }
 
-pub fn respond(shared: &MemberShared, request: &[u8]) -> MemberReport {
-    if !request.is_empty() {
+/// Only the links are read after their test, so that the members' indexes stay comparable.
+pub async fn respond(
+    shared: &MemberShared,
+    transport: &PeerTransport,
+    request: ReportRequest,
+) -> MemberReport {
+    if request.samples_load {
         shared.console.busiest.keep_sampling();
     }
-    own_report(shared)
+    let mut report = own_report(shared);
+    if request.tests_links
+        && let Some(health) = &mut report.health
+    {
+        transport.test_dials().await;
+        let published = shared.publication.load();
+        let peers =
+            published.view.members().iter().filter_map(|it| transport.traffic(MemberId(it.id)));
+        health.links = peers.map(|peer| link_report(&peer)).collect();
+    }
+    report
 }
 
 pub fn own_report(shared: &MemberShared) -> MemberReport {

@@ -49,5 +49,7 @@ pub fn reporting_tasks(shared: &Arc<MemberShared>, transport: &Rc<PeerTransport>
         runtime::spawn_local(sampling::run(Arc::clone(shared), Rc::clone(transport))).detach();
     }
     runtime::spawn_local(warnings::run(Arc::clone(shared), Rc::clone(transport))).detach();
+    runtime::spawn_local(member_reports::run_link_tests(Arc::clone(shared), Rc::clone(transport)))
+        .detach();
     runtime::spawn_local(member_reports::run(Arc::clone(shared), Rc::clone(transport))).detach();
 }
