@@ -3,6 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 pub const PATH: &str = "/diagnosis";
+/// A client offers this ALPN protocol besides HTTP/1.1 if it will request [`PATH`]. It is never
+/// chosen, but lets a starting member recognize the connection before the TLS handshake. The
+/// slash keeps it from matching a host name.
+pub const ALPN_HINT: &[u8] = b"urd/diagnosis";
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -136,6 +136,13 @@ impl Connector {
         self
     }
 
+    /// Offers one more ALPN protocol, as the last choice.
+    pub(super) fn offer(&mut self, protocol: &[u8]) {
+        if let Some(encryption) = &mut self.encryption {
+            Arc::make_mut(&mut encryption.config).alpn_protocols.push(protocol.to_vec());
+        }
+    }
+
     pub(super) fn authority(&self) -> &str {
         self.server.authority()
     }

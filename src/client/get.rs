@@ -8,6 +8,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use http::StatusCode;
 use tonic::Status;
+use urd_base::diagnosis;
 
 use super::connect::Connector;
 use super::endpoints::{Endpoints, RESPONSE_BYTES_MAX, Target};
@@ -61,10 +62,12 @@ impl Endpoints {
 
 /// Sends one HTTP/1.1 request on a new connection. The caller must apply a timeout.
 pub async fn send_once(connector: Connector, request: &HttpRequest) -> std::io::Result<HttpAnswer> {
+    let mut connector = connector.for_http1();
+    if request.path.starts_with(diagnosis::PATH) {
+        connector.offer(diagnosis::ALPN_HINT);
+    }
     let request = request.encode(connector.authority())?;
-    HttpSession::new(connector.for_http1().connect().await?)
-        .send(&request, RESPONSE_BYTES_MAX)
-        .await
+    HttpSession::new(connector.connect().await?).send(&request, RESPONSE_BYTES_MAX).await
 }
 
 async fn fetch(connector: Connector, path: &str) -> Result<Bytes, HttpCause> {

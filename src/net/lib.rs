@@ -35,6 +35,7 @@
 
 mod accept;
 mod acks;
+mod backlog;
 mod connection;
 mod connections;
 mod control;
@@ -56,6 +57,7 @@ mod statistics;
 mod transport;
 
 pub use accept::{accept, accept_all};
+pub use backlog::{Backlog, WaitingConnection};
 pub use connection::{check_host, paced, serve, serve_encrypted};
 pub use connections::{ClientGate, Connections};
 pub use http1::probe as http1_probe;

@@ -161,6 +161,12 @@ impl Bound {
         self.address
     }
 
+    /// Accepts a connection if one is waiting.
+    pub(super) fn try_accept(&self) -> io::Result<AcceptedTcpStream> {
+        rustix::io::ioctl_fionbio(&self.listener, true)?;
+        Ok(rustix::net::accept_with(&self.listener, rustix::net::SocketFlags::CLOEXEC)?.into())
+    }
+
     pub fn listen(self) -> Listener {
         Listener { listener: self.listener.into(), _file: self.file }
     }

@@ -274,6 +274,18 @@ impl Debug for TcpListener {
 #[derive(Debug)]
 pub struct AcceptedTcpStream(OwnedFd);
 
+impl From<OwnedFd> for AcceptedTcpStream {
+    fn from(socket: OwnedFd) -> Self {
+        Self(socket)
+    }
+}
+
+impl AsFd for AcceptedTcpStream {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
+
 impl AcceptedTcpStream {
     /// Moves the connection to the current executor.
     pub fn bind_to_executor(self) -> TcpStream {

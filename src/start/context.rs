@@ -4,10 +4,12 @@
 use std::cell::OnceCell;
 use std::sync::mpsc::{self, RecvTimeoutError};
 
+use urd_config::Config;
 use urd_system::executor;
 use urd_system::service_manager::ServiceManager;
 use urd_system::stop::{POLL_INTERVAL, Stop};
 
+use crate::early_probes::EarlyProbes;
 use crate::error::RunError;
 use crate::listeners::certificates::Certificates;
 use crate::listeners::listen::Listeners;
@@ -19,13 +21,24 @@ pub struct StartContext<'a> {
     /// The ports for clients and peers, which the first admission opens. As in etcd, clients'
     /// connections wait there.
     pub listeners: &'a OnceCell<Listeners>,
+    pub early_probes: &'a EarlyProbes,
     pub cpus: &'a [usize],
     pub stop: &'a Stop,
     pub manager: &'a ServiceManager,
     pub restarter: &'a Restarter,
 }
 
-impl StartContext<'_> {
+impl<'a> StartContext<'a> {
+    /// Opens the ports for clients and peers, unless an earlier step has.
+    pub fn open_listeners(self, config: &Config) -> Result<&'a Listeners, RunError> {
+        if let Some(listeners) = self.listeners.get() {
+            return Ok(listeners);
+        }
+        let opened = Listeners::open(config, self.certificates, self.stop)?;
+        self.early_probes.serve_diagnosis_at(&opened.clients);
+        Ok(self.listeners.get_or_init(|| opened))
+    }
+
     /// Runs `step` on a new executor with the thread `name`, and calls `report` at intervals until
     /// it has ended.
     ///

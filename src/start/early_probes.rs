@@ -1,5 +1,6 @@
 //! Serves `--listen-metrics-urls` while a start has no data yet: it waits for discovery or for
-//! other members, or replays the log.
+//! other members, or replays the log. Once the client ports are open, it also answers
+//! `urdctl doctor` there.
 //!
 //! The shards do not exist then, or the log shard is busy. A separate executor answers until the
 //! log shard takes the listeners. A start that is faster than [`START_DELAY`] does not need that
@@ -7,14 +8,16 @@
 
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, TryRecvError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures_lite::future::yield_now;
 use urd_api::http::starting::{NotReady, Starting};
-use urd_net::{self as net, accept_all};
-use urd_runtime::{sleep, within};
+use urd_base::mutex::Mutex;
+use urd_net::{self as net, Backlog, WaitingConnection, accept_all};
+use urd_runtime::{sleep, spawn_local, within};
 use urd_system::executor::spawn;
 use urd_system::stop::POLL_INTERVAL;
 
@@ -30,19 +33,26 @@ const CLOSE_GRACE: Duration = Duration::from_millis(250);
 
 /// A thread that answers health probes while the member starts. Dropping this blocks until the
 /// thread has closed its listeners.
-pub struct EarlyProbes(Option<(Sender<()>, JoinHandle<()>)>);
+pub struct EarlyProbes {
+    thread: Option<(Sender<()>, JoinHandle<()>)>,
+    state: Arc<Mutex<State>>,
+}
+
+/// What the startup steps share with the thread.
+#[derive(Default)]
+struct State {
+    clients: Backlog,
+    awaits_peers: bool,
+}
 
 impl EarlyProbes {
-    /// Failed probes show `reason`. `None` if there are no listeners, or if the thread or its
-    /// descriptors cannot be created.
-    pub fn start(listeners: &[Listening], reason: NotReady, cpus: &[usize]) -> Option<Self> {
-        if listeners.is_empty() {
-            return None;
-        }
+    /// Failed probes show `reason`. If the thread cannot be started, startup goes on without it.
+    pub fn start(listeners: &[Listening], reason: NotReady, cpus: &[usize]) -> Self {
         // The log shard is busy on the first CPU.
-
-        let cpu = *cpus.last()?;
-        let start_thread = || -> io::Result<Self> {
+        let cpu = *cpus.last().expect("invariant: a member has a CPU");
+        let state = Arc::default();
+        let start_thread = || -> io::Result<_> {
+            let state = Arc::clone(&state);
             let listeners = listen::duplicate(listeners)?;
             let (stop_sender, stop_receiver) = mpsc::channel();
             let thread = urd_base::thread::spawn("urd-probes", move || {
@@ -50,21 +60,41 @@ impl EarlyProbes {
                 if stop_receiver.recv_timeout(START_DELAY) != Err(RecvTimeoutError::Timeout) {
                     return;
                 }
-                let body = move || serve(listeners, reason, stop_receiver, CLOSE_GRACE);
+                let body = move || serve(listeners, reason, state, stop_receiver, CLOSE_GRACE);
                 match spawn("urd-probes", cpu, body) {
                     Ok(executor) => drop(executor.join()),
                     Err(error) => warn_of_failure(&error),
                 }
             })?;
-            Ok(Self(Some((stop_sender, thread))))
+            Ok((stop_sender, thread))
         };
-        start_thread().inspect_err(|error| warn_of_failure(error)).ok()
+        Self { thread: start_thread().inspect_err(|error| warn_of_failure(error)).ok(), state }
+    }
+
+    pub(crate) fn serve_diagnosis_at(&self, client_listeners: &[Listening]) {
+        match listen::duplicate(client_listeners) {
+            Ok(listeners) => self.state.lock().clients = Backlog::new(listeners),
+            Err(error) => warn_of_failure(&error),
+        }
+    }
+
+    /// Runs `step`, during which the diagnosis says that the member waits for its peers.
+    pub(crate) fn awaiting_peers<T>(&self, step: impl FnOnce() -> T) -> T {
+        self.state.lock().awaits_peers = true;
+        let result = step();
+        self.state.lock().awaits_peers = false;
+        result
+    }
+
+    /// Stops the thread, and returns the clients that it has accepted but not served.
+    pub fn finish(self) -> Vec<WaitingConnection> {
+        std::mem::take(&mut self.state.lock().clients).into_connections()
     }
 }
 
 impl Drop for EarlyProbes {
     fn drop(&mut self) {
-        if let Some((stop_sender, thread)) = self.0.take() {
+        if let Some((stop_sender, thread)) = self.thread.take() {
             drop(stop_sender);
             // Joining cannot fail, since a panic in the thread aborts the process.
             thread.join().ok();
@@ -77,12 +107,20 @@ impl Drop for EarlyProbes {
 async fn serve(
     listeners: Vec<Listening>,
     reason: NotReady,
+    state: Arc<Mutex<State>>,
     stop_receiver: Receiver<()>,
     grace: Duration,
 ) {
     let connections = net::Connections::new(net::Options::default());
-    let accept_tasks = accept_all(listeners, &Rc::new(Starting { reason }), &connections);
+    let service = Rc::new(Starting { reason, awaits_peers: false.into() });
+    let accept_tasks = accept_all(listeners, &service, &connections);
     while stop_receiver.try_recv() == Err(TryRecvError::Empty) {
+        service.awaits_peers.set(state.lock().awaits_peers);
+        for (accepted, options) in state.lock().clients.take_diagnosis_requests() {
+            let stream = accepted.bind_to_executor();
+            spawn_local(net::serve(stream, options, Rc::clone(&service), Rc::clone(&connections)))
+                .detach();
+        }
         sleep(POLL_INTERVAL).await;
     }
     drop(accept_tasks);
@@ -96,7 +134,7 @@ async fn serve(
 }
 
 fn warn_of_failure(error: &dyn std::error::Error) {
-    tracing::warn!(%error, "--listen-metrics-urls is not served until the data is open");
+    tracing::warn!(%error, "probes and `urdctl doctor` get no response until the data is open");
 }
 
 #[cfg(test)]
@@ -126,6 +164,7 @@ mod tests {
             let serving = serve(
                 vec![(bound, options)],
                 NotReady::Other("starting"),
+                Arc::default(),
                 ended,
                 Duration::from_secs(60),
             );

@@ -41,7 +41,7 @@ pub struct PreparedMember {
     pub listeners: Listeners,
     pub metrics_listeners: Vec<Listening>,
     /// Answers health probes until the checkpoint and the log are open.
-    pub early_probes: Option<EarlyProbes>,
+    pub early_probes: EarlyProbes,
     /// The certificate for connections with other members.
     pub peer_certificate: Arc<TlsIdentity>,
     /// The client of the cluster that `--migrate-from` copies.
@@ -199,6 +199,7 @@ fn start(
     let start = StartContext {
         certificates: &certificates,
         listeners: &opened_listeners,
+        early_probes: &early_probes,
         cpus: &cpus,
         stop,
         manager,
@@ -232,10 +233,8 @@ fn start(
     let config = &Config { force_new_cluster, ..config.clone() };
 
     // Step 5: open the listeners for clients and peers, and create the member's directories.
-    let listeners = match opened_listeners.into_inner() {
-        Some(listeners) => listeners,
-        None => Listeners::open(config, &certificates, stop)?,
-    };
+    start.open_listeners(config)?;
+    let listeners = opened_listeners.into_inner().expect("invariant: they have just been opened");
     create_member(config, &mut data_dir, &claim)?;
     if force_new_cluster {
         apart::clear(config);
@@ -323,14 +322,14 @@ fn create_member(
 }
 
 /// Answers probes with `reason` after the member has stopped, until the result is dropped. `None`
-/// without `--listen-metrics-urls`, and after any failure.
+/// after any failure.
 pub(crate) fn answer_probes(config: &Config, reason: &'static str) -> Option<EarlyProbes> {
     // Use a new `Stop`: the member's own is set, and would end the wait for a port at once.
     let stop = Stop::default();
     let is_first_start = false;
     let certificates = Certificates::load(config, is_first_start).ok()?;
     let metrics = listen::open(Scope::Metrics, config, &certificates, &stop).ok()?;
-    EarlyProbes::start(&metrics, NotReady::Other(reason), &cpus::of(config).ok()?)
+    Some(EarlyProbes::start(&metrics, NotReady::Other(reason), &cpus::of(config).ok()?))
 }
 
 /// Raises and checks the process's limits, and chooses io_uring or epoll. Returns the CPUs of the
@@ -363,7 +362,7 @@ pub(crate) fn lock_data_dir(config: &Config, stop: &Stop) -> Result<DataDir, Run
     let should_retry = |error: &DataDirError| {
         let DataDirError::InUse(path) = error else { return false };
         log_once.call_once(|| {
-            tracing::info!(path = %path.display(), "another process has the data directory: waiting for its end")
+            tracing::info!(path = %path.display(), "another process has the data directory: waiting for it to exit")
         });
         true
     };

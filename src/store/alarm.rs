@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use urd_base::error::Rejected;
-use urd_base::ids::{MemberId, Revision};
+use urd_base::ids::Revision;
 use urd_engine::{Checked, Engine, EngineReader};
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
@@ -60,19 +60,13 @@ pub(super) fn apply(
     let alarm = AlarmMember { member_id: request.member_id, alarm: request.alarm };
     let key = keys::alarm(alarm.alarm, alarm.member_id);
     let has_alarm_type = alarm.alarm() != AlarmType::None;
-    let from = MemberId(alarm.member_id);
-    let log = |text: &str| tracing::warn!(alarm = alarm.alarm().as_str_name(), %from, "{text}");
     let alarms = match request.action() {
         AlarmAction::Get => RaisedAlarms::read(engine)?.of_kind(request.alarm()),
         AlarmAction::Activate if has_alarm_type => {
-            if !RaisedAlarms::read(engine)?.0.contains(&alarm) {
-                log("alarm raised");
-            }
             engine.insert(&key, b"")?;
             vec![alarm]
         }
         AlarmAction::Deactivate if engine.remove(&key)? => {
-            log("alarm disarmed");
             vec![alarm]
         }
         AlarmAction::Activate | AlarmAction::Deactivate => Vec::new(),

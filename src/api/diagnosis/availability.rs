@@ -44,6 +44,18 @@ pub(crate) fn startup(name: &str, reason: &str) -> Finding {
         )
 }
 
+/// Names no peers, because a member without data cannot tell a guest from a user.
+pub(crate) fn first_startup() -> Finding {
+    Check::Startup
+        .finds("The member is still starting: it has no data, and is waiting for the other members")
+        .advise("If it should have data, stop it, and check --data-dir and its mount")
+        .advise("Start the other members of --initial-cluster, with the same list and token")
+        .run(
+            "If they are running, its log says why it cannot join them; with systemd",
+            "journalctl -u urd -n 50",
+        )
+}
+
 pub(crate) fn repair(name: &str) -> Finding {
     Check::Damage
         .finds(format!("{name} is repairing its files, and serves no clients meanwhile"))
@@ -153,7 +165,7 @@ fn reachability(facts: &Facts, member: &Member) -> Option<Finding> {
     }
     let summary = match facts.links_to(id).all(|(_, link)| link.is_up) {
         true if report.is_ok() => format!(
-            "{name} cannot be reached at its peer URL, and works only through its own connections"
+            "{name} cannot be reached at its peer URL, and depends on existing or outgoing connections"
         ),
         _ if report.is_err() => format!("{name} does not respond to some members"),
         _ => format!("{name} is running, but some members cannot reach it"),

@@ -15,7 +15,7 @@ use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::AlarmType;
 use urd_store::View;
 
-pub(crate) use self::availability::{repair, startup};
+pub(crate) use self::availability::{first_startup, repair, startup};
 use self::facts::{Details, Facts};
 use crate::member_report::{Reported, member_name};
 use crate::node::MaintenanceAccess;

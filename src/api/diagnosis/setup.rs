@@ -174,7 +174,9 @@ pub(super) fn notes(facts: &Facts) -> Vec<String> {
         .collect();
     let fixed = [
         (
-            facts.connected_voters == facts.quorum() && facts.connected_voters < facts.voters,
+            facts.connected_voters == facts.quorum()
+                && facts.connected_voters < facts.voters
+                && facts.all_conflicts().next().is_none(),
             "The quorum needs every voting member that is still connected, so do not restart one",
         ),
         (facts.is_migrating, "This cluster follows another one; see `urdctl migrate status`"),

@@ -1,6 +1,7 @@
 //! Metrics and probes of a member that has not opened its data yet. It is alive, since a restart
 //! would only repeat the wait, and it is not ready.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use urd_rpc::scope::Scope;
 use urd_rpc::service::Service;
 
 use super::pages::is_monitoring;
-use crate::diagnosis::{repair, startup};
+use crate::diagnosis::{first_startup, repair, startup};
 
 const METRICS: &str = "\
 # HELP etcd_server_has_leader 1 if this member knows a leader, otherwise 0.
@@ -27,9 +28,11 @@ etcd_server_is_leader 0
 # TYPE urd_damaged gauge
 ";
 
-/// Answers probes on `--listen-metrics-urls` until the member has opened its data directory.
+/// Answers probes and `urdctl doctor` until the member has opened its data directory.
 pub struct Starting {
     pub reason: NotReady,
+    /// It has no data, and needs the other members to bootstrap a cluster or to join one.
+    pub awaits_peers: Cell<bool>,
 }
 
 /// Why a starting member is not ready.
@@ -61,16 +64,17 @@ impl Service for Starting {
         _: &Rc<ClientInfo>,
         request: Request<Bytes>,
     ) -> Response<Body> {
-        respond(&request, self.reason).map(Body::Whole)
+        respond(&request, self.reason, self.awaits_peers.get()).map(Body::Whole)
     }
 }
 
-fn respond(request: &Request<Bytes>, reason: NotReady) -> Response<Bytes> {
+fn respond(request: &Request<Bytes>, reason: NotReady, awaits_peers: bool) -> Response<Bytes> {
     let mut parameters = request.uri().query().unwrap_or_default().split('&');
     match request.uri().path() {
         diagnosis::PATH => {
             let findings = vec![match reason {
                 NotReady::Repairing => repair("The member"),
+                _ if awaits_peers => first_startup(),
                 NotReady::Other(text) => startup("The member", text),
             }];
             json(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use urd_member::serving::ServingState;
-use urd_net::{ClientGate, accept};
+use urd_net::{ClientGate, WaitingConnection, accept};
 use urd_runtime::{self as runtime, Task};
 use urd_shard::MemberShared;
 use urd_shard::mesh::ToShard;
@@ -25,6 +25,7 @@ impl Accepting {
     /// Passes `metrics_listeners` to the probe shard. Client connections are held until
     /// [`Accepting::follow`] admits them.
     pub fn start(
+        waiting_clients: Vec<WaitingConnection>,
         client_listeners: Vec<Listening>,
         metrics_listeners: Vec<Listening>,
         shard_channels: &Rc<[Port]>,
@@ -43,6 +44,9 @@ impl Accepting {
         }
         let gate = ClientGate::Holding;
         post_to_all(shard_channels, || ToShard::Gate(gate));
+        for connection in waiting_clients {
+            hand_to_shard(connection, shard_channels, shared);
+        }
         Self {
             accept_tasks: spawn_accept_tasks(client_listeners, shard_channels, shared),
             gate,
@@ -81,11 +85,14 @@ fn spawn_accept_tasks(
         let shard_channels = Rc::clone(shard_channels);
         let shared = Arc::clone(shared);
         runtime::spawn_local(accept(bound.listen(), options.scope, move |accepted| {
-            let port = shard_channels
-                .get(shared.shards.placement.place())
-                .expect("invariant: every shard has a port");
-            port.post(ToShard::Connection(accepted, options.clone()));
+            hand_to_shard((accepted, options.clone()), &shard_channels, &shared);
         }))
     });
     accept_tasks.collect()
+}
+
+fn hand_to_shard((accepted, options): WaitingConnection, ports: &[Port], shared: &MemberShared) {
+    let port =
+        ports.get(shared.shards.placement.place()).expect("invariant: every shard has a port");
+    port.post(ToShard::Connection(accepted, options));
 }

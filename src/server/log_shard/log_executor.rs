@@ -113,10 +113,11 @@ impl LogExecutor {
         let member = Member::new(world, self.member_settings(), driver, disk, defragmentations)?;
         // Stop the thread that answered health probes during startup. A shard takes over its
         // listeners.
-        drop(self.prepared.early_probes);
+        let waiting_clients = self.prepared.early_probes.finish();
         // As in etcd, serve metrics and health probes at once. Clients wait until the member has
         // caught up.
         let mut accepting = Accepting::start(
+            waiting_clients,
             self.prepared.listeners.clients,
             self.prepared.metrics_listeners,
             &shard_ports,
@@ -164,6 +165,7 @@ impl LogExecutor {
             state_dir: self.prepared.config.state_dir(),
             has_passed_initial_check: Rc::default(),
             last_published: Cell::default(),
+            known_alarms: RefCell::default(),
             log_window: urd_base::io_scheduler::LogWindow::new(std::time::Instant::now()).into(),
             urgency: Cell::default(),
             known_learners: RefCell::new(world::learner_ids(driver.members())),

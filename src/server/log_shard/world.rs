@@ -27,6 +27,7 @@ use urd_member::{
     ShardResponse, Ticket, World,
 };
 use urd_peer::PeerTransport;
+use urd_proto::etcdserverpb::{AlarmMember, AlarmType};
 use urd_rpc::slow::SlowCallDetails;
 use urd_runtime as runtime;
 use urd_shard::MemberShared;
@@ -58,6 +59,7 @@ pub struct ServerWorld {
     /// Whether the initial corruption check has passed, or is skipped.
     pub has_passed_initial_check: Rc<Cell<bool>>,
     pub last_published: Cell<LastPublished>,
+    pub known_alarms: RefCell<Vec<AlarmMember>>,
     pub log_window: RefCell<LogWindow>,
     pub urgency: Cell<Option<io_scheduler::EngineUrgency>>,
     /// The learners as of the last membership change, to count promotions.
@@ -203,6 +205,8 @@ impl World for ServerWorld {
             }
             log_leader(&published, shared.identity.member);
         }
+        let previous_alarms = self.known_alarms.replace(view.alarms(AlarmType::None));
+        log_alarm_changes(&previous_alarms, &self.known_alarms.borrow());
         if current.recorded != previous.recorded {
             self.roster.adopt_ids(view.members().recorded());
         }
@@ -413,5 +417,14 @@ fn log_leader(published: &Published, own_id: MemberId) {
         Some(leader) if leader == own_id => tracing::info!(term, "this member leads"),
         Some(leader) => tracing::info!(%leader, term, "a member leads"),
         None => tracing::warn!(term, "there is no leader"),
+    }
+}
+
+fn log_alarm_changes(before: &[AlarmMember], after: &[AlarmMember]) {
+    for (alarms, others, change) in [(after, before, "raised"), (before, after, "disarmed")] {
+        for alarm in alarms.iter().filter(|it| !others.contains(it)) {
+            let from = MemberId(alarm.member_id);
+            tracing::warn!(alarm = alarm.alarm().as_str_name(), %from, "alarm {change}");
+        }
     }
 }

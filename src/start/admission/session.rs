@@ -38,7 +38,7 @@ use super::{disk_file, wire};
 use crate::context::StartContext;
 use crate::data_dir::DataDirError;
 use crate::error::RunError;
-use crate::listeners::listen::{self, Listeners, Listening};
+use crate::listeners::listen::{self, Listening};
 use crate::listeners::peer_port;
 use crate::member_list::MemberList;
 use crate::resolver::CachingResolver;
@@ -116,11 +116,10 @@ pub fn run(
     }
     let listeners = if must_respond { open_peer_listeners(config, start)? } else { Vec::new() };
     tracing::info!("asking the other members for the member list");
-    start.run_on_executor(
-        "urd-admission",
-        move || session.run(newcomer, listeners),
-        || manager.starting(STATUS),
-    )
+    let session = move || session.run(newcomer, listeners);
+    start.early_probes.awaiting_peers(|| {
+        start.run_on_executor("urd-admission", session, || manager.starting(STATUS))
+    })
 }
 
 /// Opens the client listeners too, so that a member that cannot listen fails before it helps to
@@ -130,14 +129,7 @@ fn open_peer_listeners(
     config: &Config,
     start: StartContext<'_>,
 ) -> Result<Vec<Listening>, RunError> {
-    let listeners = match start.listeners.get() {
-        Some(listeners) => listeners,
-        None => {
-            let opened = Listeners::open(config, start.certificates, start.stop)?;
-            start.listeners.get_or_init(|| opened)
-        }
-    };
-    let copies = listen::duplicate(&listeners.peers);
+    let copies = listen::duplicate(&start.open_listeners(config)?.peers);
     Ok(copies
         .map_err(|error| SystemError::Executor { what: format!("serve the peers: {error}") })?)
 }

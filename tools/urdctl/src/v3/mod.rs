@@ -153,14 +153,17 @@ pub(crate) fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
     if let Some(word) = arguments.get_mut(1).filter(|word| *word == "h") {
         *word = "help".into();
     }
+    // For `doctor`, the usual exit codes would claim that the cluster is degraded or down.
+    let is_doctor = arguments.get(1).is_some_and(|word| word == "doctor");
+    let misuse = |failure| if is_doctor { doctor::unknown_health(failure) } else { failure };
     let matches = match command.clone().try_get_matches_from(arguments) {
         Ok(matches) => matches,
-        Err(error) => return options::help_or_failure(&error, 1),
+        Err(error) => return options::help_or_failure(&error, 1).map_err(misuse),
     };
-    options::check_environment(&command, &matches, &variables)?;
+    options::check_environment(&command, &matches, &variables).map_err(misuse)?;
     let cli = match Cli::from_arg_matches(&matches) {
         Ok(cli) => cli,
-        Err(error) => return options::help_or_failure(&error, 1),
+        Err(error) => return options::help_or_failure(&error, 1).map_err(misuse),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::error(format!("cannot start: {error}")))?;
@@ -190,7 +193,7 @@ async fn dispatch(global: &Global, command: Commands) -> Result<(), Failure> {
         Commands::Alarm(command) => alarm::run(global, command).await,
         Commands::Doctor(args) => doctor::run(global, args).await,
         Commands::Du(args) => du::run(global, args).await,
-        Commands::Top(args) => top::run(global, args).await,
+        Commands::Top(args) => top::run(global, args).await.map_err(advise_root),
         Commands::Scrub(args) => scrub::run(global, args).await,
         Commands::Progress(_) => progress::run(global).await,
         Commands::Defrag(args) => defrag::run(global, args).await,
@@ -200,8 +203,11 @@ async fn dispatch(global: &Global, command: Commands) -> Result<(), Failure> {
         Commands::Snapshot(command) => snapshot::run(global, command).await,
         Commands::Downgrade(command) => downgrade::run(global, command).await,
         Commands::MakeMirror(args) => make_mirror::run(global, args).await,
-        Commands::Migrate(command) => migrate::run(global, command).await,
-        Commands::Takeover(args) => takeover::run(global, args).await,
+        Commands::Migrate(command) => migrate::run(global, command).await.map_err(|failure| {
+            advise_root(failure)
+                .advise_on("unknown service", "point --endpoints at the Urd cluster, not at etcd")
+        }),
+        Commands::Takeover(args) => takeover::run(global, args).await.map_err(advise_root),
         Commands::Lock(args) => lock::run(global, args).await,
         Commands::Elect(args) => elect::run(global, args).await,
         Commands::Auth(command) => auth::run(global, command).await,
@@ -212,6 +218,13 @@ async fn dispatch(global: &Global, command: Commands) -> Result<(), Failure> {
         Commands::Options => print_options(),
         Commands::Version => print_version(),
     }
+}
+
+fn advise_root(failure: Failure) -> Failure {
+    const ADVICE: &str = "this command needs a user with the root role (--user)";
+    failure
+        .advise_on("etcdserver: permission denied", ADVICE)
+        .advise_on("etcdserver: user name is empty", ADVICE)
 }
 
 fn print_options() -> Result<(), Failure> {

@@ -39,9 +39,14 @@ pub(crate) struct DoctorArgs {
     ignore: Vec<String>,
 }
 
+/// For a failure that says nothing about the cluster.
+pub(crate) fn unknown_health(failure: Failure) -> Failure {
+    failure.set_exit_code(Health::Unknown as u8)
+}
+
 pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<(), Failure> {
-    let is_json = global.wants_json()?;
-    let client = &Client::new(global).map_err(|it| it.set_exit_code(Health::Unknown as u8))?;
+    let is_json = global.wants_json().map_err(unknown_health)?;
+    let client = &Client::new(global).map_err(unknown_health)?;
     let inquiry =
         Inquiry { client, timeout: global.short_timeout(), wants_bundle: args.bundle.is_some() };
     let Answer { endpoint, mut diagnosis, document } = inquiry.run().await;
