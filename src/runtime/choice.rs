@@ -41,7 +41,7 @@ impl Display for Io {
 #[derive(Debug, Error)]
 pub enum NoRing {
     #[error(
-        "io_uring is disabled on this machine: set the sysctl kernel.io_uring_disabled to 0 (it \
+        "io_uring is switched off on this machine: set the sysctl kernel.io_uring_disabled to 0 (it \
          is {0})"
     )]
     SwitchedOff(u8),

@@ -523,7 +523,7 @@ async fn check_lag<N: Tasks>(node: &N, revision: Revision) -> Result<String, Str
             "{missing_revisions} revisions of etcd are missing here after {LAG_TIMEOUT:?}"
         ));
     }
-    Ok(format!("revision {revision} was replicated after {:?}", begun.elapsed()))
+    Ok(format!("revision {revision} was here after {:?}", begun.elapsed()))
 }
 
 #[cfg(test)]
