@@ -331,7 +331,7 @@ impl Policy for ServerPolicy {
     }
 
     fn report_leaving(&self, link: &TargetLink, reason: &str) {
-        tracing::warn!(endpoint = %link.target.url, reason, "switching to another endpoint of etcd");
+        tracing::warn!(endpoint = %link.target.url, reason, "switching to another etcd endpoint");
     }
 }
 

@@ -43,6 +43,6 @@ fn learn_endpoints(endpoints: &Endpoints, list: &MemberListResponse) {
     if let Some(all_urls) =
         endpoints.policy.set_learned_endpoints(urls.filter_map(|url| Url::parse(url).ok()))
     {
-        tracing::info!(endpoints = ?all_urls, "the endpoints have changed with the members");
+        tracing::info!(endpoints = ?all_urls, "updated the endpoints after a membership change");
     }
 }

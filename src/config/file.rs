@@ -154,7 +154,10 @@ impl Reader<'_> {
         for (index, entry) in entries.into_iter().enumerate() {
             let key = format!("{prefix}{}", keys[index]);
             if keys[index + 1..].contains(&keys[index]) {
-                self.warn(entry.line, format!("{key} is set again below, and the last one counts"));
+                self.warn(
+                    entry.line,
+                    format!("{key} is set again below, and the last value is used"),
+                );
                 continue;
             }
             let flag_name = match KEYS_TO_FLAGS.iter().find(|(known_key, _)| *known_key == key) {

@@ -58,7 +58,7 @@ pub(super) fn help() -> String {
     );
     append_section(
         &mut text,
-        "Flags of etcd that have no effect here, except for a warning",
+        "etcd flags that have no effect here, except for a warning",
         |support| match support {
             Support::NoEffect { why } => Some(why),
             _ => None,

@@ -22,7 +22,7 @@ impl LoginFlagNames {
             return Ok(());
         }
         invalid(format!(
-            "--{} would show the password in the list of processes: set the variable {}, or put the password in a file and set \
+            "--{} would show the password in the process list: set the variable {}, or put the password in a file and set \
              --{}",
             self.password,
             names::known(self.password).variable_name(),

@@ -102,7 +102,7 @@ mod tests {
     fn errors_say_what_is_wrong() {
         let from = "--migrate-from=http://a:2379";
         let error = |flags: &[&str]| read(flags, &[]).unwrap_err();
-        assert!(error(&[from, "--migrate-from-password=x"]).contains("in the list of processes"));
+        assert!(error(&[from, "--migrate-from-password=x"]).contains("in the process list"));
         assert!(error(&[from, "--migrate-from-user=x"]).contains("needs a password"));
         assert!(error(&[from, "--migrate-from-password-file=x"]).contains("but no user"));
         assert!(error(&[from, "--migrate-from-cert=x"]).contains("must both be present"));

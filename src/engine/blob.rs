@@ -234,7 +234,7 @@ impl Blob {
         if self.is_page_intact(page_offset) {
             return Ok(());
         }
-        Err(self.damage(page_offset, "the checksum of the page is wrong"))
+        Err(self.damage(page_offset, "the page checksum does not match"))
     }
 
     fn is_page_intact(&self, page_offset: usize) -> bool {

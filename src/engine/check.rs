@@ -125,7 +125,7 @@ fn check_key_chains<'a>(
         let agrees_with_older = entry.was_live == older.is_some_and(|older| older.is_live);
         if !agrees_with_older || !accepts(entry, newer_id, older) {
             let key = entry.key[..entry.key.len().min(100)].escape_ascii();
-            return Err(mismatch(&format!("the entries of \"{key}\" do not follow each other")));
+            return Err(mismatch(&format!("the entries of \"{key}\" are not consecutive")));
         }
         newer_id = older.is_some().then_some(entry.id);
     }

@@ -95,5 +95,5 @@ pub(crate) fn verify_file(
     let equal_bytes =
         expected.iter().zip(&unprocessed).take_while(|(one, other)| one == other).count();
     let page = (equal_bytes - tail_bytes) / PAGE_CHECKSUM_BYTES;
-    Err(damage(body_bytes.min(page * PAGE_BYTES), "the checksum of the page is wrong"))
+    Err(damage(body_bytes.min(page * PAGE_BYTES), "the page checksum does not match"))
 }

@@ -146,7 +146,7 @@ impl Health {
             self.memory_full_since.is_some_and(|since| now >= since + settings.election_timeout);
         if self.is_out_of_memory && !was_out_of_memory {
             tracing::error!(
-                "the changes in memory have reached their limit, and no checkpoint completes: this member takes no writes; check \
+                "the changes in memory have reached their limit, and no checkpoint completes: this member rejects writes; check \
                  the disk of its data directory"
             );
         } else if was_out_of_memory && !self.is_out_of_memory {

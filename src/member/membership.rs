@@ -91,7 +91,9 @@ impl Membership {
     /// Records that this member has applied its own removal.
     pub(super) fn mark_removed(&mut self) {
         if !std::mem::replace(&mut self.is_removed, true) {
-            tracing::warn!("this member was removed from the cluster: stopping when others know");
+            tracing::warn!(
+                "this member was removed from the cluster: stopping once the other members know"
+            );
         }
     }
 

@@ -114,7 +114,7 @@ impl QuotaWatch {
                 tracing::warn!(
                     quota = quota.bytes,
                     in_use,
-                    "{WARNING_PERCENT} % of the space quota are used: delete keys and compact, or raise --quota-backend-bytes"
+                    "{WARNING_PERCENT} % of the space quota is used: delete keys and compact, or raise --quota-backend-bytes"
                 );
             }
         }

@@ -137,7 +137,7 @@ pub async fn check_host(
     let checking = lookup::check_host(certified_hosts, address.ip());
     let shortcut = after(until_any_name_leads_to(&certified_hosts.dns, address.ip()), Ok(()));
     Box::pin(or(checking, shortcut)).await.map_err(|cause| {
-        format!("{cause}: issue one with this address, or set --{skip_flag} where it connects to")
+        format!("{cause}: issue one with this address, or set --{skip_flag} on the server that it connects to")
     })
 }
 

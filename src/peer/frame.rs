@@ -213,16 +213,16 @@ impl Welcome {
 
 pub(super) fn decode_identity(body: &[u8]) -> Result<HandshakeIdentity, MalformedFrame> {
     HandshakeIdentity::decode(body)
-        .ok_or(MalformedFrame::Body("a card that is cut short or invalid"))
+        .ok_or(MalformedFrame::Body("a card that is truncated or invalid"))
 }
 
 pub(super) fn decode_process(mut body: &[u8]) -> Result<ProcessId, MalformedFrame> {
     let id = body.try_get_u64_le().map(ProcessId);
-    id.map_err(|_| MalformedFrame::Body("a process id that is cut short"))
+    id.map_err(|_| MalformedFrame::Body("a process id that is truncated"))
 }
 
 pub(super) fn decode_condition(body: &[u8]) -> Result<Condition, MalformedFrame> {
-    Condition::decode(body).ok_or(MalformedFrame::Body("a condition that is cut short"))
+    Condition::decode(body).ok_or(MalformedFrame::Body("a condition that is truncated"))
 }
 
 pub(super) fn encode_refusal(reason: RefusalReason, text: &str) -> Vec<u8> {

@@ -169,7 +169,7 @@ impl RemotePeer {
                 // entrypoint scripts search for it.
                 let error =
                     (refusal.reason == RefusalReason::Cluster).then_some("cluster ID mismatch");
-                tracing::warn!(member = %self.id, error, "a member refuses connections of this one: {end}");
+                tracing::warn!(member = %self.id, error, "a member is refusing connections from this member: {end}");
             }
             ConnectionEnd::NoUpgrade { .. } => {
                 tracing::warn!(member = %self.id, "no connection to a member: {end}");

@@ -207,7 +207,7 @@ struct TlsOptions {
 
 /// Limits of clients' connections.
 #[derive(Args)]
-#[command(next_help_heading = "Connections of clients")]
+#[command(next_help_heading = "Client connections")]
 struct ConnectionOptions {
     /// Minimum interval between client pings. Clients that ping more often are disconnected.
     #[arg(long, value_name = "DURATION", value_parser = values::duration, default_value = "5s")]
@@ -225,7 +225,7 @@ struct ConnectionOptions {
 
 /// Flags of etcd that have no effect.
 #[derive(Args)]
-#[command(next_help_heading = "Flags of etcd that have no effect (the proxy logs a warning)")]
+#[command(next_help_heading = "etcd flags that have no effect (the proxy logs a warning)")]
 pub(super) struct IgnoredOptions {
     /// Ignored: the proxy pings the cluster after 6 s of silence.
     #[arg(long, value_name = "DURATION")]

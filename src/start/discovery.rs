@@ -84,7 +84,9 @@ pub fn await_members(
                 RunError::NothingToJoin { reasons } => reasons.clone(),
                 error => error.to_string(),
             };
-            tracing::warn!("this member has no data yet, and waits for another one: {reason}");
+            tracing::warn!(
+                "this member has no data yet, and is waiting for another member: {reason}"
+            );
         }
         stop.sleep(RETRY_INTERVAL)?;
         // This is `request_members` without its log line.

@@ -128,7 +128,7 @@ pub enum RunError {
     #[error("cannot repair this member's files: {0}")]
     Repair(String),
     #[error(
-        "the data directory was removed while this member ran: put it back or restore a backup. In a cluster, replace the \
+        "the data directory was removed while this member was running: put it back or restore a backup. In a cluster, replace the \
          member or use --auto-rejoin"
     )]
     Wiped,

@@ -39,9 +39,11 @@ enum Difference {
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Token => f.write_str("--initial-cluster-token is not that of its first start"),
+            Self::Token => {
+                f.write_str("--initial-cluster-token differs from the one used at bootstrap")
+            }
             Self::Members { given, first } => {
-                write!(f, "--initial-cluster is {given}, and was {first} at its first start")
+                write!(f, "--initial-cluster is {given}, and was {first} at bootstrap")
             }
         }
     }
@@ -77,7 +79,7 @@ impl FirstFlags {
                 && !are_equivalent(&peer_urls(own_member), &self.advertised_peer_urls)
             {
                 warnings.push(format!(
-                    "--initial-advertise-peer-urls is {flag_urls}, and counts for a first start only: the other members reach \
+                    "--initial-advertise-peer-urls is {flag_urls}, and only applies at bootstrap: the other members reach \
                      this one at {stored_urls}, until `etcdctl member update {:x} --peer-urls={flag_urls}`",
                     own_member.id
                 ));
@@ -96,7 +98,7 @@ impl FirstFlags {
             // Do not warn if `--initial-cluster` was updated to list the current members.
             && (*difference == Difference::Token || !are_equivalent(&all_peer_urls, &self.initial_cluster_urls))
         {
-            warnings.push(format!("{difference}: it counts for a first start only"));
+            warnings.push(format!("{difference}: it only applies at bootstrap"));
         }
         warnings
     }
@@ -178,7 +180,7 @@ mod tests {
         let text = differs(&format!("--name a {URLS} b=http://b:2,a=http://a:1")).unwrap();
         assert_eq!(
             text.to_string(),
-            "--initial-cluster is a=http://a:1,b=http://b:2, and was a=http://a:1,b=http://b:1 at its first start"
+            "--initial-cluster is a=http://a:1,b=http://b:2, and was a=http://a:1,b=http://b:1 at bootstrap"
         );
         let token = format!("--initial-cluster-token x {URLS} a=http://a:1,b=http://b:1");
         assert_eq!(differs(&token), Some(Difference::Token));
@@ -205,7 +207,9 @@ mod tests {
         assert_eq!(warnings(&format!("{moved} a=http://a:2,b=http://b:1")), [""; 0]);
         assert_eq!(warnings("--name a"), [""; 0]);
         let token = format!("--name a --initial-cluster-token x {URLS} a=http://a:1");
-        assert!(warnings(&token).iter().any(|text| text.starts_with("--initial-cluster-token is")));
+        assert!(
+            warnings(&token).iter().any(|text| text.starts_with("--initial-cluster-token differs"))
+        );
 
         let old = warnings(&format!("--name x {URLS} x=http://a:1"));
         let [urls, name, cluster] = &old[..] else { panic!("{old:?}") };
@@ -213,6 +217,6 @@ mod tests {
             urls.contains("at http://a:2, until `etcdctl member update 7 --peer-urls=http://a:1`")
         );
         assert!(name.starts_with("--name is x, and was a"), "{name}");
-        assert!(cluster.ends_with("counts for a first start only"), "{cluster}");
+        assert!(cluster.ends_with("only applies at bootstrap"), "{cluster}");
     }
 }

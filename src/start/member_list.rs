@@ -67,7 +67,7 @@ impl MemberList {
         let mut ids = HashSet::new();
         for member in &list.members {
             if member.id == 0 || !ids.insert(member.id) {
-                return malformed(format!("id {:x} is invalid, or there twice", member.id));
+                return malformed(format!("id {:x} is invalid, or duplicated", member.id));
             }
             if let Err(reason) = url::peer_urls(&member.peer_urls) {
                 return malformed(format!("member {:x}: {reason}", member.id));

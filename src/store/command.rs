@@ -633,7 +633,7 @@ enum Record {
 pub enum DecodeError {
     #[error("entry has format {found}, this binary reads format {FORMAT_VERSION}: {NEWER}")]
     Version { found: u8 },
-    #[error("request at byte {at} of the entry is cut short: {missing} bytes are missing")]
+    #[error("request at byte {at} of the entry is truncated: {missing} bytes are missing")]
     Truncated { at: usize, missing: usize },
     #[error(
         "request at byte {at} of the entry is of kind {found}, which this binary does not know: {NEWER}"

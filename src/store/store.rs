@@ -74,7 +74,7 @@ impl Store {
         engine.verify_small_tables()?;
         let mut meta = match engine.get(META_KEY)? {
             Some(record) => StoreMeta::decode(record)
-                .ok_or_else(|| StoreFault::new("the store's numbers are not readable"))?,
+                .ok_or_else(|| StoreFault::new("the store's metadata is not readable"))?,
             None if engine.statistics().records == 0 => return Ok(Self::with_empty_engine(engine)),
             None => return Err(StoreFault::new("the store has records but no metadata")),
         };

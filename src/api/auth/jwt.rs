@@ -137,13 +137,13 @@ impl Jwt {
 
     /// Returns the token's claims, or the reason why it is invalid.
     pub fn verify(&self, token: &[u8], now: u64) -> Result<Claims, &'static str> {
-        let text = std::str::from_utf8(token).map_err(|_| "it is not a text")?;
+        let text = std::str::from_utf8(token).map_err(|_| "it is not text")?;
         let (signed_part, signature) =
             text.rsplit_once('.').ok_or("it does not have three parts")?;
         let (header, claims) = signed_part.split_once('.').ok_or("it does not have three parts")?;
-        let header = decode_json_part(header).ok_or("its head cannot be read")?;
+        let header = decode_json_part(header).ok_or("its header cannot be read")?;
         if header["alg"] != self.algorithm.name() {
-            return Err("another algorithm signed it");
+            return Err("it is signed with a different algorithm");
         }
         let claims = decode_json_part(claims).ok_or("its claims cannot be read")?;
         let expires_at = claims

@@ -77,8 +77,9 @@ fn certificate_error_text(cause: &CertificateError) -> String {
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
             let hosts = match presented.as_slice() {
-                [] => "it has no subject alternative names, and its common name does not count"
-                    .to_owned(),
+                [] => {
+                    "it has no subject alternative names, and its common name is ignored".to_owned()
+                }
                 hosts => format!("it is for {}", hosts.join(", ")),
             };
             format!("the certificate is not valid for name {:?}: {hosts}", expected.to_str())
@@ -121,7 +122,7 @@ fn incompatibility_text(cause: &PeerIncompatible) -> String {
             "there is no TLS version in common".to_owned()
         }
         PeerIncompatible::NoKxGroupsInCommon => {
-            "there is no curve for the key exchange in common".to_owned()
+            "there is no key exchange curve in common".to_owned()
         }
         other => format!("the other side is incompatible: {}", variant_as_words(other)),
     }

@@ -181,9 +181,9 @@ fn the_last_of_equal_keys_counts() {
     assert_eq!(
         texts,
         [
-            "line 1: name is set again below, and the last one counts",
-            "line 2: peer-transport-security.cert-file is set again below, and the last one counts",
-            "line 3: max-learners is set again below, and the last one counts",
+            "line 1: name is set again below, and the last value is used",
+            "line 2: peer-transport-security.cert-file is set again below, and the last value is used",
+            "line 3: max-learners is set again below, and the last value is used",
         ]
     );
 

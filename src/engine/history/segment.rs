@@ -210,7 +210,7 @@ impl<'a> Records<'a> {
         let range = self.byte_range(index)?;
         let record = self.data.get(range.clone()).unwrap_or_default();
         let change = HistoryChange::decode(id, record).map(|change| (change, record));
-        change.ok_or_else(|| self.damage(range.start, "the checksum of the record is wrong"))
+        change.ok_or_else(|| self.damage(range.start, "the record checksum does not match"))
     }
 
     /// Like `read`, but with read-ahead.

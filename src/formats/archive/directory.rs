@@ -71,7 +71,7 @@ impl ArchiveDirectory {
                 )
             }
         };
-        make_directory(path).map_err(unusable("make the archive directory"))?;
+        make_directory(path).map_err(unusable("create the archive directory"))?;
         let former_owner =
             read_owner(path).map_err(|error| OpenArchiveError::Unusable(error, path.to_owned()))?;
         let lock = path.join(LOCK_FILE);

@@ -69,7 +69,7 @@ impl ArchiveFileError {
     pub(super) fn reading(file: &Path, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
-                Self::damaged(file, format!("it is cut short or changed ({source})"))
+                Self::damaged(file, format!("it is truncated or modified ({source})"))
             }
             _ => Self::io("read", file)(source),
         }
@@ -152,7 +152,10 @@ pub(super) fn decode_head(
     path: &Path,
 ) -> Result<ArchiveOwner, ArchiveFileError> {
     if !head.starts_with(&MAGIC) {
-        return Err(ArchiveFileError::damaged(path, "it does not begin as a file of an archive"));
+        return Err(ArchiveFileError::damaged(
+            path,
+            "it does not start with an archive file header",
+        ));
     }
     let format = u32_at(head, 8);
     if format > FORMAT {

@@ -43,7 +43,7 @@ impl ArchiveReader {
     /// Counts the next `bytes` bytes as read. Fails if the file does not have them.
     fn count_as_read(&mut self, bytes: u64) -> Result<(), ArchiveFileError> {
         self.unread_bytes =
-            self.unread_bytes.checked_sub(bytes).ok_or_else(|| self.damaged("it is cut short"))?;
+            self.unread_bytes.checked_sub(bytes).ok_or_else(|| self.damaged("it is truncated"))?;
         Ok(())
     }
 

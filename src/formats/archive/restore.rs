@@ -35,7 +35,7 @@ pub enum RestoreError {
     Store(#[from] StoreFault),
     /// The requested state is incomplete, because a migration was still copying the data.
     #[error(
-        "at {0} the cluster was copying the data of an etcd, and did not have all of them: choose a later revision or time"
+        "at {0} the cluster was copying data from etcd, and the copy was incomplete: choose a later revision or time"
     )]
     Migrating(UtcTime),
 }
@@ -204,7 +204,7 @@ impl<D: Disk> Restored<D> {
         let (source, owner) = archive.open_reader(log)?;
         let reader = LogReader::new(source, log)?;
         if owner != self.owner {
-            return Err(reader.source.damaged("it belongs to another member than the base"));
+            return Err(reader.source.damaged("it belongs to a different member than the base"));
         }
         Ok(reader)
     }
@@ -223,7 +223,7 @@ impl<D: Disk> Restored<D> {
         let damaged = |what: String| RestoreError::File(file.damaged(what));
         if index != self.store.applied().next() || *term < self.store.term() {
             return Err(damaged(format!(
-                "entry {index} of term {term} does not follow the one before"
+                "entry {index} of term {term} does not follow the previous entry"
             )));
         }
         let batch = Batch::decode(batch.clone())

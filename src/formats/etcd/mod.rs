@@ -50,9 +50,9 @@ pub enum EtcdFileError {
     )]
     InUse,
     /// The file is not a bbolt database of etcd, or its beginning is missing.
-    #[error("not a database of etcd: {0}")]
+    #[error("not an etcd database: {0}")]
     NotEtcd(String),
-    #[error("cut short: {found} bytes, but its database has {expected}")]
+    #[error("truncated: {found} bytes, but its database has {expected}")]
     CutShort { found: u64, expected: u64 },
     #[error("damaged: page {page}: {reason}")]
     Page { page: u64, reason: String },
@@ -68,7 +68,7 @@ pub enum EtcdFileError {
     #[error("the revision would be beyond {0}, the highest that a restored store may have")]
     BumpTooFar(u64),
     #[error(
-        "no hash at the end of the file: cut short, or no snapshot. A database that was copied from a stopped member's data \
+        "no hash at the end of the file: it is truncated, or not a snapshot. A database that was copied from a stopped member's data \
          directory never has one: read it with urdutl's --skip-hash-check"
     )]
     NoHash,

@@ -68,7 +68,7 @@ pub struct EtcdRaftSnapshot {
 impl EtcdRaftSnapshot {
     /// Decodes a `.snap` file, and verifies its CRC.
     pub fn decode(file: Bytes) -> Result<Self, &'static str> {
-        let file = SnapFile::decode(file).map_err(|_| "not a protobuf message, or cut short")?;
+        let file = SnapFile::decode(file).map_err(|_| "not a protobuf message, or truncated")?;
         if file.message.is_empty() {
             return Err("it is empty");
         }

@@ -51,7 +51,7 @@ pub enum Fatal {
          again"
     )]
     Diverged { leader: MemberId, index: u64, committed: u64 },
-    #[error("unexpected error of raft-rs: {0}; this is a bug, please report it")]
+    #[error("unexpected error from raft-rs: {0}; this is a bug, please report it")]
     Raft(#[from] raft::Error),
 }
 

@@ -414,8 +414,8 @@ pub fn learner_ids(members: &Members) -> Vec<MemberId> {
 fn log_leader(published: &Published, own_id: MemberId) {
     let term = published.term.0;
     match published.leader {
-        Some(leader) if leader == own_id => tracing::info!(term, "this member leads"),
-        Some(leader) => tracing::info!(%leader, term, "a member leads"),
+        Some(leader) if leader == own_id => tracing::info!(term, "this member is the leader"),
+        Some(leader) => tracing::info!(%leader, term, "another member is the leader"),
         None => tracing::warn!(term, "there is no leader"),
     }
 }

@@ -99,7 +99,7 @@ fn warn_of_held_leases(migration: &Migration, view: &View) -> Checked<()> {
     } else if leases > 0 {
         tracing::warn!(
             leases,
-            "leases from etcd do not expire while this member leads, because it lacks --migrate-from: stop etcd, and run \
+            "leases from etcd do not expire while this member is the leader, because it lacks --migrate-from: stop etcd, and run \
              `urdctl migrate release`"
         );
     }

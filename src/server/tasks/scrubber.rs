@@ -349,7 +349,7 @@ fn verify_file(
         // Only `ENOENT` and `EIO` show damage. Skip a file that fails to open for another reason,
         // such as a lack of descriptors.
         Err(error) => {
-            tracing::warn!(%error, "the scrub skips {name}");
+            tracing::warn!(%error, "the scrub is skipping {name}");
             Ok(0)
         }
     }

@@ -85,7 +85,7 @@ impl Restarter {
             // pipe's writing end.
             reader.read_exact(&mut request).ok();
             if request == [RestartRequest::BusError as u8] {
-                let reason = "a mapped file was cut short, or the disk cannot read it";
+                let reason = "a mapped file was truncated, or the disk cannot read it";
                 thread_restarter.record_damage(RepairCause::Damaged, reason);
             }
             thread_restarter.exec_again();

@@ -14,7 +14,7 @@ const MEGABYTE: u64 = 1_000_000;
 #[derive(Debug, Error)]
 pub enum TakeoverError {
     #[error(
-        "an etcd still runs on the data directory {0}: stop it, and start again. Nothing was changed"
+        "etcd is still running on the data directory {0}: stop it, and start again. Nothing was changed"
     )]
     EtcdRuns(PathBuf),
     #[error(
@@ -41,11 +41,11 @@ pub enum TakeoverError {
     )]
     NoOwner(PathBuf),
     #[error(
-        "cannot take over the data of etcd, which are unchanged: {0}. If files are damaged or lost, move the data directory and \
+        "cannot take over the data of etcd, which is unchanged: {0}. If files are damaged or lost, move the data directory and \
          any --wal-dir away, and then restore a snapshot or replace the member"
     )]
     Read(Box<ImportError>),
-    #[error("cannot take over the data of etcd, which are unchanged: {0}")]
+    #[error("cannot take over the data of etcd, which is unchanged: {0}")]
     Write(Box<NewMemberError>),
 }
 

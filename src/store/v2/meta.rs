@@ -141,9 +141,8 @@ impl V2Meta {
     pub(crate) fn open(reader: &EngineReader) -> Result<Self, StoreFault> {
         match reader.get(V2_NUMBERS_KEY)? {
             None => Ok(Self::default()),
-            Some(record) => {
-                Self::decode(record).ok_or_else(|| StoreFault::new("v2's numbers are not readable"))
-            }
+            Some(record) => Self::decode(record)
+                .ok_or_else(|| StoreFault::new("the v2 metadata is not readable")),
         }
     }
 

@@ -49,7 +49,7 @@ static FILTER_HANDLE: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::ne
 pub enum LogError {
     #[error("open the log file {}: {error}{}", path.display(), ownership::explain(path, error))]
     Open { path: PathBuf, error: io::Error },
-    #[error("start the thread of the log: {0}")]
+    #[error("start the logging thread: {0}")]
     Thread(io::Error),
     #[error("the log is already set up")]
     Twice,

@@ -141,7 +141,7 @@ pub(crate) fn explain(error: &(dyn std::error::Error + 'static)) -> Option<Strin
     };
     Some(match &failure.0 {
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            "the server's certificate is from a CA that is not trusted; --cacert names the file of one that is".into()
+            "the server's certificate is from a CA that is not trusted; pass the CA's certificate with --cacert".into()
         }
         rustls::Error::InvalidCertificate(_) => {
             format!("the server's certificate is not accepted: {failure}")

@@ -110,7 +110,7 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut impl Write) -> Result<()
 /// Refuses a time in the future, and warns of one after the end of the archive.
 fn check_time(archive: &ArchiveSource, time: UtcTime) -> Result<UtcTime, Failure> {
     if time > UtcTime::now() {
-        return Err(Failure::Unusable(format!("--to-time {time} lies in the future")));
+        return Err(Failure::Unusable(format!("--to-time {time} is in the future")));
     }
     if let Some(end) = archive.newest_span().map(|span| span.end().time)
         && end < time

@@ -92,7 +92,7 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
             out.flush()?;
             let end_revision = previous_span.end().revision;
             complain(&format!(
-                "warning: the archive breaks off at revision {end_revision}, and begins again after revision {begin_revision}"
+                "warning: the archive has a gap: it stops at revision {end_revision}, and resumes after revision {begin_revision}"
             ));
         }
         let directory = tempfile::tempdir_in(&scratch).map_err(scratch_failure)?;

@@ -29,7 +29,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         let database = args.data_dir.join(MEMBER).join("snap/db");
         Database::open(&database).map_err(|error| crate::backup::file_failure(&database, error))?;
         complain(&format!(
-            "warning: {data_dir} has data of etcd, and is unchanged: Urd copies them without free pages when it starts on them"
+            "warning: {data_dir} contains etcd data, and is unchanged: Urd copies it without free pages when it starts"
         ));
         return Ok(());
     }

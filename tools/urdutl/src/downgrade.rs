@@ -28,7 +28,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let member =
         OfflineMember::from_locked_dir(DataDir::open_existing(data_dir)?, wal_dir.as_deref());
     if member.identity()?.is_none() {
-        return Err(Failure::Unusable(format!("{shown_dir} has no member of Urd")));
+        return Err(Failure::Unusable(format!("{shown_dir} has no Urd member")));
     }
     if block_on(storage::has_tree_format(&ReadOnlyDisk::new(&member.engine_dir)))? {
         // The store already has the earlier release's format. Remove newer-format files that an
@@ -38,7 +38,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         let cluster_version = member.replayed_store()?.members().version();
         if cluster_version > PREVIOUS_RELEASE {
             return Err(Failure::Unusable(format!(
-                "{shown_dir} has cluster version {cluster_version}, which no earlier release understands. Nothing was changed. To go back, use \
+                "{shown_dir} has cluster version {cluster_version}, which no earlier release understands. Nothing was changed. To roll back, use \
                  a copy of the data from before the upgrade"
             )));
         }

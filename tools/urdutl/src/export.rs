@@ -86,8 +86,8 @@ fn new_member_args(
     let has_cluster_flags = name.is_some() && initial_cluster.is_some() && urls.is_some();
     if !has_cluster_flags && member_count != 1 {
         return Err(Failure::Unusable(format!(
-            "the member belongs to a cluster of {member_count}, and its data begin a new one: give --name, --initial-cluster and \
-             --initial-advertise-peer-urls, as for a first start of etcd"
+            "the member belongs to a cluster of {member_count}, and its data bootstraps a new one: give --name, --initial-cluster and \
+             --initial-advertise-peer-urls, as when bootstrapping etcd"
         )));
     }
     let name = name.clone().unwrap_or_else(|| exported.name.clone());

@@ -55,7 +55,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let source = EtcdFiles::open(&args.from, args.from_wal_dir.as_deref())?;
     if let Some(torn) = &source.log.torn {
         complain(&format!(
-            "warning: {}: the record at offset {} is not whole, as after a crash, and is left out",
+            "warning: {}: the record at offset {} is incomplete, as after a crash, and is skipped",
             torn.file, torn.offset
         ));
     }
@@ -127,8 +127,8 @@ fn missing_flags_message(etcd_member: Option<&EtcdMember>, report: &ReplayReport
     let member_count = report.members.len();
     let last_entry = report.last;
     let mut text = format!(
-        "the member belonged to a cluster of {member_count}, and its data begin a new one: give --name, --initial-cluster and \
-         --initial-advertise-peer-urls, as for a first start"
+        "the member belonged to a cluster of {member_count}, and its data bootstraps a new one: give --name, --initial-cluster and \
+         --initial-advertise-peer-urls, as for any new cluster"
     );
     if let Some(etcd_member) = etcd_member.filter(|etcd_member| !etcd_member.peer_urls.is_empty()) {
         let urls = etcd_member.peer_urls.join(",");

@@ -222,8 +222,8 @@ fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Fa
         Command::Migrate(MigrateArgs { data_dir, target_version, .. }) => {
             let shown_dir = data_dir.display();
             Err(Failure::Unusable(format!(
-                "{shown_dir} is unchanged: Urd has no storage version of etcd. For etcd {target_version}, create a data directory \
-                 with `urdutl export --data-dir {shown_dir} --to NEW`. For data of etcd, use etcd's own etcdutl"
+                "{shown_dir} is unchanged: Urd has no etcd storage version. For etcd {target_version}, create a data directory \
+                 with `urdutl export --data-dir {shown_dir} --to NEW`. For etcd data, use etcd's own etcdutl"
             )))
         }
         Command::Version => {

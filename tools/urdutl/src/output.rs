@@ -18,9 +18,9 @@ impl Format {
     pub(crate) fn require_simple_or_json(self) -> Result<Self, Failure> {
         match self {
             Format::Simple | Format::Json => Ok(self),
-            Format::Table | Format::Fields => {
-                Err(Failure::Format("--write-out: this command has simple and json".to_owned()))
-            }
+            Format::Table | Format::Fields => Err(Failure::Format(
+                "--write-out: this command supports simple and json".to_owned(),
+            )),
         }
     }
 }

@@ -54,7 +54,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let kept_dir = revert.run(member_data, options)?;
     if keeps_v2 {
         complain(&format!(
-            "warning: there are keys of v2, with which etcd 3.6 does not start. {REMOVING_V2}"
+            "warning: there are v2 keys, with which etcd 3.6 does not start. {REMOVING_V2}"
         ));
     }
     // "Or later", as etcd's log also gets the entries that were not known to be committed.

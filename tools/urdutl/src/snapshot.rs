@@ -130,7 +130,7 @@ fn add_history(row: &mut Row, taken_at: Option<&Taken>) {
 
 fn restore_backup(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failure> {
     if (args.bump_revision > 0) != args.mark_compacted {
-        let text = "--mark-compacted and a --bump-revision above 0 need each other";
+        let text = "--mark-compacted and a --bump-revision above 0 must be used together";
         return Err(Failure::Arguments(text.to_owned()));
     }
     if args.initial_memory_map_size.is_some() {

@@ -107,9 +107,13 @@ fn rejects_tokens_with_invalid_claims_or_another_algorithm() {
     let claims = verify(HEAD, r#"{"username":"a","revision":2.0}"#).unwrap();
     assert_eq!(claims, Claims { user: "a".into(), revision: 2, expires_at: u64::MAX });
     for (head, claims, reason) in [
-        (r#"{"alg":"none"}"#, r#"{"username":"a","revision":2}"#, "another algorithm signed it"),
-        ("{}", r#"{"username":"a","revision":2}"#, "another algorithm signed it"),
-        ("x", r#"{"username":"a","revision":2}"#, "its head cannot be read"),
+        (
+            r#"{"alg":"none"}"#,
+            r#"{"username":"a","revision":2}"#,
+            "it is signed with a different algorithm",
+        ),
+        ("{}", r#"{"username":"a","revision":2}"#, "it is signed with a different algorithm"),
+        ("x", r#"{"username":"a","revision":2}"#, "its header cannot be read"),
         (HEAD, "x", "its claims cannot be read"),
         (HEAD, r#"{"revision":2}"#, "it has no username"),
         (HEAD, r#"{"username":"a"}"#, "it has no revision"),

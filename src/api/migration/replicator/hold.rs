@@ -133,7 +133,7 @@ impl<M: MigratingMember> Replicator<M> {
             if watchers > 0 && warning_throttle.admit() {
                 tracing::warn!(
                     watchers,
-                    "watchers at etcd get no events since the switch: give their clients this cluster's endpoints, and stop etcd"
+                    "watchers on etcd have received no events since the switch: give their clients this cluster's endpoints, and stop etcd"
                 );
             }
         }

@@ -93,7 +93,7 @@ enum Interruption {
     MigrationAborted,
     #[error("the migration has entered another phase")]
     PhaseChanged,
-    #[error("etcd has compacted revisions that are not copied yet")]
+    #[error("etcd has compacted revisions that have not been copied yet")]
     Compacted,
     #[error("etcd: {}", .0.message())]
     Etcd(#[from] Status),

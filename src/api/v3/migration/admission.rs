@@ -123,7 +123,7 @@ async fn ask_etcd_as_caller<N: Tasks>(
 /// The error of a call whose credentials etcd could not be asked to check.
 fn unchecked_caller_error(method: Method, problem: &str) -> Status {
     let advice = match method {
-        Method::MigrationAbort => "; to give up without etcd, stop the members of this cluster",
+        Method::MigrationAbort => "; to abort without etcd, stop the members of this cluster",
         _ => "",
     };
     let text = format!(

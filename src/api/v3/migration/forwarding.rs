@@ -219,7 +219,7 @@ pub async fn catch_up<N: LogAccess>(node: &Rc<N>) -> Result<(), Unavailable> {
 async fn etcd_newest_revision<N: StateAccess>(node: &N) -> Result<Revision, Unavailable> {
     let client = node.state().migration.client().ok_or(Unavailable::Incomplete)?;
     switch::newest_etcd_revision(client, CALL_TIMEOUT).await.map_err(|status| {
-        tracing::debug!(reason = &*status.message, "cannot ask etcd for its newest revision");
+        tracing::debug!(reason = &*status.message, "cannot query etcd for its latest revision");
         Unavailable::TimedOut
     })
 }

@@ -67,7 +67,7 @@ async fn undo_abandoned<N: LogAccess>(node: &Rc<N>, client: &Client, phase: Phas
     let is_abandoned = phase == Phase::Switching && overdue_ids.len() == attempt_count;
     // Also disarm the overdue alarms that an earlier attempt has left at etcd.
     if is_abandoned || !overdue_ids.is_empty() {
-        tracing::warn!("undoing a switch that was not finished");
+        tracing::warn!("rolling back an incomplete switch");
         undo_switch(node, client, &overdue_ids).await.ok();
     }
 }

@@ -132,11 +132,11 @@ async fn give_up<N: LogAccess>(
             Ok(newest_etcd_revision(client, CALL_TIMEOUT).await.unwrap_or_default())
         }
         Ok(UndoOutcome::Undone) => Err(precondition_error(&format!(
-            "the switch was given up, and etcd takes writes again: {reason}; `urdctl migrate finish --dry-run` \
-             says whether it can be tried again"
+            "the switch was aborted, and etcd accepts writes again: {reason}; `urdctl migrate finish --dry-run` \
+             shows whether you can retry"
         ))),
         Err(status) => Err(precondition_error(&format!(
-            "the switch was given up: {reason}; etcd may refuse writes until this cluster reaches it again, or you run \
+            "the switch was aborted: {reason}; etcd may refuse writes until this cluster reaches it again, or you run \
              `etcdctl alarm disarm` there: {}",
             status.message
         ))),
@@ -214,12 +214,12 @@ async fn check_writes_stopped(
     let alarm_count = raised?.iter().filter(|alarm| alarm.member_id == attempt_id).count();
     let expected_alarms = if with_nospace { 2 } else { 1 };
     if alarm_count != expected_alarms {
-        return Err(precondition_error("somebody has disarmed the alarm that stops etcd"));
+        return Err(precondition_error("the alarm that blocks writes in etcd was disarmed"));
     }
     // A change of `NOSPACE` can make etcd 3.4 and 3.5 forget `CORRUPT`.
     if takes_writes? {
         return Err(precondition_error(
-            "etcd takes writes in spite of the alarm, because another one was raised or disarmed",
+            "etcd accepts writes despite the alarm, because another one was raised or disarmed",
         ));
     }
     Ok(())
@@ -249,7 +249,7 @@ pub(super) async fn undo_switch<N: LogAccess>(
         match node.published().view.migration_record().map(|record| record.phase()) {
             None => return Ok(UndoOutcome::MigrationEnded),
             Some(Phase::Aborted) => break,
-            Some(_) => tracing::warn!(reason = %status.message, "cannot complete the switch yet"),
+            Some(_) => tracing::warn!(reason = %status.message, "cannot roll back the switch yet"),
         }
         node.sleep(RETRY_PAUSE).await;
     }

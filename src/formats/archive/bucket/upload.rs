@@ -45,7 +45,7 @@ impl Recipients {
             }
         };
         let keys: Option<Vec<_>> = self.0.iter().map(parse).collect();
-        let keys = keys.ok_or("each must be a public key of age, which begins with age1")?;
+        let keys = keys.ok_or("each must be an age public key, which begins with age1")?;
         let encryptor = Encryptor::with_recipients(keys.iter().map(|it| &**it))
             .map_err(|_| "either all keys or none must be post-quantum keys")?;
         Ok(Some(encryptor))

@@ -148,7 +148,7 @@ impl EntryDecoder {
     /// etcd rejects the change.
     fn change_members(&mut self, entry: &WalEntry) -> Result<EntryEffect, String> {
         let change = ConfChange::decode(&entry.data[..]);
-        let change = change.map_err(|_| "its change of the members is not readable")?;
+        let change = change.map_err(|_| "its membership change is not readable")?;
         let id = change.member;
         let was_known = self.members.members.contains_key(&change.member);
         if change.kind == ConfChange::ADD_LEARNER && !self.admits_learner(id, entry.index) {

@@ -10,7 +10,7 @@ use crate::etcd::{self, EtcdFileError, snap, v2, wal};
 #[derive(Debug, Error)]
 pub enum ImportError {
     #[error(
-        "{}: no data directory of etcd: it has no file member/snap/db. If etcd has --data-dir elsewhere, give that directory",
+        "{}: not an etcd data directory: it has no file member/snap/db. If etcd has --data-dir elsewhere, give that directory",
         .0.display()
     )]
     NoMember(PathBuf),
@@ -26,7 +26,7 @@ pub enum ImportError {
     Log(#[from] wal::EtcdWalError),
     /// There is no log where etcd has it by default.
     #[error(
-        "{}: no log of etcd. If etcd has --wal-dir, give that directory with --from-wal-dir",
+        "{}: no etcd log found. If etcd has --wal-dir, give that directory with --from-wal-dir",
         .0.display()
     )]
     NoLog(PathBuf),
@@ -49,7 +49,7 @@ pub enum ImportError {
     )]
     OtherCluster { path: PathBuf, owner: u64 },
     #[error(
-        "the log ends with entry {last}, but entry {committed} was committed: its last file is cut short"
+        "the log ends with entry {last}, but entry {committed} was committed: its last file is truncated"
     )]
     LogEnds { last: u64, committed: u64 },
     #[error(transparent)]

@@ -57,7 +57,7 @@ const SUFFIX: &str = ".wal";
 pub enum EtcdWalError {
     #[error(transparent)]
     Io(#[from] Unreadable),
-    #[error("{}: no log of etcd: there are no files that end in {SUFFIX}", .0.display())]
+    #[error("{}: no etcd log found: there are no files that end in {SUFFIX}", .0.display())]
     Missing(PathBuf),
     #[error(
         "the log is not complete: {after} follows {before}, so the files between them are missing"

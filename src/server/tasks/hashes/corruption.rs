@@ -121,6 +121,6 @@ fn raise_corrupt_alarm(shard: &Rc<ServerShard>, member: MemberId) {
         member_id: member.0,
         alarm: AlarmType::Corrupt.into(),
     };
-    let reply = log_response("raise the alarm CORRUPT");
+    let reply = log_response("raise the CORRUPT alarm");
     shard.propose(CommandKind::Alarm, &request.encode_to_vec().into(), reply);
 }

@@ -67,10 +67,11 @@ impl ReportedRun {
 
     /// Reads the first run from the HTML of an earlier `--report`.
     pub(super) fn from_html(html: &str) -> Result<ReportedRun, String> {
-        let (_, rest) = html.split_once(JSON_OPENING_TAG).ok_or("it is not a page of --report")?;
+        let (_, rest) =
+            html.split_once(JSON_OPENING_TAG).ok_or("it is not a page written by --report")?;
         let json = rest.split(JSON_CLOSING_TAG).next().unwrap_or_default();
         let runs: Vec<ReportedRun> = serde_json::from_str(json)
-            .map_err(|error| format!("its data are damaged, or of another version: {error}"))?;
+            .map_err(|error| format!("its data is damaged, or from another version: {error}"))?;
         runs.into_iter().next().ok_or_else(|| "it has no run".into())
     }
 

@@ -40,7 +40,7 @@ pub(super) fn render_page(runs: &[&ReportedRun]) -> Result<String, String> {
 fn page_title(run: &ReportedRun) -> String {
     match run.report.requests {
         0 => format!("{}: no successful request", run.report.workload),
-        _ => format!("{}: {} requests a second", run.report.workload, format_request_rate(run)),
+        _ => format!("{}: {} requests per second", run.report.workload, format_request_rate(run)),
     }
 }
 
@@ -52,7 +52,7 @@ fn render_header(runs: &[&ReportedRun]) -> String {
     let report = &runs[0].report;
     let headline = match report.requests {
         0 => "No successful request".to_owned(),
-        _ => format!("{} requests a second", format_request_rate(runs[0])),
+        _ => format!("{} requests per second", format_request_rate(runs[0])),
     };
     let describe_run = |(nth, run): (usize, &&ReportedRun)| {
         let report = &run.report;
@@ -146,7 +146,7 @@ fn render_throughput(runs: &[&ReportedRun]) -> String {
     }
     Plot {
         title: "Throughput".into(),
-        subtitle: "successful requests a second".into(),
+        subtitle: "successful requests per second".into(),
         y_axis: Axis::linear(Unit::PerSecond, all_values(&series)),
         x_axis: HorizontalAxis::Seconds(end_seconds),
         has_legend: runs.len() > 1 || !error_dots.is_empty(),
@@ -285,7 +285,7 @@ fn render_figures(runs: &[&ReportedRun]) -> String {
         Some(select(&run.report.latency) as f64)
     }
     const FIGURES: [Figure; 10] = [
-        ("requests a second", Unit::PerSecond, |run| Some(run.report.requests_per_second)),
+        ("requests per second", Unit::PerSecond, |run| Some(run.report.requests_per_second)),
         ("latency, 50 %", Unit::Nanoseconds, |run| latency_ns(run, |latency| latency.p50)),
         ("90 %", Unit::Nanoseconds, |run| latency_ns(run, |latency| latency.p90)),
         ("99 %", Unit::Nanoseconds, |run| latency_ns(run, |latency| latency.p99)),
@@ -293,7 +293,7 @@ fn render_figures(runs: &[&ReportedRun]) -> String {
         ("99.99 %", Unit::Nanoseconds, |run| latency_ns(run, |latency| latency.p99_99)),
         ("slowest", Unit::Nanoseconds, |run| latency_ns(run, |latency| latency.slowest)),
         ("errors", Unit::Count, |run| Some(run.report.errors as f64)),
-        ("server CPU a request", Unit::Nanoseconds, |run| {
+        ("server CPU per request", Unit::Nanoseconds, |run| {
             Some(run.server_cpu_us_per_request()? * 1e3)
         }),
         ("server memory", Unit::Bytes, |run| Some(run.server_memory_peak_bytes()? as f64)),
@@ -428,7 +428,7 @@ fn render_request_kinds(runs: &[&ReportedRun]) -> String {
         }
         plots += &percentile_plot(name, &counts.join(" / "), axis, curves).to_html();
     }
-    format!("<h2>Latency of each kind</h2>\n<div class=\"kinds\">{plots}</div>\n")
+    format!("<h2>Latency by request type</h2>\n<div class=\"kinds\">{plots}</div>\n")
 }
 
 fn render_errors(runs: &[&ReportedRun]) -> String {
@@ -458,14 +458,15 @@ fn render_setup(runs: &[&ReportedRun]) -> String {
     let mut html = String::new();
     for (nth, run) in runs.iter().enumerate() {
         let servers = run.members.iter().map(|member| match (&member.error, &*member.program) {
-            (Some(error), _) => format!("{}: no CPU and memory, {error}", member.endpoint),
+            (Some(error), _) => format!("{}: no CPU or memory metrics, {error}", member.endpoint),
             (None, "") => member.endpoint.clone(),
             (None, program) => format!("{}: {program}", member.endpoint),
         });
         let counters = run.report.counters.iter();
         let counters =
             counters.map(|(name, count)| format!("{name}: {}", with_commas(*count as f64)));
-        let generator_cpu = format!("{:.2} µs of its CPU a request", run.report.cpu_us_per_request);
+        let generator_cpu =
+            format!("{:.2} µs of its CPU per request", run.report.cpu_us_per_request);
         let rows = [
             ("Command", format!("<code>{}</code>", html_escaped(&run.setup.command))),
             ("Servers", servers.map(|line| html_escaped(&line)).collect::<Vec<_>>().join("<br>")),
@@ -549,7 +550,8 @@ mod tests {
     #[test]
     fn page_needs_nothing_else() {
         let page = render_page(&[&run("a", 3)]).unwrap();
-        for part in ["100 requests a second", "etcd 3.7.1", "Server CPU", "Throughput", "99.9 %"] {
+        for part in ["100 requests per second", "etcd 3.7.1", "Server CPU", "Throughput", "99.9 %"]
+        {
             assert!(page.contains(part), "{part}: {page}");
         }
         for part in ["http://", "https://", "src=", "href=", "@import", "url(", "<b>refused", "NaN"]

@@ -238,7 +238,7 @@ impl Fairness {
         while !listers.is_finished() {
             Timer::new(POLL_INTERVAL / 4).await;
         }
-        let joined = listers.join().map_err(|_| "the thread of the lists panicked")?;
+        let joined = listers.join().map_err(|_| "the list thread panicked")?;
         let ListResults { begins_and_ends, errors, received_bytes } = joined?;
         for (begin, end) in begins_and_ends {
             thread.record_latency(KIND_LIST, begin, end);

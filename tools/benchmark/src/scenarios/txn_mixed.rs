@@ -49,7 +49,7 @@ impl TxnMixed {
     pub(crate) fn new(args: &TxnMixedArgs, seed: u64) -> Result<TxnMixed, String> {
         args.pairs.check_key_size()?;
         if !args.rw_ratio.is_finite() || args.rw_ratio < 0.0 {
-            return Err(format!("--rw-ratio={} is not a number from 0 on", args.rw_ratio));
+            return Err(format!("--rw-ratio={} must be a non-negative number", args.rw_ratio));
         }
         Ok(TxnMixed { args: args.clone(), seed, value: args.pairs.value(seed) })
     }

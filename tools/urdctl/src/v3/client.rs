@@ -434,7 +434,7 @@ impl Policy for CommandPolicy {
     ) -> Result<(), Failure> {
         for (endpoint, reason) in skipped {
             self.warn_of_failover(&format!(
-                "{}; going on with {}",
+                "{}; continuing with {}",
                 unreachable_text(endpoint, reason),
                 connection.target
             ));

@@ -153,7 +153,7 @@ impl Global {
             "table" => Format::Table,
             other => {
                 return Err(Failure::bad_flag_value(format!(
-                    "unsupported output format {}; there are fields, json, protobuf, simple and table",
+                    "unsupported output format {}; use one of fields, json, protobuf, simple and table",
                     go::quote(other.as_bytes())
                 )));
             }

@@ -49,7 +49,9 @@ pub(crate) struct HistoryArgs {
 pub(crate) async fn run(global: &Global, args: HistoryArgs) -> Result<(), Failure> {
     let printer = global.printer()?;
     if printer.format == Format::Table {
-        return Err(Failure::bad_flag_value("history has no table: use simple, fields or json"));
+        return Err(Failure::bad_flag_value(
+            "history does not support table output: use simple, fields or json",
+        ));
     }
     if let Some((from, to)) =
         args.from_revision.zip(args.to_revision).filter(|(from, to)| from > to)

@@ -161,7 +161,7 @@ async fn read_stream(
         Ok(joined)
     };
     let timed_out =
-        |_| Failure::error("context deadline exceeded; --command-timeout gives it longer");
+        |_| Failure::error("context deadline exceeded; raise --command-timeout to wait longer");
     tokio::time::timeout(timeout, read).await.map_err(timed_out)?
 }
 
@@ -269,7 +269,7 @@ pub(crate) fn is_serializable(consistency: &str) -> Result<bool, Failure> {
         "s" => Ok(true),
         "l" => Ok(false),
         other => Err(Failure::bad_flag_value(format!(
-            "unknown consistency flag {}; it is l or s",
+            "unknown consistency flag {}; use l or s",
             go::quote(other.as_bytes())
         ))),
     }

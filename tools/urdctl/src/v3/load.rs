@@ -204,7 +204,7 @@ pub(crate) fn choose_workload<T>(
         "l" | "large" => Ok(large),
         "xl" | "xLarge" => Ok(largest),
         _ => Err(Failure::bad_flag_value(format!(
-            "unknown load option {name}; there are s, m, l and xl"
+            "unknown load option {name}; use one of s, m, l and xl"
         ))),
     }
 }

@@ -132,7 +132,7 @@ async fn add(
     let added = response.member.clone().unwrap_or_default();
     if urd_auto_promote && !added.urd_auto_promote {
         eprintln!(
-            "the server does not know --auto-promote: promote the learner with `member promote`"
+            "the server does not support --auto-promote: promote the learner with `member promote`"
         );
     }
     let as_learner = if added.is_learner { " as learner " } else { " " };

@@ -109,7 +109,7 @@ impl Waiter {
         let own = self.client.call(&RANGE, &own).await?;
         if own.kvs.is_empty() {
             return Err(Failure::error(
-                "session expired while waiting: its lease is over, and its key gone",
+                "session expired while waiting: its lease has expired, and its key was deleted",
             ));
         }
         Ok(own)

@@ -116,7 +116,7 @@ async fn grant(
         "readwrite" => permission::Type::Readwrite,
         _ => {
             return Err(Failure::bad_arguments(format!(
-                "invalid permission type: {type_name}; there are read, write and readwrite"
+                "invalid permission type: {type_name}; use one of read, write and readwrite"
             )));
         }
     };

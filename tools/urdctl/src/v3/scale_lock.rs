@@ -43,7 +43,7 @@ impl ScaleLock {
                 Err(failure.transient())
             }
             Err(failure) => {
-                eprintln!("warning: make sure that no other `member scale` runs: {failure}");
+                eprintln!("warning: make sure that no other `member scale` is running: {failure}");
                 Ok(Self::Unchecked)
             }
         }

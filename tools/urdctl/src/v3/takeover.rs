@@ -56,7 +56,9 @@ pub(crate) async fn run(global: &Global, args: Args) -> Result<(), Failure> {
         (Some(Command::Revert), Format::Simple) => {
             switch(&client, MemberProgram::Etcd, args.force).await
         }
-        _ => Err(Failure::bad_flag_value("takeover prints simple, and takeover status also json")),
+        _ => Err(Failure::bad_flag_value(
+            "takeover only supports simple output; takeover status also supports json",
+        )),
     }
 }
 

@@ -50,7 +50,7 @@ pub(crate) fn parse_compare(line: &[u8]) -> Result<pb::Compare, Failure> {
         b"<" => CompareResult::Less,
         _ => {
             return Err(Failure::invalid_input(format!(
-                "unknown comparison in: {text}; there are =, !=, < and >"
+                "unknown comparison in: {text}; use one of =, !=, < and >"
             )));
         }
     };
@@ -65,7 +65,7 @@ pub(crate) fn parse_compare(line: &[u8]) -> Result<pb::Compare, Failure> {
         "lease" => (CompareTarget::Lease, TargetUnion::Lease(parse_number(16)?)),
         other => {
             return Err(Failure::invalid_input(format!(
-                "malformed comparison: {text} (unknown target {other}; there are version, create, mod, value and lease)"
+                "malformed comparison: {text} (unknown target {other}; use one of version, create, mod, value and lease)"
             )));
         }
     };

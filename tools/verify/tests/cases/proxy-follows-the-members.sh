@@ -7,7 +7,7 @@ first=$pid
 healthy || wrong "no cluster: $(last_words "$T/m0.log")"
 run "$URD" grpc-proxy start --listen-addr 127.0.0.1:23790 --endpoints "127.0.0.1:$C" --endpoints-auto-sync-interval 200ms
 for port in $((C + 10)) $((C + 20)); do
-    eventually grep -q "endpoints have changed.*:$port" "$T/m.log" || wrong "the proxy does not learn of a member: $(last_words)"
+    eventually grep -q "updated the endpoints.*:$port" "$T/m.log" || wrong "the proxy does not learn of a member: $(last_words)"
 done
 kill -9 "$first"
 ETCDCTL_ENDPOINTS=127.0.0.1:23790

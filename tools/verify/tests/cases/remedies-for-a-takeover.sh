@@ -23,7 +23,7 @@ mv "$T/data" "$T/backup" && restore --skip-hash-check "$T/backup/member/snap/db"
 serves value
 
 reset_to of-etcd && truncate -s 9000 "$MEMBER/snap/db"
-refused 'cannot take over the data of etcd, which are unchanged.*cut short'
+refused 'cannot take over the data of etcd, which is unchanged.*truncated'
 move_away "$T/data" && restore "$T/snapshot"
 serves value
 

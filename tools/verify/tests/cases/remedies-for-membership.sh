@@ -48,7 +48,7 @@ mv "$T/m2" "$T/moved"
 # The member notices the loss when it writes a checkpoint.
 has_noticed() { at 0 put other value; at 2 defrag; ! runs; }
 must eventually has_noticed
-exits_with 'was removed while this member ran: put it back' "$T/m2.log"
+exits_with 'was removed while this member was running: put it back' "$T/m2.log"
 # It may have created the directory again for its file `disk`.
 rm -rf "$T/m2" && must mv "$T/moved" "$T/m2"
 third_serves

@@ -59,6 +59,6 @@ start "$ETCD" 3 "${joining[@]}" --listen-peer-urls "http://127.0.0.1:$((P + 40))
 eventually [ -d "$T/m3/member/wal" ] || wrong "the new member does not start: $(last_words "$T/m3.log")"
 for n in 3 0 1 2; do end KILL $n; done
 start "$URD" 3
-eventually grep -q 'has no data yet, and waits' "$T/m3.log" || wrong "the new member does not wait: $(last_words "$T/m3.log")"
+eventually grep -q 'has no data yet, and is waiting' "$T/m3.log" || wrong "the new member does not wait: $(last_words "$T/m3.log")"
 for n in 0 1 2; do start "$URD" $n; done
 all_have 'a b c' "Urd with a new member"

@@ -36,7 +36,7 @@ v2 /despite-the-alarm -X PUT -d value=3 >/dev/null
 state >"$T/expected"
 
 "$URD" --name m --data-dir "$T/data" "${URLS[@]}" "${FLAGS[@]}" 2>"$T/refusal" && wrong "it starts beside a running etcd"
-grep -q 'an etcd still runs' "$T/refusal" || wrong "beside a running etcd: $(last_words "$T/refusal")"
+grep -q 'etcd is still running' "$T/refusal" || wrong "beside a running etcd: $(last_words "$T/refusal")"
 [ "$(ls -A "$T/data/member")" = snap ] || wrong "a refusal leaves files: $(ls -A "$T/data/member")"
 crash
 
@@ -70,7 +70,7 @@ eventually eval '! runs' || wrong "etcd starts on the directory of Urd"
 
 "$URDUTL" revert --data-dir "$T/data" 2>&1 | grep -q 'give the --wal-dir' || wrong "a revert does not ask for --wal-dir"
 must "$URDUTL" revert --data-dir "$T/data" --wal-dir "$T/log"
-[ -z "$has_v2" ] || grep -q 'keys of v2' "$T/output" || wrong "a revert does not warn of v2's keys"
+[ -z "$has_v2" ] || grep -q 'v2 keys' "$T/output" || wrong "a revert does not warn of v2's keys"
 must "$URDUTL" revert --data-dir "$T/data" --wal-dir "$T/log"
 begin "$ETCD"
 same_state "etcd after the way back"

@@ -314,7 +314,7 @@ def servers():
     yield row(YES, "CA:TRUE and usage any", leaf(BELOW, HERE, basic(True), purposes("any")))
     yield row(YES, "listed with CA:TRUE", [listed(HERE, basic(True))])
     yield row(NO, "listed for another address", [listed(names("IP:10.0.0.1"))], says="it is for 10.0.0.1")
-    yield row(NO, "version 1", leaf(CA, version=1, name="127.0.0.1"), says="common name does not count")
+    yield row(NO, "version 1", leaf(CA, version=1, name="127.0.0.1"), says="common name is ignored")
     yield row(NO, "usage clientAuth", leaf(CA, HERE, purposes("client")), says="without serverAuth")
     yield row(NO, "an intermediate for clients", leaf(between(CA, purposes("client")), HERE))
     yield row(NO, "expired", leaf(CA, HERE, end=date(-1)), says="expired at")

@@ -347,7 +347,7 @@ async fn the_alarm_ends_by_itself_once_there_is_space() {
     let log = wait_for("the second disarming in the log", ANSWER_TIMEOUT, || {
         Some(server.log()).filter(|log| log.matches(disarming).count() >= 2)
     });
-    assert_eq!(log.matches("80 % of the space quota are used").count(), 2, "{log}");
+    assert_eq!(log.matches("80 % of the space quota is used").count(), 2, "{log}");
     assert_eq!(log.matches(disarming).count(), 2, "{log}");
 }
 

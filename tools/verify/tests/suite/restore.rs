@@ -233,13 +233,13 @@ async fn incomplete_backups_are_refused() {
     *other_hash.last_mut().expect("a hash") ^= 1;
     let database = &whole[..whole.len() - 32];
     for (bytes, expected) in [
-        (&whole[..whole.len() / 2], "cut short"),
+        (&whole[..whole.len() / 2], "truncated"),
         (&whole[..whole.len() - 1], "no hash at the end of the file"),
         (&flipped[..], "its SHA-256 is"),
         (&other_hash[..], "its SHA-256 is"),
         (&[][..], "the file is empty"),
         (database, "--skip-hash-check"),
-        (&b"no backup\n".repeat(5000)[..], "not a database of etcd"),
+        (&b"no backup\n".repeat(5000)[..], "not an etcd database"),
     ] {
         std::fs::write(&broken, bytes).expect("write a file of ours");
         let text = refusal(&broken, &data, &[]);

@@ -241,7 +241,7 @@ async fn a_damaged_page_is_reported_and_ends_the_server() {
     let (path, _) = store_files(data, ".tables").pop().expect("a run of the tables");
     flip_bit(&path, 10);
     let named =
-        format!("{}: damaged at offset 0: the checksum of the page is wrong", path.display());
+        format!("{}: damaged at offset 0: the page checksum does not match", path.display());
     for command in [&["check"][..], &["status"], &["hashkv"], &["tree", "dump"]] {
         complains(command, data, 1, &[&named]);
     }

@@ -187,7 +187,7 @@ fn the_newer_valid_meta_page_counts() {
 #[test]
 fn unknown_and_short_files_are_refused() {
     let error = read_all(Vec::new()).expect_err("empty").to_string();
-    assert_eq!(error, "not a database of etcd: the file is empty");
+    assert_eq!(error, "not an etcd database: the file is empty");
     let text = b"a text file\n".repeat(1000);
     assert!(matches!(read_all(text), Err(EtcdFileError::NotEtcd(_))));
     let whole = example(4096);

@@ -132,7 +132,7 @@ impl Kubernetes {
     /// Event objects must lie outside the watched `--prefix`.
     pub(crate) fn new(args: &KubernetesArgs, common: &CommonArgs) -> Result<Kubernetes, String> {
         if args.prefix.is_empty() || args.event_prefix.starts_with(&args.prefix) {
-            return Err("--prefix must not be empty, nor begin --event-prefix".into());
+            return Err("--prefix must not be empty or a prefix of --event-prefix".into());
         }
         let kubernetes = Kubernetes {
             args: args.clone(),

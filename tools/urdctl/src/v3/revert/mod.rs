@@ -39,7 +39,7 @@ const ADVICE: [(&str, &str); 4] = [
         "database space exceeded",
         "free some space, or raise the quota. A compaction must keep the revision that you revert to",
     ),
-    ("corrupt cluster", "the cluster takes no writes until its alarm CORRUPT is disarmed"),
+    ("corrupt cluster", "the cluster rejects writes until its CORRUPT alarm is disarmed"),
     ("trying to send message larger than max", "a value needs a higher --max-request-bytes"),
 ];
 
@@ -71,7 +71,7 @@ pub(crate) struct RevertArgs {
 pub(crate) async fn run(global: &Global, args: RevertArgs) -> Result<(), Failure> {
     let printer = global.printer()?;
     if printer.format != Format::Simple {
-        return Err(Failure::bad_flag_value("revert has only the output format simple"));
+        return Err(Failure::bad_flag_value("revert only supports the simple output format"));
     }
     let span = Span::of_key(args.word, args.prefix)?;
     let client = Client::new(global)?;

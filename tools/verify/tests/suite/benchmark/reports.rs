@@ -20,7 +20,8 @@ fn every_workload_has_a_page(program: Program) {
             assert_eq!(run.code, Some(0), "{line}: {}", run.stderr);
             assert!(run.stdout.starts_with("\nSummary:"), "{line}: {}", run.stdout);
             let html = fs::read_to_string(&page).expect("read the page");
-            for part in ["requests a second", "Throughput", "Server CPU", "Server memory", " 3."] {
+            for part in ["requests per second", "Throughput", "Server CPU", "Server memory", " 3."]
+            {
                 assert!(html.contains(part), "{line}: no {part}");
             }
             assert!(!html.contains("NaN"), "{line}");
@@ -49,7 +50,7 @@ fn failed_runs_have_a_page_and_wrong_files_none() {
     for (line, complaint) in [
         ("--report=/no/such/page.html".to_owned(), "cannot write /no/such/page.html"),
         ("--report-compare=x".to_owned(), "needs --report"),
-        (format!("--report={page} --report-compare={other}"), "not a page of --report"),
+        (format!("--report={page} --report-compare={other}"), "not a page written by --report"),
     ] {
         let run = run(&server, &format!("{line} put"));
         assert_eq!(run.code, Some(2), "{line}: {}", run.stderr);

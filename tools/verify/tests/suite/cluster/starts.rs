@@ -33,7 +33,7 @@ async fn a_member_of_another_cluster_is_refused_and_both_members_log_it() {
         let other = cluster.log(&follower);
         let has_refusal = |log: &str| {
             log.contains("refused a connection: this is a member of cluster")
-                || log.contains("refuses connections of this one")
+                || log.contains("is refusing connections from this member")
         };
         has_refusal(&one) && has_refusal(&other)
     });
@@ -129,7 +129,8 @@ async fn a_removed_member_ends_again_unless_it_is_forced_to_continue() {
     for name in cluster.names().into_iter().filter(|name| *name != removed) {
         cluster.kill(&name);
     }
-    let waits = |cluster: &Cluster| cluster.log(&removed).matches("when others know").count();
+    let waits =
+        |cluster: &Cluster| cluster.log(&removed).matches("once the other members know").count();
     let before = waits(&cluster);
     cluster.launch(&removed);
     wait_until("it to wait", SETTLE_TIMEOUT, || waits(&cluster) > before);

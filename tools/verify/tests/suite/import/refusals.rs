@@ -62,16 +62,16 @@ fn invalid_directories_are_not_imported() {
         fs::write(file, bytes).expect("write a file of ours");
     };
 
-    refuses(&directory.join("missing"), 2, &["no data directory of etcd", "missing"]);
+    refuses(&directory.join("missing"), 2, &["not an etcd data directory", "missing"]);
     let without_log = other("without-log");
     fs::remove_dir_all(without_log.join("member/wal")).expect("remove a directory of ours");
-    refuses(&without_log, 2, &["no log of etcd", "--from-wal-dir"]);
+    refuses(&without_log, 2, &["no etcd log found", "--from-wal-dir"]);
     let flipped = other("flipped");
     edit(&flipped.join(log), &|bytes| bytes[9000] ^= 1);
     refuses(&flipped, 1, &[log, "damaged at offset "]);
     let cut = other("cut");
     edit(&cut.join(log), &|bytes| bytes.truncate(9000));
-    refuses(&cut, 1, &["entry", "was committed: its last file is cut short"]);
+    refuses(&cut, 1, &["entry", "was committed: its last file is truncated"]);
     let empty = other("empty");
     edit(&empty.join("member/snap/db"), &|bytes| bytes.clear());
     refuses(&empty, 2, &["member/snap/db", "the file is empty"]);

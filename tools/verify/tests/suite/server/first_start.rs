@@ -94,7 +94,7 @@ async fn later_starts_ignore_flags_of_the_first_start() {
     }
     // Not with etcd: its words are its own.
     if !subject_is_etcd() {
-        assert_logged("counts for a first start only", || server.log());
+        assert_logged("only applies at bootstrap", || server.log());
     }
 }
 

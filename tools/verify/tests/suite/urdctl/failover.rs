@@ -19,7 +19,7 @@ fn an_unreachable_endpoint_is_reported_and_skipped() {
     let answer: serde_json::Value = serde_json::from_str(&put.expect(0)).expect("JSON");
     assert_eq!(answer["header"]["revision"], 2);
     let warning = format!(
-        "warning: {dead} is unreachable (connection refused); going on with {}",
+        "warning: {dead} is unreachable (connection refused); continuing with {}",
         server.endpoint()
     );
     assert_eq!(put.stderr().trim_end(), warning);

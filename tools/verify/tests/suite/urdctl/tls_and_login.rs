@@ -63,7 +63,7 @@ fn endpoints_and_flags_determine_tls_as_in_etcdctl() {
             (&bare, all.clone(), true, ""),
             (&plain, all.clone(), false, ""),
             (&bare, Vec::new(), false, ""),
-            (&secure.url, secure.flags(&["cert", "key"]), false, "--cacert names the file"),
+            (&secure.url, secure.flags(&["cert", "key"]), false, "certificate with --cacert"),
             (&secure.url, secure.flags(&["cacert"]), false, "certificate"),
             (&secure.url, secure.flags(&["cacert", "cert"]), false, "must both be present"),
             (&secure.url, unverified.concat(), true, ""),
