@@ -418,13 +418,11 @@ impl Policy for CommandPolicy {
             std::future::pending().await
         };
         let opening = futures_lite::future::or(self.open(endpoint), asking);
-        if let Ok(opened) = tokio::time::timeout(dial_timeout, opening).await {
-            return opened.map_err(Unusable::Endpoint);
-        }
-        Err(Unusable::Endpoint(match cause {
-            Some(cause) => format!("it {cause}"),
-            None => format!("no response within {}", go::GoDuration(dial_timeout)),
-        }))
+        // A TLS handshake that hangs may hit the channel's own timeout first.
+        let opened = tokio::time::timeout(dial_timeout, opening).await;
+        opened
+            .unwrap_or_else(|_| Err(format!("no response within {}", go::GoDuration(dial_timeout))))
+            .map_err(|error| Unusable::Endpoint(cause.map_or(error, |cause| format!("it {cause}"))))
     }
 
     async fn accept(

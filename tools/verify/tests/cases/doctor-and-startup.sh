@@ -6,7 +6,8 @@ up 0 --listen-client-urls="$(url 0),http://127.0.0.1:$((C + 5))"
 finds 3 'is waiting for the other members' "responds at $(url 0)"
 curl -sS -m 100 --cacert ca.crt "$(url 0)/version" >early.tls 2>&1 &
 curl -sS -m 100 "http://127.0.0.1:$((C + 5))/version" >early.plain 2>&1 &
-urdctl get key 2>&1 | grep 'is still starting' || wrong "urdctl takes a starting member for a dead one"
+is_told() { urdctl get key >out 2>&1; grep 'is still starting' out; }
+eventually is_told || wrong "urdctl takes a starting member for a dead one: $(cat out)"
 
 # More clients give up than the member has file descriptors.
 for _ in $(seq 600); do : <>"/dev/tcp/127.0.0.1/$C"; done
