@@ -157,7 +157,7 @@ export function creator(container, prefix, done) {
       const result = await change(bytes, 0, put(bytes, encode(value.value)));
       if (result.done) return done(bytes);
       outcome.replaceChildren(
-        message("warn", h("strong", {}, "This key exists already."), " Open it to change its value."),
+        message("warn", h("strong", {}, "This key already exists."), " Open it to change its value."),
       );
     } catch (error) {
       outcome.replaceChildren(explain(error, submit));

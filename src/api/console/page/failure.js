@@ -19,7 +19,7 @@ export function loginForm(done) {
       await login(name.value, password.value);
       done();
     } catch (error) {
-      wrong.textContent = /authentication failed/.test(error.message) ? "Name or password is wrong." : error.message;
+      wrong.textContent = /authentication failed/.test(error.message) ? "The user name or password is wrong." : error.message;
       password.select();
     } finally {
       submit.disabled = false;

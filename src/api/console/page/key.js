@@ -128,7 +128,7 @@ export function openKey(container, key) {
     try {
       for await (const arrived of events) arrived.slice(-1).forEach(take);
     } catch {
-      if (!ended.signal.aborted) facts.append(" · not followed any more, reload to see changes");
+      if (!ended.signal.aborted) facts.append(" · no longer updating; reload to see changes");
     }
   }
 

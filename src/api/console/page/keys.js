@@ -119,7 +119,7 @@ function listing(prefix, onshown) {
       }
       const { length } = items.children;
       const rest = button("Show more", more);
-      const none = h("p", { class: "muted" }, prefix ? "No keys begin like this." : "There are no keys yet.");
+      const none = h("p", { class: "muted" }, prefix ? "No keys have this prefix." : "There are no keys yet.");
       end.replaceChildren(...(next.done ? (length ? [] : [none]) : [rest]));
       if (folders.length) showCounts(folders);
     } catch (error) {

@@ -33,13 +33,13 @@ export function headline(status) {
   return found.length === 1 ? "One thing needs attention" : `${found.length} things need attention`;
 }
 
-/** The text for a member's lag: the number of entries, or "in step" if the cluster writes that many in under a second. */
+/** The text for a member's lag: the number of entries, or "in sync" if the cluster writes that many in under a second. */
 function lag(member, members, entriesPerSecond) {
   if (!member.report) return "–";
   const entries = newest(members) - member.report.applied;
   const seconds = entries / (entriesPerSecond || 1);
   // Ignore a lag below one second: the members' reports are from different moments, and entries arrive in between.
-  return seconds < 1 ? "in step" : `${number(entries)} entries`;
+  return seconds < 1 ? "in sync" : `${number(entries)} entries`;
 }
 
 const COLUMNS = {

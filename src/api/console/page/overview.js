@@ -45,7 +45,7 @@ function load(onpoint, choices) {
   const calls = figure("requests/s", "calls");
   const writes = figure("writes/s", "writes");
   const drawn = new Plot({
-    title: "Requests a second over time",
+    title: "Requests per second over time",
     lines: [
       { name: "calls", value: (sample) => sample.calls, isFilled: true },
       { name: "writes", value: (sample) => sample.writes },
@@ -139,10 +139,10 @@ function facts(metrics, now) {
       compacted > 0
         ? `${plural(revision - compacted, "revision")}, since ${number(compacted)}`
         : "complete, never compacted",
-    "Last compaction": last ? `${span(now / 1000 - last)} ago` : "none since the start",
+    "Last compaction": last ? `${span(now / 1000 - last)} ago` : "none since startup",
     Checkpoints: checkpoints
-      ? `${number(checkpoints)} since the start, ${duration(average)} each`
-      : "none since the start",
+      ? `${number(checkpoints)} since startup, ${duration(average)} each`
+      : "none since startup",
     "I/O": metrics.all("urd_io_info")[0]?.labels.io === "epoll" ? "epoll" : "io_uring",
   };
 }
@@ -221,9 +221,9 @@ function ranking(title, empty) {
 }
 
 function busiest() {
-  const prefixes = ranking("Busiest prefixes", "No requests for keys lately");
-  const users = ranking("Busiest users", "No requests lately");
-  const clients = ranking("Busiest clients", "No requests lately");
+  const prefixes = ranking("Busiest prefixes", "No recent requests for keys");
+  const users = ranking("Busiest users", "No recent requests");
+  const clients = ranking("Busiest clients", "No recent requests");
   const element = h(
     "div",
     { hidden: true },

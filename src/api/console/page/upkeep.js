@@ -57,7 +57,7 @@ function migration({ members, metrics, now }) {
 
 function backup({ members }) {
   const archiving = members.filter((member) => member.has_archive);
-  if (!archiving.length) return ["", "No archive", "Snapshots that clients save are not known here."];
+  if (!archiving.length) return ["", "No archive", "This does not include snapshots that clients save."];
   const failing = archiving.filter((member) => member.archive_failing);
   const { archived_revision: revision } = highest(archiving, "archived_revision");
   // Take the highest age among the members with the newest archived revision: a lagging member reports too low an age.

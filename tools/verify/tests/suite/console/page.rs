@@ -196,7 +196,7 @@ fn login(browser: &Browser, endpoint: &str, page: &str) {
     browser.fill("[name=username]", "alice");
     browser.fill("[name=password]", "wrong");
     browser.press("Enter");
-    browser.wait_for_text("Name or password is wrong.");
+    browser.wait_for_text("The user name or password is wrong.");
     browser.fill("[name=password]", "secret");
     browser.press("Enter");
     browser.wait_for_text("The member is healthy");
