@@ -7,14 +7,11 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{RecvFlags, recv};
 use urd_base::diagnosis::{ALPN_HINT, PATH};
 use urd_client::tls::HANDSHAKE_RECORD;
-use urd_rpc::Scope;
 use urd_runtime::AcceptedTcpStream;
 
-use super::descriptors::has_spare_descriptors;
 use super::listener::{Bound, ListenerOptions};
 
-/// Further connections wait in the kernel's backlog.
-const CONNECTIONS_MAX: usize = 4096;
+const CONNECTIONS_MAX: u64 = 4096;
 /// How often a connection is examined, since its first bytes may arrive late or in parts.
 const PEEKS_MAX: u8 = 40;
 /// Enough for a TLS `ClientHello`.
@@ -27,11 +24,15 @@ pub struct Backlog {
     listeners: Vec<(Bound, ListenerOptions)>,
     /// The oldest first, each with the number of its peeks.
     waiting: Vec<(WaitingConnection, u8)>,
+    /// Further connections wait in the kernel's backlog.
+    capacity: usize,
 }
 
 impl Backlog {
-    pub fn new(listeners: Vec<(Bound, ListenerOptions)>) -> Self {
-        Self { listeners, waiting: Vec::new() }
+    /// Leaves most of the `spare_descriptors` for the connections of peers and probes.
+    pub fn new(listeners: Vec<(Bound, ListenerOptions)>, spare_descriptors: u64) -> Self {
+        let capacity = (spare_descriptors / 4).min(CONNECTIONS_MAX) as usize;
+        Self { listeners, waiting: Vec::new(), capacity }
     }
 
     /// Accepts new connections, and returns those that ask for a diagnosis. Never blocks.
@@ -62,7 +63,7 @@ impl Backlog {
     }
 
     fn is_full(&self) -> bool {
-        self.waiting.len() >= CONNECTIONS_MAX || !has_spare_descriptors(Scope::Clients)
+        self.waiting.len() >= self.capacity
     }
 
     fn close_abandoned(&mut self) {

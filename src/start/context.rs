@@ -35,7 +35,7 @@ impl<'a> StartContext<'a> {
             return Ok(listeners);
         }
         let opened = Listeners::open(config, self.certificates, self.stop)?;
-        self.early_probes.serve_diagnosis_at(&opened.clients);
+        self.early_probes.serve_diagnosis_at(&opened.clients, self.cpus.len());
         Ok(self.listeners.get_or_init(|| opened))
     }
 

@@ -19,6 +19,7 @@ use urd_base::mutex::Mutex;
 use urd_net::{self as net, Backlog, WaitingConnection, accept_all};
 use urd_runtime::{sleep, spawn_local, within};
 use urd_system::executor::spawn;
+use urd_system::resources::spare_descriptors;
 use urd_system::stop::POLL_INTERVAL;
 
 use crate::listeners::listen::{self, Listening};
@@ -71,9 +72,11 @@ impl EarlyProbes {
         Self { thread: start_thread().inspect_err(|error| warn_of_failure(error)).ok(), state }
     }
 
-    pub(crate) fn serve_diagnosis_at(&self, client_listeners: &[Listening]) {
+    pub(crate) fn serve_diagnosis_at(&self, client_listeners: &[Listening], shards: usize) {
         match listen::duplicate(client_listeners) {
-            Ok(listeners) => self.state.lock().clients = Backlog::new(listeners),
+            Ok(listeners) => {
+                self.state.lock().clients = Backlog::new(listeners, spare_descriptors(shards))
+            }
             Err(error) => warn_of_failure(&error),
         }
     }

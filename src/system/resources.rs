@@ -64,6 +64,18 @@ pub enum MissingResource {
     },
 }
 
+fn needed_descriptors(shards: usize) -> u64 {
+    DESCRIPTORS_BESIDES_SHARDS + DESCRIPTORS_PER_SHARD * shards as u64
+}
+
+/// The file descriptors that will be left once the shards run and the data is open.
+pub fn spare_descriptors(shards: usize) -> u64 {
+    getrlimit(Resource::Nofile)
+        .current
+        .unwrap_or(u64::MAX)
+        .saturating_sub(needed_descriptors(shards))
+}
+
 /// Raises the soft resource limits to the hard ones, as Go programs such as etcd do for open files.
 pub fn raise_limits() {
     for resource in [Resource::Nofile, Resource::Memlock, Resource::Nproc, Resource::As] {
@@ -75,7 +87,7 @@ pub fn raise_limits() {
 
 /// Checks that the limits on descriptors, address space, memory and threads allow `shards` shards.
 pub fn check(shards: usize) -> Result<(), MissingResource> {
-    let needed = DESCRIPTORS_BESIDES_SHARDS + DESCRIPTORS_PER_SHARD * shards as u64;
+    let needed = needed_descriptors(shards);
     if let Some(allowed) = getrlimit(Resource::Nofile).current
         && allowed < needed
     {
