@@ -30,9 +30,9 @@ pub struct ReportRequest {
     /// Starts or prolongs the sampling of its load.
     #[prost(bool, tag = "1")]
     pub samples_load: bool,
-    /// Opens a new connection to each peer before it reports its links.
-    #[prost(bool, tag = "2")]
-    pub tests_links: bool,
+    /// Opens a new connection to each peer, with this timeout, before it reports its links.
+    #[prost(uint64, optional, tag = "2")]
+    pub link_test_ms: Option<u64>,
 }
 
 /// The status that a member reports to its peers. A field is zero if the sender's release does not

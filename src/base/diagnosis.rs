@@ -1,5 +1,7 @@
 //! The document at [`PATH`], in which a member says what is wrong with its cluster.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 pub const PATH: &str = "/diagnosis";
@@ -7,6 +9,8 @@ pub const PATH: &str = "/diagnosis";
 /// chosen, but lets a starting member recognize the connection before the TLS handshake. The
 /// slash keeps it from matching a host name.
 pub const ALPN_HINT: &[u8] = b"urd/diagnosis";
+/// The longest time that a member waits for the others before it gives a full diagnosis.
+pub const DURATION_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -59,7 +59,6 @@ pub use self::dial::accept_tls;
 pub use self::error::{PeerRefusal, RefusalReason, RequestError, SnapshotError};
 pub use self::host::{ByteStream, LocalFuture, PeerHost};
 pub use self::records::{Anonymous, DirectoryRecorded, DirectoryRecords};
-pub use self::routes::TEST_DIAL_TIMEOUT;
 pub use self::runtime_host::RuntimeHost;
 pub use self::shared::{Handler, ResponseFuture, TransportOptions};
 pub use self::snapshot_reader::SnapshotReader;

@@ -22,8 +22,6 @@ const CALLBACK_DELAY: Duration = Duration::from_millis(500);
 const CALLBACKS_MAX: usize = 16;
 /// How often the recorded address of a peer that has connected from elsewhere is checked.
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Allows for one lost packet, which TCP sends again after a second.
-pub const TEST_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connection to a peer after its handshake, and the process at its other end.
 type Connected = Result<(FrameStream, ProcessId), ConnectionEnd>;
@@ -201,11 +199,11 @@ impl RemotePeer {
 
     /// Records whether a new connection would work. A firewall rule or an expired certificate
     /// spares the established ones. The result is only reported, and changes no connection.
-    pub(super) async fn test_dial(&self, shared: &TransportState) {
+    pub(super) async fn test_dial(&self, shared: &TransportState, timeout: Duration) {
         let dialling = Box::pin(self.process_at_recorded_address(shared));
-        let error = match shared.host.within(TEST_DIAL_TIMEOUT, dialling).await {
+        let error = match shared.host.within(timeout, dialling).await {
             Some(dialled) => dialled.err().map(|end| end.to_string()),
-            None => Some(format!("a new connection got no response within {TEST_DIAL_TIMEOUT:?}")),
+            None => Some(format!("a new connection got no response within {timeout:?}")),
         };
         self.traffic.borrow_mut().dial_error = error;
     }
@@ -213,7 +211,7 @@ impl RemotePeer {
     async fn check_address(&self, shared: &TransportState) {
         if self.occupant.borrow().is_at_recorded_address {
             if self.traffic.borrow().dial_error.is_some() {
-                self.test_dial(shared).await;
+                self.test_dial(shared, shared.options.handshake_timeout()).await;
             }
             return;
         }

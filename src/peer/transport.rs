@@ -117,10 +117,13 @@ impl PeerTransport {
 
     /// Dials each connected peer anew, and records the outcome in its [traffic](Self::traffic). The
     /// other peers are being dialled anyway.
-    pub async fn test_dials(&self) {
+    pub async fn test_dials(&self, timeout: Duration) {
         let mut peers: Vec<_> = self.peers.by_id.borrow().values().cloned().collect();
         peers.retain(|peer| peer.standing.get() == Standing::Listed && peer.is_connected());
-        futures_util::future::join_all(peers.iter().map(|peer| peer.test_dial(&self.shared))).await;
+        futures_util::future::join_all(
+            peers.iter().map(|peer| peer.test_dial(&self.shared, timeout)),
+        )
+        .await;
     }
 
     /// Logs a failed TLS handshake with a client on a peer address, unless the same error was

@@ -145,7 +145,9 @@ fn reachability(facts: &Facts, member: &Member) -> Option<Finding> {
     let name = facts.name(id);
     let urls = member.peer_urls.join(", ");
     let failure = |from, error: &str| {
-        let error = error.strip_prefix(&format!("{urls}: ")).unwrap_or(error);
+        // The error begins with the address, with or without its scheme.
+        let error =
+            error.split_once(": ").filter(|it| urls.ends_with(it.0)).map_or(error, |it| it.1);
         format!("{} cannot reach it at {urls}: {error}", facts.name(from))
     };
     let mut evidence: Vec<_> = facts
@@ -171,9 +173,11 @@ fn reachability(facts: &Facts, member: &Member) -> Option<Finding> {
         _ => format!("{name} is running, but some members cannot reach it"),
     };
     (!evidence.is_empty()).then(|| {
-        Check::Network
-            .finds(summary)
-            .because(evidence)
+        let mut finding = Check::Network.finds(summary).because(evidence);
+        if facts.health().any(|(member, it)| member == id && it.starting.is_some()) {
+            finding = finding.advise("It is starting, so first check again in a few seconds");
+        }
+        finding
             .advise(format!("Check the firewalls, DNS and peer certificates on the way to {urls}"))
             .run(
                 "If it has moved, record its new address",

@@ -14,6 +14,7 @@ use urd_rpc::responses::{TEXT, json, not_found, text, with_type};
 use urd_rpc::scope::Scope;
 use urd_rpc::service::Service;
 
+use super::health::STARTING;
 use super::pages::is_monitoring;
 use crate::diagnosis::{first_startup, repair, startup};
 
@@ -60,11 +61,14 @@ impl Service for Starting {
 
     async fn http(
         self: &Rc<Self>,
-        _: Scope,
+        scope: Scope,
         _: &Rc<ClientInfo>,
         request: Request<Bytes>,
     ) -> Response<Body> {
-        respond(&request, self.reason, self.awaits_peers.get()).map(Body::Whole)
+        let response = respond(&request, self.reason, self.awaits_peers.get());
+        let response =
+            if scope == Scope::Metrics { response } else { super::closing(&request, response) };
+        response.map(Body::Whole)
     }
 }
 
@@ -75,6 +79,9 @@ fn respond(request: &Request<Bytes>, reason: NotReady, awaits_peers: bool) -> Re
             let findings = vec![match reason {
                 NotReady::Repairing => repair("The member"),
                 _ if awaits_peers => first_startup(),
+                NotReady::Other(STARTING) => {
+                    startup("The member", "it has not opened its data yet")
+                }
                 NotReady::Other(text) => startup("The member", text),
             }];
             json(

@@ -13,11 +13,12 @@ use urd_api::member_report::{
     HealthReport, LinkReport, MemberReport, ReportRequest, Reported, UpkeepReport,
     operation_message,
 };
+use urd_base::diagnosis;
 use urd_base::ids::MemberId;
 use urd_base::traffic::PeerTraffic;
 use urd_client::tls;
 use urd_member::peer_request::PeerRequestKind;
-use urd_peer::{PeerTransport, TEST_DIAL_TIMEOUT};
+use urd_peer::PeerTransport;
 use urd_runtime as runtime;
 use urd_shard::MemberShared;
 use urd_system::clock::unix_nanoseconds;
@@ -26,6 +27,10 @@ use urd_system::clock::unix_nanoseconds;
 /// reports. It is a multiple of the scrubber's interval, so it adds no wakeups.
 const INTERVAL: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(1);
+const TIMEOUT_MAX: Duration = Duration::from_secs(3);
+/// On a fast link, this allows for one lost packet, which TCP sends again after a second.
+const LINK_TEST_MIN: Duration = Duration::from_secs(2);
+const LINK_TEST_MAX: Duration = diagnosis::DURATION_MAX.saturating_sub(TIMEOUT_MAX);
 /// Two of the longest intervals between pings.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
@@ -49,7 +54,11 @@ pub async fn run_link_tests(shared: Arc<MemberShared>, transport: Rc<PeerTranspo
         runtime::tick(INTERVAL).await;
         let waiters = take_waiters();
         if !waiters.is_empty() {
-            let request = ReportRequest { samples_load: false, tests_links: true };
+            let timeout = shared.limits.election_timeout.clamp(LINK_TEST_MIN, LINK_TEST_MAX);
+            let request = ReportRequest {
+                samples_load: false,
+                link_test_ms: Some(timeout.as_millis() as u64),
+            };
             let reports = collect(&shared, &transport, request).await;
             // A latecomer could time out if it had to wait for another round.
             for waiter in waiters.into_iter().chain(take_waiters()) {
@@ -63,7 +72,7 @@ pub async fn run_link_tests(shared: Arc<MemberShared>, transport: Rc<PeerTranspo
 pub async fn refresh(shared: &MemberShared, transport: &PeerTransport) -> Arc<Vec<Reported>> {
     let samples_load = shared.console.member_reports.is_load_wanted.swap(false, Relaxed);
     let reports =
-        collect(shared, transport, ReportRequest { samples_load, tests_links: false }).await;
+        collect(shared, transport, ReportRequest { samples_load, link_test_ms: None }).await;
     shared.console.member_reports.known.store(Arc::clone(&reports));
     reports
 }
@@ -74,11 +83,8 @@ async fn collect(
     request: ReportRequest,
 ) -> Arc<Vec<Reported>> {
     let body = Bytes::from(request.encode_to_vec());
-    let timeout = if request.tests_links {
-        TIMEOUT + TEST_DIAL_TIMEOUT
-    } else {
-        shared.limits.election_timeout.clamp(TIMEOUT, 3 * TIMEOUT)
-    };
+    let timeout = shared.limits.election_timeout.clamp(TIMEOUT, TIMEOUT_MAX)
+        + Duration::from_millis(request.link_test_ms.unwrap_or(0));
     let published = shared.publication.load_full();
     let members = published.view.members().iter().map(|member| MemberId(member.id));
     let others = members.filter(|member| *member != shared.identity.member);
@@ -125,10 +131,10 @@ pub async fn respond(
         shared.console.busiest.keep_sampling();
     }
     let mut report = own_report(shared);
-    if request.tests_links
+    if let Some(timeout_ms) = request.link_test_ms
         && let Some(health) = &mut report.health
     {
-        transport.test_dials().await;
+        transport.test_dials(Duration::from_millis(timeout_ms).min(LINK_TEST_MAX)).await;
         let published = shared.publication.load();
         let peers =
             published.view.members().iter().filter_map(|it| transport.traffic(MemberId(it.id)));

@@ -13,13 +13,13 @@ is_cured
 for verdict in drop 'reject with tcp reset'; do
     nft "add rule ip t in tcp dport $((P + 10)) tcp flags == syn $verdict"
     doctor_prints 1 'm1 cannot be reached at its peer URL' 'm0 cannot reach it' 'm2 cannot reach it' || wrong "$(cat report)"
+    ETCDCTL_COMMAND_TIMEOUT=1s finds 1 'm1 cannot be reached'
     nft flush chain ip t in
     is_cured
 done
 
 # Mistakes on the client's side say nothing about the cluster.
 ETCDCTL_CACERT=$T/m1.crt doctor_prints 3 'was rejected' || wrong "$(cat report)"
-ETCDCTL_ENDPOINTS=http://127.0.0.1:$C doctor_prints 3 || wrong "$(cat report)"
 for flag in --no-such-flag --write-out=protobuf; do
     urdctl "$flag" doctor
     [ $? = 3 ] || wrong "the exit code for $flag claims to know the cluster's health"

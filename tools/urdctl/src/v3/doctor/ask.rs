@@ -7,12 +7,13 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use futures_util::future::join_all;
 use serde::Deserialize;
 use serde_json::Value;
-use urd_base::diagnosis::{self, Check, DiagnosedMember, Diagnosis, Finding};
+use urd_base::diagnosis::{self, Check, Diagnosis, Finding};
 use urd_client::get::send_once;
 use urd_client::http1::HttpRequest;
 use urd_tools::login::ClientCredentials;
 use urd_tools::tls::first_cause;
 
+use super::reconcile::reconcile;
 use crate::go::GoDuration;
 use crate::v3::client::Client;
 
@@ -30,14 +31,14 @@ pub(super) struct Answer {
 
 impl Answer {
     /// The member has not opened its data, and so does not know its cluster.
-    fn is_starting(&self) -> bool {
+    pub(super) fn is_starting(&self) -> bool {
         self.diagnosis.cluster.is_empty()
     }
 }
 
 enum NoAnswer {
     Unreachable(String),
-    /// A process responds, but the TLS handshake fails or it hangs up.
+    /// A process responds, but the TLS handshake fails.
     Rejected(String),
     /// Something responds, such as etcd, a proxy or an earlier release.
     Unsupported(String),
@@ -71,11 +72,7 @@ impl Inquiry<'_> {
             answers.sort_by_key(rank);
         }
         let mut best = answers.first().cloned().unwrap_or_default();
-        best.diagnosis.findings.extend(other_clusters(&answers));
-        add_starting_members(&mut best, &answers);
-        answers.retain(|it| it.diagnosis.cluster == best.diagnosis.cluster);
-        correct_for_partition(&mut best.diagnosis, &answers);
-        describe_sides(&mut best.diagnosis, &answers);
+        reconcile(&mut best, answers);
         if !unreachable.is_empty() {
             best.diagnosis
                 .findings
@@ -105,12 +102,19 @@ impl Inquiry<'_> {
             if brief.diagnosis.cluster != diagnosis.cluster {
                 return brief.is_starting().then_some(brief);
             }
-            if is_working { Some(brief) } else { self.ask(url).await.ok() }
+            if is_working { Some(brief) } else { Some(self.complete(brief).await) }
         };
         join_all(urls.map(ask)).await.into_iter().flatten().collect()
     }
 
+    /// The brief request shows quickly whether the endpoint responds. The full one takes as long as
+    /// the slowest member.
     async fn ask(&self, endpoint: &str) -> Result<Answer, NoAnswer> {
+        let brief = self.get(endpoint, "?brief", None).await?;
+        Ok(if brief.is_starting() { brief } else { self.complete(brief).await })
+    }
+
+    async fn complete(&self, mut brief: Answer) -> Answer {
         let query = if self.wants_bundle { "?bundle" } else { "" };
         let authorization = match self.client.credentials() {
             ClientCredentials::Password { user, password } => {
@@ -120,7 +124,19 @@ impl Inquiry<'_> {
             ClientCredentials::Token(token) => Some(token.reveal().to_owned()),
             ClientCredentials::None | ClientCredentials::PasswordFile { .. } => None,
         };
-        self.get(endpoint, query, authorization).await
+        let patient =
+            Self { timeout: self.timeout.saturating_add(diagnosis::DURATION_MAX), ..*self };
+        match patient.get(&brief.endpoint, query, authorization).await {
+            Ok(answer) => answer,
+            Err(
+                NoAnswer::Unreachable(reason)
+                | NoAnswer::Rejected(reason)
+                | NoAnswer::Unsupported(reason),
+            ) => {
+                brief.diagnosis.notes = vec![format!("The full check failed: {reason}")];
+                brief
+            }
+        }
     }
 
     async fn get(
@@ -138,13 +154,15 @@ impl Inquiry<'_> {
         let response = response
             .map_err(|_| unreachable(format!("no response within {}", GoDuration(self.timeout))))?;
         let response = response.map_err(|error| {
-            use std::io::ErrorKind::{BrokenPipe, ConnectionReset, InvalidData, UnexpectedEof};
+            use std::io::ErrorKind::{
+                BrokenPipe, ConnectionReset, InvalidData, InvalidInput, UnexpectedEof,
+            };
             let cause = first_cause(&error);
             match error.kind() {
                 BrokenPipe | ConnectionReset | UnexpectedEof => {
-                    rejected(cause + self.client.advice_on_tls(endpoint))
+                    unreachable(cause + self.client.advice_on_tls(endpoint))
                 }
-                InvalidData => rejected(cause),
+                InvalidData | InvalidInput => rejected(cause),
                 _ => unreachable(cause),
             }
         })?;
@@ -162,84 +180,11 @@ impl Inquiry<'_> {
     }
 }
 
-fn other_clusters(answers: &[Answer]) -> Option<Finding> {
-    let known = || answers.iter().filter(|it| !it.is_starting());
-    let first = &known().next()?.diagnosis.cluster;
-    known().any(|it| it.diagnosis.cluster != *first).then(|| {
-        Check::Endpoint
-            .finds("The endpoints belong to different clusters")
-            .because(
-                known().map(|it| format!("{} is in cluster {}", it.endpoint, it.diagnosis.cluster)),
-            )
-            .advise("Correct --endpoints. If they should be one cluster, stop all writes first")
-    })
-}
-
-/// To its peers, a member that is opening its data looks dead.
-fn add_starting_members(best: &mut Answer, answers: &[Answer]) {
-    if best.is_starting() {
-        best.diagnosis.findings.clear();
-    }
-    let Diagnosis { members, findings, .. } = &mut best.diagnosis;
-    for Answer { endpoint, diagnosis, .. } in answers.iter().filter(|it| it.is_starting()) {
-        let member = members.iter().find(|it| it.client_urls.contains(endpoint));
-        if let Some(member) = member {
-            findings.retain(|it| it.absent_member.as_ref() != Some(&member.id));
-        }
-        let evidence = format!("{} responds at {endpoint}", member.map_or("it", |it| &it.name));
-        for finding in &diagnosis.findings {
-            findings.push(finding.clone().because([&evidence]));
-        }
-    }
-}
-
-/// Members cannot tell a partition from a crash, but this client may reach both sides.
-fn correct_for_partition(best: &mut Diagnosis, answers: &[Answer]) {
-    let voters = || best.members.iter().filter(|it| !it.is_learner);
-    let running = voters().filter(|voter| answers.iter().any(|it| it.diagnosis.member == voter.id));
-    if !best.has_leader && running.count() <= voters().count() / 2 || best.finds(Check::History) {
-        return;
-    }
-    for Answer { endpoint, diagnosis, .. } in
-        answers.iter().filter(|it| it.diagnosis.finds(Check::Quorum))
-    {
-        let name = member_name(&best.members, &diagnosis.member);
-        let is_refuted = |it: &mut Finding| it.absent_member.as_ref() == Some(&diagnosis.member);
-        let finding = Check::Network
-            .finds(format!("{name} is running, but is cut off from a quorum"))
-            .because([format!("it responds at {endpoint}, and has no leader")])
-            .because(best.findings.extract_if(.., is_refuted).flat_map(|it| it.evidence))
-            .advise("Check the firewalls, DNS and peer certificates between the members");
-        best.findings.iter_mut().for_each(|it| it.steps.retain(|step| !step.is_last_resort));
-        best.findings.insert(0, finding);
-    }
-}
-
-/// Members with different histories exchange no reports, so only a client can compare their data.
-fn describe_sides(best: &mut Diagnosis, answers: &[Answer]) {
-    let sides = answers.iter().map(|it| &it.diagnosis).filter(|it| it.is_complete);
-    let unseen = best.members.iter().filter(|it| sides.clone().all(|side| side.member != it.id));
-    let unseen =
-        unseen.map(|it| format!("{} was not compared: add its client URL to --endpoints", it.name));
-    let lines = sides.clone().map(|Diagnosis { member, keys, revision, has_leader, .. }| {
-        let name = member_name(&best.members, member);
-        let state = if *has_leader { "serving" } else { "not serving" };
-        format!("{name} is {state}; keys: {keys}; revision: {revision}")
-    });
-    if let Some(finding) = best.findings.iter_mut().find(|it| it.check == Check::History.name()) {
-        finding.evidence.splice(..0, lines.chain(unseen));
-    }
-}
-
-fn member_name<'a>(members: &'a [DiagnosedMember], id: &'a str) -> &'a str {
-    members.iter().find(|it| it.id == id).map_or(id, |it| &it.name)
-}
-
 fn silent_endpoints(are_all_silent: bool) -> Finding {
     let summary =
         if are_all_silent { "No endpoint responds" } else { "Some endpoints do not respond" };
     Check::Endpoint.finds(summary).down_if(are_all_silent)
-        .advise("Check --endpoints, and list all members there: the others may be working")
+        .advise("Check --endpoints and the TLS flags, and list all members there: the others may be working")
         .run("On the member's host, see whether it runs; with systemd", "systemctl status urd")
         .advise(
             "A member that is joining, or is repairing, restoring or converting its data, responds only \
@@ -250,6 +195,8 @@ fn silent_endpoints(are_all_silent: bool) -> Finding {
 fn rejecting_endpoints() -> Finding {
     Check::Endpoint
         .finds("The connection to an endpoint was rejected")
-        .advise("Check the endpoint's scheme (http or https), and --cacert, --cert and --key")
+        .advise(
+            "Check the endpoint's port and scheme (http or https), and --cacert, --cert and --key",
+        )
         .advise("If these are right, check the server's certificate, and any proxy in front of it")
 }

@@ -2,6 +2,7 @@
 //! same findings.
 
 mod ask;
+mod reconcile;
 mod report;
 
 use std::fs::File;
