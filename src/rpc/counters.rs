@@ -163,6 +163,13 @@ impl CallCounters {
 
     /// Counts the end of a call that started at `start`. Returns its duration.
     pub fn handled(&self, method: Method, code: Code, start: Instant) -> Duration {
+        use Method::{Campaign, Lock, Observe, Watch};
+        let code = match (code, method) {
+            // These wait for other clients, so a deadline is just how the caller stops waiting.
+            // Alerts would count it as a failure of the server.
+            (Code::DeadlineExceeded, Lock | Campaign | Observe | Watch) => Code::Cancelled,
+            _ => code,
+        };
         let counters = self.method(method);
         if let Some(count) = counters.handled.get(code as usize) {
             count.add(1);
@@ -175,5 +182,21 @@ impl CallCounters {
 
     pub fn started_in_all(&self) -> u64 {
         self.methods.iter().map(|method| method.started.get()).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deadline_is_no_failure_of_a_call_that_waits_for_other_clients() {
+        let counters = CallCounters::default();
+        for (method, counted) in
+            [(Method::Lock, Code::Cancelled), (Method::Put, Code::DeadlineExceeded)]
+        {
+            counters.handled(method, Code::DeadlineExceeded, Instant::now());
+            assert_eq!(counters.method(method).handled[counted as usize].get(), 1);
+        }
     }
 }
