@@ -47,9 +47,14 @@ pub(crate) fn startup(name: &str, reason: &str) -> Finding {
 /// Names no peers, because a member without data cannot tell a guest from a user.
 pub(crate) fn first_startup() -> Finding {
     Check::Startup
-        .finds("The member is still starting: it has no data, and is waiting for the other members")
-        .advise("If it should have data, stop it, and check --data-dir and its mount")
-        .advise("Start the other members of --initial-cluster, with the same list and token")
+        .finds("The member is waiting for the other members, to form a cluster or to join one")
+        .because(["its data directory is empty, or has just been restored"])
+        .advise("If you expected neither, stop it, and check --data-dir and its mount")
+        .advise(
+            "If the cluster has run before, first start the members that have its data, because a \
+             majority of empty members can form a second cluster",
+        )
+        .advise("For a new or restored cluster, start the others with the same --initial-cluster")
         .run(
             "If they are running, its log says why it cannot join them; with systemd",
             "journalctl -u urd -n 50",

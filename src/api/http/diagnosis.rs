@@ -84,7 +84,8 @@ async fn permitted_reports<N: ApiNode>(
         return Err("it has rejected the password or the token".to_owned());
     }
     let reports = node.upkeep().reports_with_tested_links().await;
-    let reports = reports.map_err(|_| "it is stopping")?;
+    // A stopping member drops its links, and would blame its peers for that.
+    let reports = reports.ok().filter(|_| !node.is_draining()).ok_or("it is stopping")?;
     if !needs_login && (node.is_auth_enabled() || may_lack_users(&**node, &reports)) {
         return Err(NO_USERS.to_owned());
     }

@@ -32,7 +32,7 @@ etcd_server_is_leader 0
 /// Answers probes and `urdctl doctor` until the member has opened its data directory.
 pub struct Starting {
     pub reason: NotReady,
-    /// It has no data, and needs the other members to bootstrap a cluster or to join one.
+    /// It is empty or restored, and needs the other members to bootstrap a cluster or to join one.
     pub awaits_peers: Cell<bool>,
 }
 

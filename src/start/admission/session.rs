@@ -297,9 +297,10 @@ impl Session {
             }
         }
         let text = format!(
-            "--auto-rejoin cannot replace the former member yet: {}. That needs a leader. If \
-             quorum is permanently lost, start a member that has data with --force-new-cluster. \
-             If this member has never run, start it once without --auto-rejoin",
+            "--auto-rejoin cannot replace the former member yet: {}. That needs a leader that \
+             also runs with --auto-rejoin. Only if quorum is permanently lost, start a member that \
+             has data with --force-new-cluster. If this member has never run, start it once \
+             without --auto-rejoin",
             reasons.join("; ")
         );
         if warnings.admit(&text) {

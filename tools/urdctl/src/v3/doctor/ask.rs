@@ -13,28 +13,12 @@ use urd_client::http1::HttpRequest;
 use urd_tools::login::ClientCredentials;
 use urd_tools::tls::first_cause;
 
-use super::reconcile::reconcile;
+use super::reconcile::{Answer, reconcile};
 use crate::go::GoDuration;
 use crate::v3::client::Client;
 
 /// The wait for a member that a working cluster has lost. Its host is probably down.
 const ABSENT_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
-
-#[derive(Clone, Default)]
-pub(super) struct Answer {
-    /// Empty if no member has given a diagnosis.
-    pub(super) endpoint: String,
-    pub(super) diagnosis: Diagnosis,
-    /// The whole response, for a bundle.
-    pub(super) document: Value,
-}
-
-impl Answer {
-    /// The member has not opened its data, and so does not know its cluster.
-    pub(super) fn is_starting(&self) -> bool {
-        self.diagnosis.cluster.is_empty()
-    }
-}
 
 enum NoAnswer {
     Unreachable(String),

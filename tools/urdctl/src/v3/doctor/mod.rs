@@ -15,7 +15,8 @@ use clap::builder::PossibleValuesParser;
 use serde_json::json;
 use urd_base::diagnosis::Check;
 
-use self::ask::{Answer, Inquiry};
+use self::ask::Inquiry;
+use self::reconcile::Answer;
 use self::report::Health;
 use super::client::Client;
 use super::global::Global;

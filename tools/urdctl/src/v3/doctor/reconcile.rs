@@ -1,8 +1,23 @@
 //! Corrects one member's diagnosis with what the other endpoints have answered.
 
+use serde_json::Value;
 use urd_base::diagnosis::{Check, DiagnosedMember, Diagnosis, Finding};
 
-use super::ask::Answer;
+#[derive(Clone, Default)]
+pub(super) struct Answer {
+    /// Empty if no member has given a diagnosis.
+    pub(super) endpoint: String,
+    pub(super) diagnosis: Diagnosis,
+    /// The whole response, for a bundle.
+    pub(super) document: Value,
+}
+
+impl Answer {
+    /// The member has not opened its data, and so does not know its cluster.
+    pub(super) fn is_starting(&self) -> bool {
+        self.diagnosis.cluster.is_empty()
+    }
+}
 
 pub(super) fn reconcile(best: &mut Answer, answers: Vec<Answer>) {
     if best.is_starting() {
@@ -52,7 +67,10 @@ fn add_starting_members(best: &mut Diagnosis, mut starting: Vec<Answer>) {
         for finding in findings.iter_mut().filter(|it| it.check == Check::Quorum.name()) {
             for step in finding.steps.iter_mut().filter(|it| it.is_last_resort) {
                 step.is_last_resort = false;
-                step.text = "Wait for the members that are starting. If they cannot finish, see the runbook".to_owned();
+                step.text =
+                    "Wait for members that are opening their data. Those that have lost it \
+                    cannot restore the quorum, so in that case follow the runbook"
+                        .to_owned();
             }
         }
         findings.extend(diagnosis.findings.into_iter().map(|it| it.because(&evidence)));
