@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures_lite::future::yield_now;
-use urd_api::http::starting::{NotReady, Starting};
+use urd_api::http::starting::{AwaitingPeers, NotReady, Starting};
 use urd_base::mutex::Mutex;
 use urd_net::{self as net, Backlog, WaitingConnection, accept_all};
 use urd_runtime::{sleep, spawn_local, within};
@@ -43,7 +43,7 @@ pub struct EarlyProbes {
 #[derive(Default)]
 struct State {
     clients: Backlog,
-    awaits_peers: bool,
+    awaits_peers: Option<AwaitingPeers>,
 }
 
 impl EarlyProbes {
@@ -82,10 +82,10 @@ impl EarlyProbes {
     }
 
     /// Runs `step`, during which the diagnosis says that the member waits for its peers.
-    pub(crate) fn awaiting_peers<T>(&self, step: impl FnOnce() -> T) -> T {
-        self.state.lock().awaits_peers = true;
+    pub(crate) fn awaiting_peers<T>(&self, is_restored: bool, step: impl FnOnce() -> T) -> T {
+        self.state.lock().awaits_peers = Some(AwaitingPeers { is_restored });
         let result = step();
-        self.state.lock().awaits_peers = false;
+        self.state.lock().awaits_peers = None;
         result
     }
 
@@ -115,7 +115,7 @@ async fn serve(
     grace: Duration,
 ) {
     let connections = net::Connections::new(net::Options::default());
-    let service = Rc::new(Starting { reason, awaits_peers: false.into() });
+    let service = Rc::new(Starting { reason, awaits_peers: None.into() });
     let accept_tasks = accept_all(listeners, &service, &connections);
     while stop_receiver.try_recv() == Err(TryRecvError::Empty) {
         service.awaits_peers.set(state.lock().awaits_peers);

@@ -38,7 +38,7 @@ pub enum RunError {
         "cannot fetch cluster info from peer urls: could not retrieve cluster information from \
          the given URLs (--initial-cluster-state=existing joins a running cluster: \
          --initial-cluster must name its members, and one of them must be running. To start a new \
-         cluster, use --initial-cluster-state=new){}",
+         cluster, use --initial-cluster-state=new, but not while another member has data to keep){}",
         because(reasons)
     )]
     NothingToJoin { reasons: String },

@@ -12,6 +12,8 @@ use crate::member_report::REPAIRING;
 
 const LAG_ENTRIES_MAX: u64 = 1000;
 const SOURCE_LAG_SECONDS_MAX: i64 = 60;
+const EMPTY_MEMBERS: &str = "Start a member that has lost its data only with \
+    --initial-cluster-state=existing, because empty members can otherwise form a second cluster";
 
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     let mut findings = Vec::from_iter(histories(facts));
@@ -45,20 +47,24 @@ pub(crate) fn startup(name: &str, reason: &str) -> Finding {
 }
 
 /// Names no peers, because a member without data cannot tell a guest from a user.
-pub(crate) fn first_startup() -> Finding {
-    Check::Startup
-        .finds("The member is waiting for the other members, to form a cluster or to join one")
-        .because(["its data directory is empty, or has just been restored"])
-        .advise("If you expected neither, stop it, and check --data-dir and its mount")
-        .advise(
-            "If the cluster has run before, first start the members that have its data, because a \
-             majority of empty members can form a second cluster",
-        )
-        .advise("For a new or restored cluster, start the others with the same --initial-cluster")
-        .run(
-            "If they are running, its log says why it cannot join them; with systemd",
-            "journalctl -u urd -n 50",
-        )
+pub(crate) fn first_startup(is_restored: bool) -> Finding {
+    let finding = if is_restored {
+        Check::Startup
+            .finds("The member was restored from a backup, and is waiting for the other members")
+            .advise("If the cluster works, and only this member was lost, replace it instead of restoring it")
+            .advise("To roll the whole cluster back, stop the others, and move their data directories aside")
+            .advise("Then restore each of them from the same backup before you start it")
+    } else {
+        Check::Startup
+            .finds("The member has no data, and is waiting for the other members")
+            .advise("If it should have data, stop it, and check --data-dir and its mount")
+            .advise(EMPTY_MEMBERS)
+            .advise("Only if the cluster has never run, start the others with the same --initial-cluster")
+    };
+    finding.run(
+        "If they are running, its log says why it cannot join them; with systemd",
+        "journalctl -u urd -n 50",
+    )
 }
 
 pub(crate) fn repair(name: &str) -> Finding {
@@ -120,10 +126,14 @@ fn leader(facts: &Facts) -> Option<Finding> {
     )];
     Some(if connected_voters < facts.quorum() {
         let finding = Check::Quorum.finds("There is no leader, because the quorum is lost");
-        let finding = finding.down().because(evidence).advise(
-            "Start the missing members, or repair the network. The cluster then recovers by \
-             itself, and loses nothing",
-        );
+        let finding = finding
+            .down()
+            .because(evidence)
+            .advise(
+                "Start the missing members that still have their data, or repair the network. The \
+             cluster then recovers by itself, and loses nothing",
+            )
+            .advise(EMPTY_MEMBERS);
         // A guest cannot ask the other members, and those with another history are running.
         if facts.details.members.is_empty() || !facts.conflicts.is_empty() {
             return Some(finding);
@@ -198,14 +208,15 @@ fn absence(facts: &Facts, member: &Member) -> Finding {
         Check::Member
             .finds(format!("{name} is down or cut off"))
             .run(
-                "On its host, read its log and start it; with systemd",
+                "On its host, read its log, and start it if it still has its data; with systemd",
                 "journalctl -u urd -n 50; systemctl start urd",
             )
             .advise("If it is already running, check the network and its peer certificate")
     } else {
         Check::Member
-            .finds(format!("{name} was added to the cluster, but has never started"))
-            .advise("Start it with an empty data directory and --initial-cluster-state=existing")
+            .finds(format!("{name} is in the member list, but has never started in this cluster"))
+            .advise("Start it with --initial-cluster-state=existing, and run urdctl doctor again")
+            .advise("Do not delete any data that it has: the others may have lost theirs, and started afresh")
     };
     let finding = Finding { absent_member: Some(id.to_string()), ..finding };
     if !facts.has_leader || facts.connected_voters < facts.quorum() {

@@ -32,8 +32,14 @@ etcd_server_is_leader 0
 /// Answers probes and `urdctl doctor` until the member has opened its data directory.
 pub struct Starting {
     pub reason: NotReady,
-    /// It is empty or restored, and needs the other members to bootstrap a cluster or to join one.
-    pub awaits_peers: Cell<bool>,
+    pub awaits_peers: Cell<Option<AwaitingPeers>>,
+}
+
+/// The member needs the others to bootstrap a cluster or to join one.
+#[derive(Clone, Copy)]
+pub struct AwaitingPeers {
+    /// Otherwise it has no data.
+    pub is_restored: bool,
 }
 
 /// Why a starting member is not ready.
@@ -72,17 +78,21 @@ impl Service for Starting {
     }
 }
 
-fn respond(request: &Request<Bytes>, reason: NotReady, awaits_peers: bool) -> Response<Bytes> {
+fn respond(
+    request: &Request<Bytes>,
+    reason: NotReady,
+    awaits_peers: Option<AwaitingPeers>,
+) -> Response<Bytes> {
     let mut parameters = request.uri().query().unwrap_or_default().split('&');
     match request.uri().path() {
         diagnosis::PATH => {
-            let findings = vec![match reason {
-                NotReady::Repairing => repair("The member"),
-                _ if awaits_peers => first_startup(),
-                NotReady::Other(STARTING) => {
+            let findings = vec![match (reason, awaits_peers) {
+                (NotReady::Repairing, _) => repair("The member"),
+                (_, Some(AwaitingPeers { is_restored })) => first_startup(is_restored),
+                (NotReady::Other(STARTING), _) => {
                     startup("The member", "it has not opened its data yet")
                 }
-                NotReady::Other(text) => startup("The member", text),
+                (NotReady::Other(text), _) => startup("The member", text),
             }];
             json(
                 StatusCode::OK,

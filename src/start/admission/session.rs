@@ -116,8 +116,9 @@ pub fn run(
     }
     let listeners = if must_respond { open_peer_listeners(config, start)? } else { Vec::new() };
     tracing::info!("asking the other members for the member list");
+    let is_restored = newcomer.record().restored_from.is_some();
     let session = move || session.run(newcomer, listeners);
-    start.early_probes.awaiting_peers(|| {
+    start.early_probes.awaiting_peers(is_restored, || {
         start.run_on_executor("urd-admission", session, || manager.starting(STATUS))
     })
 }

@@ -24,4 +24,22 @@ is_cured
 for file in early.tls early.plain; do
     eventually grep -q etcdserver $file || wrong "a client that connected early was not served: $(cat $file)"
 done
+
+# Two members lose their disks while the third is down. The advice must not destroy the only copy.
+urdctl snapshot save backup.db >/dev/null 2>&1 || wrong "no snapshot"
+end_members TERM 0 1 2
+rm -r m0 m1
+up 0
+finds 3 'has no data' 'only with --initial-cluster-state=existing'
+up 1
+finds 1 'never started in this cluster' 'Do not delete any data'
+up 2 --initial-cluster-state=existing
+finds 1 '\[history\]'
+
+end_members TERM 0 1 2
+rm -r m0
+urdutl snapshot restore backup.db --data-dir m0 --name m0 --initial-cluster "$THREE" \
+    --initial-advertise-peer-urls "https://127.0.0.1:$P" >out 2>&1 || wrong "$(cat out)"
+up 0
+finds 3 'was restored from a backup'
 right
