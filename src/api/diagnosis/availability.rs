@@ -12,8 +12,9 @@ use crate::member_report::REPAIRING;
 
 const LAG_ENTRIES_MAX: u64 = 1000;
 const SOURCE_LAG_SECONDS_MAX: i64 = 60;
-const EMPTY_MEMBERS: &str = "Start a member that has lost its data only with \
-    --initial-cluster-state=existing, because empty members can otherwise form a second cluster";
+const EMPTY_MEMBERS: &str = "Remove and re-add a member that has lost its data once there is a quorum. \
+    Start it only with --initial-cluster-state=existing, because empty members can otherwise form a \
+    second cluster";
 
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     let mut findings = Vec::from_iter(histories(facts));
@@ -109,6 +110,10 @@ fn histories(facts: &Facts) -> Option<Finding> {
                 "Compare the sides, because the serving one may be empty or old. For a stopped member",
                 "urdutl tree dump --data-dir DIR --replay",
             )
+            .run(
+                "After a crash, revisions and dumps can lack the last writes. Look for entries after the applied index",
+                "urdutl wal dump --data-dir DIR",
+            )
             .advise("Choose the data to keep, and follow the runbook for that side")
     })
 }
@@ -138,7 +143,7 @@ fn leader(facts: &Facts) -> Option<Finding> {
         if facts.details.members.is_empty() || !facts.conflicts.is_empty() {
             return Some(finding);
         }
-        let text = "Only if they are permanently gone, rebuild the cluster from a survivor with --force-new-cluster. \
+        let text = "Only if too few members can return with their data, rebuild the cluster from a survivor with --force-new-cluster. \
             That can lose writes, so follow the runbook";
         finding.last_resort(text, None)
     } else {

@@ -31,13 +31,24 @@ fn differences<'a>(
     (members.len() > 1).then(|| members.into_iter().map(line).collect())
 }
 
+fn restart_advice(facts: &Facts) -> &'static str {
+    if facts.connected_voters < facts.voters {
+        "Only once all members are back, restart those that you have changed, one at a time"
+    } else if facts.voters < 3 {
+        "Restart each member that you have changed. With fewer than three voters, that causes downtime"
+    } else {
+        "Restart the members that you have changed, one at a time, waiting until each is ready"
+    }
+}
+
 fn forced_cluster(facts: &Facts) -> Option<Finding> {
     let (id, _) = facts.health().find(|(_, it)| it.forces_new_cluster)?;
     Some(
         Check::Settings
             .finds(format!("{} is running with --force-new-cluster", facts.name(id)))
             .because(["a restart with this flag can split the cluster"])
-            .advise("Remove the flag, and restart that member"),
+            .advise("Remove the flag from its configuration")
+            .advise(restart_advice(facts)),
     )
 }
 
@@ -49,7 +60,8 @@ fn versions(facts: &Facts) -> Option<Finding> {
             .advise(
                 "Check whether a member is held back on purpose: upgrading the last one is final",
             )
-            .advise("Finish the upgrade or roll it back, restarting one member at a time"),
+            .advise("Install the same version on all members")
+            .advise(restart_advice(facts)),
     )
 }
 
@@ -61,7 +73,8 @@ fn settings(facts: &Facts) -> impl Iterator<Item = Finding> {
             Check::Settings
                 .finds(format!("The members have different values of --{flag}"))
                 .because(differences(facts, values)?)
-                .advise(format!("Give all members the same --{flag}, restarting one at a time")),
+                .advise(format!("Give all members the same --{flag}"))
+                .advise(restart_advice(facts)),
         )
     })
 }
