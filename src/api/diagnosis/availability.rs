@@ -135,16 +135,20 @@ fn leader(facts: &Facts) -> Option<Finding> {
             .down()
             .because(evidence)
             .advise(
+                "If the cluster was ever rebuilt from one survivor, leave its former members stopped, \
+                 because they would form a second cluster",
+            )
+            .advise(
                 "Start the missing members that still have their data, or repair the network. The \
-             cluster then recovers by itself, and loses nothing",
+                 cluster then recovers by itself",
             )
             .advise(EMPTY_MEMBERS);
         // A guest cannot ask the other members, and those with another history are running.
         if facts.details.members.is_empty() || !facts.conflicts.is_empty() {
             return Some(finding);
         }
-        let text = "Only if too few members can return with their data, rebuild the cluster from a survivor with --force-new-cluster. \
-            That can lose writes, so follow the runbook";
+        let text = "Only if too few members can return with their data, rebuild the cluster from a \
+            survivor with --force-new-cluster. That can lose writes, so follow the runbook";
         finding.last_resort(text, None)
     } else {
         let finding = Check::Leader.finds("There is no leader, although a quorum is connected");

@@ -31,16 +31,6 @@ fn differences<'a>(
     (members.len() > 1).then(|| members.into_iter().map(line).collect())
 }
 
-fn restart_advice(facts: &Facts) -> &'static str {
-    if facts.connected_voters < facts.voters {
-        "Only once all members are back, restart those that you have changed, one at a time"
-    } else if facts.voters < 3 {
-        "Restart each member that you have changed. With fewer than three voters, that causes downtime"
-    } else {
-        "Restart the members that you have changed, one at a time, waiting until each is ready"
-    }
-}
-
 fn forced_cluster(facts: &Facts) -> Option<Finding> {
     let (id, _) = facts.health().find(|(_, it)| it.forces_new_cluster)?;
     Some(
@@ -48,7 +38,7 @@ fn forced_cluster(facts: &Facts) -> Option<Finding> {
             .finds(format!("{} is running with --force-new-cluster", facts.name(id)))
             .because(["a restart with this flag can split the cluster"])
             .advise("Remove the flag from its configuration")
-            .advise(restart_advice(facts)),
+            .advise(facts.restart_advice()),
     )
 }
 
@@ -61,7 +51,7 @@ fn versions(facts: &Facts) -> Option<Finding> {
                 "Check whether a member is held back on purpose: upgrading the last one is final",
             )
             .advise("Install the same version on all members")
-            .advise(restart_advice(facts)),
+            .advise(facts.restart_advice()),
     )
 }
 
@@ -73,8 +63,10 @@ fn settings(facts: &Facts) -> impl Iterator<Item = Finding> {
             Check::Settings
                 .finds(format!("The members have different values of --{flag}"))
                 .because(differences(facts, values)?)
-                .advise(format!("Give all members the same --{flag}"))
-                .advise(restart_advice(facts)),
+                .advise(format!(
+                    "Give all members the same --{flag}. For a limit, choose the largest value"
+                ))
+                .advise(facts.restart_advice()),
         )
     })
 }

@@ -9,6 +9,7 @@ use urd_proto::etcdserverpb::AlarmType;
 
 use super::facts::{DAY_SECONDS, Facts, in_words, seconds_since, uptime_seconds};
 use crate::member_report::MemberReport;
+use crate::v3::migration::alarms::is_raised_by_switch;
 
 const STALLED_WRITE_MS: u64 = 2000;
 const QUOTA_WARNING_PERCENT: u64 = 80;
@@ -17,8 +18,23 @@ const OLD_VERSIONS_MAX: u64 = 100_000;
 const UNCOMPACTED_PERCENT: u64 = 25;
 
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
-    let checks = [full_disks, slow_disks, damage, corruption, quota, compaction];
-    checks.iter().filter_map(|check| check(facts)).collect()
+    let mut findings = vec![full_disks(facts), slow_disks(facts), damage(facts)];
+    if facts.alarms.iter().any(is_raised_by_switch) {
+        findings.push(Some(switched()));
+    } else {
+        findings.extend([corruption(facts), quota(facts), compaction(facts)]);
+    }
+    findings.into_iter().flatten().collect()
+}
+
+/// The alarms are all that keeps the source of a migration from accepting writes.
+fn switched() -> Finding {
+    Check::Corruption
+        .finds("This cluster refuses writes, because a migration has switched to another cluster")
+        .down()
+        .because(["the alarms were raised by `urdctl migrate finish`"])
+        .advise("Leave the alarms raised, or both clusters will accept writes")
+        .advise("Run `urdctl migrate status` against the new cluster, and move the clients there once it accepts writes")
 }
 
 /// The names of the members with a fault, if there are any. A guest learns only of this member's.
@@ -89,10 +105,29 @@ fn slow_disks(facts: &Facts) -> Option<Finding> {
 
 fn damage(facts: &Facts) -> Option<Finding> {
     let names = affected(facts, facts.is_damaged, |it| !it.damage.is_empty())?;
-    Some(Check::Damage.finds(format!("The files of {names} are damaged"))
-        .because(["a scrub or a read has found damage; the member's log names the file"])
-        .advise("Keep all other members running. It repairs itself once the cluster can do without it")
-        .run("Afterwards, verify all members, and check that host's disk and memory", "urdctl scrub --cluster"))
+    let finding = Check::Damage
+        .finds(format!("The files of {names} are damaged"))
+        .because(["a scrub or a read has found damage; the member's log names the file"]);
+    let is_voter_damaged =
+        facts.reports().any(|(id, it)| facts.is_voter(id) && !it.damage.is_empty());
+    let finding = if facts.voters < 3 && (is_voter_damaged || facts.details.members.is_empty()) {
+        finding
+            .advise("Do not restart it: with fewer than three voters, it may not start again")
+            .run("Stop the clients, and save a snapshot now", "urdctl snapshot save rescue.db")
+            .advise(if facts.voters == 2 {
+                "Add a third voting member. The damaged one then repairs itself"
+            } else {
+                "Restore that snapshot, or else your last backup, into a new data directory"
+            })
+    } else {
+        finding.advise(
+            "Keep all other members running. It repairs itself once the cluster can do without it",
+        )
+    };
+    Some(finding.run(
+        "Afterwards, verify all members, and check that host's disk and memory",
+        "urdctl scrub --cluster",
+    ))
 }
 
 fn alarm(facts: &Facts, kind: AlarmType) -> Option<String> {
@@ -107,7 +142,9 @@ fn corruption(facts: &Facts) -> Option<Finding> {
             .finds("The cluster refuses writes, because the members' data may differ")
             .down()
             .because([alarm(facts, AlarmType::Corrupt)?])
-            .run("Compare the members, and replace those that differ", "urdctl scrub --cluster")
+            .advise("Save a snapshot of each member, because the alarm does not show whose data is wrong")
+            .run("Start any missing members, and compare them all", "urdctl scrub --cluster")
+            .advise("If they differ, choose the data to keep, and follow the runbook")
             .run("Once they all agree, accept writes again", "urdctl alarm disarm"),
     )
 }
@@ -155,7 +192,7 @@ fn quota(facts: &Facts) -> Option<Finding> {
     let finding = advise_compaction(facts, finding).advise(
         "If live keys take the space, delete some and compact, or raise --quota-backend-bytes on \
          all members",
-    );
+    ).advise(facts.restart_advice());
     Some(if is_full && !is_corrupt {
         finding.run("Accept writes again", "urdctl alarm disarm")
     } else {

@@ -135,3 +135,27 @@ fn a_few_large_old_versions_need_a_compaction() {
     facts.details.old_versions = 10;
     assert_eq!(checks(&facts), "compaction");
 }
+
+fn advice(facts: &Facts) -> String {
+    format!("{:?}", findings(facts).into_iter().flat_map(|it| it.steps).collect::<Vec<_>>())
+}
+
+#[test]
+fn the_alarms_of_a_migration_are_never_to_be_disarmed() {
+    for kind in [AlarmType::Corrupt, AlarmType::Nospace] {
+        for (member_id, may_disarm) in [(1, true), (0x7572_6400_0000_0001, false)] {
+            let facts =
+                Facts { alarms: vec![AlarmMember { member_id, alarm: kind.into() }], ..healthy() };
+            assert_eq!(advice(&facts).contains("alarm disarm"), may_disarm);
+        }
+    }
+}
+
+#[test]
+fn a_member_that_cannot_be_repaired_is_backed_up_first() {
+    for voters in 1..=3 {
+        let mut facts = Facts { voters, connected_voters: voters, ..healthy() };
+        report(&mut facts, 0).damage = "a segment".into();
+        assert_eq!(advice(&facts).contains("snapshot save"), voters < 3);
+    }
+}

@@ -30,6 +30,10 @@ use crate::node::Tasks;
 const URD_ID_PREFIX: u64 = 0x7572_6400_0000_0000;
 const UPPER_HALF_MASK: u64 = 0xffff_ffff_0000_0000;
 
+pub(crate) fn is_raised_by_switch(alarm: &AlarmMember) -> bool {
+    alarm.member_id & UPPER_HALF_MASK == URD_ID_PREFIX
+}
+
 pub(super) fn new_member_id<N: Tasks>(node: &N) -> u64 {
     URD_ID_PREFIX | u64::from(timestamp_ms(node))
 }
@@ -51,7 +55,7 @@ pub(super) async fn all(client: &Client) -> Result<Vec<AlarmMember>, Status> {
 
 pub(super) async fn raised_by_switch(client: &Client) -> Result<Vec<AlarmMember>, Status> {
     let mut alarms = all(client).await?;
-    alarms.retain(|alarm| alarm.member_id & UPPER_HALF_MASK == URD_ID_PREFIX);
+    alarms.retain(is_raised_by_switch);
     Ok(alarms)
 }
 

@@ -15,7 +15,7 @@
 //! [`source_lost`] ends the migration without etcd.
 
 mod admission;
-mod alarms;
+pub(crate) mod alarms;
 mod common;
 mod forwarding;
 mod guard;
