@@ -68,9 +68,7 @@ impl Facts {
     }
 
     pub(super) fn restart_advice(&self) -> &'static str {
-        if self.connected_voters < self.voters || self.reports().any(|(_, it)| it.is_disk_full) {
-            "Only once all members run and have disk space, restart the changed ones, one at a time"
-        } else if self.voters < 3 {
+        if self.voters < 3 {
             "Restart each member that you have changed. With fewer than three voters, that causes downtime"
         } else {
             "Restart the members that you have changed, one at a time, waiting until each is ready"

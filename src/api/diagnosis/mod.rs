@@ -10,7 +10,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
-use urd_base::diagnosis::{DiagnosedMember, Diagnosis, Finding};
+use urd_base::diagnosis::{Check, DiagnosedMember, Diagnosis, Finding, Step};
 use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::AlarmType;
 use urd_store::View;
@@ -84,7 +84,34 @@ fn findings(facts: &Facts) -> Vec<Finding> {
     let mut findings =
         [availability::check(facts), storage::check(facts), setup::check(facts)].concat();
     findings.sort_by_key(|finding| finding.severity);
+    add_precautions(&mut findings);
     findings
+}
+
+/// A remedy that restarts members or compacts can turn another fault into an outage.
+fn add_precautions(findings: &mut [Finding]) {
+    use Check::{
+        Compaction, Damage, FullDisk, Lag, Member, Network, Quota, Settings, SlowDisk, Startup,
+        Version,
+    };
+    let is_one_of =
+        |finding: &Finding, checks: &[Check]| checks.iter().any(|it| it.name() == finding.check);
+    let faults = [Member, Network, Startup, Lag, SlowDisk, FullDisk];
+    let text = if findings.iter().any(|it| is_one_of(it, &[Damage])) {
+        "Resolve [damage] first, because a compaction or a restart can stop a damaged member permanently".to_owned()
+    } else if let Some(fault) = findings.iter().find(|it| is_one_of(it, &faults)) {
+        format!(
+            "Restart no member for this until you have resolved [{}] and checked again",
+            fault.check
+        )
+    } else {
+        return;
+    };
+    for finding in
+        findings.iter_mut().filter(|it| is_one_of(it, &[Quota, Compaction, Settings, Version]))
+    {
+        finding.steps.insert(0, Step { text: text.clone(), command: None, is_last_resort: false });
+    }
 }
 
 /// Includes this member. A missing report shows the loss of a voter sooner than its connection does.

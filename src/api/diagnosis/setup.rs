@@ -64,7 +64,8 @@ fn settings(facts: &Facts) -> impl Iterator<Item = Finding> {
                 .finds(format!("The members have different values of --{flag}"))
                 .because(differences(facts, values)?)
                 .advise(format!(
-                    "Give all members the same --{flag}. For a limit, choose the largest value"
+                    "Give all members the same --{flag}. For a limit or a retention, choose the most \
+                     generous value, which may be one that turns it off"
                 ))
                 .advise(facts.restart_advice()),
         )

@@ -110,15 +110,25 @@ fn damage(facts: &Facts) -> Option<Finding> {
         .because(["a scrub or a read has found damage; the member's log names the file"]);
     let is_voter_damaged =
         facts.reports().any(|(id, it)| facts.is_voter(id) && !it.damage.is_empty());
-    let finding = if facts.voters < 3 && (is_voter_damaged || facts.details.members.is_empty()) {
+    let is_needed = is_voter_damaged || facts.details.members.is_empty();
+    let finding = if is_needed && facts.voters == 1 {
         finding
-            .advise("Do not restart it: with fewer than three voters, it may not start again")
-            .run("Stop the clients, and save a snapshot now", "urdctl snapshot save rescue.db")
-            .advise(if facts.voters == 2 {
-                "Add a third voting member. The damaged one then repairs itself"
-            } else {
-                "Restore that snapshot, or else your last backup, into a new data directory"
-            })
+            .advise(
+                "Stop the clients, and copy its data directory. A restart, a compaction or any read \
+                 of the damaged data, including the next steps, can stop it permanently",
+            )
+            .run("Export the current keys", "urdctl get '' --prefix -w json > keys.json")
+            .run("Try a snapshot, which also reads the history", "urdctl snapshot save rescue.db")
+            .advise(
+                "Restore it into a new data directory. If it has failed, follow the runbook: an \
+                 older backup lacks the later writes",
+            )
+    } else if is_needed && facts.voters == 2 {
+        finding
+            .advise(
+                "Restart neither member, and run `urdctl snapshot save` against the undamaged one",
+            )
+            .advise("Add a third voting member. The damaged one then repairs itself")
     } else {
         finding.advise(
             "Keep all other members running. It repairs itself once the cluster can do without it",

@@ -159,3 +159,17 @@ fn a_member_that_cannot_be_repaired_is_backed_up_first() {
         assert_eq!(advice(&facts).contains("snapshot save"), voters < 3);
     }
 }
+
+#[test]
+fn a_disruptive_remedy_waits_for_other_faults() {
+    let first_step = |facts: &Facts| {
+        findings(facts).into_iter().find(|it| it.check == "version").unwrap().steps.remove(0).text
+    };
+    let mut facts = healthy();
+    report(&mut facts, 0).version = "9.0.0".into();
+    assert!(!first_step(&facts).contains('['));
+    report(&mut facts, 1).is_disk_full = true;
+    assert!(first_step(&facts).contains("[full-disk]"));
+    report(&mut facts, 2).damage = "a segment".into();
+    assert!(first_step(&facts).contains("[damage]"));
+}
