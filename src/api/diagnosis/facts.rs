@@ -9,6 +9,8 @@ use urd_proto::etcdserverpb::{AlarmMember, Member};
 use crate::member_report::{HealthReport, LinkReport, MemberReport, Reported, member_name};
 
 pub(super) const DAY_SECONDS: i64 = 86_400;
+/// With a fixed name, the command would overwrite the last good backup.
+pub(super) const SAVE_SNAPSHOT: &str = "urdctl snapshot save backup-$(date +%Y%m%dT%H%M%S).db";
 
 /// The state of the member that was asked, and the reports that it has collected.
 #[derive(Default)]

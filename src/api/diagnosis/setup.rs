@@ -6,7 +6,7 @@ use std::time::Duration;
 use urd_base::diagnosis::{Check, Finding};
 use urd_base::ids::MemberId;
 
-use super::facts::{DAY_SECONDS, Facts, in_words, seconds_since, uptime_seconds};
+use super::facts::{DAY_SECONDS, Facts, SAVE_SNAPSHOT, in_words, seconds_since, uptime_seconds};
 use crate::member_report::{CLOCK_OFFSET_MAX, MemberReport};
 
 /// This limit and the next are those of the bundled alerts.
@@ -50,6 +50,10 @@ fn versions(facts: &Facts) -> Option<Finding> {
             .advise(
                 "Check whether a member is held back on purpose: upgrading the last one is final",
             )
+            .advise(
+                "Remove --force-new-cluster from any member that has it, because a restart with it \
+                 can split the cluster. Releases before 0.4 do not report this flag",
+            )
             .advise("Install the same version on all members")
             .advise(facts.restart_advice()),
     )
@@ -92,7 +96,13 @@ fn certificates(facts: &Facts) -> Option<Finding> {
             .finds(summary)
             .because(evidence)
             .advise(
-                "Replace the certificate and its key. The member reloads them without a restart",
+                "If the file is a trusted CA, do not overwrite it, because that locks out members \
+                 and clients. Append the new CA everywhere, reissue all certificates even though \
+                 this finding is then gone, and only then remove the old CA",
+            )
+            .advise(
+                "Otherwise, replace the certificate and its key, keeping the CA, the names and the \
+                 key usages. The member reloads them without a restart",
             )
             .advise("If the finding remains after a few seconds, the member's log says why")
     })
@@ -136,7 +146,7 @@ fn archives(facts: &Facts) -> Option<Finding> {
     });
     let finding = Check::Backup.finds("The backup archive is not up to date").because(evidence)
         .advise("Read that member's log, and repair the directory or the bucket. Archiving resumes by itself")
-        .run("Meanwhile, save a snapshot", "urdctl snapshot save backup.db");
+        .run("Meanwhile, save a snapshot", SAVE_SNAPSHOT);
     (!finding.evidence.is_empty()).then_some(finding)
 }
 
@@ -163,8 +173,7 @@ fn snapshots(facts: &Facts) -> Option<Finding> {
         Check::Backup.finds("The cluster has no recent backup")
             .because(["no member has an archive, and no client has saved a snapshot for two days"])
             .run(
-                "Save a snapshot now, and then set --archive-url or schedule this command",
-                "urdctl snapshot save backup.db",
+                "Save a snapshot now, and then set --archive-url or schedule regular snapshots", SAVE_SNAPSHOT,
             )
             .advise("If you back up in another way, such as volume snapshots, pass --ignore=backup to urdctl doctor")
     })

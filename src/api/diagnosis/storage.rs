@@ -7,7 +7,7 @@ use urd_base::ids::{MemberId, Revision};
 use urd_base::size::show_size;
 use urd_proto::etcdserverpb::AlarmType;
 
-use super::facts::{DAY_SECONDS, Facts, in_words, seconds_since, uptime_seconds};
+use super::facts::{DAY_SECONDS, Facts, SAVE_SNAPSHOT, in_words, seconds_since, uptime_seconds};
 use crate::member_report::MemberReport;
 use crate::v3::migration::alarms::is_raised_by_switch;
 
@@ -117,8 +117,8 @@ fn damage(facts: &Facts) -> Option<Finding> {
                 "Stop the clients, and copy its data directory. A restart, a compaction or any read \
                  of the damaged data, including the next steps, can stop it permanently",
             )
-            .run("Export the current keys", "urdctl get '' --prefix -w json > keys.json")
-            .run("Try a snapshot, which also reads the history", "urdctl snapshot save rescue.db")
+            .run("Export the current keys", "urdctl get '' --prefix -w json > keys-$(date +%s).json")
+            .run("Try a snapshot, which also reads the history", SAVE_SNAPSHOT)
             .advise(
                 "Restore it into a new data directory. If it has failed, follow the runbook: an \
                  older backup lacks the later writes",
