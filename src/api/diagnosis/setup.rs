@@ -97,8 +97,8 @@ fn certificates(facts: &Facts) -> Option<Finding> {
             .because(evidence)
             .advise(
                 "If the file is a trusted CA, do not overwrite it, because that locks out members \
-                 and clients. Append the new CA everywhere, reissue all certificates even though \
-                 this finding is then gone, and only then remove the old CA",
+                 and clients. Append the new CA everywhere, reissue the certificates of all \
+                 members and clients, and only then remove the old CA",
             )
             .advise(
                 "Otherwise, replace the certificate and its key, keeping the CA, the names and the \

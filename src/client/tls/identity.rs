@@ -9,12 +9,13 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use rustls::client::ResolvesClientCert;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme};
 use urd_base::tls::Settings;
 
+use super::certificate::Certificate;
 use super::ciphers::{self, crypto_provider};
 use super::error::{Error, Flaw, TlsFileCause, TlsFileRole, Warning};
 use super::pem;
@@ -41,6 +42,8 @@ struct File {
     path: PathBuf,
     /// The validity period of a chain's first certificate, or of each certificate of a CA file.
     periods: Vec<ValidityPeriod>,
+    /// `None` for an empty CA file.
+    expiry: Option<CertificateTime>,
     flaw: Option<Flaw>,
 }
 
@@ -77,12 +80,10 @@ impl TlsIdentity {
         self.loaded.load().warnings()
     }
 
-    /// Each file with certificates, and when it expires. A CA file expires once all of its
-    /// certificates have expired.
+    /// Each file with certificates, and when it expires.
     pub(super) fn expiries(&self) -> Vec<(PathBuf, CertificateTime)> {
         let loaded = self.loaded.load();
-        let expiry = |file: &File| file.periods.iter().map(|period| period.not_after).max();
-        loaded.files.iter().filter_map(|file| Some((file.path.clone(), expiry(file)?))).collect()
+        loaded.files.iter().filter_map(|file| Some((file.path.clone(), file.expiry?))).collect()
     }
 
     /// Reads all TLS files again. Fails, and keeps the old ones, if a file is unusable or would
@@ -118,7 +119,10 @@ impl Loaded {
         // Without a separate client certificate, outgoing connections present the server's.
         let client_certificate = client_certificate.or_else(|| server_certificate.clone());
         let ca_file = settings.trusted_ca_file.as_deref();
-        let trusted = ca_file.map(|path| load_authorities(path, &mut files)).transpose()?;
+        let chains: Vec<_> =
+            server_certificate.iter().chain(&client_certificate).map(|it| &it.cert[..]).collect();
+        let trusted =
+            ca_file.map(|path| load_authorities(path, &chains, &mut files)).transpose()?;
         let revoked =
             settings.crl_file.as_deref().map_or(Ok(HashSet::new()), pem::read_revocations)?;
         Ok(Self {
@@ -138,7 +142,7 @@ impl Loaded {
     fn warnings(&self) -> Vec<Warning> {
         let now = CertificateTime::now();
         let mut warnings = Vec::new();
-        for File { role, path, periods, flaw } in &self.files {
+        for File { role, path, periods, flaw, .. } in &self.files {
             let has_valid_certificate = periods.iter().any(|period| period.check(now).is_ok());
             let mut warn = |flaw| warnings.push(Warning { role: *role, path: path.clone(), flaw });
             if !has_valid_certificate
@@ -231,11 +235,36 @@ fn setup_error(error: impl fmt::Display) -> Error {
 }
 
 /// Reads a CA file, and adds it to `files`.
-fn load_authorities(path: &Path, files: &mut Vec<File>) -> Result<Trusted, Error> {
+fn load_authorities(
+    path: &Path,
+    own_chains: &[&[CertificateDer<'_>]],
+    files: &mut Vec<File>,
+) -> Result<Trusted, Error> {
     let (certificates, flaw) = pem::read_authorities(path)?;
     let periods = certificates.iter().map(|certificate| certificate.period).collect();
-    files.push(File { role: TlsFileRole::Authorities, path: path.to_owned(), periods, flaw });
+    // Appending a new CA does not help the certificates that the old one has issued.
+    let in_use = own_chains.iter().filter_map(|chain| issuer_expiry(chain, &certificates)).min();
+    let expiry = in_use.or_else(|| certificates.iter().map(|it| it.period.not_after).max());
+    files.push(File {
+        role: TlsFileRole::Authorities,
+        path: path.to_owned(),
+        periods,
+        expiry,
+        flaw,
+    });
     Ok(certificates.into())
+}
+
+/// When the last of the `authorities` that have signed a certificate of `chain` expires.
+fn issuer_expiry(
+    chain: &[CertificateDer<'_>],
+    authorities: &[Certificate],
+) -> Option<CertificateTime> {
+    let chain: Vec<_> = chain.iter().filter_map(|der| Certificate::parse(der).ok()).collect();
+    let is_issuer = |ca: &&Certificate| {
+        chain.iter().any(|it| it.issuer == ca.subject && it.is_signed_by(ca).unwrap_or(false))
+    };
+    authorities.iter().filter(is_issuer).map(|ca| ca.period.not_after).max()
 }
 
 /// Reads a certificate chain and its key, and adds the chain's file to `files`.
@@ -272,7 +301,13 @@ fn load_key_pair(
             TlsFileCause::OtherKey { certificate: path },
         ));
     }
-    files.push(File { role: TlsFileRole::Certificate, path, periods: vec![leaf.period], flaw });
+    files.push(File {
+        role: TlsFileRole::Certificate,
+        path,
+        periods: vec![leaf.period],
+        expiry: Some(leaf.period.not_after),
+        flaw,
+    });
     Ok(Some(Arc::new(CertifiedKey::new(
         all_der.into_iter().map(Into::into).collect(),
         private_key,

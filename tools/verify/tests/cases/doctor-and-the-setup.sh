@@ -18,6 +18,17 @@ finds 1 'm1.crt on m1 expires in [45] days'
 issue 1 365
 is_cured
 
+# The CA's own certificate gets a shorter life. Its successor has the same name, and another key.
+openssl req -x509 -key ca.key -subj /CN=ca -days 9 -out ca.crt 2>/dev/null
+finds 1 'ca.crt on m2 expires in [89] days'
+openssl req -x509 "${KEY[@]}" -subj /CN=ca -days 365 -keyout ca.key -out new.crt 2>/dev/null
+cat new.crt ca.crt >both.crt && mv both.crt ca.crt
+issue 0 365
+awaits_only_the_others() { doctor_prints 1 'ca.crt on m1' 'ca.crt on m2' && ! grep -q 'on m0' report; }
+eventually awaits_only_the_others || wrong "$(cat report)"
+for n in 1 2; do issue $n 365; done
+is_cured
+
 library=$(faketime now printenv LD_PRELOAD) || untried "it needs faketime"
 end_members TERM 2
 LD_PRELOAD=$library FAKETIME=+330 DONT_FAKE_MONOTONIC=1 FAKETIME_DISABLE_SHM=1 up 2
