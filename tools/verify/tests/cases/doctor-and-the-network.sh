@@ -20,6 +20,7 @@ done
 
 # Mistakes on the client's side say nothing about the cluster.
 ETCDCTL_CACERT=$T/m1.crt doctor_prints 3 'was rejected' || wrong "$(cat report)"
+ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS/https/http} doctor_prints 3 'expects TLS' || wrong "$(cat report)"
 for flag in --no-such-flag --write-out=protobuf; do
     urdctl "$flag" doctor
     [ $? = 3 ] || wrong "the exit code for $flag claims to know the cluster's health"

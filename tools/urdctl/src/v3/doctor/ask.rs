@@ -22,6 +22,8 @@ const ABSENT_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 enum NoAnswer {
     Unreachable(String),
+    /// The connection is accepted, but closed without a response.
+    Closed(String),
     /// A process responds, but the TLS handshake fails.
     Rejected(String),
     /// Something responds, such as etcd, a proxy or an earlier release.
@@ -42,7 +44,9 @@ impl Inquiry<'_> {
         for outcome in join_all(endpoints.iter().map(|it| self.ask(it))).await {
             match outcome {
                 Ok(answer) => answers.push(answer),
-                Err(NoAnswer::Unreachable(reason)) => unreachable.push(reason),
+                Err(NoAnswer::Unreachable(reason) | NoAnswer::Closed(reason)) => {
+                    unreachable.push(reason)
+                }
                 Err(NoAnswer::Rejected(reason)) => rejections.push(reason),
                 Err(NoAnswer::Unsupported(reason)) => notes.push(reason),
             }
@@ -94,8 +98,24 @@ impl Inquiry<'_> {
     /// The brief request shows quickly whether the endpoint responds. The full one takes as long as
     /// the slowest member.
     async fn ask(&self, endpoint: &str) -> Result<Answer, NoAnswer> {
-        let brief = self.get(endpoint, "?brief", None).await?;
+        let brief = match self.get(endpoint, "?brief", None).await {
+            Err(NoAnswer::Closed(_)) if self.lacks_tls(endpoint).await => {
+                return Err(NoAnswer::Rejected(format!("{endpoint} expects TLS, so use https://")));
+            }
+            outcome => outcome?,
+        };
         Ok(if brief.is_starting() { brief } else { self.complete(brief).await })
+    }
+
+    /// A TLS port closes a plain connection just like a load balancer that has no members left.
+    async fn lacks_tls(&self, endpoint: &str) -> bool {
+        let address = endpoint.strip_prefix("http://").unwrap_or(endpoint);
+        !address.contains("://")
+            && !address.starts_with("unix")
+            && matches!(
+                self.get(&format!("https://{address}"), "?brief", None).await,
+                Ok(_) | Err(NoAnswer::Rejected(_))
+            )
     }
 
     async fn complete(&self, mut brief: Answer) -> Answer {
@@ -114,6 +134,7 @@ impl Inquiry<'_> {
             Ok(answer) => answer,
             Err(
                 NoAnswer::Unreachable(reason)
+                | NoAnswer::Closed(reason)
                 | NoAnswer::Rejected(reason)
                 | NoAnswer::Unsupported(reason),
             ) => {
@@ -144,7 +165,8 @@ impl Inquiry<'_> {
             let cause = first_cause(&error);
             match error.kind() {
                 BrokenPipe | ConnectionReset | UnexpectedEof => {
-                    unreachable(cause + self.client.advice_on_tls(endpoint))
+                    let advice = self.client.advice_on_tls(endpoint);
+                    NoAnswer::Closed(format!("{endpoint}: {cause}{advice}"))
                 }
                 InvalidData | InvalidInput => rejected(cause),
                 _ => unreachable(cause),
