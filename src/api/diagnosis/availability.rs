@@ -19,7 +19,6 @@ const EMPTY_MEMBERS: &str = "Remove and re-add a member that has lost its data o
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     let mut findings = Vec::from_iter(histories(facts));
     findings.extend(leader(facts));
-    findings.extend(source_lag(facts));
     findings.extend(facts.refusal.map(|reason| {
         Check::Refusal
             .finds(format!("{} refuses requests", facts.name(facts.own)))
@@ -76,7 +75,7 @@ pub(crate) fn repair(name: &str) -> Finding {
 }
 
 /// A standby or a migration that no longer keeps up. Only the leader follows the source.
-fn source_lag(facts: &Facts) -> Option<Finding> {
+pub(super) fn source_lag(facts: &Facts) -> Option<Finding> {
     let (_, leader) = facts.reports().find(|(id, it)| it.leader == id.0)?;
     let caught_up = facts.reports().filter_map(|(_, it)| Some(it.upkeep?.caught_up)).max()?;
     let seconds = seconds_since(leader, caught_up.cast_signed()).min(uptime_seconds(leader));
@@ -139,8 +138,8 @@ fn leader(facts: &Facts) -> Option<Finding> {
                  because they would form a second cluster",
             )
             .advise(
-                "Start the missing members that still have their data, or repair the network. The \
-                 cluster then recovers by itself",
+                "Start the missing members that still have their data, without --force-new-cluster, \
+                 or repair the network. The cluster then recovers by itself",
             )
             .advise(EMPTY_MEMBERS);
         // A guest cannot ask the other members, and those with another history are running.
@@ -214,13 +213,19 @@ fn absence(facts: &Facts, member: &Member) -> Finding {
     let id = MemberId(member.id);
     let name = facts.name(id);
     let finding = if has_run(member) {
-        Check::Member
-            .finds(format!("{name} is down or cut off"))
-            .run(
+        let finding = Check::Member.finds(format!("{name} is down or cut off"));
+        let finding = if leader(facts).is_some_and(|it| it.check == Check::Quorum.name()) {
+            finding.run(
+                "Follow the steps of [quorum]. Its log says why it has stopped; with systemd",
+                "journalctl -u urd -n 50",
+            )
+        } else {
+            finding.run(
                 "On its host, read its log, and start it if it still has its data; with systemd",
                 "journalctl -u urd -n 50; systemctl start urd",
             )
-            .advise("If it is already running, check the network and its peer certificate")
+        };
+        finding.advise("If it is already running, check the network and its peer certificate")
     } else {
         Check::Member
             .finds(format!("{name} is in the member list, but has never started in this cluster"))

@@ -85,18 +85,21 @@ fn findings(facts: &Facts) -> Vec<Finding> {
         [availability::check(facts), storage::check(facts), setup::check(facts)].concat();
     findings.sort_by_key(|finding| finding.severity);
     add_precautions(&mut findings);
+    // No remedy waits for this one, because a quota or a limit may be its cause.
+    findings.extend(availability::source_lag(facts));
     findings
 }
 
 /// A remedy that restarts members or compacts can turn another fault into an outage.
 fn add_precautions(findings: &mut [Finding]) {
     use Check::{
-        Compaction, Damage, FullDisk, Lag, Member, Network, Quota, Settings, SlowDisk, Startup,
-        Version,
+        Certificate, Compaction, Corruption, Damage, FullDisk, History, Lag, Member, Network,
+        Quota, Settings, SlowDisk, Startup, Version,
     };
     let is_one_of =
         |finding: &Finding, checks: &[Check]| checks.iter().any(|it| it.name() == finding.check);
-    let faults = [Member, Network, Startup, Lag, SlowDisk, FullDisk];
+    let faults =
+        [History, Corruption, Member, Network, Startup, Lag, SlowDisk, FullDisk, Certificate];
     let text = if findings.iter().any(|it| is_one_of(it, &[Damage])) {
         "Resolve [damage] first, because a compaction or a restart can stop a damaged member permanently".to_owned()
     } else if let Some(fault) = findings.iter().find(|it| is_one_of(it, &faults)) {

@@ -95,7 +95,8 @@ fn slow_disks(facts: &Facts) -> Option<Finding> {
                 "iostat -x 1 5; dmesg | tail",
             )
             .advise(
-                "Stop other users of the disk, thaw it with `fsfreeze -u`, or move to a faster SSD",
+                "Stop other users of the disk, or thaw it with `fsfreeze -u`. To move to a faster SSD, \
+                 follow the runbook",
             )
             .advise(
                 "Check again after 30 seconds, because an idle member is slow to notice a recovery",

@@ -173,3 +173,13 @@ fn a_disruptive_remedy_waits_for_other_faults() {
     report(&mut facts, 2).damage = "a segment".into();
     assert!(first_step(&facts).contains("[damage]"));
 }
+
+#[test]
+fn the_quota_of_a_standby_does_not_wait_for_the_lag_that_it_causes() {
+    let mut facts = Facts { is_migrating: true, ..healthy() };
+    let leader = report(&mut facts, 0);
+    leader.upkeep.get_or_insert_default().caught_up = 1;
+    (leader.quota_bytes, leader.bytes_in_use) = (100, 100);
+    assert_eq!(checks(&facts), "quota lag");
+    assert!(!advice(&facts).contains("[lag]"));
+}

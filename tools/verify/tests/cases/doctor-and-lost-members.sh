@@ -15,6 +15,7 @@ logs 0 '"warn".*lost TCP streaming connection' || wrong "no warning of the lost 
 
 end_members KILL 1
 finds 2 'quorum is lost' 'reaches 1 of 3' 'm1 is down'
+grep -q 'systemctl start' report && wrong "a command bypasses the conditions of [quorum]"
 ETCDCTL_USER= finds 2 'quorum is lost'
 grep -qE 'm[12]|https' report && wrong "a guest sees the members"
 says_no_leader() { urdctl --command-timeout=1s "$@" 2>&1 | grep -q 'no leader'; }
