@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use rustls::client::ResolvesClientCert;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::ServerName;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme};
@@ -119,8 +119,11 @@ impl Loaded {
         // Without a separate client certificate, outgoing connections present the server's.
         let client_certificate = client_certificate.or_else(|| server_certificate.clone());
         let ca_file = settings.trusted_ca_file.as_deref();
-        let chains: Vec<_> =
-            server_certificate.iter().chain(&client_certificate).map(|it| &it.cert[..]).collect();
+        let chains: Vec<_> = server_certificate
+            .iter()
+            .chain(&client_certificate)
+            .map(|it| parse_chain(&it.cert))
+            .collect();
         let trusted =
             ca_file.map(|path| load_authorities(path, &chains, &mut files)).transpose()?;
         let revoked =
@@ -237,7 +240,7 @@ fn setup_error(error: impl fmt::Display) -> Error {
 /// Reads a CA file, and adds it to `files`.
 fn load_authorities(
     path: &Path,
-    own_chains: &[&[CertificateDer<'_>]],
+    own_chains: &[Vec<Certificate>],
     files: &mut Vec<File>,
 ) -> Result<Trusted, Error> {
     let (certificates, flaw) = pem::read_authorities(path)?;
@@ -255,12 +258,12 @@ fn load_authorities(
     Ok(certificates.into())
 }
 
+fn parse_chain(chain: &[impl AsRef<[u8]>]) -> Vec<Certificate> {
+    chain.iter().filter_map(|der| Certificate::parse(der.as_ref()).ok()).collect()
+}
+
 /// When the last of the `authorities` that have signed a certificate of `chain` expires.
-fn issuer_expiry(
-    chain: &[CertificateDer<'_>],
-    authorities: &[Certificate],
-) -> Option<CertificateTime> {
-    let chain: Vec<_> = chain.iter().filter_map(|der| Certificate::parse(der).ok()).collect();
+fn issuer_expiry(chain: &[Certificate], authorities: &[Certificate]) -> Option<CertificateTime> {
     let is_issuer = |ca: &&Certificate| {
         chain.iter().any(|it| it.issuer == ca.subject && it.is_signed_by(ca).unwrap_or(false))
     };
@@ -301,11 +304,15 @@ fn load_key_pair(
             TlsFileCause::OtherKey { certificate: path },
         ));
     }
+    // A root in the file does not count, because the other side uses its own copy.
+    let mut chain = parse_chain(&all_der);
+    chain.retain(|it| it.subject != it.issuer);
+    let intermediates = chain.chunks(1).filter_map(|child| issuer_expiry(child, &chain));
     files.push(File {
         role: TlsFileRole::Certificate,
         path,
         periods: vec![leaf.period],
-        expiry: Some(leaf.period.not_after),
+        expiry: intermediates.chain([leaf.period.not_after]).min(),
         flaw,
     });
     Ok(Some(Arc::new(CertifiedKey::new(
