@@ -5,4 +5,4 @@ pub mod replicator;
 mod state;
 pub mod watchers;
 
-pub use self::state::{Migration, MigrationProgress, is_empty};
+pub use self::state::{Migration, MigrationProgress, SourceFault, is_empty};

@@ -29,10 +29,23 @@ pub struct Migration {
     has_users: AtomicBool,
     /// This member's last error in copying from etcd, and its time.
     failure: watch::Sender<Option<(Instant, String)>>,
+    source_fault: watch::Sender<Option<SourceFault>>,
     /// Bytes of the requests that were forwarded to etcd and wait for its response.
     forwarded_bytes: AtomicUsize,
     progress: watch::Sender<MigrationProgress>,
     is_aborted: watch::Sender<bool>,
+}
+
+/// What the leader has found wrong with the cluster that this one follows, or has followed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[repr(i32)]
+pub enum SourceFault {
+    Unavailable = 1,
+    Alarm = 2,
+    /// Another cluster has taken over from it.
+    Switched = 3,
+    /// It accepts writes, although this cluster has taken over.
+    Writable = 4,
 }
 
 /// A guard that counts a request against the limit on bytes forwarded to etcd, until the guard is
@@ -128,6 +141,14 @@ impl Migration {
     pub fn recent_failure(&self) -> Option<String> {
         let (time, text) = self.failure.borrow().clone()?;
         (time.elapsed() < FAILURE_AGE_MAX).then_some(text)
+    }
+
+    pub fn source_fault(&self) -> Option<SourceFault> {
+        *self.source_fault.borrow()
+    }
+
+    pub(crate) fn replace_source_fault(&self, fault: Option<SourceFault>) -> Option<SourceFault> {
+        self.source_fault.send_replace(fault)
     }
 
     pub fn progress(&self) -> MigrationProgress {

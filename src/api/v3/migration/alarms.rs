@@ -8,9 +8,9 @@
 //! other `NOSPACE` is the first or the last one.
 //!
 //! Each attempt raises its alarms under its own made-up member id, so that undoing one attempt does
-//! not affect a later one. The upper half of the id is [`URD_ID_PREFIX`], which tells them from
-//! etcd's own alarms. The lower half is a timestamp, from which any leader can tell that they are
-//! overdue.
+//! not affect a later one. The id is `"sw" 16 bits | owner 24 | timestamp 24`. Several clusters can
+//! follow one source, and each may disarm only its own alarms: another may have taken over. From
+//! the timestamp, any leader can tell that an attempt is overdue.
 
 use std::time::Duration;
 
@@ -24,29 +24,58 @@ use urd_rpc::method::Method;
 use urd_rpc::status::Status;
 
 use super::common::ASK_TIMEOUT;
-use crate::node::Tasks;
+use crate::node::{StateAccess, Tasks};
 
-/// "urd" and a zero byte.
-const URD_ID_PREFIX: u64 = 0x7572_6400_0000_0000;
-const UPPER_HALF_MASK: u64 = 0xffff_ffff_0000_0000;
+const MARK: u64 = u16::from_be_bytes(*b"sw") as u64;
+/// The upper half of the ids of releases before 0.4, which disarm any such alarm. These ids name
+/// no owner, so this release disarms none of them.
+const OWNERLESS_MARK: u64 = u32::from_be_bytes(*b"urd\0") as u64;
+const FIELD_BITS: u32 = 24;
+const FIELD_MASK: u64 = (1 << FIELD_BITS) - 1;
 
+/// By a switch to any cluster.
 pub(crate) fn is_raised_by_switch(alarm: &AlarmMember) -> bool {
-    alarm.member_id & UPPER_HALF_MASK == URD_ID_PREFIX
+    alarm.member_id >> (2 * FIELD_BITS) == MARK || alarm.member_id >> 32 == OWNERLESS_MARK
+}
+
+/// Changes when the migration ends. Cluster ids derive from flags, and so may be equal.
+fn own_prefix<N: StateAccess>(node: &N) -> u64 {
+    let timeline = node.published().view.members().history().map(|it| it.timeline.0);
+    let owner = timeline.unwrap_or(node.state().identity.cluster.0);
+    (MARK << FIELD_BITS) | (owner & FIELD_MASK)
 }
 
 pub(super) fn new_member_id<N: Tasks>(node: &N) -> u64 {
-    URD_ID_PREFIX | u64::from(timestamp_ms(node))
+    (own_prefix(node) << FIELD_BITS) | (unix_ms(node) & FIELD_MASK)
 }
 
+/// The member ids of this cluster's attempts.
+pub(super) fn own_attempts<N: StateAccess>(node: &N, alarms: &[AlarmMember]) -> Vec<u64> {
+    let mut ids: Vec<u64> = alarms.iter().map(|alarm| alarm.member_id).collect();
+    ids.retain(|id| id >> FIELD_BITS == own_prefix(node));
+    ids.sort_unstable();
+    ids.dedup();
+    ids
+}
+
+/// Whether another cluster is taking over from etcd, or has done so.
+pub(super) fn has_foreign_switch<N: StateAccess>(node: &N, alarms: &[AlarmMember]) -> bool {
+    alarms.iter().any(|it| {
+        it.alarm() == AlarmType::Corrupt
+            && is_raised_by_switch(it)
+            && it.member_id >> FIELD_BITS != own_prefix(node)
+    })
+}
+
+/// The distance in either direction, because the timestamp wraps around every 4.7 hours, and
+/// another member's clock may be ahead. Undoing an attempt too early is safe.
 pub(super) fn age<N: Tasks>(node: &N, member_id: u64) -> Duration {
-    let age_ms = timestamp_ms(node).wrapping_sub(member_id as u32).cast_signed();
-    // A negative age counts as 0: the member that raised the alarm may have a clock that is ahead.
-    Duration::from_millis(u64::try_from(age_ms).unwrap_or(0))
+    let age_ms = unix_ms(node).wrapping_sub(member_id) & FIELD_MASK;
+    Duration::from_millis(age_ms.min(FIELD_MASK + 1 - age_ms))
 }
 
-/// The lower 32 bits of the Unix time in milliseconds.
-fn timestamp_ms<N: Tasks>(node: &N) -> u32 {
-    (node.unix_nanoseconds() / 1_000_000) as u32
+fn unix_ms<N: Tasks>(node: &N) -> u64 {
+    (node.unix_nanoseconds() / 1_000_000).cast_unsigned()
 }
 
 pub(super) async fn all(client: &Client) -> Result<Vec<AlarmMember>, Status> {
@@ -57,14 +86,6 @@ pub(super) async fn raised_by_switch(client: &Client) -> Result<Vec<AlarmMember>
     let mut alarms = all(client).await?;
     alarms.retain(is_raised_by_switch);
     Ok(alarms)
-}
-
-pub(super) async fn switch_member_ids(client: &Client) -> Result<Vec<u64>, Status> {
-    let raised = raised_by_switch(client).await?;
-    let mut member_ids: Vec<u64> = raised.iter().map(|alarm| alarm.member_id).collect();
-    member_ids.sort_unstable();
-    member_ids.dedup();
-    Ok(member_ids)
 }
 
 /// Stops etcd's writes. Set `with_nospace` only if the cluster has `Feature::MigrationHold`,

@@ -1,15 +1,17 @@
 //! Undoes a switch from etcd if the member that ran it has stopped, and keeps etcd read-only after
-//! a finished switch.
+//! a finished switch. What it sees there is also the diagnosis of the source.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use urd_client::Client;
+use urd_proto::etcdserverpb::AlarmMember;
 use urd_rpc::status::Status;
 use urd_store::migration::Phase;
 
 use super::alarms;
 use super::switch::{SWITCH_TIMEOUT, undo_switch};
+use crate::migration::SourceFault;
 use crate::node::LogAccess;
 
 const ALARM_CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -21,45 +23,58 @@ const ABANDONED_AFTER: Duration = SWITCH_TIMEOUT.saturating_add(Duration::from_s
 /// leader acts.
 pub async fn guard<N: LogAccess>(node: Rc<N>) {
     let Some(client) = node.state().migration.client().cloned() else { return };
-    let mut has_warned = false;
+    let migration = &node.state().migration;
     while !node.is_draining() {
         node.sleep(ALARM_CHECK_INTERVAL).await;
-        let phase = node.state().migration.progress().phase;
+        let phase = migration.progress().phase;
         if phase.is_none() && node.published().view.lease_hold().is_none() {
-            return;
+            break;
         }
-        if node.published().leader != Some(node.state().identity.member) {
-            continue;
-        }
-        // Failed calls are ignored, because the replicator already reports an unreachable etcd.
-        match phase {
+        let is_leader = node.published().leader == Some(node.state().identity.member);
+        let fault = match phase {
+            _ if !is_leader => None,
             None => {
-                let is_disarmed = keep_etcd_read_only(&client).await == Ok(false);
-                if is_disarmed && !std::mem::replace(&mut has_warned, true) {
-                    tracing::error!(
-                        "the alarms of the switch were disarmed: etcd is accepting writes that \
-                         this cluster does not receive"
-                    );
+                (keep_etcd_read_only(&client).await == Ok(false)).then_some(SourceFault::Writable)
+            }
+            Some(Phase::Copying) => None,
+            Some(phase) => match alarms::all(&client).await {
+                Ok(raised) => {
+                    let attempts = alarms::own_attempts(&*node, &raised);
+                    if phase == Phase::Aborted && attempts.is_empty() {
+                        break;
+                    }
+                    let fault = alarm_fault(&*node, &raised);
+                    undo_abandoned(&node, &client, phase, attempts).await;
+                    fault
                 }
-            }
-            Some(Phase::Copying) => {}
-            // Stop checking etcd once the aborted migration has no write-blocking alarms left
-            // there. Later ones would come from another cluster's migration, and must stay.
-            Some(Phase::Aborted)
-                if alarms::raised_by_switch(&client)
-                    .await
-                    .is_ok_and(|raised| raised.is_empty()) =>
-            {
-                return;
-            }
-            Some(phase) => undo_abandoned(&node, &client, phase).await,
+                Err(_) => Some(SourceFault::Unavailable),
+            },
+        };
+        if migration.replace_source_fault(fault) != fault && fault == Some(SourceFault::Writable) {
+            tracing::error!(
+                "the alarms of the switch were disarmed: etcd is accepting writes that this \
+                 cluster does not receive"
+            );
         }
     }
+    migration.replace_source_fault(None);
+}
+
+fn alarm_fault<N: LogAccess>(node: &N, raised: &[AlarmMember]) -> Option<SourceFault> {
+    if alarms::has_foreign_switch(node, raised) {
+        return Some(SourceFault::Switched);
+    }
+    raised.iter().any(|it| !alarms::is_raised_by_switch(it)).then_some(SourceFault::Alarm)
 }
 
 /// If etcd does not respond, the next check tries again.
-async fn undo_abandoned<N: LogAccess>(node: &Rc<N>, client: &Client, phase: Phase) {
-    let Ok(mut overdue_ids) = alarms::switch_member_ids(client).await else { return };
+async fn undo_abandoned<N: LogAccess>(
+    node: &Rc<N>,
+    client: &Client,
+    phase: Phase,
+    attempts: Vec<u64>,
+) {
+    let mut overdue_ids = attempts;
     let attempt_count = overdue_ids.len();
     overdue_ids.retain(|id| alarms::age(&**node, *id) > ABANDONED_AFTER);
     // A switch is abandoned if no attempt is recent. That includes having no alarms: they are

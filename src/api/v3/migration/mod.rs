@@ -128,7 +128,7 @@ async fn release<N: LogAccess>(node: &Rc<N>, _: urdpb::ReleaseRequest) -> Result
     }))
 }
 
-/// Also disarms the alarms that a switch may have left at etcd. If that fails, `problem` says why.
+/// Also disarms the alarms that a switch to this cluster may have left at etcd. If that fails, `problem` says why.
 async fn abort<N: LogAccess>(node: &Rc<N>, _: urdpb::AbortRequest) -> Result<Encoded, Status> {
     // Propose no abort without a migration: the cluster may have members that are too old to apply
     // its entry.
@@ -138,8 +138,10 @@ async fn abort<N: LogAccess>(node: &Rc<N>, _: urdpb::AbortRequest) -> Result<Enc
     switch::set_phase(node, Phase::Aborted).await?;
     let mut problem = String::new();
     if let Some(client) = node.state().migration.client() {
-        let disarming =
-            async { alarms::disarm(client, &alarms::switch_member_ids(client).await?).await };
+        let disarming = async {
+            alarms::disarm(client, &alarms::own_attempts(&**node, &alarms::all(client).await?))
+                .await
+        };
         if let Err(status) = within_ask_timeout(&**node, disarming).await {
             problem = status.message.into_owned();
         }

@@ -132,7 +132,7 @@ async fn give_up<N: LogAccess>(
             Ok(newest_etcd_revision(client, CALL_TIMEOUT).await.unwrap_or_default())
         }
         Ok(UndoOutcome::Undone) => Err(precondition_error(&format!(
-            "the switch was aborted, and etcd accepts writes again: {reason}; `urdctl migrate finish --dry-run` \
+            "the switch was aborted, and no longer blocks etcd's writes: {reason}; `urdctl migrate finish --dry-run` \
              shows whether you can retry"
         ))),
         Err(status) => Err(precondition_error(&format!(
@@ -193,7 +193,7 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
         return Err(precondition_error("it was ended by another caller"));
     }
     let hash = compared?;
-    check_writes_stopped(client, attempt_id, /* with_nospace */ holds_leases).await?;
+    check_writes_stopped(&**node, client, attempt_id, /* with_nospace */ holds_leases).await?;
     if !holds_leases && has_leases(&**node)? {
         return Err(precondition_error(&needs_upgrade("etcd has granted a lease")));
     }
@@ -204,14 +204,20 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
 }
 
 /// A write at etcd after the last copied revision would be missing in this cluster.
-async fn check_writes_stopped(
+async fn check_writes_stopped<N: StateAccess>(
+    node: &N,
     client: &Client,
     attempt_id: u64,
     with_nospace: bool,
 ) -> Result<(), Status> {
     let (raised, takes_writes) =
         zip(alarms::raised_by_switch(client), alarms::takes_writes(client)).await;
-    let alarm_count = raised?.iter().filter(|alarm| alarm.member_id == attempt_id).count();
+    let raised = raised?;
+    // Each cluster raises its alarms before this check, so at most one of them passes it.
+    if alarms::has_foreign_switch(node, &raised) {
+        return Err(precondition_error("another cluster is switching from the same etcd"));
+    }
+    let alarm_count = raised.iter().filter(|alarm| alarm.member_id == attempt_id).count();
     let expected_alarms = if with_nospace { 2 } else { 1 };
     if alarm_count != expected_alarms {
         return Err(precondition_error("the alarm that blocks writes in etcd was disarmed"));
@@ -448,6 +454,13 @@ fn needs_upgrade(finding: &str) -> String {
 
 async fn check_etcd_alarms<N: StateAccess>(node: &N, client: &Client) -> Result<String, String> {
     let alarms = alarms::all(client).await.map_err(|status| status.message.into_owned())?;
+    if alarms::has_foreign_switch(node, &alarms) {
+        return Err(
+            "CORRUPT is raised by a switch to another cluster: leave it raised, unless you \
+            are sure that no cluster has taken over"
+                .to_owned(),
+        );
+    }
     if alarms.iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt) {
         return Err("CORRUPT is raised: find out why, then run `etcdctl alarm disarm`".to_owned());
     }
