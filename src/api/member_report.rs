@@ -18,6 +18,7 @@ use urd_proto::etcdserverpb::Member;
 use urd_proto::urdpb::{Load, Operation};
 
 use crate::busiest;
+use crate::migration::SourceFault;
 
 /// The error with which a member under repair responds instead of a report.
 pub const REPAIRING: &str = "repairs its files";
@@ -130,6 +131,11 @@ pub struct HealthReport {
     pub archive_interval_seconds: u64,
     #[prost(bool, tag = "12")]
     pub forces_new_cluster: bool,
+    #[prost(enumeration = "SourceFault", optional, tag = "13")]
+    pub source_fault: Option<i32>,
+    /// A restore from the archive would not choose this cluster's timeline.
+    #[prost(bool, tag = "14")]
+    pub archive_needs_name: bool,
 }
 
 /// A member's connection with one peer.

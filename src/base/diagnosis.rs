@@ -107,6 +107,7 @@ checks! {
     Member "member" "runbooks.md#a-member-is-down"
     Startup "startup" "runbooks.md#a-member-does-not-finish-starting"
     Refusal "refusal" "runbooks.md#a-member-refuses-requests"
+    Source "source" "runbooks.md#a-standby-has-a-problem-with-its-source"
     Network "network" "runbooks.md#members-cannot-reach-each-other"
     Lag "lag" "runbooks.md#a-member-lags"
     SlowDisk "slow-disk" "runbooks.md#a-slow-disk"

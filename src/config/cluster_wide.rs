@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use urd_base::go::GoDuration;
 
+use crate::archive::Destination;
 use crate::auth::TokenOptions;
 use crate::{AutoCompaction, Config};
 
@@ -14,14 +15,20 @@ impl Config {
         let retention = match self.auto_compaction {
             AutoCompaction::Off => "0".to_owned(),
             AutoCompaction::Periodic(time) => GoDuration(time).to_string(),
-            AutoCompaction::Revision(count) => format!("{count} revisions"),
+            AutoCompaction::Revision(count) => {
+                format!("{count} with --auto-compaction-mode=revision")
+            }
         };
         let tokens = match self.auth.tokens {
             TokenOptions::None => "none",
             TokenOptions::Simple { .. } => "simple",
             TokenOptions::Jwt(_) => "jwt",
         };
+        // Members may reach the same bucket or source at different addresses.
+        let presence = |is_set| if is_set { "set" } else { "not set" }.to_owned();
+        let destination = self.archive.as_ref().map(|it| &it.destination);
         let flags = [
+            ("archive-url", presence(matches!(destination, Some(Destination::Bucket(..))))),
             ("auth-token", tokens.to_owned()),
             ("auto-compaction-retention", retention),
             ("election-timeout", self.election_timeout.as_millis().to_string()),
@@ -29,6 +36,7 @@ impl Config {
             ("heartbeat-interval", self.heartbeat_interval.as_millis().to_string()),
             ("max-request-bytes", self.max_request_bytes.to_string()),
             ("max-txn-ops", self.max_txn_ops.to_string()),
+            ("migrate-from", presence(self.migrate_from.is_some())),
             ("pre-vote", self.pre_vote.to_string()),
             ("quota-backend-bytes", self.quota_bytes.to_string()),
             ("strict-reconfig-check", self.strict_reconfig_check.to_string()),

@@ -1,17 +1,14 @@
 //! Findings about the quorum, the members and the links between them.
 
-use std::time::Duration;
-
 use urd_base::diagnosis::{Check, Finding};
 use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::Member;
 use urd_store::members::has_run;
 
-use super::facts::{Facts, in_words, seconds_since, uptime_seconds};
+use super::facts::Facts;
 use crate::member_report::REPAIRING;
 
 const LAG_ENTRIES_MAX: u64 = 1000;
-const SOURCE_LAG_SECONDS_MAX: i64 = 60;
 const EMPTY_MEMBERS: &str = "Remove and re-add a member that has lost its data once there is a quorum. \
     Start it only with --initial-cluster-state=existing, because empty members can otherwise form a \
     second cluster";
@@ -72,20 +69,6 @@ pub(crate) fn repair(name: &str) -> Finding {
         .finds(format!("{name} is repairing its files, and serves no clients meanwhile"))
         .because(["it has found damaged or missing files"])
         .advise("Wait for the repair, and then check its disk. If that takes long, read its log")
-}
-
-/// A standby or a migration that no longer keeps up. Only the leader follows the source.
-pub(super) fn source_lag(facts: &Facts) -> Option<Finding> {
-    let (_, leader) = facts.reports().find(|(id, it)| it.leader == id.0)?;
-    let caught_up = facts.reports().filter_map(|(_, it)| Some(it.upkeep?.caught_up)).max()?;
-    let seconds = seconds_since(leader, caught_up.cast_signed()).min(uptime_seconds(leader));
-    (facts.is_migrating && facts.refusal.is_none() && seconds > SOURCE_LAG_SECONDS_MAX).then(|| {
-        let time = in_words(Duration::from_secs(seconds.unsigned_abs()));
-        Check::Lag
-            .finds("This cluster lags behind the one that it follows")
-            .because([format!("it has not caught up for {time}")])
-            .run("See what it is waiting for", "urdctl migrate status")
-    })
 }
 
 fn histories(facts: &Facts) -> Option<Finding> {
@@ -225,7 +208,9 @@ fn absence(facts: &Facts, member: &Member) -> Finding {
                 "journalctl -u urd -n 50; systemctl start urd",
             )
         };
-        finding.advise("If it is already running, check the network and its peer certificate")
+        finding.advise(
+            "If it is already running, check the network, its clock and its peer certificate",
+        )
     } else {
         Check::Member
             .finds(format!("{name} is in the member list, but has never started in this cluster"))

@@ -6,6 +6,7 @@
 mod availability;
 mod facts;
 mod setup;
+mod source;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -83,10 +84,9 @@ pub(crate) fn may_lack_users<N: MaintenanceAccess>(node: &N, reports: &[Reported
 fn findings(facts: &Facts) -> Vec<Finding> {
     let mut findings =
         [availability::check(facts), storage::check(facts), setup::check(facts)].concat();
+    findings.extend(source::check(facts));
     findings.sort_by_key(|finding| finding.severity);
     add_precautions(&mut findings);
-    // No remedy waits for this one, because a quota or a limit may be its cause.
-    findings.extend(availability::source_lag(facts));
     findings
 }
 

@@ -16,7 +16,8 @@ const ARCHIVE_DELAY_SECONDS_MAX: u64 = 900;
 const BACKUP_AGE_SECONDS_MAX: i64 = 2 * DAY_SECONDS;
 
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
-    let checks = [forced_cluster, versions, certificates, clocks, archives, snapshots];
+    let checks =
+        [forced_cluster, versions, certificates, clocks, archives, shared_archive, snapshots];
     checks.iter().filter_map(|check| check(facts)).chain(settings(facts)).collect()
 }
 
@@ -61,16 +62,23 @@ fn versions(facts: &Facts) -> Option<Finding> {
 
 fn settings(facts: &Facts) -> impl Iterator<Item = Finding> {
     let flags: BTreeSet<_> = facts.health().flat_map(|(_, it)| it.settings.keys()).collect();
-    flags.into_iter().filter_map(|flag| {
+    let has_source = facts.is_migrating || facts.details.holds_leases;
+    flags.into_iter().filter(move |flag| has_source || *flag != "migrate-from").filter_map(|flag| {
+        let hint = match flag.as_str() {
+            "archive-url" | "migrate-from" => {
+                "Copy it and its related settings to the members that lack it"
+            }
+            "auto-compaction-retention" => {
+                "Use the same --auto-compaction-mode too, and keep the longest history; 0 keeps all"
+            }
+            _ => "For a limit, choose the most generous value, which may be one that turns it off",
+        };
         let values = facts.health().filter_map(|(id, it)| Some((id, it.settings.get(flag)?)));
         Some(
             Check::Settings
                 .finds(format!("The members have different values of --{flag}"))
                 .because(differences(facts, values)?)
-                .advise(format!(
-                    "Give all members the same --{flag}. For a limit or a retention, choose the most \
-                     generous value, which may be one that turns it off"
-                ))
+                .advise(format!("Give all members the same --{flag}. {hint}"))
                 .advise(facts.restart_advice()),
         )
     })
@@ -95,14 +103,15 @@ fn certificates(facts: &Facts) -> Option<Finding> {
         Check::Certificate
             .finds(summary)
             .because(evidence)
+            .advise("First correct any wrong clocks, because a host that is behind rejects new certificates")
             .advise(
                 "If the file is a trusted CA, do not overwrite it, because that locks out members \
                  and clients. Append the new CA everywhere, reissue the certificates of all \
                  members and clients, and only then remove the old CA",
             )
             .advise(
-                "Otherwise, replace the certificate and its key, keeping the CA, the names and the \
-                 key usages. The member reloads them without a restart",
+                "Otherwise, replace the certificate, its key and any intermediates, keeping the root CA, \
+                 the names and the key usages. The member reloads them without a restart",
             )
             .advise("If the finding remains after a few seconds, the member's log says why")
     })
@@ -148,6 +157,16 @@ fn archives(facts: &Facts) -> Option<Finding> {
         .advise("Read that member's log, and repair the directory or the bucket. Archiving resumes by itself")
         .run("Meanwhile, save a snapshot", SAVE_SNAPSHOT);
     (!finding.evidence.is_empty()).then_some(finding)
+}
+
+fn shared_archive(facts: &Facts) -> Option<Finding> {
+    let (id, _) = facts.health().find(|(_, it)| it.archive_needs_name)?;
+    Some(
+        Check::Backup
+            .finds("A restore from the archive would not choose this cluster's data")
+            .because([format!("the archive of {} also holds another timeline", facts.name(id))])
+            .advise("Delete nothing: see whose it is with `urdutl archive list`, and follow the runbook"),
+    )
 }
 
 fn has_backup(facts: &Facts) -> bool {

@@ -16,10 +16,14 @@ const QUOTA_WARNING_PERCENT: u64 = 80;
 /// Old versions are worth a finding from this number on, or from this share of the quota.
 const OLD_VERSIONS_MAX: u64 = 100_000;
 const UNCOMPACTED_PERCENT: u64 = 25;
+const FORWARDS_DELETIONS: &str =
+    "Do not delete keys or compact here, because this cluster forwards both to its source";
 
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     let mut findings = vec![full_disks(facts), slow_disks(facts), damage(facts)];
-    if facts.alarms.iter().any(is_raised_by_switch) {
+    // A member's own id can look like that of a switch.
+    let is_member = |id| facts.details.members.iter().any(|it| it.id == id);
+    if facts.alarms.iter().any(|it| is_raised_by_switch(it) && !is_member(it.member_id)) {
         findings.push(Some(switched()));
     } else {
         findings.extend([corruption(facts), quota(facts), compaction(facts)]);
@@ -51,18 +55,18 @@ fn affected(
 fn full_disks(facts: &Facts) -> Option<Finding> {
     let names = affected(facts, facts.is_disk_full, |it| it.is_disk_full)?;
     let is_down = facts.details.refuses_growth;
-    Some(
-        Check::FullDisk
-            .finds(format!("The disk of {names} is full"))
-            .down_if(is_down)
-            .because(["there is no space for the log or for the next checkpoint"])
-            .because(is_down.then_some("no majority has space, so requests that add data fail"))
-            .run("On that host, find the volume of --data-dir or --wal-dir", "df -h")
-            .advise(
-                "Enlarge it, or delete other files on it, but none of Urd's. No restart is needed",
-            )
-            .run("If Urd's own data fills it, see what you can delete or compact", "urdctl du"),
-    )
+    let finding = Check::FullDisk
+        .finds(format!("The disk of {names} is full"))
+        .down_if(is_down)
+        .because(["there is no space for the log or for the next checkpoint"])
+        .because(is_down.then_some("no majority has space, so requests that add data fail"))
+        .run("On that host, find the volume of --data-dir or --wal-dir", "df -h")
+        .advise("Enlarge it, or delete other files on it, but none of Urd's. No restart is needed");
+    Some(if facts.is_migrating {
+        finding.advise(FORWARDS_DELETIONS)
+    } else {
+        finding.run("If Urd's own data fills it, see what you can delete or compact", "urdctl du")
+    })
 }
 
 fn slow_disks(facts: &Facts) -> Option<Finding> {
@@ -98,6 +102,7 @@ fn slow_disks(facts: &Facts) -> Option<Finding> {
                 "Stop other users of the disk, or thaw it with `fsfreeze -u`. To move to a faster SSD, \
                  follow the runbook",
             )
+            .advise("If the device is fine, check its link to the leader, which can cause the same delay")
             .advise(
                 "Check again after 30 seconds, because an idle member is slow to notice a recovery",
             ),
@@ -197,7 +202,10 @@ fn quota(facts: &Facts) -> Option<Finding> {
         .run("See who writes them, and stop that client if it misbehaves", "urdctl top");
     if facts.is_migrating {
         return Some(
-            finding.advise("Raise --quota-backend-bytes here, or free space at the source"),
+            finding
+                .advise("Raise --quota-backend-bytes on all members")
+                .advise(facts.restart_advice())
+                .advise(FORWARDS_DELETIONS),
         );
     }
     let finding = advise_compaction(facts, finding).advise(

@@ -119,7 +119,7 @@ fn the_remedy_for_a_full_quota_harms_nothing_else() {
 #[test]
 fn a_standby_that_has_lost_its_source_lags() {
     let mut facts = Facts { is_migrating: true, ..healthy() };
-    for (age, found) in [(5, ""), (600, "lag")] {
+    for (age, found) in [(5, ""), (600, "source")] {
         report(&mut facts, 0).upkeep.get_or_insert_default().caught_up = (NOW - age) as u64;
         assert_eq!(checks(&facts), found);
     }
@@ -143,7 +143,9 @@ fn advice(facts: &Facts) -> String {
 #[test]
 fn the_alarms_of_a_migration_are_never_to_be_disarmed() {
     for kind in [AlarmType::Corrupt, AlarmType::Nospace] {
-        for (member_id, may_disarm) in [(1, true), (0x7572_6400_0000_0001, false)] {
+        for (member_id, may_disarm) in
+            [(1, true), (0x7572_6400_0000_0001, false), (0x7377_0000_0100_0001, false)]
+        {
             let facts =
                 Facts { alarms: vec![AlarmMember { member_id, alarm: kind.into() }], ..healthy() };
             assert_eq!(advice(&facts).contains("alarm disarm"), may_disarm);
@@ -180,6 +182,21 @@ fn the_quota_of_a_standby_does_not_wait_for_the_lag_that_it_causes() {
     let leader = report(&mut facts, 0);
     leader.upkeep.get_or_insert_default().caught_up = 1;
     (leader.quota_bytes, leader.bytes_in_use) = (100, 100);
-    assert_eq!(checks(&facts), "quota lag");
-    assert!(!advice(&facts).contains("[lag]"));
+    assert_eq!(checks(&facts), "quota source");
+    assert!(!advice(&facts).contains("[source]"));
+}
+
+#[test]
+fn a_standby_deletes_nothing_to_free_its_disk() {
+    for is_migrating in [false, true] {
+        let facts = Facts { is_migrating, is_disk_full: true, ..healthy() };
+        assert_eq!(advice(&facts).contains("you can delete"), !is_migrating);
+    }
+}
+
+#[test]
+fn an_archive_that_would_restore_another_cluster_is_found() {
+    let mut facts = healthy();
+    health(&mut facts, 1).archive_needs_name = true;
+    assert_eq!(checks(&facts), "backup");
 }

@@ -29,10 +29,28 @@ eventually awaits_only_the_others || wrong "$(cat report)"
 for n in 1 2; do issue $n 365; done
 is_cured
 
+openssl req -x509 "${KEY[@]}" -subj /CN=middle -days 3 -CA ca.crt -CAkey ca.key -keyout middle.key -out middle.crt 2>/dev/null
+ISSUER=middle issue 1 365
+cat middle.crt >>m1.crt
+finds 1 'm1.crt on m1 expires in [23] days'
+issue 1 365
+is_cured
+
 library=$(faketime now printenv LD_PRELOAD) || untried "it needs faketime"
 end_members TERM 2
 LD_PRELOAD=$library FAKETIME=+330 DONT_FAKE_MONOTONIC=1 FAKETIME_DISABLE_SHM=1 up 2
 finds 1 'm2 is 5 minutes ahead of m0'
-restart 2
+
+# To a member whose clock is far ahead, all certificates have expired, so it has no link to its peers.
+end_members TERM 2
+LD_PRELOAD=$library FAKETIME=+400d DONT_FAKE_MONOTONIC=1 FAKETIME_DISABLE_SHM=1 up 2
+finds 1 'm2 is running' 'm2.crt on m2 expired' 'wrong clocks'
+
+end_members TERM 2
+LD_PRELOAD=$library FAKETIME=-9d FAKETIME_DISABLE_SHM=1 issue 2 1
+up 2
+finds 1 'A server is running' 'expired'
+grep -q 'member remove' report && wrong "a running member is to be removed"
+issue 2 365
 is_cured
 right

@@ -8,7 +8,7 @@ KEY=(-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes)
 openssl req -x509 "${KEY[@]}" -subj /CN=ca -days 365 -keyout ca.key -out ca.crt 2>/dev/null
 # Issues member N a certificate for some days.
 issue() {
-    openssl req -x509 "${KEY[@]}" -subj "/CN=m$1" -days "$2" -CA ca.crt -CAkey ca.key -addext subjectAltName=IP:127.0.0.1 \
+    openssl req -x509 "${KEY[@]}" -subj "/CN=m$1" -days "$2" -CA "${ISSUER:-ca}.crt" -CAkey "${ISSUER:-ca}.key" -addext subjectAltName=IP:127.0.0.1 \
         -addext basicConstraints=CA:FALSE -keyout "m$1.key" -out "m$1.crt" 2>/dev/null
 }
 for n in 0 1 2; do issue $n 365; done

@@ -96,6 +96,7 @@ cases! {
         doctor_and_histories,
         doctor_and_lost_members,
         doctor_and_space,
+        doctor_and_standbys,
         doctor_and_startup,
         doctor_and_the_network,
         doctor_and_the_setup,

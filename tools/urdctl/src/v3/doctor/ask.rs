@@ -13,7 +13,7 @@ use urd_client::http1::HttpRequest;
 use urd_tools::login::ClientCredentials;
 use urd_tools::tls::first_cause;
 
-use super::reconcile::{Answer, reconcile};
+use super::reconcile::{Answer, reconcile, withdraw_last_resorts};
 use crate::go::GoDuration;
 use crate::v3::client::Client;
 
@@ -55,8 +55,13 @@ impl Inquiry<'_> {
             |it: &Answer| (!it.diagnosis.has_leader, !it.diagnosis.is_complete, it.is_starting());
         answers.sort_by_key(rank);
         if let Some(Answer { diagnosis, .. }) = answers.iter().find(|it| it.diagnosis.is_complete) {
-            let more = self.ask_other_members(diagnosis).await;
-            answers.extend(more);
+            for outcome in self.ask_other_members(diagnosis).await {
+                match outcome {
+                    Ok(answer) => answers.extend(answer),
+                    Err(NoAnswer::Rejected(reason)) => rejections.push(reason),
+                    Err(_) => {}
+                }
+            }
             answers.sort_by_key(rank);
         }
         let mut best = answers.first().cloned().unwrap_or_default();
@@ -67,6 +72,8 @@ impl Inquiry<'_> {
                 .push(silent_endpoints(unreachable.len() == endpoints.len()).because(unreachable));
         }
         if !rejections.is_empty() {
+            // A member with an expired certificate looks dead to its peers too.
+            withdraw_last_resorts(&mut best.diagnosis);
             best.diagnosis.findings.push(rejecting_endpoints().because(rejections));
         }
         best.diagnosis.notes.extend(notes);
@@ -75,7 +82,10 @@ impl Inquiry<'_> {
 
     /// To a member that is cut off, the quorum looks lost, and to the others it looks dead. An
     /// operator who acted on one view alone would split the cluster, or remove a running member.
-    async fn ask_other_members(&self, diagnosis: &Diagnosis) -> Vec<Answer> {
+    async fn ask_other_members(
+        &self,
+        diagnosis: &Diagnosis,
+    ) -> Vec<Result<Option<Answer>, NoAnswer>> {
         let is_working = diagnosis.has_leader && !diagnosis.finds(Check::History);
         let is_absent =
             |id| diagnosis.findings.iter().any(|it| it.absent_member.as_ref() == Some(id));
@@ -85,14 +95,14 @@ impl Inquiry<'_> {
         let urls = others.flat_map(|it| &it.client_urls).filter(|url| !endpoints.contains(url));
         let ask = async |url: &String| {
             let timeout = if is_working { ABSENT_MEMBER_TIMEOUT } else { self.timeout };
-            let brief = Self { timeout, ..*self }.get(url, "?brief", None).await.ok()?;
+            let brief = Self { timeout, ..*self }.get(url, "?brief", None).await?;
             // The address of a lost member may have another owner by now, who must not get the password.
             if brief.diagnosis.cluster != diagnosis.cluster {
-                return brief.is_starting().then_some(brief);
+                return Ok(brief.is_starting().then_some(brief));
             }
-            if is_working { Some(brief) } else { Some(self.complete(brief).await) }
+            Ok(Some(self.complete(brief).await))
         };
-        join_all(urls.map(ask)).await.into_iter().flatten().collect()
+        join_all(urls.map(ask)).await
     }
 
     /// The brief request shows quickly whether the endpoint responds. The full one takes as long as
@@ -200,7 +210,7 @@ fn silent_endpoints(are_all_silent: bool) -> Finding {
 
 fn rejecting_endpoints() -> Finding {
     Check::Endpoint
-        .finds("The connection to an endpoint was rejected")
+        .finds("A server is running, but the connection to it was rejected")
         .advise(
             "Check the endpoint's port and scheme (http or https), and --cacert, --cert and --key",
         )

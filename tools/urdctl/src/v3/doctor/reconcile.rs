@@ -30,6 +30,7 @@ pub(super) fn reconcile(best: &mut Answer, answers: Vec<Answer>) {
     answers.retain(|it| it.diagnosis.cluster == best.cluster);
     add_starting_members(best, starting);
     correct_for_partition(best, &answers);
+    add_certificates(best, &answers);
     describe_sides(best, &answers);
 }
 
@@ -98,9 +99,30 @@ fn correct_for_partition(best: &mut Diagnosis, answers: &[Answer]) {
             .finds(format!("{name} is running, but {problem}"))
             .because([format!("it responds at {endpoint}")])
             .because(best.findings.extract_if(.., |it| is_refuted(it)).flat_map(|it| it.evidence))
-            .advise("Check the firewalls, DNS and peer certificates between the members");
-        best.findings.iter_mut().for_each(|it| it.steps.retain(|step| !step.is_last_resort));
+            .advise("Check the firewalls, DNS, clocks and peer certificates between the members");
+        withdraw_last_resorts(best);
         best.findings.insert(0, finding);
+    }
+}
+
+pub(super) fn withdraw_last_resorts(diagnosis: &mut Diagnosis) {
+    diagnosis.findings.iter_mut().for_each(|it| it.steps.retain(|step| !step.is_last_resort));
+}
+
+/// A member whose peer certificate has expired can tell that to a client, but not to its peers.
+fn add_certificates(best: &mut Diagnosis, answers: &[Answer]) {
+    let is_certificate = |it: &Finding| it.check == Check::Certificate.name();
+    let file = |line: &str| line.rsplit_once(" expire").map(|(file, _)| file.to_owned());
+    for finding in
+        answers.iter().flat_map(|it| &it.diagnosis.findings).filter(|it| is_certificate(it))
+    {
+        let Some(known) = best.findings.iter_mut().find(|it| is_certificate(it)) else {
+            best.findings.push(finding.clone());
+            continue;
+        };
+        known.evidence.extend_from_slice(&finding.evidence);
+        known.evidence.sort();
+        known.evidence.dedup_by_key(|line| file(line));
     }
 }
 

@@ -1,0 +1,62 @@
+//! Findings about the cluster that a standby or a live migration follows.
+
+use std::time::Duration;
+
+use urd_base::diagnosis::{Check, Finding};
+
+use super::facts::{Facts, in_words, seconds_since, uptime_seconds};
+use crate::migration::SourceFault;
+
+const LAG_SECONDS_MAX: i64 = 60;
+
+/// Only the leader follows the source.
+pub(super) fn check(facts: &Facts) -> Option<Finding> {
+    if facts.refusal.is_some() {
+        return None;
+    }
+    let (_, leader) = facts.reports().find(|(id, it)| it.leader == id.0)?;
+    let fault = leader.health.as_ref().and_then(|it| it.source_fault?.try_into().ok());
+    // A fault that was seen just before the migration ended no longer applies.
+    let applies = |fault: &SourceFault| facts.is_migrating || *fault == SourceFault::Writable;
+    if let Some(fault) = fault.filter(applies) {
+        return Some(describe(fault));
+    }
+    let caught_up = facts.reports().filter_map(|(_, it)| Some(it.upkeep?.caught_up)).max()?;
+    let seconds = seconds_since(leader, caught_up.cast_signed()).min(uptime_seconds(leader));
+    (facts.is_migrating && seconds > LAG_SECONDS_MAX).then(|| {
+        let time = in_words(Duration::from_secs(seconds.unsigned_abs()));
+        Check::Source
+            .finds("This cluster lags behind the one that it follows")
+            .because([format!("it has not caught up for {time}")])
+            .advise(
+                "Resolve any other findings, and run `urdctl migrate status` against the leader",
+            )
+    })
+}
+
+fn describe(fault: SourceFault) -> Finding {
+    match fault {
+        SourceFault::Unavailable => Check::Source
+            .finds("Writes fail, because the cluster that this one follows is unavailable")
+            .down()
+            .because(["the leader's last request to it has failed"])
+            .run("See why, and repair the source or the link to it", "urdctl migrate status")
+            .advise("If the source is permanently gone, follow the runbook"),
+        SourceFault::Alarm => Check::Source
+            .finds("Writes fail, because the cluster that this one follows has an alarm")
+            .down()
+            .because(["all writes are forwarded to it"])
+            .run("See which alarm it is, and follow its runbook at the source", "urdctl alarm list"),
+        SourceFault::Switched => Check::Source
+            .finds("Writes fail, because the source has switched to another cluster")
+            .down()
+            .because(["the source has the alarms of a `migrate finish` that this cluster did not run"])
+            .advise("Do not disarm them or promote this cluster, or two clusters will accept writes")
+            .advise("Move the clients to the cluster that has taken over, and start a new standby of it"),
+        SourceFault::Writable => Check::Source
+            .finds("The former source accepts writes that this cluster does not receive")
+            .because(["the alarms that `migrate finish` raised there have been disarmed"])
+            .advise("Stop the clients of the source. Delete nothing: each side may have writes that the other lacks")
+            .advise("Save a snapshot of each cluster, and follow the runbook"),
+    }
+}
