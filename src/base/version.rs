@@ -36,7 +36,8 @@
 //!     history, and the takeover that begins a timeline.
 //! 13. Process ids in the handshake, and callbacks for members that can connect in only one
 //!     direction. Repeated joins, and snapshots that continue after a failed transfer. Raft's
-//!     responses on the connection of their request.
+//!     responses on the connection of their request. For migrations: the owner of a switch, and
+//!     the mark of a source that has diverged.
 //!
 //! # How to add a feature
 //!
@@ -136,6 +137,8 @@ pub enum Feature {
     SnapshotOffers,
     /// The response to an append or a heartbeat may return on the connection that brought it.
     DirectResponses,
+    /// The migration entries that name the owner of a switch, and mark a source as diverged.
+    MigrationFences,
 }
 
 impl Feature {
@@ -162,6 +165,7 @@ impl Feature {
             Self::RepeatedJoins => Version(13),
             Self::SnapshotOffers => Version(13),
             Self::DirectResponses => Version(13),
+            Self::MigrationFences => Version(13),
         }
     }
 }

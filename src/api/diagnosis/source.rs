@@ -50,9 +50,15 @@ fn describe(fault: SourceFault) -> Finding {
         SourceFault::Switched => Check::Source
             .finds("Writes fail, because the source has switched to another cluster")
             .down()
-            .because(["the source has the alarms of a `migrate finish` that this cluster did not run"])
+            .because(["the source has the alarms of a `migrate finish` that this cluster has no record of"])
             .advise("Do not disarm them or promote this cluster, or two clusters will accept writes")
-            .advise("Move the clients to the cluster that has taken over, and start a new standby of it"),
+            .advise("Move the clients to the cluster that has taken over, and start a new standby of it. If there is none, follow the runbook"),
+        SourceFault::Diverged => Check::Source
+            .finds("Writes fail, because the source was restored or replaced")
+            .down()
+            .because(["it lacks changes that this cluster has copied from it"])
+            .advise("Delete nothing, because this cluster may have their only copy")
+            .advise("Stop the clients, choose the data to keep, and follow the runbook"),
         SourceFault::Writable => Check::Source
             .finds("The former source accepts writes that this cluster does not receive")
             .because(["the alarms that `migrate finish` raised there have been disarmed"])

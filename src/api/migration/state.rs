@@ -46,6 +46,7 @@ pub enum SourceFault {
     Switched = 3,
     /// It accepts writes, although this cluster has taken over.
     Writable = 4,
+    Diverged = 5,
 }
 
 /// A guard that counts a request against the limit on bytes forwarded to etcd, until the guard is
@@ -73,6 +74,8 @@ pub struct MigrationProgress {
     /// During the switch from etcd to this cluster: whether the copied compactions, leases and
     /// users match etcd's.
     pub is_settled: bool,
+    /// etcd was restored or replaced, so its revisions no longer mean the same as this cluster's.
+    pub has_diverged: bool,
 }
 
 impl MigrationProgress {
@@ -144,7 +147,10 @@ impl Migration {
     }
 
     pub fn source_fault(&self) -> Option<SourceFault> {
-        *self.source_fault.borrow()
+        self.progress()
+            .has_diverged
+            .then_some(SourceFault::Diverged)
+            .or(*self.source_fault.borrow())
     }
 
     pub(crate) fn replace_source_fault(&self, fault: Option<SourceFault>) -> Option<SourceFault> {
@@ -201,7 +207,9 @@ impl Migration {
             None => None,
         };
         let is_settled = migration_record.is_some_and(|record| record.is_settled);
-        let new_progress = MigrationProgress { phase, revision: view.revision(), is_settled };
+        let has_diverged = migration_record.is_some_and(|record| record.has_diverged);
+        let new_progress =
+            MigrationProgress { phase, revision: view.revision(), is_settled, has_diverged };
         if matches!(phase, Some(Phase::Following | Phase::Switching)) {
             self.has_copied_data.store(true, Relaxed);
         }

@@ -102,6 +102,8 @@ impl Migrator<'_> {
             }
             Step::Settled(_) => return Err(Rejected::MigrationMismatch.into()),
             Step::Source(request) => record_source(self.engine, request)?,
+            Step::SwitchOwner(owner) => migration.switch_owner = *owner,
+            Step::Diverged(has_diverged) => migration.has_diverged = *has_diverged,
             Step::TakeOver(request) => return self.take_over(&mut migration, *request),
             Step::Finish(request) => return self.finish_migration(&migration, *request),
             Step::Failover(request) => return self.fail_over(&mut migration, *request),

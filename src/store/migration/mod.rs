@@ -77,6 +77,12 @@ pub struct MigrationRecord {
     /// [`MigratedUsers::is_marked`].
     #[prost(bool, tag = "10")]
     pub has_users: bool,
+    /// A random number in the alarms that this cluster's switch raises at the source. 0: none yet.
+    #[prost(uint32, tag = "11")]
+    pub switch_owner: u32,
+    /// The source was restored or replaced, and lacks changes that were copied from it.
+    #[prost(bool, tag = "12")]
+    pub has_diverged: bool,
     /// Number of stored parts of a revision that spans several entries. They are applied when the
     /// last part arrives.
     #[prost(uint32, tag = "7")]
@@ -101,7 +107,7 @@ pub enum Phase {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MigrationRequest {
     /// `None` if this release does not know the step.
-    #[prost(oneof = "Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
+    #[prost(oneof = "Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17")]
     pub step: Option<Step>,
 }
 
@@ -150,6 +156,12 @@ pub enum Step {
     /// Ends the migration, and begins a new timeline. Needs `Feature::Histories`.
     #[prost(message, tag = "15")]
     TakeOver(TakeOver),
+    /// Sets [`MigrationRecord::switch_owner`]. Needs `Feature::MigrationFences`.
+    #[prost(uint32, tag = "16")]
+    SwitchOwner(u32),
+    /// Sets [`MigrationRecord::has_diverged`]. Needs `Feature::MigrationFences`.
+    #[prost(bool, tag = "17")]
+    Diverged(bool),
 }
 
 impl MigrationRequest {

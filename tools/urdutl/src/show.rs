@@ -113,6 +113,8 @@ fn migration_text(request: &migration::MigrationRequest) -> String {
             format!("copy clear up_to={} is_last={}", request.up_to, request.is_last)
         }
         Step::SetPhase(request) => format!("copy phase {:?}", request.phase()),
+        Step::SwitchOwner(owner) => format!("copy switch owner={owner:x}"),
+        Step::Diverged(has_diverged) => format!("copy diverged={has_diverged}"),
         Step::Settled(_) => "copy settled".to_owned(),
         Step::Finish(request) => format!("copy finish revision={}", request.revision),
         Step::Failover(request) => {

@@ -15,10 +15,11 @@
 //! `store::migration` applies all changes of a revision together: they are in one entry, or in
 //! several that it buffers until the last one arrives.
 //!
-//! If the source is Urd, `history` stops the copying when the source's data no longer continue what
-//! was copied. After the switch, `hold` releases the leases that have expired at etcd.
+//! `continuity` stops the copying when the source's data no longer continue what was copied.
+//! After the switch, `hold` releases the leases that have expired at etcd.
 
 mod compare;
+mod continuity;
 mod copy;
 mod entries;
 mod history;
@@ -109,6 +110,11 @@ enum Interruption {
          empty data directories"
     )]
     OtherHistory { found: Box<ClusterHistory>, recorded: Box<ClusterHistory>, copied: Revision },
+    #[error(
+        "the source does not continue revision {copied}: it was restored or replaced. This cluster keeps its copy. Stop the \
+         source and run `urdctl migrate finish --source-lost`, or start a new standby with empty data directories"
+    )]
+    Diverged { copied: Revision },
     #[error("etcd has newer revisions, but its watch does not report them")]
     Silent,
     #[error(
@@ -230,8 +236,11 @@ impl<M: MigratingMember> Replicator<M> {
     /// Keeps copying etcd's changes until an interruption. If etcd has compacted changes that are
     /// not copied yet, replaces the copy by a new snapshot, and returns `Ok`.
     async fn follow(&self) -> Result<(), Interruption> {
-        let Err(interruption) =
-            or(self.copy_changes(), self.copy_compactions_leases_and_users()).await;
+        let Err(interruption) = async {
+            self.check_continuity().await?;
+            or(self.copy_changes(), self.copy_compactions_leases_and_users()).await
+        }
+        .await;
         if !matches!(interruption, Interruption::Compacted) {
             return Err(interruption);
         }

@@ -34,10 +34,6 @@ const COLLECTED_BYTES_MAX: usize = 1 << 20;
 impl<M: MigratingMember> Replicator<M> {
     pub(super) async fn copy_changes(&self) -> UntilInterrupted {
         let copied_revision = Revision(self.progress_while_following()?.revision);
-        self.check_and_record_source_history().await?;
-        // Check that etcd still has the last copied revision: it may have been restored from an old
-        // backup.
-        self.check_readable(copied_revision).await?;
         let create = WatchCreateRequest {
             key: ALL_KEYS.into(),
             range_end: ALL_KEYS.into(),
@@ -107,7 +103,7 @@ impl<M: MigratingMember> Replicator<M> {
     }
 
     /// Checks that etcd can read `revision`, which proves that no later change is compacted.
-    async fn check_readable(&self, revision: Revision) -> Result<(), Interruption> {
+    pub(super) async fn check_readable(&self, revision: Revision) -> Result<(), Interruption> {
         match self.is_readable(revision).await {
             Ok(true) => Ok(()),
             Ok(false) => Err(Interruption::Compacted),

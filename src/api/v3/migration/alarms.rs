@@ -38,10 +38,13 @@ pub(crate) fn is_raised_by_switch(alarm: &AlarmMember) -> bool {
     alarm.member_id >> (2 * FIELD_BITS) == MARK || alarm.member_id >> 32 == OWNERLESS_MARK
 }
 
-/// Changes when the migration ends. Cluster ids derive from flags, and so may be equal.
+/// Changes when the migration ends. Until the cluster version allows recording an owner, the
+/// timeline stands in, although a copy of the data directory has the same one.
 fn own_prefix<N: StateAccess>(node: &N) -> u64 {
-    let timeline = node.published().view.members().history().map(|it| it.timeline.0);
-    let owner = timeline.unwrap_or(node.state().identity.cluster.0);
+    let view = &node.published().view;
+    let recorded = view.migration_record().map(|it| it.switch_owner.into()).filter(|it| *it != 0);
+    let timeline = view.members().history().map(|it| it.timeline.0);
+    let owner = recorded.or(timeline).unwrap_or(node.state().identity.cluster.0);
     (MARK << FIELD_BITS) | (owner & FIELD_MASK)
 }
 

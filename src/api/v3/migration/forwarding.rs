@@ -147,6 +147,10 @@ async fn forward_to_etcd<N: Tasks>(
                 migration.wait_for(|progress| progress.phase != Some(Phase::Switching)).await;
                 continue;
             }
+            // The write would never arrive in this cluster's copy.
+            Some(_) if migration.progress().has_diverged => {
+                return Err(Unavailable::Incomplete.into());
+            }
             Some(Phase::Copying | Phase::Following) => {}
         }
         let client = migration.client().ok_or_else(|| Status::new(Code::Unavailable, NO_CLIENT))?;
@@ -207,6 +211,7 @@ pub async fn catch_up<N: LogAccess>(node: &Rc<N>) -> Result<(), Unavailable> {
         match migration.progress().phase {
             None => return Ok(()),
             Some(Phase::Copying | Phase::Aborted) => return Err(Unavailable::Incomplete),
+            Some(_) if migration.progress().has_diverged => return Err(Unavailable::Incomplete),
             Some(Phase::Following | Phase::Switching) => {}
         }
         // This wait also ends with the migration, after which only this cluster's writes count.

@@ -64,7 +64,8 @@ fn alarm_fault<N: LogAccess>(node: &N, raised: &[AlarmMember]) -> Option<SourceF
     if alarms::has_foreign_switch(node, raised) {
         return Some(SourceFault::Switched);
     }
-    raised.iter().any(|it| !alarms::is_raised_by_switch(it)).then_some(SourceFault::Alarm)
+    let own = alarms::own_attempts(node, raised);
+    raised.iter().any(|it| !own.contains(&it.member_id)).then_some(SourceFault::Alarm)
 }
 
 /// If etcd does not respond, the next check tries again.

@@ -82,6 +82,7 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
     if let Some(Check { name, text, .. }) = checks.iter().find(|check| !check.passed) {
         return Err(precondition_error(&format!("{name}: {text}; etcd was not stopped")));
     }
+    choose_owner(node, &client).await?;
     let attempt_id = alarms::new_member_id(&**node);
     let on_timeout =
         || Err(precondition_error(&format!("it did not complete within {SWITCH_TIMEOUT:?}")));
@@ -113,6 +114,21 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
             })
         }
     }
+}
+
+/// Records a new owner for the alarms, which no earlier copy of this cluster's data knows. The last
+/// one stays while it has alarms to disarm.
+async fn choose_owner<N: LogAccess>(node: &Rc<N>, client: &Client) -> Result<(), Status> {
+    let is_supported = node.published().view.members().version().has(Feature::MigrationFences);
+    if is_supported && alarms::own_attempts(&**node, &alarms::all(client).await?).is_empty() {
+        propose_step(node, Step::SwitchOwner(random_number()? as u32)).await?;
+    }
+    Ok(())
+}
+
+fn random_number() -> Result<u64, Status> {
+    random::unpredictable()
+        .map_err(|error| Status::new(Code::Internal, format!("urd: get a random number: {error}")))
 }
 
 /// Undoes a failed switch, and returns the error for the operator. If the migration has ended
@@ -279,10 +295,7 @@ pub(super) async fn take_over<N: LogAccess>(node: &Rc<N>, end: End) -> Result<()
     if !node.published().view.members().version().has(Feature::Histories) {
         return propose_step(node, end.into()).await;
     }
-    let number = random::unpredictable().map_err(|error| {
-        Status::new(Code::Internal, format!("urd: get a random number: {error}"))
-    })?;
-    let Timeline(timeline) = Timeline::from_random(number);
+    let Timeline(timeline) = Timeline::from_random(random_number()?);
     propose_step(node, Step::TakeOver(TakeOver { timeline, end: Some(end) })).await
 }
 
@@ -432,6 +445,9 @@ async fn check_etcd_members(client: &Client) -> Result<String, String> {
     let mut unusable = Vec::new();
     for (endpoint, status) in client.statuses().await {
         match status {
+            Ok(status) if status.urd_is_standby => {
+                unusable.push(format!("{endpoint} is itself a standby, and must switch first"));
+            }
             Ok(status) => usable.push(format!("{endpoint} has version {}", status.version)),
             Err(EndpointError::Learner) => unusable.push(format!("{endpoint} is a learner")),
             Err(reason) => unusable.push(format!("{endpoint} does not answer ({reason})")),

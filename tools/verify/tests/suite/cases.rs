@@ -193,6 +193,7 @@ cases! {
         first_start_restores,
         history_in_a_snapshot,
         history_of_a_standby,
+        standby_of_a_replaced_etcd,
         restore_beside_its_former_cluster,
         restore_of_a_crashed_member,
         restores_by_etcd_form_one_timeline,
