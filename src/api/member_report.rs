@@ -136,6 +136,8 @@ pub struct HealthReport {
     /// A restore from the archive would not choose this cluster's timeline.
     #[prost(bool, tag = "14")]
     pub archive_needs_name: bool,
+    #[prost(bool, tag = "15")]
+    pub awaits_checkpoint: bool,
 }
 
 /// A member's connection with one peer.

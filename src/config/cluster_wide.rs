@@ -24,11 +24,16 @@ impl Config {
             TokenOptions::Simple { .. } => "simple",
             TokenOptions::Jwt(_) => "jwt",
         };
-        // Members may reach the same bucket or source at different addresses.
-        let presence = |is_set| if is_set { "set" } else { "not set" }.to_owned();
-        let destination = self.archive.as_ref().map(|it| &it.destination);
+        // Members may reach the same bucket or source at different endpoints.
+        let bucket = match self.archive.as_ref().map(|it| &it.destination) {
+            Some(Destination::Bucket(address, _)) => {
+                address.to_string().split('?').take(1).collect()
+            }
+            _ => "not set".to_owned(),
+        };
+        let source = if self.migrate_from.is_some() { "set" } else { "not set" };
         let flags = [
-            ("archive-url", presence(matches!(destination, Some(Destination::Bucket(..))))),
+            ("archive-url", bucket),
             ("auth-token", tokens.to_owned()),
             ("auto-compaction-retention", retention),
             ("election-timeout", self.election_timeout.as_millis().to_string()),
@@ -36,7 +41,7 @@ impl Config {
             ("heartbeat-interval", self.heartbeat_interval.as_millis().to_string()),
             ("max-request-bytes", self.max_request_bytes.to_string()),
             ("max-txn-ops", self.max_txn_ops.to_string()),
-            ("migrate-from", presence(self.migrate_from.is_some())),
+            ("migrate-from", source.to_owned()),
             ("pre-vote", self.pre_vote.to_string()),
             ("quota-backend-bytes", self.quota_bytes.to_string()),
             ("strict-reconfig-check", self.strict_reconfig_check.to_string()),

@@ -32,7 +32,7 @@ pub(super) struct Health {
     /// Since when the changes in memory have been at their limit.
     memory_full_since: Option<Instant>,
     /// The limit has held for an election timeout, so the checkpoints do not merely lag.
-    is_out_of_memory: bool,
+    pub(super) is_out_of_memory: bool,
     /// A fault of this member has delayed its clients, and is not over.
     fault_delays_clients: bool,
     has_serving_peer: bool,

@@ -379,6 +379,7 @@ impl<W: World> Member<W> {
             sizes: self.driver.statistics(),
             is_disk_full: self.upkeep.space.is_full(),
             refuses_growth: self.health.refuses_growth,
+            awaits_checkpoint: self.health.is_out_of_memory,
             is_disk_stalled: self.driver.disks().is_stalled(),
             slow_disks: self.driver.disks().slow().clone(),
             sheds_clients: self.health.sheds_clients(),

@@ -23,6 +23,8 @@ pub struct Published {
     pub is_disk_full: bool,
     /// Whether requests that add data are refused, because the disks of too many voters are full.
     pub refuses_growth: bool,
+    /// Whether this member rejects writes until a checkpoint has freed memory.
+    pub awaits_checkpoint: bool,
     /// Whether a write to the log has taken a whole tick. A page that is not in memory may then
     /// take as long.
     pub is_disk_stalled: bool,
@@ -50,6 +52,7 @@ impl Published {
             sizes,
             is_disk_full,
             refuses_growth,
+            awaits_checkpoint,
             is_disk_stalled,
             slow_disks,
             sheds_clients,
@@ -64,6 +67,7 @@ impl Published {
             && *sizes == other.sizes
             && *is_disk_full == other.is_disk_full
             && *refuses_growth == other.refuses_growth
+            && *awaits_checkpoint == other.awaits_checkpoint
             && *is_disk_stalled == other.is_disk_stalled
             && *slow_disks == other.slow_disks
             && *sheds_clients == other.sheds_clients
@@ -83,6 +87,7 @@ impl Published {
             sizes: store.statistics(),
             is_disk_full: false,
             refuses_growth: false,
+            awaits_checkpoint: false,
             is_disk_stalled: false,
             slow_disks: Arc::default(),
             sheds_clients: false,

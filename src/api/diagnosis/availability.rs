@@ -89,7 +89,7 @@ fn histories(facts: &Facts) -> Option<Finding> {
             .because(evidence)
             .advise("Stop the clients. Delete nothing: each side may have writes that the other lacks")
             .run(
-                "Compare the sides, because the serving one may be empty or old. For a stopped member",
+                "Compare the sides, because the serving one may be empty or old. For a stopped member (add its --wal-dir, if any)",
                 "urdutl tree dump --data-dir DIR --replay",
             )
             .run(

@@ -65,7 +65,8 @@ fn settings(facts: &Facts) -> impl Iterator<Item = Finding> {
     let has_source = facts.is_migrating || facts.details.holds_leases;
     flags.into_iter().filter(move |flag| has_source || *flag != "migrate-from").filter_map(|flag| {
         let hint = match flag.as_str() {
-            "archive-url" | "migrate-from" => {
+            "archive-url" => "Copy it and its credentials, and remove any --archive-dir, which cannot be combined with it",
+"migrate-from" => {
                 "Copy it and its related settings to the members that lack it"
             }
             "auto-compaction-retention" => {
@@ -86,13 +87,11 @@ fn settings(facts: &Facts) -> impl Iterator<Item = Finding> {
 
 fn certificates(facts: &Facts) -> Option<Finding> {
     let mut evidence = Vec::new();
-    let mut summary = "A certificate expires within two weeks";
     for (id, report) in facts.reports() {
         for (file, expiry) in report.health.iter().flat_map(|it| &it.certificates) {
             let overdue = seconds_since(report, *expiry);
             let time = in_words(Duration::from_secs(overdue.unsigned_abs()));
             if overdue > 0 {
-                summary = "A certificate has expired, so new connections that need it fail";
                 evidence.push(format!("{file} on {} expired {time} ago", facts.name(id)));
             } else if overdue > -CERTIFICATE_WARNING_SECONDS {
                 evidence.push(format!("{file} on {} expires in {time}", facts.name(id)));
@@ -101,7 +100,7 @@ fn certificates(facts: &Facts) -> Option<Finding> {
     }
     (!evidence.is_empty()).then(|| {
         Check::Certificate
-            .finds(summary)
+            .finds("A certificate has expired, or will within two weeks")
             .because(evidence)
             .advise("First correct any wrong clocks, because a host that is behind rejects new certificates")
             .advise(

@@ -70,7 +70,9 @@ fn full_disks(facts: &Facts) -> Option<Finding> {
 }
 
 fn slow_disks(facts: &Facts) -> Option<Finding> {
-    let stalled = facts.health().filter(|(_, it)| it.pending_write_ms >= STALLED_WRITE_MS);
+    let stalled = facts
+        .health()
+        .filter(|(_, it)| it.pending_write_ms >= STALLED_WRITE_MS || it.awaits_checkpoint);
     let slow = facts.health().flat_map(|(_, it)| &it.slow_disks).map(|id| MemberId(*id));
     // To the leader, a member that is down can look slow.
     let slow = slow.filter(|id| facts.report(*id).is_some());
@@ -85,6 +87,9 @@ fn slow_disks(facts: &Facts) -> Option<Finding> {
             .finds(format!("The disk of {names} is slow or stalled"))
             .down_if(stalled_voters > 0 && facts.connected_voters < facts.quorum() + stalled_voters)
             .because(stalled.map(|(id, it)| {
+                if it.awaits_checkpoint {
+                    return format!("{} rejects writes, because no checkpoint completes in its --data-dir", facts.name(id));
+                }
                 format!(
                     "{} has been waiting {} for a write",
                     facts.name(id),

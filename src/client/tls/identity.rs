@@ -262,12 +262,15 @@ fn parse_chain(chain: &[impl AsRef<[u8]>]) -> Vec<Certificate> {
     chain.iter().filter_map(|der| Certificate::parse(der.as_ref()).ok()).collect()
 }
 
-/// When the last of the `authorities` that have signed a certificate of `chain` expires.
+/// When the first certificate of `chain` loses the last of its issuers among `authorities`.
 fn issuer_expiry(chain: &[Certificate], authorities: &[Certificate]) -> Option<CertificateTime> {
-    let is_issuer = |ca: &&Certificate| {
-        chain.iter().any(|it| it.issuer == ca.subject && it.is_signed_by(ca).unwrap_or(false))
+    let expiry = |child: &Certificate| {
+        let is_issuer = |ca: &&Certificate| {
+            child.issuer == ca.subject && child.is_signed_by(ca).unwrap_or(false)
+        };
+        authorities.iter().filter(is_issuer).map(|ca| ca.period.not_after).max()
     };
-    authorities.iter().filter(is_issuer).map(|ca| ca.period.not_after).max()
+    chain.iter().filter_map(expiry).min()
 }
 
 /// Reads a certificate chain and its key, and adds the chain's file to `files`.
@@ -307,7 +310,7 @@ fn load_key_pair(
     // A root in the file does not count, because the other side uses its own copy.
     let mut chain = parse_chain(&all_der);
     chain.retain(|it| it.subject != it.issuer);
-    let intermediates = chain.chunks(1).filter_map(|child| issuer_expiry(child, &chain));
+    let intermediates = issuer_expiry(&chain, &chain).into_iter();
     files.push(File {
         role: TlsFileRole::Certificate,
         path,

@@ -188,6 +188,7 @@ fn health_report(shared: &MemberShared) -> HealthReport {
         backed_up_at: shared.console.backed_up.load(Relaxed) / 1_000_000_000,
         archive_interval_seconds: startup.archive_interval.unwrap_or_default().as_secs(),
         forces_new_cluster: startup.forces_new_cluster,
+        awaits_checkpoint: published.awaits_checkpoint && !published.is_disk_full,
         source_fault: shared.migration.source_fault().map(Into::into),
         archive_needs_name: metrics.archive.needs_name.load(Relaxed),
     }

@@ -140,6 +140,7 @@ impl Process {
             sizes: driver.statistics(),
             is_disk_full: false,
             refuses_growth: false,
+            awaits_checkpoint: false,
             is_disk_stalled: false,
             slow_disks: Arc::default(),
             sheds_clients: false,

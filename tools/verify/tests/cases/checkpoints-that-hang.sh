@@ -15,6 +15,8 @@ eventually are_ready 0 1 2 && eventually elect 0 || wrong "no cluster: $(last_wo
 fsfreeze -f "$T/m0" || wrong "the disk is not frozen"
 for _ in $(seq 40); do eventually put || wrong "the other members take no put: $(last_words "$T/m0.log")"; done
 eventually logs 0 "no checkpoint completes" || wrong "the log says nothing"
+is_diagnosed() { grep -q 'm0 rejects writes, because no checkpoint' <(at 1 doctor); }
+eventually is_diagnosed || wrong "$(at 1 doctor)"
 ! is_leader 0 || wrong "it still leads"
 revision=$(curl -sm 5 -d {} "http://127.0.0.1:$C/v3/maintenance/status" | grep -oP '"revision":"\K\d+')
 [ "$revision" -lt 30 ] || wrong "it has $revision MB of changes in memory"

@@ -13,7 +13,7 @@ use urd_client::http1::HttpRequest;
 use urd_tools::login::ClientCredentials;
 use urd_tools::tls::first_cause;
 
-use super::reconcile::{Answer, reconcile, withdraw_last_resorts};
+use super::reconcile::{Answer, correct_for_tls_errors, reconcile};
 use crate::go::GoDuration;
 use crate::v3::client::Client;
 
@@ -71,9 +71,8 @@ impl Inquiry<'_> {
                 .findings
                 .push(silent_endpoints(unreachable.len() == endpoints.len()).because(unreachable));
         }
+        correct_for_tls_errors(&mut best.diagnosis, !rejections.is_empty());
         if !rejections.is_empty() {
-            // A member with an expired certificate looks dead to its peers too.
-            withdraw_last_resorts(&mut best.diagnosis);
             best.diagnosis.findings.push(rejecting_endpoints().because(rejections));
         }
         best.diagnosis.notes.extend(notes);

@@ -105,7 +105,19 @@ fn correct_for_partition(best: &mut Diagnosis, answers: &[Answer]) {
     }
 }
 
-pub(super) fn withdraw_last_resorts(diagnosis: &mut Diagnosis) {
+/// A member with an expired certificate looks dead, but only a running process fails a handshake.
+pub(super) fn correct_for_tls_errors(diagnosis: &mut Diagnosis, is_client_rejected: bool) {
+    let absences = diagnosis.findings.iter().filter(|it| it.absent_member.is_some());
+    let mut peer_errors = absences.flat_map(|it| &it.evidence);
+    if peer_errors.any(|error| is_client_rejected || error.contains(" certificate")) {
+        withdraw_last_resorts(diagnosis);
+        let note = "A member that seems to be down may be running. Fix the TLS errors, and check \
+            again before you give up on it";
+        diagnosis.notes.push(note.to_owned());
+    }
+}
+
+fn withdraw_last_resorts(diagnosis: &mut Diagnosis) {
     diagnosis.findings.iter_mut().for_each(|it| it.steps.retain(|step| !step.is_last_resort));
 }
 
@@ -174,6 +186,16 @@ mod tests {
 
     fn running(member: &str) -> Diagnosis {
         Diagnosis { cluster: "c".into(), member: member.into(), ..Diagnosis::default() }
+    }
+
+    #[test]
+    fn a_peer_that_fails_a_handshake_is_running() {
+        for (error, last_resorts) in [("Connection refused", 1), ("the certificate expired", 0)] {
+            let mut diagnosis = reconciled(true, running("2"));
+            diagnosis.findings[0].evidence.push(error.into());
+            correct_for_tls_errors(&mut diagnosis, false);
+            assert_eq!(diagnosis.findings[0].steps.len(), last_resorts);
+        }
     }
 
     #[test]
