@@ -56,8 +56,8 @@ fn describe(fault: SourceFault) -> Finding {
         SourceFault::Diverged => Check::Source
             .finds("Writes fail, because the source was restored or replaced")
             .down()
-            .because(["it lacks changes that this cluster has copied from it"])
-            .advise("Delete nothing, because this cluster may have their only copy")
+            .because(["it was found without changes that this cluster had copied from it"])
+            .advise("Delete nothing, because each side may have changes that the other lacks")
             .advise("Stop the clients, choose the data to keep, and follow the runbook"),
         SourceFault::Writable => Check::Source
             .finds("The former source accepts writes that this cluster does not receive")

@@ -39,6 +39,7 @@ fn switched() -> Finding {
         .because(["the alarms were raised by `urdctl migrate finish`"])
         .advise("Leave the alarms raised, or both clusters will accept writes")
         .advise("Run `urdctl migrate status` against the new cluster, and move the clients there once it accepts writes")
+.advise("If the switch has failed, and that cluster will not return, follow the runbook")
 }
 
 /// The names of the members with a fault, if there are any. A guest learns only of this member's.

@@ -10,7 +10,7 @@ use urd_base::ids::Revision;
 use urd_base::limits::FORWARDED_BYTES_MAX;
 use urd_client::Client;
 use urd_store::View;
-use urd_store::migration::Phase;
+use urd_store::migration::{Divergence, Phase};
 
 /// Added to a message's size when it counts against the limit on forwarded bytes.
 const FORWARDED_REQUEST_OVERHEAD_BYTES: usize = 4096;
@@ -207,7 +207,8 @@ impl Migration {
             None => None,
         };
         let is_settled = migration_record.is_some_and(|record| record.is_settled);
-        let has_diverged = migration_record.is_some_and(|record| record.has_diverged);
+        let has_diverged =
+            migration_record.is_some_and(|record| record.divergence() != Divergence::None);
         let new_progress =
             MigrationProgress { phase, revision: view.revision(), is_settled, has_diverged };
         if matches!(phase, Some(Phase::Following | Phase::Switching)) {

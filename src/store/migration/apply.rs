@@ -102,8 +102,9 @@ impl Migrator<'_> {
             }
             Step::Settled(_) => return Err(Rejected::MigrationMismatch.into()),
             Step::Source(request) => record_source(self.engine, request)?,
+            Step::SwitchOwner(_) if migration.switch_owner != 0 => {}
             Step::SwitchOwner(owner) => migration.switch_owner = *owner,
-            Step::Diverged(has_diverged) => migration.has_diverged = *has_diverged,
+            Step::Diverged(divergence) => migration.divergence = *divergence,
             Step::TakeOver(request) => return self.take_over(&mut migration, *request),
             Step::Finish(request) => return self.finish_migration(&migration, *request),
             Step::Failover(request) => return self.fail_over(&mut migration, *request),

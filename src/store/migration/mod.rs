@@ -80,9 +80,8 @@ pub struct MigrationRecord {
     /// A random number in the alarms that this cluster's switch raises at the source. 0: none yet.
     #[prost(uint32, tag = "11")]
     pub switch_owner: u32,
-    /// The source was restored or replaced, and lacks changes that were copied from it.
-    #[prost(bool, tag = "12")]
-    pub has_diverged: bool,
+    #[prost(enumeration = "Divergence", tag = "12")]
+    pub divergence: i32,
     /// Number of stored parts of a revision that spans several entries. They are applied when the
     /// last part arrives.
     #[prost(uint32, tag = "7")]
@@ -101,6 +100,17 @@ pub enum Phase {
     Switching = 2,
     /// An operator ended the migration. The data stay as they are.
     Aborted = 3,
+}
+
+/// How the source was found to lack changes that were copied from it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[repr(i32)]
+pub enum Divergence {
+    None = 0,
+    /// It reports another history. This ends if it returns with the copied one.
+    History = 1,
+    /// Its revision or its keys differ. This is final, because no sample can prove the opposite.
+    Data = 2,
 }
 
 /// A step of the migration, proposed by the leader.
@@ -156,12 +166,12 @@ pub enum Step {
     /// Ends the migration, and begins a new timeline. Needs `Feature::Histories`.
     #[prost(message, tag = "15")]
     TakeOver(TakeOver),
-    /// Sets [`MigrationRecord::switch_owner`]. Needs `Feature::MigrationFences`.
+    /// Sets [`MigrationRecord::switch_owner`] unless it is set. Needs `Feature::MigrationFences`.
     #[prost(uint32, tag = "16")]
     SwitchOwner(u32),
-    /// Sets [`MigrationRecord::has_diverged`]. Needs `Feature::MigrationFences`.
-    #[prost(bool, tag = "17")]
-    Diverged(bool),
+    /// Needs `Feature::MigrationFences`.
+    #[prost(enumeration = "Divergence", tag = "17")]
+    Diverged(i32),
 }
 
 impl MigrationRequest {

@@ -141,7 +141,7 @@ fn a_new_field_in_an_internal_message_needs_a_cluster_version() {
     assert_fields::<v2::request::V2Request>(&[1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13]);
     assert_fields::<v2::request::Expiry>(&[1, 2, 3]);
     assert_fields::<migration::MigrationRequest>(&[
-        1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15,
+        1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17,
     ]);
     assert_fields::<migration::Begin>(&[1]);
     assert_fields::<migration::SourceSnapshot>(&[1, 2]);
@@ -173,6 +173,7 @@ fn a_new_enum_value_needs_a_cluster_version() {
     assert_eq!(values::<pb::compare::CompareTarget>(), [0, 1, 2, 3, 4]);
     assert_eq!(values::<pb::range_request::SortOrder>(), [0, 1, 2]);
     assert_eq!(values::<pb::range_request::SortTarget>(), [0, 1, 2, 3, 4]);
+    assert_eq!(values::<migration::Divergence>(), [0, 1, 2]);
     assert_eq!(values::<pb::AlarmType>(), [0, 1, 2]);
     assert_eq!(values::<pb::alarm_request::AlarmAction>(), [0, 1, 2]);
     assert_eq!(values::<authpb::permission::Type>(), [0, 1, 2]);

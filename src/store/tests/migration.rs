@@ -543,3 +543,12 @@ fn the_first_release_does_not_open_a_checkpoint_of_a_migration() {
     assert_eq!(TreeFormat::of(&copy.store.publish()), TreeFormat::V2);
     assert_eq!(ok(copy.apply(&begin())), CommandResponse::Migration);
 }
+
+#[test]
+fn a_second_switch_does_not_disown_the_alarms_of_the_first() {
+    let mut copy = standby(&ClusterHistory::new(Origin(1), Timeline(2)));
+    for owner in [7, 8] {
+        ok(copy.apply(&step(Step::SwitchOwner(owner))));
+        assert_eq!(copy.view().migration_record().unwrap().switch_owner, 7);
+    }
+}

@@ -114,7 +114,7 @@ fn migration_text(request: &migration::MigrationRequest) -> String {
         }
         Step::SetPhase(request) => format!("copy phase {:?}", request.phase()),
         Step::SwitchOwner(owner) => format!("copy switch owner={owner:x}"),
-        Step::Diverged(has_diverged) => format!("copy diverged={has_diverged}"),
+        Step::Diverged(divergence) => format!("copy divergence={divergence}"),
         Step::Settled(_) => "copy settled".to_owned(),
         Step::Finish(request) => format!("copy finish revision={}", request.revision),
         Step::Failover(request) => {

@@ -14,20 +14,20 @@ use super::{Interruption, MigratingMember, Position, Replicator};
 
 impl<M: MigratingMember> Replicator<M> {
     /// Also records the index in the source's log up to which all changes are copied. Fails if the
-    /// source lacks changes that were already copied.
-    pub(super) async fn check_and_record_source_history(&self) -> Result<(), Interruption> {
+    /// source lacks changes that were already copied. Returns false if it has no history to check.
+    pub(super) async fn check_and_record_source_history(&self) -> Result<bool, Interruption> {
         if !self.member.view().members().version().has(Feature::Histories) {
-            return Ok(());
+            return Ok(false);
         }
         let status = self.source_status().await?;
         // Skip a source that itself still follows another cluster: it gets a new history when it
         // stops following, although it keeps its data.
         if status.urd_is_standby {
-            return Ok(());
+            return Ok(false);
         }
         // An etcd reports no history.
         let Some(source_history) = ClusterHistory::decode(&status.urd_history) else {
-            return Ok(());
+            return Ok(false);
         };
         let view = self.member.view();
         let copied_revision =
@@ -56,9 +56,10 @@ impl<M: MigratingMember> Replicator<M> {
         if recorded_history.as_ref() == Some(&source_history)
             && copied_index <= source_record.index()
         {
-            return Ok(());
+            return Ok(true);
         }
-        self.propose_all([Step::Source(Source::new(&source_history, copied_index))]).await
+        self.propose_all([Step::Source(Source::new(&source_history, copied_index))]).await?;
+        Ok(true)
     }
 
     /// An index in the source's log up to which all changes are copied, or 0 if this call finds

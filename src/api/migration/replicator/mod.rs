@@ -111,8 +111,8 @@ enum Interruption {
     )]
     OtherHistory { found: Box<ClusterHistory>, recorded: Box<ClusterHistory>, copied: Revision },
     #[error(
-        "the source does not continue revision {copied}: it was restored or replaced. This cluster keeps its copy. Stop the \
-         source and run `urdctl migrate finish --source-lost`, or start a new standby with empty data directories"
+        "the source was restored or replaced at some point, so it may not continue revision {copied}. This cluster keeps its \
+         copy, and no longer follows it. Compare both, because each may have changes that the other lacks; see `urdctl doctor`"
     )]
     Diverged { copied: Revision },
     #[error("etcd has newer revisions, but its watch does not report them")]

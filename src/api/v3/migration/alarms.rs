@@ -104,6 +104,13 @@ pub(super) async fn raise(
     change_alarm(client, AlarmAction::Activate, AlarmType::Corrupt, member_id).await
 }
 
+/// Moves the alarms of `member_id` to a `random` owner. etcd is never without either kind.
+pub(super) async fn disown(client: &Client, member_id: u64, random: u64) -> Result<(), Status> {
+    let ownerless = (MARK << (2 * FIELD_BITS)) | (random >> u16::BITS);
+    raise(client, ownerless, /* with_nospace */ true).await?;
+    disarm(client, &[member_id]).await
+}
+
 /// Stops etcd's writes again after one alarm was disarmed. `CORRUPT` is disarmed and raised anew,
 /// so that it is the last change.
 pub(super) async fn raise_again(client: &Client, member_id: u64) -> Result<(), Status> {

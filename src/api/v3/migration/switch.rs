@@ -10,6 +10,7 @@
 //!    sides keep that revision.
 //! 6. An entry ends the migration, and all members accept writes. It begins the
 //!    [`hold`](super::hold) on etcd's leases.
+//! 7. Replace the alarms by ones that no cluster owns, and so none disarms.
 //!
 //! After an error, an entry sets the phase back, and then the alarms are disarmed. If that entry
 //! comes after the one that ends the migration, it is rejected and the alarms stay. So the two
@@ -82,7 +83,10 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
     if let Some(Check { name, text, .. }) = checks.iter().find(|check| !check.passed) {
         return Err(precondition_error(&format!("{name}: {text}; etcd was not stopped")));
     }
-    choose_owner(node, &client).await?;
+    // Chosen this late so that earlier copies of this cluster's data do not know it.
+    if node.published().view.members().version().has(Feature::MigrationFences) {
+        propose_step(node, Step::SwitchOwner(random_number()? as u32)).await?;
+    }
     let attempt_id = alarms::new_member_id(&**node);
     let on_timeout =
         || Err(precondition_error(&format!("it did not complete within {SWITCH_TIMEOUT:?}")));
@@ -94,6 +98,7 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
         Ok(mut response) => {
             let FinishResponse { revision, pause_ms, .. } = response;
             tracing::info!(revision, pause_ms, "the migration is finished");
+            disown_alarms(&**node, &client, attempt_id).await;
             if !compares_in_switch {
                 let (hash, check) =
                     compare_hashes_after_switch(node, &client, Revision(revision)).await;
@@ -106,6 +111,7 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
             // `give_up` returns `Ok` only if the migration has ended after all, as when its last
             // entry was applied after a timeout.
             let Revision(revision) = give_up(node, &client, attempt_id, &status.message).await?;
+            disown_alarms(&**node, &client, attempt_id).await;
             Ok(FinishResponse {
                 checks,
                 revision,
@@ -116,14 +122,19 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
     }
 }
 
-/// Records a new owner for the alarms, which no earlier copy of this cluster's data knows. The last
-/// one stays while it has alarms to disarm.
-async fn choose_owner<N: LogAccess>(node: &Rc<N>, client: &Client) -> Result<(), Status> {
-    let is_supported = node.published().view.members().version().has(Feature::MigrationFences);
-    if is_supported && alarms::own_attempts(&**node, &alarms::all(client).await?).is_empty() {
-        propose_step(node, Step::SwitchOwner(random_number()? as u32)).await?;
+/// A copy of this cluster's data from before the end would take the alarms for an abandoned switch.
+async fn disown_alarms<N: StateAccess>(node: &N, client: &Client, attempt_id: u64) {
+    // Such a switch has raised no `NOSPACE`, and a first one would make etcd 3.4 forget `CORRUPT`.
+    if !can_hold_leases(node) {
+        return;
     }
-    Ok(())
+    if let Err(status) = async { alarms::disown(client, attempt_id, random_number()?).await }.await
+    {
+        tracing::warn!(
+            reason = %status.message,
+            "cannot mark etcd's alarms as final: do not start an older copy of this cluster's data"
+        );
+    }
 }
 
 fn random_number() -> Result<u64, Status> {
@@ -209,7 +220,7 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
         return Err(precondition_error("it was ended by another caller"));
     }
     let hash = compared?;
-    check_writes_stopped(&**node, client, attempt_id, /* with_nospace */ holds_leases).await?;
+    check_writes_stopped(client, attempt_id, /* with_nospace */ holds_leases).await?;
     if !holds_leases && has_leases(&**node)? {
         return Err(precondition_error(&needs_upgrade("etcd has granted a lease")));
     }
@@ -220,8 +231,7 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
 }
 
 /// A write at etcd after the last copied revision would be missing in this cluster.
-async fn check_writes_stopped<N: StateAccess>(
-    node: &N,
+async fn check_writes_stopped(
     client: &Client,
     attempt_id: u64,
     with_nospace: bool,
@@ -229,9 +239,9 @@ async fn check_writes_stopped<N: StateAccess>(
     let (raised, takes_writes) =
         zip(alarms::raised_by_switch(client), alarms::takes_writes(client)).await;
     let raised = raised?;
-    // Each cluster raises its alarms before this check, so at most one of them passes it.
-    if alarms::has_foreign_switch(node, &raised) {
-        return Err(precondition_error("another cluster is switching from the same etcd"));
+    // Each attempt raises its alarms before this check, so at most one of them passes it.
+    if raised.iter().any(|it| it.alarm() == AlarmType::Corrupt && it.member_id != attempt_id) {
+        return Err(precondition_error("another switch from the same etcd is under way"));
     }
     let alarm_count = raised.iter().filter(|alarm| alarm.member_id == attempt_id).count();
     let expected_alarms = if with_nospace { 2 } else { 1 };

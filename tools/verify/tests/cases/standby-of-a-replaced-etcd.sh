@@ -1,6 +1,6 @@
 #!/bin/bash
-# A standby neither mixes nor discards its data when etcd starts empty, and follows again once etcd has its data back.
-# After the switch, a copy of the standby's directory leaves etcd's alarms raised.
+# A standby neither mixes nor discards its data when etcd starts empty.
+# After the switch, a copy of the standby's directory leaves the source's alarms raised.
 . "$(dirname "$0")/preamble.sh"
 alone() { start_members "$1" --initial-cluster="m$1=http://127.0.0.1:$((P + 10 * $1))" "${@:2}"; }
 start_etcd() {
@@ -10,7 +10,7 @@ start_etcd() {
 start_standby() { alone "$1" --migrate-from="http://127.0.0.1:$C"; }
 prints() { grep -q -- "$1" <(at "${@:2}" 2>&1); }
 keeps_its_copy() {
-    eventually prints 'does not continue revision 3' 1 migrate status || wrong "$1: $(at 1 migrate status)"
+    eventually prints 'may not continue revision 3' 1 migrate status || wrong "$1: $(at 1 migrate status)"
     prints copied 1 get key --consistency=s || wrong "$1: the copy has changed"
     prints 'no complete copy' 1 get key || wrong "$1: a stale read succeeds"
     prints 'no complete copy' 1 put key lost || wrong "$1: a write is forwarded"
@@ -24,7 +24,7 @@ C=$((C + 10)) wait_for_newest_version
 
 # The same key reaches the same revision and version, so that only its value differs.
 end_members TERM 1 0
-mv "$T/m0" "$T/original"
+rm -r "$T/m0"
 start_etcd
 for value in first other later; do at 0 put key $value; done
 start_standby 1
@@ -34,14 +34,33 @@ at 0 compaction 4 || wrong "no compaction"
 start_standby 1
 keeps_its_copy "after a compaction"
 
+# Urd's history proves that it is back with its own data, even after a compaction.
+end_members TERM 1 0
+rm -r "$T/m0" "$T/m1"
+alone 0
+start_standby 1
+eventually at 1 put key copied 2>/dev/null || wrong "no copy of Urd"
+C=$((C + 10)) wait_for_newest_version
+eventually prints 'ok: HashKV' 1 migrate finish --dry-run || wrong "the copy of Urd differs"
 end_members TERM 0
+mv "$T/m0" "$T/original"
+alone 0
+eventually prints 'restored or replaced' 1 doctor || wrong "$(at 1 doctor)"
+end_members TERM 1 0
 rm -r "$T/m0" && mv "$T/original" "$T/m0"
-start_etcd
-eventually at 1 put key resumed 2>/dev/null || wrong "it does not resume: $(at 1 migrate status)"
+alone 0
+eventually are_ready 0 && at 0 put key 3 && at 0 put key resumed && at 0 compaction 4 || wrong "Urd is not back"
+start_standby 1
+eventually prints resumed 1 get key || wrong "it does not resume: $(at 1 migrate status)"
 
 end_members TERM 1
 cp -a "$T/m1" "$T/m2"
 for n in 1 2; do start_standby $n; done
 eventually are_ready 1 2 && at 1 migrate finish && at 2 migrate abort || wrong "no switch"
 prints 'corrupt cluster' 0 put key old || wrong "the copy has disarmed the alarms"
+end_members TERM 1
+owner=$("$(dirname "$URD")/urdutl" wal dump --data-dir "$T/m1" | grep -oP 'switch owner=\K\w+') || wrong "no owner in the log"
+for id in $(at 0 alarm list | grep -oP 'memberID:\K\d+'); do
+    (((id >> 24 ^ 16#$owner) & 0xffffff)) || wrong "a copy from the time of the switch would disarm the alarms"
+done
 right
