@@ -117,8 +117,9 @@ impl Migrator<'_> {
         self.state.migration_record.as_deref()
     }
 
-    fn begin_hold(&mut self, cluster_id: u64) -> Checked<()> {
-        let hold = Hold { cluster_id, index: self.index.0 };
+    fn begin_hold(&mut self, migration: &MigrationRecord) -> Checked<()> {
+        let MigrationRecord { cluster_id, switch_owner, .. } = *migration;
+        let hold = Hold { cluster_id, index: self.index.0, switch_owner };
         self.engine.insert(LEASE_HOLD_KEY, &hold.encode_to_vec())?;
         self.state.hold = Some(hold);
         Ok(())
@@ -196,7 +197,7 @@ impl Migrator<'_> {
             return Err(Rejected::MigrationMismatch.into());
         }
         if request.holds_leases {
-            self.begin_hold(migration.cluster_id)?;
+            self.begin_hold(migration)?;
         }
         self.remove_progress()?;
         Ok(())

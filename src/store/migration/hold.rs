@@ -24,6 +24,9 @@ pub struct Hold {
     /// Raft index of the entry that ended the migration.
     #[prost(uint64, tag = "2")]
     pub(super) index: u64,
+    /// See [`MigrationRecord::switch_owner`](super::MigrationRecord::switch_owner).
+    #[prost(uint32, tag = "3")]
+    pub switch_owner: u32,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -45,6 +45,12 @@ impl<M: MigratingMember> Replicator<M> {
             && self.member.view().members().version().has(Feature::MigrationFences)
         {
             self.propose_all([Step::Diverged(divergence.into())]).await?;
+            match &outcome {
+                Err(reason) if divergence != Divergence::None => {
+                    tracing::error!(%reason, "this cluster no longer follows its source");
+                }
+                _ => tracing::info!("the source is back with the data that was copied from it"),
+            }
         }
         outcome
     }

@@ -106,8 +106,7 @@ enum Interruption {
     Lost { found: Revision, copied: Revision },
     #[error(
         "the source has {found}, which does not continue revision {copied} of {recorded}: it was restored or replaced. This \
-         cluster keeps its copy. Stop the source and run `urdctl migrate finish --source-lost`, or start a new standby with \
-         empty data directories"
+         cluster keeps its copy. Each may have changes that the other lacks; see `urdctl doctor`"
     )]
     OtherHistory { found: Box<ClusterHistory>, recorded: Box<ClusterHistory>, copied: Revision },
     #[error(

@@ -32,20 +32,24 @@ const MARK: u64 = u16::from_be_bytes(*b"sw") as u64;
 const OWNERLESS_MARK: u64 = u32::from_be_bytes(*b"urd\0") as u64;
 const FIELD_BITS: u32 = 24;
 const FIELD_MASK: u64 = (1 << FIELD_BITS) - 1;
+/// The id of a finished switch. No cluster has the owner 0, and so none disarms these alarms.
+const FINISHED_ID: u64 = MARK << (2 * FIELD_BITS);
 
 /// By a switch to any cluster.
 pub(crate) fn is_raised_by_switch(alarm: &AlarmMember) -> bool {
     alarm.member_id >> (2 * FIELD_BITS) == MARK || alarm.member_id >> 32 == OWNERLESS_MARK
 }
 
-/// Changes when the migration ends. Until the cluster version allows recording an owner, the
-/// timeline stands in, although a copy of the data directory has the same one.
+/// Until the cluster version allows recording an owner, the timeline stands in, although a copy of
+/// the data directory has the same one.
 fn own_prefix<N: StateAccess>(node: &N) -> u64 {
     let view = &node.published().view;
-    let recorded = view.migration_record().map(|it| it.switch_owner.into()).filter(|it| *it != 0);
+    let held = view.lease_hold().map(|it| it.switch_owner);
+    let recorded = view.migration_record().map(|it| it.switch_owner).or(held);
+    let recorded = recorded.filter(|it| *it != 0).map(u64::from);
     let timeline = view.members().history().map(|it| it.timeline.0);
     let owner = recorded.or(timeline).unwrap_or(node.state().identity.cluster.0);
-    (MARK << FIELD_BITS) | (owner & FIELD_MASK)
+    (MARK << FIELD_BITS) | (owner & FIELD_MASK).max(1)
 }
 
 pub(super) fn new_member_id<N: Tasks>(node: &N) -> u64 {
@@ -104,11 +108,11 @@ pub(super) async fn raise(
     change_alarm(client, AlarmAction::Activate, AlarmType::Corrupt, member_id).await
 }
 
-/// Moves the alarms of `member_id` to a `random` owner. etcd is never without either kind.
-pub(super) async fn disown(client: &Client, member_id: u64, random: u64) -> Result<(), Status> {
-    let ownerless = (MARK << (2 * FIELD_BITS)) | (random >> u16::BITS);
-    raise(client, ownerless, /* with_nospace */ true).await?;
-    disarm(client, &[member_id]).await
+/// Replaces the alarms of a finished switch, because an older copy of this cluster's data would
+/// take them for an abandoned one. etcd is never without either kind.
+pub(super) async fn disown(client: &Client, member_ids: &[u64]) -> Result<(), Status> {
+    raise(client, FINISHED_ID, /* with_nospace */ true).await?;
+    disarm(client, member_ids).await
 }
 
 /// Stops etcd's writes again after one alarm was disarmed. `CORRUPT` is disarmed and raised anew,

@@ -33,9 +33,8 @@ pub async fn guard<N: LogAccess>(node: Rc<N>) {
         let is_leader = node.published().leader == Some(node.state().identity.member);
         let fault = match phase {
             _ if !is_leader => None,
-            None => {
-                (keep_etcd_read_only(&client).await == Ok(false)).then_some(SourceFault::Writable)
-            }
+            None => (keep_etcd_read_only(&*node, &client).await == Ok(false))
+                .then_some(SourceFault::Writable),
             Some(Phase::Copying) => None,
             Some(phase) => match alarms::all(&client).await {
                 Ok(raised) => {
@@ -90,9 +89,12 @@ async fn undo_abandoned<N: LogAccess>(
 
 /// Raises the alarms again if one was disarmed and etcd accepts writes. Returns false if both were
 /// disarmed, which is how an operator rolls back to etcd.
-async fn keep_etcd_read_only(client: &Client) -> Result<bool, Status> {
+async fn keep_etcd_read_only<N: LogAccess>(node: &N, client: &Client) -> Result<bool, Status> {
     let raised = alarms::raised_by_switch(client).await?;
-    if let [alarm] = &raised[..]
+    let attempts = alarms::own_attempts(node, &raised);
+    if raised.len() > 1 && !attempts.is_empty() {
+        alarms::disown(client, &attempts).await?;
+    } else if let [alarm] = &raised[..]
         && alarms::takes_writes(client).await?
         // Read etcd's alarms again: an operator may be running `etcdctl alarm disarm`, which
         // disarms them one by one.

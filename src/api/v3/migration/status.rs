@@ -15,6 +15,9 @@ use super::{alarms, hold};
 use crate::migration::watchers;
 use crate::node::{LeaderAccess, StateAccess};
 
+/// For followers, which do not know the leader's errors.
+const DIVERGED: &str = "the source was restored or replaced: see `urdctl doctor`";
+
 /// While leases are held after the switch, this also reports the clients that remain at etcd. An
 /// unreachable etcd is reported in `problem`.
 pub(super) async fn status<N: LeaderAccess>(node: &N) -> Result<StatusResponse, Status> {
@@ -37,7 +40,8 @@ pub(super) async fn status<N: LeaderAccess>(node: &N) -> Result<StatusResponse, 
     let response = StatusResponse { remains, ..local_status(node) };
     Ok(match revision_and_version {
         Ok((Revision(etcd_revision), etcd_version)) => {
-            let failure = migration.recent_failure().unwrap_or_default();
+            let diverged = migration.progress().has_diverged.then(|| DIVERGED.to_owned());
+            let failure = migration.recent_failure().or(diverged).unwrap_or_default();
             StatusResponse { etcd_revision, etcd_version, failure, ..response }
         }
         Err(status) => StatusResponse { problem: status.message.into_owned(), ..response },

@@ -98,7 +98,10 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
         Ok(mut response) => {
             let FinishResponse { revision, pause_ms, .. } = response;
             tracing::info!(revision, pause_ms, "the migration is finished");
-            disown_alarms(&**node, &client, attempt_id).await;
+            if can_hold_leases(&**node) {
+                // After a failure, the leader's guard tries again.
+                alarms::disown(&client, &[attempt_id]).await.ok();
+            }
             if !compares_in_switch {
                 let (hash, check) =
                     compare_hashes_after_switch(node, &client, Revision(revision)).await;
@@ -111,7 +114,6 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
             // `give_up` returns `Ok` only if the migration has ended after all, as when its last
             // entry was applied after a timeout.
             let Revision(revision) = give_up(node, &client, attempt_id, &status.message).await?;
-            disown_alarms(&**node, &client, attempt_id).await;
             Ok(FinishResponse {
                 checks,
                 revision,
@@ -119,21 +121,6 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
                 ..FinishResponse::default()
             })
         }
-    }
-}
-
-/// A copy of this cluster's data from before the end would take the alarms for an abandoned switch.
-async fn disown_alarms<N: StateAccess>(node: &N, client: &Client, attempt_id: u64) {
-    // Such a switch has raised no `NOSPACE`, and a first one would make etcd 3.4 forget `CORRUPT`.
-    if !can_hold_leases(node) {
-        return;
-    }
-    if let Err(status) = async { alarms::disown(client, attempt_id, random_number()?).await }.await
-    {
-        tracing::warn!(
-            reason = %status.message,
-            "cannot mark etcd's alarms as final: do not start an older copy of this cluster's data"
-        );
     }
 }
 

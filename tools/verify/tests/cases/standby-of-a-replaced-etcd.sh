@@ -60,7 +60,15 @@ eventually are_ready 1 2 && at 1 migrate finish && at 2 migrate abort || wrong "
 prints 'corrupt cluster' 0 put key old || wrong "the copy has disarmed the alarms"
 end_members TERM 1
 owner=$("$(dirname "$URD")/urdutl" wal dump --data-dir "$T/m1" | grep -oP 'switch owner=\K\w+') || wrong "no owner in the log"
-for id in $(at 0 alarm list | grep -oP 'memberID:\K\d+'); do
-    (((id >> 24 ^ 16#$owner) & 0xffffff)) || wrong "a copy from the time of the switch would disarm the alarms"
+are_disowned() { [ "$(at 0 alarm list | grep -oP 'memberID:\K\d+' | xargs)" = "$((0x7377 << 48)) $((0x7377 << 48))" ]; }
+are_disowned || wrong "a copy from the time of the switch would disarm the alarms"
+
+# As after a crash just before the last step of the switch.
+at 0 alarm disarm
+for alarm in NOSPACE CORRUPT; do
+    curl -fs "127.0.0.1:$C/v3/maintenance/alarm" \
+        -d "{\"action\":1,\"alarm\":\"$alarm\",\"memberID\":\"$((0x7377 << 48 | (16#$owner & 0xffffff) << 24))\"}"
 done
+start_standby 1
+eventually are_disowned || wrong "the leader does not complete the switch: $(at 0 alarm list)"
 right
