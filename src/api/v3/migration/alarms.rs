@@ -40,14 +40,14 @@ pub(crate) fn is_raised_by_switch(alarm: &AlarmMember) -> bool {
     alarm.member_id >> (2 * FIELD_BITS) == MARK || alarm.member_id >> 32 == OWNERLESS_MARK
 }
 
-/// Until the cluster version allows recording an owner, the timeline stands in, although a copy of
-/// the data directory has the same one.
+/// Until the cluster version allows recording an owner, the log's timeline stands in. It outlasts
+/// the switch, but a copy of the data directory has the same one.
 fn own_prefix<N: StateAccess>(node: &N) -> u64 {
     let view = &node.published().view;
     let held = view.lease_hold().map(|it| it.switch_owner);
     let recorded = view.migration_record().map(|it| it.switch_owner).or(held);
     let recorded = recorded.filter(|it| *it != 0).map(u64::from);
-    let timeline = view.members().history().map(|it| it.timeline.0);
+    let timeline = view.members().log().map(|it| it.timeline.0);
     let owner = recorded.or(timeline).unwrap_or(node.state().identity.cluster.0);
     (MARK << FIELD_BITS) | (owner & FIELD_MASK).max(1)
 }

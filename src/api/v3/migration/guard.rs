@@ -87,18 +87,19 @@ async fn undo_abandoned<N: LogAccess>(
     }
 }
 
-/// Raises the alarms again if one was disarmed and etcd accepts writes. Returns false if both were
-/// disarmed, which is how an operator rolls back to etcd.
+/// Raises the alarms again if one kind was disarmed and etcd accepts writes. Returns false if all
+/// were disarmed, which is how an operator rolls back to etcd.
 async fn keep_etcd_read_only<N: LogAccess>(node: &N, client: &Client) -> Result<bool, Status> {
     let raised = alarms::raised_by_switch(client).await?;
     let attempts = alarms::own_attempts(node, &raised);
-    if raised.len() > 1 && !attempts.is_empty() {
+    let has_both_kinds = raised.iter().any(|it| it.alarm != raised[0].alarm);
+    if has_both_kinds && !attempts.is_empty() {
         alarms::disown(client, &attempts).await?;
-    } else if let [alarm] = &raised[..]
+    } else if !has_both_kinds && let Some(alarm) = raised.first()
         && alarms::takes_writes(client).await?
         // Read etcd's alarms again: an operator may be running `etcdctl alarm disarm`, which
         // disarms them one by one.
-        && alarms::raised_by_switch(client).await? == raised
+        && alarms::raised_by_switch(client).await?.len() == raised.len()
     {
         tracing::error!(
             "etcd has accepted writes since one of its alarms was disarmed: blocking writes again"

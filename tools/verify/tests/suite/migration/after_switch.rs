@@ -125,6 +125,15 @@ async fn nospace_does_not_let_etcd_write_again() {
     change_alarm(&mut old, AlarmAction::Deactivate, AlarmType::Nospace, id).await;
     until("Urd has stopped etcd again", async || is_stopped(&mut old).await).await;
 
+    // An interrupted switch can leave a second `NOSPACE`.
+    change_alarm(&mut old, AlarmAction::Activate, AlarmType::Nospace, id + 1).await;
+    change_alarm(&mut old, AlarmAction::Deactivate, AlarmType::Corrupt, id).await;
+    until("Urd has stopped etcd once more", async || is_stopped(&mut old).await).await;
+    change_alarm(&mut old, AlarmAction::Activate, AlarmType::Corrupt, id).await;
+    for alarm in [AlarmType::Nospace, AlarmType::Corrupt] {
+        change_alarm(&mut old, AlarmAction::Deactivate, alarm, id + 1).await;
+    }
+
     for alarm in [AlarmType::Nospace, AlarmType::Corrupt] {
         change_alarm(&mut old, AlarmAction::Deactivate, alarm, id).await;
     }
