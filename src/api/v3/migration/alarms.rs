@@ -40,15 +40,10 @@ pub(crate) fn is_raised_by_switch(alarm: &AlarmMember) -> bool {
     alarm.member_id >> (2 * FIELD_BITS) == MARK || alarm.member_id >> 32 == OWNERLESS_MARK
 }
 
-/// Until the cluster version allows recording an owner, the log's timeline stands in. It outlasts
-/// the switch, but a copy of the data directory has the same one.
 fn own_prefix<N: StateAccess>(node: &N) -> u64 {
     let view = &node.published().view;
     let held = view.lease_hold().map(|it| it.switch_owner);
-    let recorded = view.migration_record().map(|it| it.switch_owner).or(held);
-    let recorded = recorded.filter(|it| *it != 0).map(u64::from);
-    let timeline = view.members().log().map(|it| it.timeline.0);
-    let owner = recorded.or(timeline).unwrap_or(node.state().identity.cluster.0);
+    let owner = view.migration_record().map(|it| it.switch_owner).or(held).map_or(0, u64::from);
     (MARK << FIELD_BITS) | (owner & FIELD_MASK).max(1)
 }
 
@@ -95,23 +90,16 @@ pub(super) async fn raised_by_switch(client: &Client) -> Result<Vec<AlarmMember>
     Ok(alarms)
 }
 
-/// Stops etcd's writes. Set `with_nospace` only if the cluster has `Feature::MigrationHold`,
-/// because older releases would not disarm `NOSPACE`.
-pub(super) async fn raise(
-    client: &Client,
-    member_id: u64,
-    with_nospace: bool,
-) -> Result<(), Status> {
-    if with_nospace {
-        change_alarm(client, AlarmAction::Activate, AlarmType::Nospace, member_id).await?;
-    }
+/// Stops etcd's writes.
+pub(super) async fn raise(client: &Client, member_id: u64) -> Result<(), Status> {
+    change_alarm(client, AlarmAction::Activate, AlarmType::Nospace, member_id).await?;
     change_alarm(client, AlarmAction::Activate, AlarmType::Corrupt, member_id).await
 }
 
 /// Replaces the alarms of a finished switch, because an older copy of this cluster's data would
 /// take them for an abandoned one. etcd is never without either kind.
 pub(super) async fn disown(client: &Client, member_ids: &[u64]) -> Result<(), Status> {
-    raise(client, FINISHED_ID, /* with_nospace */ true).await?;
+    raise(client, FINISHED_ID).await?;
     disarm(client, member_ids).await
 }
 

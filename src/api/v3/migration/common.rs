@@ -40,6 +40,8 @@ pub(super) async fn within_ask_timeout<N: Tasks, T>(
     with_timeout(node, ASK_TIMEOUT + ERROR_GRACE, requests, on_timeout).await
 }
 
+pub(super) const DIVERGED: &str = "the source was restored or replaced: see `urdctl doctor`";
+
 pub(super) const NO_CLIENT: &str =
     "this member was started without --migrate-from, so it has no connection to etcd";
 

@@ -9,14 +9,11 @@ use urd_rpc::method::Method;
 use urd_rpc::status::Status;
 use urd_store::migration::Phase;
 
-use super::common::{ASK_TIMEOUT, NO_CLIENT, within_ask_timeout};
+use super::common::{ASK_TIMEOUT, DIVERGED, NO_CLIENT, within_ask_timeout};
 use super::switch::newest_etcd_revision;
 use super::{alarms, hold};
 use crate::migration::watchers;
 use crate::node::{LeaderAccess, StateAccess};
-
-/// For followers, which do not know the leader's errors.
-const DIVERGED: &str = "the source was restored or replaced: see `urdctl doctor`";
 
 /// While leases are held after the switch, this also reports the clients that remain at etcd. An
 /// unreachable etcd is reported in `problem`.
@@ -40,6 +37,7 @@ pub(super) async fn status<N: LeaderAccess>(node: &N) -> Result<StatusResponse, 
     let response = StatusResponse { remains, ..local_status(node) };
     Ok(match revision_and_version {
         Ok((Revision(etcd_revision), etcd_version)) => {
+            // Followers do not know the leader's errors.
             let diverged = migration.progress().has_diverged.then(|| DIVERGED.to_owned());
             let failure = migration.recent_failure().or(diverged).unwrap_or_default();
             StatusResponse { etcd_revision, etcd_version, failure, ..response }

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use futures_lite::future::zip;
 use prost::Message;
 use urd_base::history::Timeline;
-use urd_base::ids::{LeaseId, Revision};
+use urd_base::ids::Revision;
 use urd_base::random;
 use urd_base::version::Feature;
 use urd_client::{CALL_TIMEOUT, Client, EndpointError};
@@ -40,11 +40,9 @@ use urd_store::migration::{End, Finish, MigrationRequest, Phase, SetPhase, Step,
 
 use super::super::maintenance;
 use super::alarms;
-use super::common::{NO_CLIENT, why_incomplete};
+use super::common::{DIVERGED, NO_CLIENT, why_incomplete};
 use crate::migration::watchers;
-use crate::node::{
-    LogAccess, MaintenanceAccess, StateAccess, Tasks, fail_if_damaged, with_timeout,
-};
+use crate::node::{LogAccess, MaintenanceAccess, StateAccess, Tasks, with_timeout};
 use crate::quota;
 
 pub(super) const SWITCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -84,9 +82,7 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
         return Err(precondition_error(&format!("{name}: {text}; etcd was not stopped")));
     }
     // Chosen this late so that earlier copies of this cluster's data do not know it.
-    if node.published().view.members().version().has(Feature::MigrationFences) {
-        propose_step(node, Step::SwitchOwner(random_number()? as u32)).await?;
-    }
+    propose_step(node, Step::SwitchOwner(random_number()? as u32)).await?;
     let attempt_id = alarms::new_member_id(&**node);
     let on_timeout =
         || Err(precondition_error(&format!("it did not complete within {SWITCH_TIMEOUT:?}")));
@@ -98,10 +94,8 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
         Ok(mut response) => {
             let FinishResponse { revision, pause_ms, .. } = response;
             tracing::info!(revision, pause_ms, "the migration is finished");
-            if can_hold_leases(&**node) {
-                // After a failure, the leader's guard tries again.
-                alarms::disown(&client, &[attempt_id]).await.ok();
-            }
+            // After a failure, the leader's guard tries again.
+            alarms::disown(&client, &[attempt_id]).await.ok();
             if !compares_in_switch {
                 let (hash, check) =
                     compare_hashes_after_switch(node, &client, Revision(revision)).await;
@@ -183,10 +177,7 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
     compares_hashes: bool,
 ) -> Result<FinishResponse, Status> {
     let begun = Instant::now();
-    // Older releases cannot hold leases, so they may only switch without any. They cannot disarm
-    // `NOSPACE` either.
-    let holds_leases = can_hold_leases(&**node);
-    alarms::raise(client, attempt_id, /* with_nospace */ holds_leases).await?;
+    alarms::raise(client, attempt_id).await?;
     let (phase_change, etcd_revision) =
         zip(set_phase(node, Phase::Switching), newest_etcd_revision(client, CALL_TIMEOUT)).await;
     phase_change?;
@@ -207,22 +198,15 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
         return Err(precondition_error("it was ended by another caller"));
     }
     let hash = compared?;
-    check_writes_stopped(client, attempt_id, /* with_nospace */ holds_leases).await?;
-    if !holds_leases && has_leases(&**node)? {
-        return Err(precondition_error(&needs_upgrade("etcd has granted a lease")));
-    }
-    take_over(node, End::Finish(Finish { revision: revision.0, holds_leases })).await?;
+    check_writes_stopped(client, attempt_id).await?;
+    take_over(node, End::Finish(Finish { revision: revision.0, holds_leases: true })).await?;
     migration.wait_for(|progress| progress.phase.is_none()).await;
     let pause_ms = elapsed_ms(begun);
     Ok(FinishResponse { revision: revision.0, hash, pause_ms, ..FinishResponse::default() })
 }
 
 /// A write at etcd after the last copied revision would be missing in this cluster.
-async fn check_writes_stopped(
-    client: &Client,
-    attempt_id: u64,
-    with_nospace: bool,
-) -> Result<(), Status> {
+async fn check_writes_stopped(client: &Client, attempt_id: u64) -> Result<(), Status> {
     let (raised, takes_writes) =
         zip(alarms::raised_by_switch(client), alarms::takes_writes(client)).await;
     let raised = raised?;
@@ -231,8 +215,7 @@ async fn check_writes_stopped(
         return Err(precondition_error("another switch from the same etcd is under way"));
     }
     let alarm_count = raised.iter().filter(|alarm| alarm.member_id == attempt_id).count();
-    let expected_alarms = if with_nospace { 2 } else { 1 };
-    if alarm_count != expected_alarms {
+    if alarm_count != 2 {
         return Err(precondition_error("the alarm that blocks writes in etcd was disarmed"));
     }
     // A change of `NOSPACE` can make etcd 3.4 and 3.5 forget `CORRUPT`.
@@ -398,8 +381,8 @@ async fn run_checks<N: MaintenanceAccess>(node: &Rc<N>, client: &Client) -> (Vec
     let mut checks = vec![
         etcd_members,
         named_check("alarms of etcd", check_etcd_alarms(&**node, client).await),
-        named_check("clients of etcd", check_etcd_clients(&**node, client).await),
-        named_check("members of this cluster", check_own_members(&**node)),
+        named_check("clients of etcd", Ok(describe_watchers(&watchers::count(client).await))),
+        named_check("members of this cluster", check_own_members(&**node).await),
         named_check("quota", check_quota(node)),
     ];
     let error_text = |status: Status| status.message.into_owned();
@@ -456,15 +439,6 @@ async fn check_etcd_members(client: &Client) -> Result<String, String> {
     Ok([usable, unusable].concat().join(", "))
 }
 
-fn can_hold_leases<N: StateAccess>(node: &N) -> bool {
-    node.published().view.members().version().has(Feature::MigrationHold)
-}
-
-fn needs_upgrade(finding: &str) -> String {
-    let version = Feature::MigrationHold.needs();
-    format!("{finding}, which is only safe with cluster version {version}: upgrade all members")
-}
-
 async fn check_etcd_alarms<N: StateAccess>(node: &N, client: &Client) -> Result<String, String> {
     let alarms = alarms::all(client).await.map_err(|status| status.message.into_owned())?;
     if alarms::has_foreign_switch(node, &alarms) {
@@ -477,22 +451,7 @@ async fn check_etcd_alarms<N: StateAccess>(node: &N, client: &Client) -> Result<
     if alarms.iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt) {
         return Err("CORRUPT is raised: find out why, then run `etcdctl alarm disarm`".to_owned());
     }
-    // etcd 3.4 and 3.5 would forget the switch's `CORRUPT` if an operator disarmed their last
-    // `NOSPACE`. From the cluster version that `can_hold_leases` checks, the switch prevents that
-    // by raising a second `NOSPACE`.
-    match (alarms.is_empty(), can_hold_leases(node)) {
-        (true, _) => Ok("none".to_owned()),
-        (false, true) => Ok("NOSPACE is raised".to_owned()),
-        (false, false) => Err(needs_upgrade("NOSPACE is raised")),
-    }
-}
-
-/// Watchers are only reported. Leases fail the check unless this cluster can hold them.
-async fn check_etcd_clients<N: StateAccess>(node: &N, client: &Client) -> Result<String, String> {
-    if !can_hold_leases(node) && has_leases(node).map_err(|status| status.message.into_owned())? {
-        return Err(needs_upgrade("etcd has leases, and keeps renewing them after the switch"));
-    }
-    Ok(describe_watchers(&watchers::count(client).await))
+    Ok(if alarms.is_empty() { "none" } else { "NOSPACE is raised" }.to_owned())
 }
 
 /// An endpoint with a `problem` could not be counted.
@@ -509,13 +468,21 @@ fn describe_watchers(endpoints: &[Watchers]) -> String {
     }
 }
 
-fn has_leases<N: StateAccess>(node: &N) -> Result<bool, Status> {
-    // A listing of no leases only returns the id at which it would continue.
-    let first_id = node.published().view.for_each_lease(LeaseId(i64::MIN), 0, |_, _| {});
-    Ok(fail_if_damaged(node, first_id)?.is_some())
+/// A leader of an earlier release would not recognize the alarms, and would abort the switch.
+async fn check_version<N: Tasks>(node: &N) -> Result<(), String> {
+    // The version rises a moment after the last member has started.
+    let begun = Instant::now();
+    while !node.published().view.members().version().has(Feature::MigrationFences) {
+        if begun.elapsed() > LAG_TIMEOUT {
+            let version = Feature::MigrationFences.needs();
+            return Err(format!("a switch needs cluster version {version}: upgrade all members"));
+        }
+        node.sleep(RETRY_PAUSE).await;
+    }
+    Ok(())
 }
 
-fn check_own_members<N: MaintenanceAccess>(node: &N) -> Result<String, String> {
+async fn check_own_members<N: MaintenanceAccess>(node: &N) -> Result<String, String> {
     let published = node.published();
     let member_count = published.view.members().iter().count();
     let peers = node.upkeep().peer_traffic();
@@ -526,7 +493,9 @@ fn check_own_members<N: MaintenanceAccess>(node: &N) -> Result<String, String> {
         .collect();
     match (published.leader, disconnected.is_empty()) {
         (None, _) => Err("there is no leader".to_owned()),
-        (Some(_), true) => Ok(format!("{member_count}, all connected")),
+        (Some(_), true) => {
+            check_version(node).await.map(|()| format!("{member_count}, all connected"))
+        }
         (Some(_), false) => Err(format!("not connected: {}", disconnected.join(", "))),
     }
 }
@@ -539,6 +508,9 @@ fn check_quota<N: StateAccess>(node: &Rc<N>) -> Result<String, String> {
 }
 
 async fn check_lag<N: Tasks>(node: &N, revision: Revision) -> Result<String, String> {
+    if node.state().migration.progress().has_diverged {
+        return Err(DIVERGED.to_owned());
+    }
     let begun = Instant::now();
     let arrived = node.state().migration.wait_for(|progress| progress.revision >= revision);
     let on_timeout = || node.state().migration.progress();

@@ -14,6 +14,7 @@ keeps_its_copy() {
     prints copied 1 get key --consistency=s || wrong "$1: the copy has changed"
     prints 'no complete copy' 1 get key || wrong "$1: a stale read succeeds"
     prints 'no complete copy' 1 put key lost || wrong "$1: a write is forwarded"
+    prints 'restored or replaced.*etcd was not stopped' 1 migrate finish || wrong "$1: a switch begins"
     eventually prints 'DOWN.*restored or replaced' 1 doctor || wrong "$1: $(at 1 doctor)"
 }
 start_etcd

@@ -194,6 +194,7 @@ cases! {
         history_in_a_snapshot,
         history_of_a_standby,
         standby_of_a_replaced_etcd,
+        switch_during_an_upgrade,
         restore_beside_its_former_cluster,
         restore_of_a_crashed_member,
         restores_by_etcd_form_one_timeline,
