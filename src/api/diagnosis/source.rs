@@ -41,6 +41,7 @@ fn describe(fault: SourceFault) -> Finding {
             .down()
             .because(["the leader's last request to it has failed"])
             .run("See why, and repair the source or the link to it", "urdctl migrate status")
+            .advise("If other members can reach it, make one of them the leader with `urdctl move-leader`")
             .advise("If the source is permanently gone, follow the runbook"),
         SourceFault::Alarm => Check::Source
             .finds("Writes fail, because the cluster that this one follows has an alarm")

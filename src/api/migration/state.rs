@@ -36,7 +36,7 @@ pub struct Migration {
     is_aborted: watch::Sender<bool>,
 }
 
-/// What the leader has found wrong with the cluster that this one follows, or has followed.
+/// What a member has found wrong with the cluster that this one follows, or has followed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum SourceFault {

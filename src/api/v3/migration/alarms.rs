@@ -10,7 +10,7 @@
 //! Each attempt raises its alarms under its own made-up member id, so that undoing one attempt does
 //! not affect a later one. The id is `"sw" 16 bits | owner 24 | timestamp 24`. Several clusters can
 //! follow one source, and each may disarm only its own alarms: another may have taken over. From
-//! the timestamp, any leader can tell that an attempt is overdue.
+//! the timestamp, any member can tell that an attempt is overdue.
 
 use std::time::Duration;
 

@@ -15,12 +15,12 @@ use crate::migration::SourceFault;
 use crate::node::LogAccess;
 
 const ALARM_CHECK_INTERVAL: Duration = Duration::from_secs(3);
-/// Time after which the leader undoes an unfinished switch from etcd. The member that runs the
+/// Time after which a member undoes an unfinished switch from etcd. The member that runs the
 /// switch times out earlier.
 const ABANDONED_AFTER: Duration = SWITCH_TIMEOUT.saturating_add(Duration::from_secs(3));
 
-/// Runs on every member until the migration and the hold on etcd's leases have ended. Only the
-/// leader acts.
+/// Runs on every member until the migration and the hold on etcd's leases have ended. Followers
+/// only undo overdue attempts, because the leader may be the one that cannot reach etcd.
 pub async fn guard<N: LogAccess>(node: Rc<N>) {
     let Some(client) = node.state().migration.client().cloned() else { return };
     let migration = &node.state().migration;
@@ -32,7 +32,7 @@ pub async fn guard<N: LogAccess>(node: Rc<N>) {
         }
         let is_leader = node.published().leader == Some(node.state().identity.member);
         let fault = match phase {
-            _ if !is_leader => None,
+            None if !is_leader => None,
             None => (keep_etcd_read_only(&*node, &client).await == Ok(false))
                 .then_some(SourceFault::Writable),
             Some(Phase::Copying) => None,
@@ -43,7 +43,9 @@ pub async fn guard<N: LogAccess>(node: Rc<N>) {
                         break;
                     }
                     let fault = alarm_fault(&*node, &raised);
-                    undo_abandoned(&node, &client, phase, attempts).await;
+                    if is_leader || !attempts.is_empty() {
+                        undo_abandoned(&node, &client, phase, attempts).await;
+                    }
                     fault
                 }
                 Err(_) => Some(SourceFault::Unavailable),

@@ -35,7 +35,7 @@ pub(super) async fn status<N: LeaderAccess>(node: &N) -> Result<StatusResponse, 
         zip(within_ask_timeout(node, etcd_revision_and_version(client)), remains).await;
     let remains = remains.transpose()?;
     let response = StatusResponse { remains, ..local_status(node) };
-    Ok(match revision_and_version {
+    let mut response = match revision_and_version {
         Ok((Revision(etcd_revision), etcd_version)) => {
             // Followers do not know the leader's errors.
             let diverged = migration.progress().has_diverged.then(|| DIVERGED.to_owned());
@@ -43,7 +43,12 @@ pub(super) async fn status<N: LeaderAccess>(node: &N) -> Result<StatusResponse, 
             StatusResponse { etcd_revision, etcd_version, failure, ..response }
         }
         Err(status) => StatusResponse { problem: status.message.into_owned(), ..response },
-    })
+    };
+    if node.published().leader.is_none() {
+        "this member has no leader, so its status may be out of date"
+            .clone_into(&mut response.failure);
+    }
+    Ok(response)
 }
 
 /// The migration's status without a request to etcd: only this member's phase and revision.
