@@ -21,6 +21,17 @@ pub(super) fn check(facts: &Facts) -> Option<Finding> {
     if let Some(fault) = fault.filter(applies) {
         return Some(describe(fault));
     }
+    let is_cut_off = |fault| fault == Some(SourceFault::Unavailable as i32);
+    let names =
+        facts.names(facts.health().filter(|(_, it)| is_cut_off(it.source_fault)).map(|(id, _)| id));
+    if facts.is_migrating && !names.is_empty() {
+        return Some(
+            Check::Source
+                .finds(format!("Writes fail at {names}, which cannot reach the source"))
+                .because(["each member forwards its clients' writes itself"])
+                .advise("Check --migrate-from and the network on that host"),
+        );
+    }
     let caught_up = facts.reports().filter_map(|(_, it)| Some(it.upkeep?.caught_up)).max()?;
     let seconds = seconds_since(leader, caught_up.cast_signed()).min(uptime_seconds(leader));
     (facts.is_migrating && seconds > LAG_SECONDS_MAX).then(|| {
@@ -41,7 +52,7 @@ fn describe(fault: SourceFault) -> Finding {
             .down()
             .because(["the leader's last request to it has failed"])
             .run("See why, and repair the source or the link to it", "urdctl migrate status")
-            .advise("If other members can reach it, make one of them the leader with `urdctl move-leader`")
+            .advise("If other members can reach it, make one of them the leader with `urdctl move-leader`, at the leader's endpoint")
             .advise("If the source is permanently gone, follow the runbook"),
         SourceFault::Alarm => Check::Source
             .finds("Writes fail, because the cluster that this one follows has an alarm")

@@ -200,3 +200,13 @@ fn an_archive_that_would_restore_another_cluster_is_found() {
     health(&mut facts, 1).archive_needs_name = true;
     assert_eq!(checks(&facts), "backup");
 }
+
+#[test]
+fn any_member_that_cannot_reach_the_source_is_found() {
+    for (nth, severity) in [Severity::Down, Severity::Degraded].into_iter().enumerate() {
+        let mut facts = Facts { is_migrating: true, ..healthy() };
+        health(&mut facts, nth).source_fault =
+            Some(crate::migration::SourceFault::Unavailable.into());
+        assert_eq!(findings(&facts)[0].severity, severity);
+    }
+}

@@ -441,6 +441,8 @@ fn set_phase(migration: &mut MigrationRecord, request: SetPhase) -> Result<(), R
     migration.is_settled = false;
     if migration.phase() == Phase::Switching {
         migration.switches += 1;
+    } else if migration.switch_owner != 0 {
+        migration.undone_switches = migration.undone_switches.wrapping_add(1);
     }
     Ok(())
 }

@@ -82,6 +82,9 @@ pub struct MigrationRecord {
     pub switch_owner: u32,
     #[prost(enumeration = "Divergence", tag = "12")]
     pub divergence: i32,
+    /// How often a switch was undone since there is a `switch_owner`.
+    #[prost(uint32, tag = "13")]
+    pub undone_switches: u32,
     /// Number of stored parts of a revision that spans several entries. They are applied when the
     /// last part arrives.
     #[prost(uint32, tag = "7")]

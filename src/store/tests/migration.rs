@@ -552,3 +552,16 @@ fn a_second_switch_does_not_disown_the_alarms_of_the_first() {
         assert_eq!(copy.view().migration_record().unwrap().switch_owner, 7);
     }
 }
+
+#[test]
+fn an_undo_leaves_a_trace_even_before_the_switch_has_set_its_phase() {
+    let mut copy = standby(&ClusterHistory::new(Origin(1), Timeline(2)));
+    // Without an owner, members of earlier releases may apply the same entries.
+    for undone in [0, 1] {
+        for phase in [Phase::Following, Phase::Switching] {
+            ok(copy.apply(&step(Step::SetPhase(SetPhase { phase: phase.into() }))));
+        }
+        assert_eq!(copy.view().migration_record().unwrap().undone_switches, undone);
+        ok(copy.apply(&step(Step::SwitchOwner(7))));
+    }
+}

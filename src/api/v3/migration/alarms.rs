@@ -9,8 +9,7 @@
 //!
 //! Each attempt raises its alarms under its own made-up member id, so that undoing one attempt does
 //! not affect a later one. The id is `"sw" 16 bits | owner 24 | timestamp 24`. Several clusters can
-//! follow one source, and each may disarm only its own alarms: another may have taken over. From
-//! the timestamp, any member can tell that an attempt is overdue.
+//! follow one source, and each may disarm only its own alarms: another may have taken over.
 
 use std::time::Duration;
 
@@ -67,13 +66,6 @@ pub(super) fn has_foreign_switch<N: StateAccess>(node: &N, alarms: &[AlarmMember
             && is_raised_by_switch(it)
             && it.member_id >> FIELD_BITS != own_prefix(node)
     })
-}
-
-/// The distance in either direction, because the timestamp wraps around every 4.7 hours, and
-/// another member's clock may be ahead. Undoing an attempt too early is safe.
-pub(super) fn age<N: Tasks>(node: &N, member_id: u64) -> Duration {
-    let age_ms = unix_ms(node).wrapping_sub(member_id) & FIELD_MASK;
-    Duration::from_millis(age_ms.min(FIELD_MASK + 1 - age_ms))
 }
 
 fn unix_ms<N: Tasks>(node: &N) -> u64 {

@@ -1,8 +1,9 @@
 //! Undoes a switch from etcd if the member that ran it has stopped, and keeps etcd read-only after
 //! a finished switch. What it sees there is also the diagnosis of the source.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use urd_client::Client;
 use urd_proto::etcdserverpb::AlarmMember;
@@ -17,13 +18,15 @@ use crate::node::LogAccess;
 const ALARM_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Time after which a member undoes an unfinished switch from etcd. The member that runs the
 /// switch times out earlier.
-const ABANDONED_AFTER: Duration = SWITCH_TIMEOUT.saturating_add(Duration::from_secs(3));
+const ABANDONED_AFTER: Duration = SWITCH_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 /// Runs on every member until the migration and the hold on etcd's leases have ended. Followers
 /// only undo overdue attempts, because the leader may be the one that cannot reach etcd.
 pub async fn guard<N: LogAccess>(node: Rc<N>) {
     let Some(client) = node.state().migration.client().cloned() else { return };
     let migration = &node.state().migration;
+    // When this member first saw the alarms of each attempt. Other members' clocks may differ.
+    let mut first_seen = BTreeMap::new();
     while !node.is_draining() {
         node.sleep(ALARM_CHECK_INTERVAL).await;
         let phase = migration.progress().phase;
@@ -43,8 +46,12 @@ pub async fn guard<N: LogAccess>(node: Rc<N>) {
                         break;
                     }
                     let fault = alarm_fault(&*node, &raised);
+                    first_seen.retain(|id, _| attempts.contains(id));
+                    for id in &attempts {
+                        first_seen.entry(*id).or_insert_with(Instant::now);
+                    }
                     if is_leader || !attempts.is_empty() {
-                        undo_abandoned(&node, &client, phase, attempts).await;
+                        undo_abandoned(&node, &client, phase, &first_seen).await;
                     }
                     fault
                 }
@@ -74,14 +81,13 @@ async fn undo_abandoned<N: LogAccess>(
     node: &Rc<N>,
     client: &Client,
     phase: Phase,
-    attempts: Vec<u64>,
+    attempts: &BTreeMap<u64, Instant>,
 ) {
-    let mut overdue_ids = attempts;
-    let attempt_count = overdue_ids.len();
-    overdue_ids.retain(|id| alarms::age(&**node, *id) > ABANDONED_AFTER);
+    let overdue = attempts.iter().filter(|(_, seen)| seen.elapsed() > ABANDONED_AFTER);
+    let overdue_ids: Vec<u64> = overdue.map(|(id, _)| *id).collect();
     // A switch is abandoned if no attempt is recent. That includes having no alarms: they are
     // raised before the phase is set, so they were disarmed, and the switch cannot succeed.
-    let is_abandoned = phase == Phase::Switching && overdue_ids.len() == attempt_count;
+    let is_abandoned = phase == Phase::Switching && overdue_ids.len() == attempts.len();
     // Also disarm the overdue alarms that an earlier attempt has left at etcd.
     if is_abandoned || !overdue_ids.is_empty() {
         tracing::warn!("rolling back an incomplete switch");

@@ -144,8 +144,8 @@ async fn give_up<N: LogAccess>(
              shows whether you can retry"
         ))),
         Err(status) => Err(precondition_error(&format!(
-            "the switch was aborted: {reason}; etcd may refuse writes until this cluster reaches it again, or you run \
-             `etcdctl alarm disarm` there: {}",
+            "the switch was aborted: {reason}; etcd may refuse writes until this cluster reaches it again; see \
+             docs/migrating/live.md before you run `etcdctl alarm disarm` there: {}",
             status.message
         ))),
     }
@@ -177,6 +177,8 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
     compares_hashes: bool,
 ) -> Result<FinishResponse, Status> {
     let begun = Instant::now();
+    let undone = || node.published().view.migration_record().map(|it| it.undone_switches);
+    let undone_before = undone();
     alarms::raise(client, attempt_id).await?;
     let (phase_change, etcd_revision) =
         zip(set_phase(node, Phase::Switching), newest_etcd_revision(client, CALL_TIMEOUT)).await;
@@ -199,6 +201,10 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
     }
     let hash = compared?;
     check_writes_stopped(client, attempt_id).await?;
+    // An undo from before step 3 has left the phase intact, but may still disarm the alarms.
+    if undone() != undone_before {
+        return Err(precondition_error("it was ended by another caller"));
+    }
     take_over(node, End::Finish(Finish { revision: revision.0, holds_leases: true })).await?;
     migration.wait_for(|progress| progress.phase.is_none()).await;
     let pause_ms = elapsed_ms(begun);
@@ -447,6 +453,9 @@ async fn check_etcd_alarms<N: StateAccess>(node: &N, client: &Client) -> Result<
             are sure that no cluster has taken over"
                 .to_owned(),
         );
+    }
+    if alarms.iter().any(|it| it.alarm() == AlarmType::Corrupt && alarms::is_raised_by_switch(it)) {
+        return Err("CORRUPT is raised by an earlier switch: leave it to this cluster".to_owned());
     }
     if alarms.iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt) {
         return Err("CORRUPT is raised: find out why, then run `etcdctl alarm disarm`".to_owned());

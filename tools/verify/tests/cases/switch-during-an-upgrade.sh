@@ -22,7 +22,7 @@ eventually doubts_its_status || wrong "a member without a quorum trusts its stat
 start_members 1 "$source"
 start_members 2 --migrate-from=http://127.0.0.1:1 --leader-priority=2
 eventually elect 2 || wrong "m2 does not lead"
-attempt=$((0x7377 << 48 | 1 << 24 | ($(date +%s%3N) - 60000) & 0xffffff))
+attempt=$((0x7377 << 48 | 1 << 24))
 curl -fs "127.0.0.1:$((C + 30))/v3/maintenance/alarm" -d "{\"action\":1,\"alarm\":2,\"memberID\":\"$attempt\"}" || wrong "no alarm"
 eventually at 3 put key 2 2>/dev/null || wrong "the source stays blocked"
 end_members TERM 2

@@ -217,9 +217,8 @@ async fn a_switch_is_undone_after_the_death_of_its_member() {
     }
     let migration = Migration::start(&[]).await;
     let etcd = migration.etcd.endpoints()[0].clone();
-    // As after the death of a member in the first step: "sw", the initial owner, and an old time.
-    let now = std::time::UNIX_EPOCH.elapsed().expect("a time after 1970").as_millis() as u64;
-    let member_id = (0x7377 << 48) | (1 << 24) | ((now - 60_000) & 0xff_ffff);
+    // As after the death of a member in the first step: "sw", the initial owner, and any time.
+    let member_id = (0x7377 << 48) | (1 << 24) | 5;
     let action = AlarmAction::Activate.into();
     let alarm = pb::AlarmType::Corrupt.into();
     let request = pb::AlarmRequest { action, member_id, alarm };
