@@ -151,6 +151,9 @@ impl Migrator<'_> {
         migration: &mut MigrationRecord,
         request: TakeOver,
     ) -> Result<(), RequestFailure> {
+        if request.undone_switches.is_some_and(|count| count != migration.undone_switches) {
+            return Err(Rejected::MigrationMismatch.into());
+        }
         let timeline =
             Timeline::unless_zero(request.timeline).ok_or(Rejected::MigrationMismatch)?;
         let next_history = self.branched_history(timeline, Revision(migration.revision))?;

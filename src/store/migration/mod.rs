@@ -443,6 +443,10 @@ pub struct TakeOver {
     pub timeline: u64,
     #[prost(oneof = "End", tags = "2, 3")]
     pub end: Option<End>,
+    /// If set, must equal [`MigrationRecord::undone_switches`]: after any undo since the attempt
+    /// began, its alarms may still be disarmed. Needs `Feature::MigrationFences`.
+    #[prost(uint32, optional, tag = "4")]
+    pub undone_switches: Option<u32>,
 }
 
 /// The ways in which a cluster stops following, and takes writes.

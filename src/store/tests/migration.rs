@@ -423,7 +423,7 @@ fn standby(own: &ClusterHistory) -> Feed {
 }
 
 fn take_over(end: End) -> Command {
-    step(Step::TakeOver(TakeOver { timeline: 9, end: Some(end) }))
+    step(Step::TakeOver(TakeOver { timeline: 9, end: Some(end), undone_switches: None }))
 }
 
 #[test]
@@ -554,7 +554,7 @@ fn a_second_switch_does_not_disown_the_alarms_of_the_first() {
 }
 
 #[test]
-fn an_undo_leaves_a_trace_even_before_the_switch_has_set_its_phase() {
+fn an_undo_fails_a_switch_even_before_that_has_set_its_phase() {
     let mut copy = standby(&ClusterHistory::new(Origin(1), Timeline(2)));
     // Without an owner, members of earlier releases may apply the same entries.
     for undone in [0, 1] {
@@ -564,4 +564,10 @@ fn an_undo_leaves_a_trace_even_before_the_switch_has_set_its_phase() {
         assert_eq!(copy.view().migration_record().unwrap().undone_switches, undone);
         ok(copy.apply(&step(Step::SwitchOwner(7))));
     }
+    ok(copy.apply(&step(Step::Settled(Settled {}))));
+    let end = Some(End::Finish(Finish { revision: 2, holds_leases: true }));
+    let finish =
+        |count| step(Step::TakeOver(TakeOver { timeline: 9, end, undone_switches: Some(count) }));
+    assert_eq!(copy.apply(&finish(0)), Err(Rejected::MigrationMismatch));
+    ok(copy.apply(&finish(1)));
 }

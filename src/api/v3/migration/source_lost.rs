@@ -39,7 +39,7 @@ pub(super) async fn finish<N: LogAccess>(
         _ => return Err(INVALID_BUMP),
     };
     if !request.dry_run {
-        take_over(node, End::Failover(StandbyFailover { revision, raised: raised_revision }))
+        take_over(node, End::Failover(StandbyFailover { revision, raised: raised_revision }), None)
             .await?;
         node.state().migration.wait_for(|progress| progress.phase.is_none()).await;
         tracing::warn!(

@@ -177,8 +177,7 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
     compares_hashes: bool,
 ) -> Result<FinishResponse, Status> {
     let begun = Instant::now();
-    let undone = || node.published().view.migration_record().map(|it| it.undone_switches);
-    let undone_before = undone();
+    let undone_switches = node.published().view.migration_record().map(|it| it.undone_switches);
     alarms::raise(client, attempt_id).await?;
     let (phase_change, etcd_revision) =
         zip(set_phase(node, Phase::Switching), newest_etcd_revision(client, CALL_TIMEOUT)).await;
@@ -201,11 +200,12 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
     }
     let hash = compared?;
     check_writes_stopped(client, attempt_id).await?;
-    // An undo from before step 3 has left the phase intact, but may still disarm the alarms.
-    if undone() != undone_before {
-        return Err(precondition_error("it was ended by another caller"));
-    }
-    take_over(node, End::Finish(Finish { revision: revision.0, holds_leases: true })).await?;
+    take_over(
+        node,
+        End::Finish(Finish { revision: revision.0, holds_leases: true }),
+        undone_switches,
+    )
+    .await?;
     migration.wait_for(|progress| progress.phase.is_none()).await;
     let pause_ms = elapsed_ms(begun);
     Ok(FinishResponse { revision: revision.0, hash, pause_ms, ..FinishResponse::default() })
@@ -277,12 +277,16 @@ pub(super) async fn set_phase<N: LogAccess>(node: &Rc<N>, phase: Phase) -> Resul
 }
 
 /// Ends the migration. If the cluster version allows it, the same entry begins a new timeline.
-pub(super) async fn take_over<N: LogAccess>(node: &Rc<N>, end: End) -> Result<(), Status> {
+pub(super) async fn take_over<N: LogAccess>(
+    node: &Rc<N>,
+    end: End,
+    undone_switches: Option<u32>,
+) -> Result<(), Status> {
     if !node.published().view.members().version().has(Feature::Histories) {
         return propose_step(node, end.into()).await;
     }
     let Timeline(timeline) = Timeline::from_random(random_number()?);
-    propose_step(node, Step::TakeOver(TakeOver { timeline, end: Some(end) })).await
+    propose_step(node, Step::TakeOver(TakeOver { timeline, end: Some(end), undone_switches })).await
 }
 
 /// Returns once this member has applied the step.

@@ -181,7 +181,12 @@ impl Follower {
 
     async fn take_over(&mut self, end: End) -> Result<(), Interrupted> {
         let timeline = self.rng.u64(1..);
-        self.propose_all([Step::TakeOver(TakeOver { timeline, end: Some(end) })]).await
+        self.propose_all([Step::TakeOver(TakeOver {
+            timeline,
+            end: Some(end),
+            undone_switches: None,
+        })])
+        .await
     }
 
     async fn release_leases(&mut self, view: &View) -> Result<(), Interrupted> {
