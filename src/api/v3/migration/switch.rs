@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_lite::future::zip;
 use prost::Message;
+use urd_base::error::Rejected;
 use urd_base::history::Timeline;
 use urd_base::ids::Revision;
 use urd_base::random;
@@ -96,6 +97,7 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
             tracing::info!(revision, pause_ms, "the migration is finished");
             // After a failure, the leader's guard tries again.
             alarms::disown(&client, &[attempt_id]).await.ok();
+            checks.extend(find_late_writes(&client, Revision(revision)).await);
             if !compares_in_switch {
                 let (hash, check) =
                     compare_hashes_after_switch(node, &client, Revision(revision)).await;
@@ -116,6 +118,17 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
             })
         }
     }
+}
+
+/// An operator may have disarmed the alarms between their last check and their replacement.
+async fn find_late_writes(client: &Client, copied: Revision) -> Option<Check> {
+    let newest = newest_etcd_revision(client, CALL_TIMEOUT).await.ok().filter(|it| *it > copied)?;
+    let text = format!(
+        "etcd's alarms were disarmed, and this cluster lacks its changes after revision {copied}, up \
+         to {newest}: keep etcd, and list them there with `urdctl history --prefix ''`"
+    );
+    tracing::error!("{text}");
+    Some(named_check("writes during the switch", Err(text)))
 }
 
 fn random_number() -> Result<u64, Status> {
@@ -205,7 +218,11 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
         End::Finish(Finish { revision: revision.0, holds_leases: true }),
         undone_switches,
     )
-    .await?;
+    .await
+    .map_err(|status| {
+        let is_undone = status == Rejected::MigrationMismatch.into();
+        if is_undone { precondition_error("it was ended by another caller") } else { status }
+    })?;
     migration.wait_for(|progress| progress.phase.is_none()).await;
     let pause_ms = elapsed_ms(begun);
     Ok(FinishResponse { revision: revision.0, hash, pause_ms, ..FinishResponse::default() })

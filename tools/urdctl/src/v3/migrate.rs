@@ -86,7 +86,7 @@ pub(crate) async fn run(global: &Global, command: MigrateCommand) -> Result<(), 
                     .to_owned();
             if !response.problem.is_empty() {
                 text += &format!(
-                    "etcd cannot be asked: {}\nIf a switch has left alarms there, run `etcdctl alarm disarm`, but only if no other cluster has taken over from it; see docs/migrating/live.md\n",
+                    "etcd cannot be asked: {}\nIf a switch has left alarms there, run `etcdctl alarm disarm`, but only if every cluster that has followed it has aborted; see docs/migrating/live.md\n",
                     response.problem
                 );
             }
