@@ -97,7 +97,7 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
             tracing::info!(revision, pause_ms, "the migration is finished");
             // After a failure, the leader's guard tries again.
             alarms::disown(&client, &[attempt_id]).await.ok();
-            checks.extend(find_late_writes(&client, Revision(revision)).await);
+            warn_of_late_changes(&client, Revision(revision)).await;
             if !compares_in_switch {
                 let (hash, check) =
                     compare_hashes_after_switch(node, &client, Revision(revision)).await;
@@ -121,14 +121,15 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
 }
 
 /// An operator may have disarmed the alarms between their last check and their replacement.
-async fn find_late_writes(client: &Client, copied: Revision) -> Option<Check> {
-    let newest = newest_etcd_revision(client, CALL_TIMEOUT).await.ok().filter(|it| *it > copied)?;
-    let text = format!(
-        "etcd's alarms were disarmed, and this cluster lacks its changes after revision {copied}, up \
-         to {newest}: keep etcd, and list them there with `urdctl history --prefix ''`"
-    );
-    tracing::error!("{text}");
-    Some(named_check("writes during the switch", Err(text)))
+/// This is no error, because a source that is Urd expires leases despite them.
+async fn warn_of_late_changes(client: &Client, copied: Revision) {
+    if newest_etcd_revision(client, CALL_TIMEOUT).await.is_ok_and(|newest| newest > copied) {
+        tracing::warn!(
+            "the source has changed during the switch, because leases expired or its alarms were \
+             disarmed: look for lost writes there with `urdctl watch --prefix '' --rev {}`",
+            copied.next()
+        );
+    }
 }
 
 fn random_number() -> Result<u64, Status> {
@@ -220,8 +221,12 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
     )
     .await
     .map_err(|status| {
-        let is_undone = status == Rejected::MigrationMismatch.into();
-        if is_undone { precondition_error("it was ended by another caller") } else { status }
+        let is_outdated = status == Rejected::MigrationMismatch.into();
+        if is_outdated {
+            precondition_error("it was undone, or the source has changed")
+        } else {
+            status
+        }
     })?;
     migration.wait_for(|progress| progress.phase.is_none()).await;
     let pause_ms = elapsed_ms(begun);
