@@ -11,5 +11,5 @@ pub enum LeaseRequest {
 }
 
 /// The lease's TTL in seconds: the full one for `Renew`, the remaining one for `Remaining`. `None`
-/// if the lease does not exist.
+/// if the lease does not exist. It is negative if an alarm keeps an expired lease from being revoked.
 pub type LeaseResponse = Result<Option<i64>, Unavailable>;

@@ -118,6 +118,7 @@ impl LeaseService {
         proposals: &mut Proposals,
     ) -> Checked<bool> {
         let now = world.now();
+        self.lessor.obey_alarms(driver.published());
         let has_more_timers = self.lessor.fire_due_timers(now);
         // While another thread prefetches the expired leases' pages, nothing is queued. Its end
         // wakes the member, which calls this again.

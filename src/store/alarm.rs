@@ -2,7 +2,8 @@
 //!
 //! They are raised and disarmed through the log, so every member rejects the same requests from the
 //! same entry on: `NOSPACE` rejects requests that make the data grow, `CORRUPT` all that change
-//! keys or leases. Reads are always allowed, and so is the expiry of leases.
+//! keys or leases. Reads are always allowed. An entry that expires leases is applied too, but the
+//! leader proposes none once it has applied `CORRUPT`.
 
 use std::sync::Arc;
 

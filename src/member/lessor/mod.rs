@@ -42,6 +42,12 @@
 //! After a migration, etcd may still renew a [held](urd_store::migration::Hold) lease. Such a lease
 //! has no timer: it neither expires nor gets checkpoints, and it can be renewed after its time has
 //! run out.
+//!
+//! # The `CORRUPT` alarm
+//!
+//! As in etcd, expired leases keep their keys until the alarm is disarmed. A migration from this
+//! cluster relies on that: a lock's holder may renew its lease in the new cluster, and a waiter
+//! here must not get the lock too.
 
 #[cfg(test)]
 mod tests;
@@ -52,7 +58,7 @@ use std::time::{Duration, Instant};
 use urd_base::error::Unavailable;
 use urd_base::ids::{LeaseId, Term};
 use urd_base::limits;
-use urd_proto::etcdserverpb::LeaseCheckpoint;
+use urd_proto::etcdserverpb::{AlarmType, LeaseCheckpoint};
 use urd_store::command::{BatchBuilder, Command, LeaseCheckpoints, LeaseExpiry};
 use urd_store::lease::LeaseChange;
 use urd_store::{Checked, View};
@@ -143,6 +149,7 @@ pub(crate) struct Lessor<A> {
     timers: BTreeSet<(Instant, LeaseId)>,
     leases: BTreeMap<LeaseId, TimedLease>,
     to_revoke: VecDeque<LeaseId>,
+    is_revoking_paused: bool,
     checkpoints_to_clear: VecDeque<LeaseId>,
     to_checkpoint: VecDeque<LeaseId>,
     /// Renewals that wait until their lease's checkpoint is cleared, or the lease is revoked.
@@ -167,6 +174,7 @@ impl<A> Lessor<A> {
             timers: BTreeSet::new(),
             leases: BTreeMap::new(),
             to_revoke: VecDeque::new(),
+            is_revoking_paused: false,
             checkpoints_to_clear: VecDeque::new(),
             to_checkpoint: VecDeque::new(),
             waiting_renewals: BTreeMap::new(),
@@ -260,6 +268,10 @@ impl<A> Lessor<A> {
         }
     }
 
+    pub(crate) fn obey_alarms(&mut self, view: &View) {
+        self.is_revoking_paused = !view.alarms(AlarmType::Corrupt).is_empty();
+    }
+
     fn end_hold(&mut self, id: LeaseId, now: Instant) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.etcd_may_renew = false;
@@ -272,11 +284,13 @@ impl<A> Lessor<A> {
     pub(crate) fn handle_request(&mut self, now: Instant, sender: A, request: LeaseRequest) {
         let response = match request {
             _ if !self.leads() => Err(Unavailable::NoLeader),
-            LeaseRequest::Remaining(id) => {
-                let lease = self.leases.get(&id);
-                Ok(lease
-                    .map(|lease| whole_seconds(lease.expires_at.saturating_duration_since(now))))
-            }
+            LeaseRequest::Remaining(id) => Ok(self.leases.get(&id).map(|lease| {
+                if self.is_revoking_paused && lease.has_expired(now) {
+                    -whole_seconds(now - lease.expires_at)
+                } else {
+                    whole_seconds(lease.expires_at.saturating_duration_since(now))
+                }
+            })),
             LeaseRequest::Renew(id) => return self.renew(now, sender, id),
         };
         self.responses.push((sender, response));
@@ -285,7 +299,9 @@ impl<A> Lessor<A> {
     /// Gives a lease its whole TTL again. If it has a checkpoint, the response waits briefly for
     /// that to be cleared.
     fn renew(&mut self, now: Instant, sender: A, id: LeaseId) {
-        let Some(lease) = self.leases.get_mut(&id) else {
+        // A renewal cannot wait for a revocation that may never come.
+        let is_lost = |lease: &TimedLease| self.is_revoking_paused && lease.has_expired(now);
+        let Some(lease) = self.leases.get_mut(&id).filter(|lease| !is_lost(lease)) else {
             self.responses.push((sender, Ok(None)));
             return;
         };
@@ -420,9 +436,9 @@ impl<A> Lessor<A> {
 
     pub(crate) fn wants_to_propose(&self, now: Instant) -> bool {
         let waits_for_retry = self.retry_at.is_some_and(|retry_at| now < retry_at);
-        let has_work = !(self.to_revoke.is_empty()
-            && self.checkpoints_to_clear.is_empty()
-            && self.to_checkpoint.is_empty());
+        let has_work = (!self.to_revoke.is_empty() && !self.is_revoking_paused)
+            || !self.checkpoints_to_clear.is_empty()
+            || !self.to_checkpoint.is_empty();
         has_work && !waits_for_retry && self.in_flight.is_none()
     }
 
@@ -445,7 +461,8 @@ impl<A> Lessor<A> {
             let command = LeaseCheckpoints { as_of: applied_index, checkpoints };
             batch.append_command(&Command::LeaseCheckpoints(command));
         }
-        let expired = self.take_expired(now, view)?;
+        let expired =
+            if self.is_revoking_paused { Vec::new() } else { self.take_expired(now, view)? };
         if !expired.is_empty() {
             let leases = expired.iter().map(|id| id.0).collect();
             batch.append_command(&Command::LeaseExpiry(LeaseExpiry {

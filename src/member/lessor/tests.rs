@@ -1,7 +1,8 @@
 //! Tests of the lessor with a store and a simulated clock.
 
 use urd_base::ids::Index;
-use urd_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
+use urd_proto::etcdserverpb::alarm_request::AlarmAction;
+use urd_proto::etcdserverpb::{AlarmRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
 use urd_store::Store;
 use urd_store::command::Batch;
 use urd_store::migration::{self, Step};
@@ -89,6 +90,7 @@ impl Bench {
     }
 
     fn propose(&mut self) -> Option<BatchBuilder> {
+        self.lessor.obey_alarms(&self.store.view());
         while self.lessor.fire_due_timers(self.now) {}
         self.lessor.take_next_batch(self.now, &self.store.view()).unwrap()
     }
@@ -136,6 +138,26 @@ fn a_lease_ends_after_its_time_and_not_before() {
     bench.settle();
     assert!(!bench.exists(7));
     assert_eq!(bench.remaining(7), None);
+}
+
+#[test]
+fn an_expired_lease_is_not_revoked_during_a_corrupt_alarm() {
+    let alarm = |action: AlarmAction| {
+        let alarm = AlarmType::Corrupt.into();
+        Command::Alarm(AlarmRequest { action: action.into(), member_id: 1, alarm })
+    };
+    let mut bench = Bench::new();
+    bench.grant(7, 2);
+    bench.grant(8, 20);
+    bench.command(&alarm(AlarmAction::Activate));
+    bench.live(6);
+    assert!(bench.exists(7) && !bench.lessor.wants_to_propose(bench.now));
+    assert_eq!(bench.remaining(7), Some(-4));
+    assert_eq!(bench.renew(1, 7), [(1, Ok(None))]);
+    assert_eq!(bench.checkpointed(8), 15);
+    bench.command(&alarm(AlarmAction::Deactivate));
+    bench.settle();
+    assert!(!bench.exists(7) && bench.exists(8));
 }
 
 #[test]
