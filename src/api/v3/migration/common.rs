@@ -1,8 +1,12 @@
-//! The timeouts and error texts that the parts of a migration share.
+//! The timeouts, requests and error texts that the parts of a migration share.
 
 use std::time::Duration;
 
 use urd_base::error::Unavailable;
+use urd_base::ids::Revision;
+use urd_client::Client;
+use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use urd_rpc::method::Method;
 use urd_rpc::status::{Code, Status};
 use urd_store::migration::Phase;
 
@@ -12,6 +16,8 @@ use crate::node::{StateAccess, Tasks, with_timeout};
 /// to skip one unresponsive endpoint. urdctl's own timeout allows for this time, and for the
 /// member's check whether etcd has authentication enabled.
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Extra time after [`ASK_TIMEOUT`], so that the etcd client can still report why each endpoint has
 /// failed.
@@ -52,4 +58,19 @@ pub(super) fn within_request_timeout<N: Tasks, T, E: From<Unavailable>>(
     with_timeout(node, node.state().limits.request_timeout(), work, || {
         Err(Unavailable::TimedOut.into())
     })
+}
+
+/// etcd's newest revision, from the header of a cheap linearizable read.
+pub(super) async fn newest_etcd_revision(
+    client: &Client,
+    timeout: Duration,
+) -> Result<Revision, Status> {
+    let request = RangeRequest { key: "\0".into(), count_only: true, ..RangeRequest::default() };
+    let response =
+        client.unary_within::<_, RangeResponse>(timeout, Method::Range.path(), request).await?;
+    Ok(Revision(response.header.map_or(0, |header| header.revision)))
+}
+
+pub(super) fn precondition_error(reason: &str) -> Status {
+    Status::new(Code::FailedPrecondition, format!("urd: {reason}"))
 }

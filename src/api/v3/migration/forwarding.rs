@@ -27,8 +27,8 @@ use urd_store::migration::Phase;
 use urd_store::{self as store, View};
 
 use super::super::lease;
-use super::common::{NO_CLIENT, within_request_timeout};
-use super::{alarms, switch};
+use super::alarms;
+use super::common::{NO_CLIENT, newest_etcd_revision, within_request_timeout};
 use crate::node::{
     ApiNode, LogAccess, Serve, StateAccess, Tasks, fail_if_damaged_or_rejected, linearizable,
 };
@@ -223,7 +223,7 @@ pub async fn catch_up<N: LogAccess>(node: &Rc<N>) -> Result<(), Unavailable> {
 
 async fn etcd_newest_revision<N: StateAccess>(node: &N) -> Result<Revision, Unavailable> {
     let client = node.state().migration.client().ok_or(Unavailable::Incomplete)?;
-    switch::newest_etcd_revision(client, CALL_TIMEOUT).await.map_err(|status| {
+    newest_etcd_revision(client, CALL_TIMEOUT).await.map_err(|status| {
         tracing::debug!(reason = &*status.message, "cannot query etcd for its latest revision");
         Unavailable::TimedOut
     })

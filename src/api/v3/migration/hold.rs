@@ -19,8 +19,8 @@ use urd_rpc::status::Status;
 use urd_store::command::CommandKind;
 use urd_store::migration::{Release, Step};
 
-use super::common::{ASK_TIMEOUT, within_ask_timeout};
-use super::switch::{newest_etcd_revision, precondition_error, propose_step};
+use super::common::{ASK_TIMEOUT, newest_etcd_revision, precondition_error, within_ask_timeout};
+use super::switch::propose_step;
 use crate::node::{LeaderAccess, LogAccess, Tasks, ask_leader, fail_if_damaged, with_timeout};
 use crate::v3::answers::{CallPlan, plan_in_task};
 

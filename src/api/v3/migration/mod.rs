@@ -16,6 +16,7 @@
 
 mod admission;
 pub(crate) mod alarms;
+mod checks;
 mod common;
 mod forwarding;
 mod guard;

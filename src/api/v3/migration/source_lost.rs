@@ -14,8 +14,12 @@ use urd_proto::urdpb::{FinishRequest, FinishResponse};
 use urd_rpc::status::{Code, Status, fixed};
 use urd_store::migration::{End, StandbyFailover};
 
-use super::common::{ASK_TIMEOUT, NO_CLIENT, why_incomplete, within_ask_timeout};
-use super::switch::{named_check, newest_etcd_revision, precondition_error, take_over};
+use super::checks::named_check;
+use super::common::{
+    ASK_TIMEOUT, NO_CLIENT, newest_etcd_revision, precondition_error, why_incomplete,
+    within_ask_timeout,
+};
+use super::switch::take_over;
 use crate::node::{LogAccess, fail_if_damaged, linearizable};
 
 const INVALID_BUMP: Status = fixed(Code::InvalidArgument, "urd: --bump-revision is out of range");

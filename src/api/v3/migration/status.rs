@@ -9,8 +9,7 @@ use urd_rpc::method::Method;
 use urd_rpc::status::Status;
 use urd_store::migration::Phase;
 
-use super::common::{ASK_TIMEOUT, DIVERGED, NO_CLIENT, within_ask_timeout};
-use super::switch::newest_etcd_revision;
+use super::common::{ASK_TIMEOUT, DIVERGED, NO_CLIENT, newest_etcd_revision, within_ask_timeout};
 use super::{alarms, hold};
 use crate::migration::watchers;
 use crate::node::{LeaderAccess, StateAccess};
