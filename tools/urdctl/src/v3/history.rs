@@ -13,6 +13,7 @@ use urd_proto::mvccpb::event::EventType;
 use super::client::Client;
 use super::global::Global;
 use super::kv::Span;
+use super::methods::STATUS;
 use super::print::{Format, Printer, hex_escaped};
 use super::resuming_watch::{ResumingWatch, event_revision, is_progress, why_canceled};
 use crate::failure::Failure;
@@ -22,6 +23,9 @@ use crate::output::print;
 /// Interval of a watch's progress requests. They are repeated because a server ignores them until
 /// it has sent all events.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
+/// Before 3.4.31 and 3.5.13, etcd may answer a progress request ahead of old events. It looks for
+/// those every 100 ms, so ask only after a much longer silence.
+const OLD_ETCD_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// List the changes of a key, or of all keys with a prefix, oldest first
 ///
@@ -68,9 +72,12 @@ pub(crate) async fn run(global: &Global, args: HistoryArgs) -> Result<(), Failur
     // skipping would leave a gap.
     let mut may_skip_compacted = args.from_revision.is_none();
     let watch_from = |revision| ResumingWatch::new(Rc::clone(&client), span.watch(revision));
+    // Only newer servers restrict `Status`.
+    let status = client.call(&STATUS, &pb::StatusRequest {}).await;
+    let interval = status.map_or(PROGRESS_INTERVAL, |it| progress_interval(&it.version));
     let mut watch_stream = watch_from(next_revision);
     while next_revision <= last_revision {
-        let mut response = next_with_progress_requests(&mut watch_stream).await?;
+        let mut response = next_with_progress_requests(&mut watch_stream, interval).await?;
         let oldest_kept = response.compact_revision;
         if oldest_kept > next_revision && oldest_kept <= last_revision && may_skip_compacted {
             eprintln!("The changes before revision {oldest_kept} are compacted.");
@@ -97,13 +104,22 @@ pub(crate) async fn run(global: &Global, args: HistoryArgs) -> Result<(), Failur
     Ok(())
 }
 
+fn progress_interval(version: &str) -> Duration {
+    let numbers: Vec<u32> = version.split(['.', '-']).map_while(|it| it.parse().ok()).collect();
+    match numbers[..] {
+        [3, 4, 0..31] | [3, 5, 0..13] => OLD_ETCD_PROGRESS_INTERVAL,
+        _ => PROGRESS_INTERVAL,
+    }
+}
+
 async fn next_with_progress_requests(
     watch_stream: &mut ResumingWatch,
+    interval: Duration,
 ) -> Result<pb::WatchResponse, Failure> {
     let requester = watch_stream.progress_requester();
     let keep_requesting = async {
         loop {
-            tokio::time::sleep(PROGRESS_INTERVAL).await;
+            tokio::time::sleep(interval).await;
             requester.request_progress();
         }
     };
