@@ -103,7 +103,7 @@ impl Follower {
         if stage == SourceStage::Lost {
             let failover =
                 StandbyFailover { revision: record.revision, raised: record.revision + BUMP };
-            return self.take_over(End::Failover(failover)).await;
+            return self.take_over(End::Failover(failover), None).await;
         }
         if record.revision < self.source.borrow().compacted {
             self.clear().await?;
@@ -170,23 +170,31 @@ impl Follower {
         let set_phase = |phase: Phase| Step::SetPhase(SetPhase { phase: phase.into() });
         let revision = self.source.borrow().revision;
         let step = match record.phase() {
+            Phase::Following if record.switch_owner == 0 => Step::SwitchOwner(self.rng.u32(1..)),
             Phase::Following => set_phase(Phase::Switching),
             // The switch fails, and the operator tries again.
             _ if self.rng.u32(0..4) == 0 => set_phase(Phase::Following),
             _ if !record.is_settled => Step::Settled(Settled {}),
-            _ => return self.take_over(End::Finish(Finish { revision, holds_leases: true })).await,
+            _ => {
+                let end = End::Finish(Finish { revision, holds_leases: true });
+                if let Some(undone) = record.undone_switches.checked_sub(1) {
+                    let late = self.take_over(end, Some(undone)).await;
+                    assert!(late.is_err(), "an undone attempt has taken over");
+                }
+                return self.take_over(end, Some(record.undone_switches)).await;
+            }
         };
         self.propose_all([step]).await
     }
 
-    async fn take_over(&mut self, end: End) -> Result<(), Interrupted> {
+    async fn take_over(
+        &mut self,
+        end: End,
+        undone_switches: Option<u32>,
+    ) -> Result<(), Interrupted> {
         let timeline = self.rng.u64(1..);
-        self.propose_all([Step::TakeOver(TakeOver {
-            timeline,
-            end: Some(end),
-            undone_switches: None,
-        })])
-        .await
+        self.propose_all([Step::TakeOver(TakeOver { timeline, end: Some(end), undone_switches })])
+            .await
     }
 
     async fn release_leases(&mut self, view: &View) -> Result<(), Interrupted> {
