@@ -126,6 +126,19 @@ impl View {
         };
         Ok(Ok(hash.expect("invariant: the budget is unbounded")))
     }
+
+    /// The hash up to `revision` that this view would have after a compaction at `compacted`.
+    /// `None` if that is before its own compaction, or if it cannot read `revision` then.
+    pub fn hash_kv_as_compacted(
+        &self,
+        revision: Revision,
+        compacted: Revision,
+    ) -> Checked<Option<u32>> {
+        if ![self.compacted(), compacted, revision, self.revision()].is_sorted() {
+            return Ok(None);
+        }
+        Ok(HashScan::up_to(self.clone(), revision, compacted).step(usize::MAX)?.map(|it| it.hash))
+    }
 }
 
 impl HashScan {

@@ -112,7 +112,7 @@ pub enum Divergence {
     None = 0,
     /// It reports another history. This ends if it returns with the copied one.
     History = 1,
-    /// Its revision or its keys differ. This is final, because no sample can prove the opposite.
+    /// Its revision or its keys differ. This ends if its `HashKV` equals that of the copy.
     Data = 2,
 }
 

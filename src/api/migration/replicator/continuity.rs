@@ -5,10 +5,12 @@
 //! verdict is replicated, because a later compaction at the source destroys the evidence.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use tokio::time::Instant;
 use urd_base::ids::Revision;
 use urd_base::version::Feature;
-use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use urd_proto::etcdserverpb::{HashKvRequest, HashKvResponse, RangeRequest, RangeResponse};
 use urd_proto::mvccpb::KeyValue;
 use urd_rpc::method::Method;
 use urd_store::migration::{Divergence, Step};
@@ -20,17 +22,23 @@ use super::{Interruption, MigratingMember, Replicator, is_compacted};
 const COMPARED_REVISIONS: i64 = 8;
 /// A larger value might never arrive in time on a slow link, so only its revision is compared.
 const COMPARED_VALUE_BYTES_MAX: usize = 64 << 10;
+/// Hashing reads all of the source's data.
+const HASH_INTERVAL: Duration = Duration::from_secs(60);
 
 impl<M: MigratingMember> Replicator<M> {
     pub(super) async fn check_continuity(&self) -> Result<(), Interruption> {
         let record = self.progress_while_following()?;
         let copied = Revision(record.revision);
-        if record.divergence() == Divergence::Data {
-            return Err(Interruption::Diverged { copied });
-        }
-        let outcome = match self.check_and_record_source_history().await {
+        let history = self.check_and_record_source_history().await;
+        let outcome = match history {
             Ok(false) if record.divergence() == Divergence::History => {
                 return Err(Interruption::Diverged { copied });
+            }
+            _ if record.divergence() == Divergence::Data => {
+                if !(history.is_ok() && self.is_source_back(copied).await.unwrap_or(false)) {
+                    return Err(Interruption::Diverged { copied });
+                }
+                Ok(())
             }
             Ok(_) => self.compare_with_source(copied).await,
             Err(interruption) => Err(interruption),
@@ -55,10 +63,29 @@ impl<M: MigratingMember> Replicator<M> {
         outcome
     }
 
+    /// After a mismatch, only a hash of all data proves that the source has the copied changes
+    /// again, as when it had started without its volume.
+    async fn is_source_back(&self, copied: Revision) -> Result<bool, Interruption> {
+        self.compare_with_source(copied).await?;
+        if Instant::now() < self.next_hash_comparison.get() {
+            return Ok(false);
+        }
+        self.next_hash_comparison.set(Instant::now() + HASH_INTERVAL);
+        let request = HashKvRequest { revision: copied.0 };
+        let source: HashKvResponse =
+            self.client.unary_within(HASH_INTERVAL, Method::HashKv.path(), request).await?;
+        let local = self.fail_if_damaged(
+            self.member.view().hash_kv_as_compacted(copied, Revision(source.compact_revision)),
+        )?;
+        Ok(local == Some(source.hash))
+    }
+
     async fn compare_with_source(&self, copied: Revision) -> Result<(), Interruption> {
         self.check_readable(copied).await?;
         let samples = self.fail_if_damaged(last_changes(&self.member.view(), copied))?;
-        for (Revision(revision), (key, local)) in samples {
+        for Sample { revision: Revision(revision), key, state: local } in
+            samples.into_values().flatten()
+        {
             let keys_only = local.as_ref().is_none_or(|it| it.value.is_empty());
             let request =
                 RangeRequest { key: key.into(), revision, keys_only, ..Default::default() };
@@ -80,22 +107,35 @@ impl<M: MigratingMember> Replicator<M> {
 }
 
 /// A key, and its state at the end of a revision.
-type Sample = (Vec<u8>, Option<KeyValue>);
+struct Sample {
+    revision: Revision,
+    key: Vec<u8>,
+    state: Option<KeyValue>,
+}
 
-/// The first key that each of the last revisions has changed.
-fn last_changes(view: &View, revision: Revision) -> Checked<BTreeMap<Revision, Sample>> {
+/// The first key that each of the last revisions has changed. A deleted key is also sampled before
+/// its deletion, because a source that never had it lacks it too.
+fn last_changes(view: &View, revision: Revision) -> Checked<BTreeMap<Revision, Vec<Sample>>> {
     let first = Revision(revision.0 + 1 - COMPARED_REVISIONS).max(view.compacted());
-    let mut samples = BTreeMap::<Revision, Sample>::new();
+    let mut samples = BTreeMap::<Revision, Vec<Sample>>::new();
     for_each_change(view, first..revision.next(), usize::MAX, |change| {
-        if samples.get(&change.revision()).is_none_or(|(key, _)| key == change.key) {
-            let mut state = event(view, change, false)?.kv.filter(|_| !change.is_delete());
+        let revision = change.revision();
+        let found = samples.entry(revision).or_default();
+        if found.first().is_some_and(|it| it.key != change.key) {
+            return Ok(0);
+        }
+        let sample = |revision, mut state: Option<KeyValue>| {
             if let Some(large) =
                 state.as_mut().filter(|it| it.value.len() > COMPARED_VALUE_BYTES_MAX)
             {
                 large.value = Default::default();
             }
-            samples.insert(change.revision(), (change.key.to_vec(), state));
-        }
+            Sample { revision, key: change.key.to_vec(), state }
+        };
+        let event = event(view, change, change.is_delete())?;
+        *found = vec![sample(revision, event.kv.filter(|_| !change.is_delete()))];
+        let deleted = event.prev_kv.filter(|it| it.mod_revision < revision.0);
+        found.extend(deleted.map(|it| sample(Revision(revision.0 - 1), Some(it))));
         Ok(0)
     })?;
     Ok(samples)

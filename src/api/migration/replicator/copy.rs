@@ -5,7 +5,7 @@
 //! store is cleared first.
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use tokio::time::Instant;
 use urd_base::files::create_private;
@@ -25,7 +25,6 @@ use urd_store::watch::{CHANGE_COST_BYTES, for_each_change};
 use super::entries::{ChangeEntries, lease_steps};
 use super::{Interruption, MigratingMember, Proposals, Replicator};
 
-const DOWNLOAD_FILE: &str = "etcd-snapshot.part";
 /// Approximate number of copied changes that one raft entry deletes when the copy starts again.
 const CLEARED_PER_ENTRY: usize = 10_000;
 
@@ -35,7 +34,14 @@ pub(super) struct Download {
     _file: Temporary,
 }
 
-struct Temporary(PathBuf);
+/// The file of the one snapshot that is being downloaded or saved.
+pub(super) struct Temporary(pub(super) PathBuf);
+
+impl Temporary {
+    pub(super) fn in_directory(directory: &Path) -> Self {
+        Self(directory.join("etcd-snapshot.part"))
+    }
+}
 
 impl Drop for Temporary {
     fn drop(&mut self) {
@@ -47,14 +53,14 @@ impl Drop for Temporary {
 impl<M: MigratingMember> Replicator<M> {
     /// Removes the downloaded snapshot that a killed process may have left.
     pub(super) fn remove_leftover(&self) {
-        drop(Temporary(self.directory.join(DOWNLOAD_FILE)));
+        drop(Temporary::in_directory(&self.directory));
     }
 
     /// Downloads and verifies a snapshot, either for a full copy or to get changed passwords.
     pub(super) async fn download_snapshot(&self) -> Result<Download, Interruption> {
-        let path = self.directory.join(DOWNLOAD_FILE);
+        let removed_on_drop = Temporary::in_directory(&self.directory);
+        let path = removed_on_drop.0.clone();
         let file_error = |error| Interruption::File { path: path.clone(), error };
-        let removed_on_drop = Temporary(path.clone());
         let mut file = create_private(&path).map_err(file_error)?;
         let request = pb::SnapshotRequest {};
         let mut responses = self.client.server_streaming(Method::Snapshot.path(), request).await?;

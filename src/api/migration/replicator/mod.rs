@@ -22,6 +22,7 @@ mod compare;
 mod continuity;
 mod copy;
 mod entries;
+mod former_copy;
 mod history;
 mod hold;
 mod watch;
@@ -111,7 +112,7 @@ enum Interruption {
     OtherHistory { found: Box<ClusterHistory>, recorded: Box<ClusterHistory>, copied: Revision },
     #[error(
         "the source was restored or replaced at some point, so it may not continue revision {copied}. This cluster keeps its \
-         copy, and no longer follows it. Compare both, because each may have changes that the other lacks; see `urdctl doctor`"
+         copy, and does not follow it. Compare both, because each may have changes that the other lacks; see `urdctl doctor`"
     )]
     Diverged { copied: Revision },
     #[error("etcd has newer revisions, but its watch does not report them")]
@@ -127,6 +128,11 @@ enum Interruption {
     Snapshot(#[from] EtcdFileError),
     #[error("file {path} for the snapshot of etcd: {error}")]
     File { path: PathBuf, error: std::io::Error },
+    #[error(
+        "cannot save this cluster's data to {path} before copying the source again: {error}; free \
+         twice the size of the data on that disk"
+    )]
+    NotSaved { path: PathBuf, error: std::io::Error },
 }
 
 /// Copies from etcd until the migration has ended, then lets each migrated lease expire once it has
@@ -141,6 +147,7 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
         wants_fragments: Cell::new(false),
         next_lease_to_check: Cell::new(LeaseId(i64::MIN)),
         uncopied_position: Cell::new(None),
+        next_hash_comparison: Cell::new(tokio::time::Instant::now()),
     };
     replicator.remove_leftover();
     let mut pause = PAUSE_MIN;
@@ -199,6 +206,7 @@ struct Replicator<M> {
     next_lease_to_check: Cell<LeaseId>,
     /// A position that the source has reported, and that the copy had not reached then.
     uncopied_position: Cell<Option<Position>>,
+    next_hash_comparison: Cell<tokio::time::Instant>,
 }
 
 /// An entry in the log of a source that is Urd, with the revision after it.
@@ -244,6 +252,7 @@ impl<M: MigratingMember> Replicator<M> {
             return Err(interruption);
         }
         tracing::warn!(%interruption, "copying etcd's data again from the start");
+        self.save_former_copy()?;
         // Download before clearing, because our data are the only copy if etcd fails.
         let download = self.download_snapshot().await?;
         self.clear_copied_data().await?;

@@ -194,6 +194,8 @@ cases! {
         history_in_a_snapshot,
         history_of_a_standby,
         standby_of_a_replaced_etcd,
+        standby_of_a_restored_etcd,
+        locks_after_a_switch_from_urd,
         switch_during_an_upgrade,
         restore_beside_its_former_cluster,
         restore_of_a_crashed_member,
