@@ -17,7 +17,7 @@ use urd_store::migration::{Divergence, Step};
 use urd_store::watch::{event, for_each_change};
 use urd_store::{Checked, View};
 
-use super::{Interruption, MigratingMember, Replicator, is_compacted};
+use super::{Interruption, MigratingMember, NEWEST, Replicator, is_compacted};
 
 const COMPARED_REVISIONS: i64 = 8;
 /// A larger value might never arrive in time on a slow link, so only its revision is compared.
@@ -71,9 +71,19 @@ impl<M: MigratingMember> Replicator<M> {
             return Ok(false);
         }
         self.next_hash_comparison.set(Instant::now() + HASH_INTERVAL);
-        let request = HashKvRequest { revision: copied.0 };
-        let source: HashKvResponse =
-            self.client.unary_within(HASH_INTERVAL, Method::HashKv.path(), request).await?;
+        let hash_at = |Revision(revision)| {
+            let request = HashKvRequest { revision };
+            self.client.unary_within::<_, HashKvResponse>(
+                HASH_INTERVAL,
+                Method::HashKv.path(),
+                request,
+            )
+        };
+        let source = match hash_at(copied).await {
+            // etcd 3.4 hashes its compacted revision only as the newest one.
+            Err(status) if is_compacted(&status) => hash_at(NEWEST).await?,
+            response => response?,
+        };
         let local = self.fail_if_damaged(
             self.member.view().hash_kv_as_compacted(copied, Revision(source.compact_revision)),
         )?;

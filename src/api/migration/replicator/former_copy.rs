@@ -4,7 +4,7 @@
 //! deleted there or lost in a restore. The copy may then be the only one of that key.
 
 use std::fs;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::BytesMut;
@@ -20,21 +20,30 @@ const KEPT_FILES: usize = 2;
 const RECORDS_PER_STEP: usize = 10_000;
 
 impl<M: MigratingMember> Replicator<M> {
-    pub(super) fn save_former_copy(&self) -> Result<(), Interruption> {
+    pub(super) async fn save_former_copy(&self) -> Result<(), Interruption> {
+        let source_bytes = u64::try_from(self.source_status().await?.db_size).unwrap_or(0);
         let view = self.member.view();
         let path = path_of(&self.directory, view.revision().0);
-        // An earlier attempt has saved it, and then failed to download.
+        // An earlier attempt has saved it, or an operator has created the file to skip this.
         if path.exists() {
             return Ok(());
         }
-        let not_saved = |error| Interruption::NotSaved { path: path.clone(), error };
+        let not_saved = |error| Interruption::File { path: path.clone(), error };
         let mut plan = ExportPlan::new(view);
         while !self.fail_if_damaged(plan.step(RECORDS_PER_STEP))? {}
         let mut export = plan.finish();
-        remove_oldest(&self.directory, KEPT_FILES - 1).map_err(not_saved)?;
-        // The download needs about as much again.
-        if free_bytes(&self.directory) / 2 < export.remaining_after_next() {
-            return Err(not_saved(ErrorKind::StorageFull.into()));
+        let own_bytes = export.remaining_after_next();
+        // The new snapshot is on disk twice, as the download and as the installed data.
+        let needed_bytes = own_bytes.saturating_add(2 * source_bytes.max(own_bytes));
+        let saved = list_saved(&self.directory).map_err(not_saved)?;
+        let expendable =
+            choose_expendable(&saved, needed_bytes.saturating_sub(free_bytes(&self.directory)))
+                .map_err(|missing_bytes| Interruption::NoRoomToSave {
+                    path: path.clone(),
+                    missing_bytes,
+                })?;
+        for file in expendable {
+            remove_if_present(&path_of(&self.directory, file.revision)).map_err(not_saved)?;
         }
         let partial = Temporary::in_directory(&self.directory);
         let mut file = create_private(&partial.0).map_err(not_saved)?;
@@ -60,14 +69,31 @@ fn path_of(directory: &Path, revision: i64) -> PathBuf {
     directory.join(format!("{PREFIX}{revision}.db"))
 }
 
-fn remove_oldest(directory: &Path, kept: usize) -> io::Result<()> {
-    let revision_of = |entry: fs::DirEntry| {
-        entry.file_name().to_str()?.strip_prefix(PREFIX)?.strip_suffix(".db")?.parse().ok()
+struct SavedCopy {
+    revision: i64,
+    bytes: u64,
+}
+
+/// The oldest comes first.
+fn list_saved(directory: &Path) -> io::Result<Vec<SavedCopy>> {
+    let parse = |entry: fs::DirEntry| {
+        let name = entry.file_name();
+        let revision = name.to_str()?.strip_prefix(PREFIX)?.strip_suffix(".db")?.parse().ok()?;
+        Some(SavedCopy { revision, bytes: entry.metadata().ok()?.len() })
     };
-    let mut revisions: Vec<i64> =
-        fs::read_dir(directory)?.flatten().filter_map(revision_of).collect();
-    revisions.sort_unstable();
-    revisions.iter().rev().skip(kept).try_for_each(|it| remove_if_present(&path_of(directory, *it)))
+    let mut saved: Vec<_> = fs::read_dir(directory)?.flatten().filter_map(parse).collect();
+    saved.sort_by_key(|it| it.revision);
+    Ok(saved)
+}
+
+/// The files to delete before saving another, which frees at least `missing_bytes`. The error is
+/// what would be missing even without any of them.
+fn choose_expendable(saved: &[SavedCopy], missing_bytes: u64) -> Result<&[SavedCopy], u64> {
+    let bytes = |files: &[SavedCopy]| files.iter().map(|it| it.bytes).sum::<u64>();
+    (saved.len().saturating_sub(KEPT_FILES - 1)..=saved.len())
+        .map(|count| &saved[..count])
+        .find(|oldest| bytes(oldest) >= missing_bytes)
+        .ok_or_else(|| missing_bytes - bytes(saved))
 }
 
 #[cfg(test)]
@@ -75,12 +101,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_highest_revisions_and_other_files_are_kept() {
+    fn the_oldest_copies_make_room_unless_that_is_not_enough() {
         let directory = tempfile::tempdir().unwrap();
-        let names = ["former-copy-9.db", "former-copy-10.db", "former-copy-8.db.mine"];
-        let paths = names.map(|name| directory.path().join(name));
-        paths.iter().for_each(|path| fs::write(path, "").unwrap());
-        remove_oldest(directory.path(), 1).unwrap();
-        assert_eq!(paths.map(|path| path.exists()), [false, true, true]);
+        for name in ["former-copy-9.db", "former-copy-10.db", "former-copy-8.db.mine"] {
+            fs::write(directory.path().join(name), [0; 100]).unwrap();
+        }
+        let saved = list_saved(directory.path()).unwrap();
+        let deleted = |missing_bytes| {
+            choose_expendable(&saved, missing_bytes)
+                .map(|files| Vec::from_iter(files.iter().map(|it| it.revision)))
+        };
+        assert_eq!(deleted(0), Ok(vec![9]));
+        assert_eq!(deleted(101), Ok(vec![9, 10]));
+        assert_eq!(deleted(230), Err(30));
     }
 }

@@ -129,10 +129,11 @@ enum Interruption {
     #[error("file {path} for the snapshot of etcd: {error}")]
     File { path: PathBuf, error: std::io::Error },
     #[error(
-        "cannot save this cluster's data to {path} before copying the source again: {error}; free \
-         twice the size of the data on that disk"
+        "saving this cluster's data and copying the source again needs {} MiB more on the leader's \
+         disk: free that much, or run `urdctl snapshot save` elsewhere and then `touch {path}`",
+        missing_bytes.div_ceil(1 << 20)
     )]
-    NotSaved { path: PathBuf, error: std::io::Error },
+    NoRoomToSave { path: PathBuf, missing_bytes: u64 },
 }
 
 /// Copies from etcd until the migration has ended, then lets each migrated lease expire once it has
@@ -252,7 +253,7 @@ impl<M: MigratingMember> Replicator<M> {
             return Err(interruption);
         }
         tracing::warn!(%interruption, "copying etcd's data again from the start");
-        self.save_former_copy()?;
+        self.save_former_copy().await?;
         // Download before clearing, because our data are the only copy if etcd fails.
         let download = self.download_snapshot().await?;
         self.clear_copied_data().await?;
