@@ -89,15 +89,15 @@ pub(super) async fn raise(client: &Client, member_id: u64) -> Result<(), Status>
 }
 
 /// Replaces the alarms of a finished switch, because an older copy of this cluster's data would
-/// take them for an abandoned one. etcd is never without either kind. Returns false if their
-/// `CORRUPT` was gone already.
-pub(super) async fn disown(client: &Client, member_ids: &[u64]) -> Result<bool, Status> {
+/// take them for an abandoned one. etcd is never without either kind.
+pub(super) async fn disown(client: &Client, member_ids: &[u64]) -> Result<(), Status> {
     raise(client, FINISHED_ID).await?;
-    let raised = all(client).await?;
     disarm(client, member_ids).await?;
-    Ok(raised
-        .iter()
-        .any(|it| it.alarm() == AlarmType::Corrupt && member_ids.contains(&it.member_id)))
+    // If `NOSPACE` was disarmed by hand, the new one was the first, and so the last change.
+    if takes_writes(client).await? {
+        raise_again(client, FINISHED_ID).await?;
+    }
+    Ok(())
 }
 
 /// Stops etcd's writes again after one alarm was disarmed. `CORRUPT` is disarmed and raised anew,

@@ -159,6 +159,16 @@ async fn check_etcd_members(client: &Client) -> Result<String, String> {
             Ok(status) if status.urd_is_standby => {
                 unusable.push(format!("{endpoint} is itself a standby, and must switch first"));
             }
+            Ok(status)
+                if (1..u32::from(Feature::MigrationFences.needs().0))
+                    .contains(&status.urd_cluster_version) =>
+            {
+                usable.push(format!(
+                    "{endpoint} has version {} (WARNING: if clients use leases, upgrade the source \
+                     to Urd 0.4.0 first; see docs/migrating/live.md)",
+                    status.version
+                ));
+            }
             Ok(status) => usable.push(format!("{endpoint} has version {}", status.version)),
             Err(EndpointError::Learner) => unusable.push(format!("{endpoint} is a learner")),
             Err(reason) => unusable.push(format!("{endpoint} does not answer ({reason})")),

@@ -87,9 +87,9 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
     }
     let (revision, pause_ms) = (Revision(response.revision), elapsed_ms(begun));
     tracing::info!(revision = revision.0, pause_ms, "the migration is finished");
-    // After a failure, the leader's guard tries again, or reports that etcd accepts writes.
-    if alarms::disown(&client, &[attempt_id]).await != Ok(true) {
-        checks.extend(find_late_writes(&client, revision).await);
+    if let Err(text) = confirm_last_revision(&client, attempt_id, revision).await {
+        tracing::error!("{text}");
+        checks.push(named_check("etcd after the switch", Err(text)));
     }
     if !compares_in_switch {
         let (hash, check) = compare_hashes_after_switch(node, &client, revision).await;
@@ -99,16 +99,27 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
     Ok(FinishResponse { checks, pause_ms, ..response })
 }
 
-/// An operator may have disarmed the alarms between their last check and their replacement.
-async fn find_late_writes(client: &Client, copied: Revision) -> Option<Check> {
-    newest_etcd_revision(client, CALL_TIMEOUT).await.ok().filter(|newest| *newest > copied)?;
-    let text = format!(
-        "etcd's alarms were disarmed, and it has changes that this cluster lacks: keep etcd, and \
-         list them there with `urdctl history --prefix '' --from-revision {}`",
+/// Step 7, which the leader's guard repeats after a failure. An operator may have disarmed the
+/// alarms since their last check, so etcd must still be at the `copied` revision.
+async fn confirm_last_revision(
+    client: &Client,
+    attempt_id: u64,
+    copied: Revision,
+) -> Result<(), String> {
+    let newest = async {
+        alarms::disown(client, &[attempt_id]).await?;
+        newest_etcd_revision(client, CALL_TIMEOUT).await
+    };
+    let problem = match newest.await {
+        Ok(newest) if newest <= copied => return Ok(()),
+        Ok(_) => "it has changes that this cluster lacks".to_owned(),
+        Err(status) => format!("cannot confirm that it still refuses writes ({})", status.message),
+    };
+    Err(format!(
+        "{problem}: leave its alarms raised, and before you stop it, look for lost writes there \
+         with `urdctl history --prefix '' --from-revision {}`",
         copied.next()
-    );
-    tracing::error!("{text}");
-    Some(named_check("writes during the switch", Err(text)))
+    ))
 }
 
 fn random_number() -> Result<u64, Status> {

@@ -200,8 +200,10 @@ fn describe_finish(response: &urdpb::FinishResponse, is_dry_run: bool) -> String
             0 => String::new(),
             revision => format!(" at revision {revision}"),
         };
+        let is_confirmed = response.checks.iter().all(|check| check.passed);
+        let etcd = if is_confirmed { ", and etcd none" } else { "" };
         text += &format!(
-            "Finished{at_revision}. Nobody could write for {} ms. This cluster takes writes now, and etcd none\n",
+            "Finished{at_revision}. Nobody could write for {} ms. This cluster takes writes now{etcd}\n",
             response.pause_ms
         );
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use prost::Message;
 use tokio::time::sleep;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{self as pb, AlarmType};
@@ -138,4 +139,33 @@ async fn nospace_does_not_let_etcd_write_again() {
         change_alarm(&mut old, AlarmAction::Deactivate, alarm, id).await;
     }
     wait_for_status(&urd, &["WARNING: etcd takes writes again"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
+async fn a_switch_reports_a_write_after_a_manual_disarm() {
+    if only_urd("etcd takes over from nobody") {
+        return;
+    }
+    let etcd = Server::start_fresh(Program::Etcd);
+    let mut old = Client::connect(&etcd.endpoint()).await;
+    old.put(put_request("a", b"1")).await.expect("put");
+    let link = Forwarder::to(etcd.endpoint()).await;
+    let urd = follower_of(&link.endpoint).start();
+    wait_until_ready(&urd).await;
+    let finished = pb::AlarmRequest { member_id: 0x7377 << 48, ..Default::default() };
+    let interference = link.before(finished.encode_to_vec(), async {
+        let raised = old.alarm(pb::AlarmRequest::default()).await.expect("list the alarms").alarms;
+        // Disarming `NOSPACE` is enough for etcd 3.4, which then ignores the next `CORRUPT` too.
+        for alarm in [AlarmType::Nospace, AlarmType::Corrupt] {
+            if is_stopped(&mut old).await {
+                change_alarm(&mut old, AlarmAction::Deactivate, alarm, raised[0].member_id).await;
+            }
+        }
+        old.put(put_request("late", b"1")).await.expect("put");
+    });
+    let ((), outcome) = tokio::join!(interference, migrate(&urd, &["finish"]));
+    let printed = outcome.expect_err("a write is lost");
+    assert!(printed.contains("--from-revision 3"), "{printed}");
+    until("Urd has stopped etcd again", async || is_stopped(&mut old).await).await;
 }
