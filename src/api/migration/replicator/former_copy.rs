@@ -20,30 +20,23 @@ const KEPT_FILES: usize = 2;
 const RECORDS_PER_STEP: usize = 10_000;
 
 impl<M: MigratingMember> Replicator<M> {
+    /// Fails unless the disk also has room for the new copy.
     pub(super) async fn save_former_copy(&self) -> Result<(), Interruption> {
         let source_bytes = u64::try_from(self.source_status().await?.db_size).unwrap_or(0);
         let view = self.member.view();
-        let path = path_of(&self.directory, view.revision().0);
-        // An earlier attempt has saved it, or an operator has created the file to skip this.
-        if path.exists() {
-            return Ok(());
-        }
+        let path = self.directory.join(format!("{PREFIX}{}.db", view.revision()));
         let not_saved = |error| Interruption::File { path: path.clone(), error };
         let mut plan = ExportPlan::new(view);
         while !self.fail_if_damaged(plan.step(RECORDS_PER_STEP))? {}
         let mut export = plan.finish();
         let own_bytes = export.remaining_after_next();
         // The new snapshot is on disk twice, as the download and as the installed data.
-        let needed_bytes = own_bytes.saturating_add(2 * source_bytes.max(own_bytes));
-        let saved = list_saved(&self.directory).map_err(not_saved)?;
-        let expendable =
-            choose_expendable(&saved, needed_bytes.saturating_sub(free_bytes(&self.directory)))
-                .map_err(|missing_bytes| Interruption::NoRoomToSave {
-                    path: path.clone(),
-                    missing_bytes,
-                })?;
-        for file in expendable {
-            remove_if_present(&path_of(&self.directory, file.revision)).map_err(not_saved)?;
+        let new_bytes = 2 * source_bytes.max(own_bytes);
+        // An earlier attempt has saved it, or an operator has created the file to skip this.
+        let is_saved = path.exists();
+        self.make_room(&path, if is_saved { 0 } else { own_bytes }, new_bytes)?;
+        if is_saved {
+            return Ok(());
         }
         let partial = Temporary::in_directory(&self.directory);
         let mut file = create_private(&partial.0).map_err(not_saved)?;
@@ -63,26 +56,41 @@ impl<M: MigratingMember> Replicator<M> {
         );
         Ok(())
     }
-}
 
-fn path_of(directory: &Path, revision: i64) -> PathBuf {
-    directory.join(format!("{PREFIX}{revision}.db"))
+    /// Deletes older files, so that `save_bytes` fit at `path`, and `new_bytes` remain free.
+    fn make_room(&self, path: &Path, save_bytes: u64, new_bytes: u64) -> Result<(), Interruption> {
+        let file_error = |error| Interruption::File { path: path.to_owned(), error };
+        let mut older = list_saved(&self.directory).map_err(file_error)?;
+        older.retain(|it| it.path != path);
+        let missing_bytes =
+            save_bytes.saturating_add(new_bytes).saturating_sub(free_bytes(&self.directory));
+        let expendable = choose_expendable(&older, missing_bytes).map_err(|missing_bytes| {
+            let mebibytes = missing_bytes.div_ceil(1 << 20);
+            if missing_bytes > save_bytes {
+                return Interruption::NoRoomToCopy { mebibytes };
+            }
+            let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+            Interruption::NoRoomToSave { path, mebibytes }
+        })?;
+        expendable.iter().try_for_each(|it| remove_if_present(&it.path)).map_err(file_error)
+    }
 }
 
 struct SavedCopy {
+    path: PathBuf,
     revision: i64,
     bytes: u64,
 }
 
-/// The oldest comes first.
+/// Empty files come first, and then the oldest.
 fn list_saved(directory: &Path) -> io::Result<Vec<SavedCopy>> {
     let parse = |entry: fs::DirEntry| {
         let name = entry.file_name();
         let revision = name.to_str()?.strip_prefix(PREFIX)?.strip_suffix(".db")?.parse().ok()?;
-        Some(SavedCopy { revision, bytes: entry.metadata().ok()?.len() })
+        Some(SavedCopy { path: entry.path(), revision, bytes: entry.metadata().ok()?.len() })
     };
     let mut saved: Vec<_> = fs::read_dir(directory)?.flatten().filter_map(parse).collect();
-    saved.sort_by_key(|it| it.revision);
+    saved.sort_by_key(|it| (it.bytes > 0, it.revision));
     Ok(saved)
 }
 
@@ -106,13 +114,14 @@ mod tests {
         for name in ["former-copy-9.db", "former-copy-10.db", "former-copy-8.db.mine"] {
             fs::write(directory.path().join(name), [0; 100]).unwrap();
         }
+        fs::write(directory.path().join("former-copy-11.db"), "").unwrap();
         let saved = list_saved(directory.path()).unwrap();
         let deleted = |missing_bytes| {
             choose_expendable(&saved, missing_bytes)
                 .map(|files| Vec::from_iter(files.iter().map(|it| it.revision)))
         };
-        assert_eq!(deleted(0), Ok(vec![9]));
-        assert_eq!(deleted(101), Ok(vec![9, 10]));
+        assert_eq!(deleted(0), Ok(vec![11, 9]));
+        assert_eq!(deleted(101), Ok(vec![11, 9, 10]));
         assert_eq!(deleted(230), Err(30));
     }
 }

@@ -129,11 +129,15 @@ enum Interruption {
     #[error("file {path} for the snapshot of etcd: {error}")]
     File { path: PathBuf, error: std::io::Error },
     #[error(
-        "saving this cluster's data and copying the source again needs {} MiB more on the leader's \
-         disk: free that much, or run `urdctl snapshot save` elsewhere and then `touch {path}`",
-        missing_bytes.div_ceil(1 << 20)
+        "saving this cluster's data and copying the source again needs {mebibytes} MiB more on the \
+         leader's disk: free that much, or run `urdctl snapshot save` elsewhere and then \
+         `touch {path:?}` on the leader"
     )]
-    NoRoomToSave { path: PathBuf, missing_bytes: u64 },
+    NoRoomToSave { path: PathBuf, mebibytes: u64 },
+    #[error(
+        "copying the source again needs {mebibytes} MiB more on the leader's disk: free that much"
+    )]
+    NoRoomToCopy { mebibytes: u64 },
 }
 
 /// Copies from etcd until the migration has ended, then lets each migrated lease expire once it has
@@ -252,8 +256,8 @@ impl<M: MigratingMember> Replicator<M> {
         if !matches!(interruption, Interruption::Compacted) {
             return Err(interruption);
         }
-        tracing::warn!(%interruption, "copying etcd's data again from the start");
         self.save_former_copy().await?;
+        tracing::warn!(%interruption, "copying etcd's data again from the start");
         // Download before clearing, because our data are the only copy if etcd fails.
         let download = self.download_snapshot().await?;
         self.clear_copied_data().await?;

@@ -112,8 +112,10 @@ async fn confirm_last_revision(
     };
     let problem = match newest.await {
         Ok(newest) if newest <= copied => return Ok(()),
-        Ok(_) => "it has changes that this cluster lacks".to_owned(),
-        Err(status) => format!("cannot confirm that it still refuses writes ({})", status.message),
+        Ok(_) => "etcd has changes that this cluster lacks".to_owned(),
+        Err(status) => {
+            format!("cannot confirm that etcd still refuses writes ({})", status.message)
+        }
     };
     Err(format!(
         "{problem}: leave its alarms raised, and before you stop it, look for lost writes there \

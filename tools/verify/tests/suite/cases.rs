@@ -195,6 +195,7 @@ cases! {
         history_of_a_standby,
         standby_of_a_replaced_etcd,
         standby_of_a_restored_etcd,
+        standby_without_room_for_a_new_copy,
         locks_after_a_switch_from_urd,
         switch_during_an_upgrade,
         restore_beside_its_former_cluster,
