@@ -17,6 +17,7 @@ use super::{Interruption, MigratingMember, Replicator};
 
 const PREFIX: &str = "former-copy-";
 const KEPT_FILES: usize = 2;
+const LOG_GROWTH_BYTES: u64 = 256 << 20;
 const RECORDS_PER_STEP: usize = 10_000;
 
 impl<M: MigratingMember> Replicator<M> {
@@ -30,8 +31,7 @@ impl<M: MigratingMember> Replicator<M> {
         while !self.fail_if_damaged(plan.step(RECORDS_PER_STEP))? {}
         let mut export = plan.finish();
         let own_bytes = export.remaining_after_next();
-        // The new snapshot is on disk twice, as the download and as the installed data.
-        let new_bytes = 2 * source_bytes.max(own_bytes);
+        let new_bytes = room_for_new_copy(own_bytes, source_bytes);
         // An earlier attempt has saved it, or an operator has created the file to skip this.
         let is_saved = path.exists();
         self.make_room(&path, if is_saved { 0 } else { own_bytes }, new_bytes)?;
@@ -60,20 +60,35 @@ impl<M: MigratingMember> Replicator<M> {
     /// Deletes older files, so that `save_bytes` fit at `path`, and `new_bytes` remain free.
     fn make_room(&self, path: &Path, save_bytes: u64, new_bytes: u64) -> Result<(), Interruption> {
         let file_error = |error| Interruption::File { path: path.to_owned(), error };
-        let mut older = list_saved(&self.directory).map_err(file_error)?;
-        older.retain(|it| it.path != path);
-        let missing_bytes =
-            save_bytes.saturating_add(new_bytes).saturating_sub(free_bytes(&self.directory));
+        // A file is deleted only in exchange for a newer one.
+        let older = if save_bytes == 0 {
+            Vec::new()
+        } else {
+            list_saved(&self.directory).map_err(file_error)?
+        };
+        let free_bytes = free_bytes(&self.directory);
+        let missing_bytes = save_bytes.saturating_add(new_bytes).saturating_sub(free_bytes);
         let expendable = choose_expendable(&older, missing_bytes).map_err(|missing_bytes| {
             let mebibytes = missing_bytes.div_ceil(1 << 20);
-            if missing_bytes > save_bytes {
+            if new_bytes > free_bytes {
                 return Interruption::NoRoomToCopy { mebibytes };
             }
             let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
             Interruption::NoRoomToSave { path, mebibytes }
         })?;
-        expendable.iter().try_for_each(|it| remove_if_present(&it.path)).map_err(file_error)
+        for file in expendable {
+            tracing::info!(file = %file.path.display(), "deleting an older saved copy");
+            remove_if_present(&file.path).map_err(file_error)?;
+        }
+        Ok(())
     }
+}
+
+/// An estimate. The new data is on disk as the download, up to twice in the engine's files while
+/// those are merged, and partly in the log. Clearing the old copy frees its size.
+fn room_for_new_copy(own_bytes: u64, source_bytes: u64) -> u64 {
+    let bytes = source_bytes.max(own_bytes);
+    bytes.saturating_mul(3).saturating_add(bytes.min(LOG_GROWTH_BYTES)) - own_bytes
 }
 
 struct SavedCopy {

@@ -15,7 +15,7 @@ end_members TERM 1
 
 for n in {1..60}; do head -c 750000 /dev/urandom | base64 | at 0 put "large$n"; done
 at 0 put key new && at 0 compaction 50 || wrong "no compaction"
-mount -o "remount,size=$(($(du -sm "$T/m1" | cut -f 1) + 100))M" "$T/m1"
+mount -o "remount,size=$(($(du -sm "$T/m1" | cut -f 1) + 180))M" "$T/m1"
 # Skipping the save must not skip the check.
 touch "$T/m1/member/snap/urd/former-copy-2.db"
 start_standby
