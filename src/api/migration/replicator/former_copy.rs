@@ -69,12 +69,16 @@ impl<M: MigratingMember> Replicator<M> {
         let free_bytes = free_bytes(&self.directory);
         let missing_bytes = save_bytes.saturating_add(new_bytes).saturating_sub(free_bytes);
         let expendable = choose_expendable(&older, missing_bytes).map_err(|missing_bytes| {
-            let mebibytes = missing_bytes.div_ceil(1 << 20);
+            let mib = |bytes: u64| bytes.div_ceil(1 << 20);
             if new_bytes > free_bytes {
-                return Interruption::NoRoomToCopy { mebibytes };
+                return Interruption::NoRoomToCopy { needed_mib: mib(save_bytes) + mib(new_bytes) };
             }
             let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-            Interruption::NoRoomToSave { path, mebibytes }
+            Interruption::NoRoomToSave {
+                path,
+                needed_mib: mib(new_bytes),
+                missing_mib: mib(missing_bytes),
+            }
         })?;
         for file in expendable {
             tracing::info!(file = %file.path.display(), "deleting an older saved copy");

@@ -129,15 +129,16 @@ enum Interruption {
     #[error("file {path} for the snapshot of etcd: {error}")]
     File { path: PathBuf, error: std::io::Error },
     #[error(
-        "saving this cluster's data and copying the source again needs {mebibytes} MiB more on the \
-         leader's disk: free that much, or run `urdctl snapshot save` elsewhere and then \
-         `touch {path:?}` on the leader"
+        "copying the source again needs {needed_mib} MiB free on every member, and the leader \
+         needs {missing_mib} MiB more than it has to save the old data first: free that much, or \
+         run `urdctl snapshot save` elsewhere and then `touch {path:?}` on the leader"
     )]
-    NoRoomToSave { path: PathBuf, mebibytes: u64 },
+    NoRoomToSave { path: PathBuf, needed_mib: u64, missing_mib: u64 },
     #[error(
-        "copying the source again needs {mebibytes} MiB more on the leader's disk: free that much"
+        "copying the source again needs {needed_mib} MiB free on every member: free that much, \
+         on the leader last"
     )]
-    NoRoomToCopy { mebibytes: u64 },
+    NoRoomToCopy { needed_mib: u64 },
 }
 
 /// Copies from etcd until the migration has ended, then lets each migrated lease expire once it has

@@ -19,7 +19,7 @@ mount -o "remount,size=$(($(du -sm "$T/m1" | cut -f 1) + 180))M" "$T/m1"
 # Skipping the save must not skip the check.
 touch "$T/m1/member/snap/urd/former-copy-2.db"
 start_standby
-eventually prints 'free that much$' 1 migrate status || wrong "$(at 1 migrate status)"
+eventually prints 'on every member: free that much' 1 migrate status || wrong "$(at 1 migrate status)"
 prints old 1 get key --consistency=s || wrong "the copy is gone"
 mount -o remount,size=1G "$T/m1"
 eventually prints new 1 get key || wrong "no new copy: $(at 1 migrate status)"
