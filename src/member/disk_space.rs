@@ -93,7 +93,8 @@ impl DiskSpace {
         *select_flag(self) = full_error.is_some();
         match full_error {
             Some(error) if !was_full => tracing::error!(
-                "the disk is full: {error}; free some space, or delete keys and compact"
+                "the disk is full: {error}; free some space, or delete keys and compact (not on a \
+                 standby, which would delete them at its source)"
             ),
             None if was_full && !self.is_full() => tracing::info!("the disk has space again"),
             _ => {}
