@@ -163,8 +163,12 @@ impl LeaseService {
         if renewal_count > 0 {
             world.measure(Measurement::LeasesRenewed(renewal_count));
         }
+        let responses = self.lessor.take_responses();
+        if responses.is_empty() {
+            return;
+        }
         let mut by_shard: BTreeMap<usize, Vec<(RequestKey, LeaseResponse)>> = BTreeMap::new();
-        for (requester, response) in self.lessor.take_responses() {
+        for (requester, response) in responses {
             match requester {
                 LeaseRequester::Shard { shard, key } => {
                     by_shard.entry(shard).or_default().push((key, response))

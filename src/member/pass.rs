@@ -182,9 +182,11 @@ impl<W: World> Member<W> {
         self.demote_lessor_if_deposed();
         self.leases.update_lessor(self.world.now(), &self.driver, &results.lease_changes)?;
         // Proposals that were lost in a leader change are retried in the next pass.
-        next_pass.is_now |= !results.not_applied.is_empty();
-        let dropped = self.proposals.requeue(take(&mut results.not_applied));
-        self.fail_batches(dropped, Unavailable::LeaderFailed);
+        if !results.not_applied.is_empty() {
+            next_pass.is_now = true;
+            let dropped = self.proposals.requeue(take(&mut results.not_applied));
+            self.fail_batches(dropped, Unavailable::LeaderFailed);
+        }
         self.respond_to_waiters(results, published_at, apply_time);
         self.leases.respond(&self.world);
         let commit_notices = self.commit_notices.take_due(self.world.now());

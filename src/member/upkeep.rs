@@ -104,7 +104,7 @@ impl<D: Disk> MemberUpkeep<D> {
         let are_urgent = engine.has_jobs()
             && (is_stopping
                 || self.space.is_full()
-                || !driver.published().alarms(AlarmType::Nospace).is_empty()
+                || driver.published().has_alarm(AlarmType::Nospace)
                 || engine.is_defragmenting()
                 || self.checkpoints.is_behind(driver.log_since_checkpoint(), &driver.statistics()));
         if std::mem::replace(&mut self.are_jobs_urgent, are_urgent) != are_urgent {

@@ -35,7 +35,11 @@ impl RaisedAlarms {
         raised.filter(|alarm| kind == AlarmType::None || kind == alarm.alarm()).collect()
     }
 
-    fn has(&self, kind: AlarmType) -> bool {
+    pub(super) fn all(&self) -> &[AlarmMember] {
+        &self.0
+    }
+
+    pub(super) fn has(&self, kind: AlarmType) -> bool {
         self.0.iter().any(|alarm| alarm.alarm() == kind)
     }
 

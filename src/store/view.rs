@@ -54,6 +54,14 @@ impl View {
         self.0.state.alarms.of_kind(wanted)
     }
 
+    pub fn all_alarms(&self) -> &[AlarmMember] {
+        self.0.state.alarms.all()
+    }
+
+    pub fn has_alarm(&self, kind: AlarmType) -> bool {
+        self.0.state.alarms.has(kind)
+    }
+
     pub(super) fn v2(&self) -> &V2Meta {
         &self.0.state.v2
     }

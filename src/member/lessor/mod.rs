@@ -269,7 +269,7 @@ impl<A> Lessor<A> {
     }
 
     pub(crate) fn obey_alarms(&mut self, view: &View) {
-        self.is_revoking_paused = !view.alarms(AlarmType::Corrupt).is_empty();
+        self.is_revoking_paused = view.has_alarm(AlarmType::Corrupt);
     }
 
     fn end_hold(&mut self, id: LeaseId, now: Instant) {

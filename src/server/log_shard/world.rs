@@ -27,7 +27,7 @@ use urd_member::{
     ShardResponse, Ticket, World,
 };
 use urd_peer::PeerTransport;
-use urd_proto::etcdserverpb::{AlarmMember, AlarmType};
+use urd_proto::etcdserverpb::AlarmMember;
 use urd_rpc::slow::SlowCallDetails;
 use urd_runtime as runtime;
 use urd_shard::MemberShared;
@@ -205,8 +205,10 @@ impl World for ServerWorld {
             }
             log_leader(&published, shared.identity.member);
         }
-        let previous_alarms = self.known_alarms.replace(view.alarms(AlarmType::None));
-        log_alarm_changes(&previous_alarms, &self.known_alarms.borrow());
+        let alarms = view.all_alarms();
+        if *self.known_alarms.borrow() != alarms {
+            log_alarm_changes(&self.known_alarms.replace(alarms.to_vec()), alarms);
+        }
         if current.recorded != previous.recorded {
             self.roster.adopt_ids(view.members().recorded());
         }
