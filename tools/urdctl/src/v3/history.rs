@@ -23,8 +23,8 @@ use crate::output::print;
 /// Interval of a watch's progress requests. They are repeated because a server ignores them until
 /// it has sent all events.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
-/// Before 3.4.31 and 3.5.13, etcd may answer a progress request ahead of old events. It looks for
-/// those every 100 ms, so ask only after a much longer silence.
+/// Before 3.4.31 and 3.5.13, etcd may answer an early progress request ahead of old events, or
+/// never. It looks for those events every 100 ms, so ask only after a much longer silence.
 const OLD_ETCD_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// List the changes of a key, or of all keys with a prefix, oldest first
