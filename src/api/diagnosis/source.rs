@@ -71,6 +71,12 @@ fn describe(fault: SourceFault) -> Finding {
             .because(["it was found without changes that this cluster had copied from it"])
             .advise("Delete nothing, because each side may have changes that the other lacks")
             .advise("Stop the clients, choose the data to keep, and follow the runbook"),
+        SourceFault::NoRoomToCopy => Check::Source
+            .finds("Writes time out, because this cluster lacks the disk space to copy its source again")
+            .down()
+            .because(["the source has compacted changes that were not copied yet"])
+            .advise("Run `urdctl migrate status` against the leader to see how much is needed")
+            .advise("Enlarge the disk of every member, the leader's last. Do not delete keys here, because that deletes them at the source"),
         SourceFault::Writable => Check::Source
             .finds("The former source accepts writes that this cluster does not receive")
             .because(["the alarms that `migrate finish` raised there have been disarmed"])

@@ -27,13 +27,20 @@ pub struct Migration {
     source_cluster_id: AtomicU64,
     has_copied_data: AtomicBool,
     has_users: AtomicBool,
-    /// This member's last error in copying from etcd, and its time.
-    failure: watch::Sender<Option<(Instant, String)>>,
+    /// This member's last error in copying from etcd.
+    failure: watch::Sender<Option<Failure>>,
     source_fault: watch::Sender<Option<SourceFault>>,
     /// Bytes of the requests that were forwarded to etcd and wait for its response.
     forwarded_bytes: AtomicUsize,
     progress: watch::Sender<MigrationProgress>,
     is_aborted: watch::Sender<bool>,
+}
+
+#[derive(Clone)]
+struct Failure {
+    time: Instant,
+    text: String,
+    fault: Option<SourceFault>,
 }
 
 /// What a member has found wrong with the cluster that this one follows, or has followed.
@@ -47,6 +54,8 @@ pub enum SourceFault {
     /// It accepts writes, although this cluster has taken over.
     Writable = 4,
     Diverged = 5,
+    /// It has to be copied again, which does not fit on the leader's disk.
+    NoRoomToCopy = 6,
 }
 
 /// A guard that counts a request against the limit on bytes forwarded to etcd, until the guard is
@@ -135,15 +144,22 @@ impl Migration {
     }
 
     /// Records a failed copy attempt for `urdctl migrate status`.
-    pub fn record_failure(&self, text: String) {
-        self.failure.send_replace(Some((Instant::now(), text)));
+    pub fn record_failure(&self, text: String, fault: Option<SourceFault>) {
+        self.failure.send_replace(Some(Failure { time: Instant::now(), text, fault }));
+    }
+
+    pub fn clear_failure(&self) {
+        self.failure.send_replace(None);
     }
 
     /// The last error in copying from etcd, unless it is older than `FAILURE_AGE_MAX`. Only the
     /// leader has one.
     pub fn recent_failure(&self) -> Option<String> {
-        let (time, text) = self.failure.borrow().clone()?;
-        (time.elapsed() < FAILURE_AGE_MAX).then_some(text)
+        Some(self.unexpired_failure()?.text)
+    }
+
+    fn unexpired_failure(&self) -> Option<Failure> {
+        self.failure.borrow().clone().filter(|it| it.time.elapsed() < FAILURE_AGE_MAX)
     }
 
     pub fn source_fault(&self) -> Option<SourceFault> {
@@ -151,6 +167,7 @@ impl Migration {
             .has_diverged
             .then_some(SourceFault::Diverged)
             .or(*self.source_fault.borrow())
+            .or_else(|| self.unexpired_failure()?.fault)
     }
 
     pub(crate) fn replace_source_fault(&self, fault: Option<SourceFault>) -> Option<SourceFault> {

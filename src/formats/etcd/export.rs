@@ -20,7 +20,7 @@ use serde_json::json;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::AlarmType;
 use urd_store::lease::Lease;
-use urd_store::{ChangeBlock, ChangePlace, Checked, Damage, ExportedTable, KeptChanges, View};
+use urd_store::{ChangeBlock, ChangePlace, Checked, ExportedTable, KeptChanges, View};
 
 use super::bolt::write::{ENTRIES_MAX, Layout, Leaf, LeafPage, NewBucket, PAGE_BYTES};
 use super::buckets::{self, ChangeKey};
@@ -194,19 +194,25 @@ impl ExportPlan {
 
     /// Computes the snapshot's layout in one go, and then calls `write` with each chunk of its
     /// stream.
-    pub(super) fn write_chunks(
+    pub fn try_for_each_chunk<E>(
         mut self,
-        mut write: impl FnMut(&[u8]) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let to_io_error = |damage: Box<Damage>| io::Error::other(damage.with_remedy());
-        while !self.step(RECORDS_PER_STEP).map_err(to_io_error)? {}
+        mut write: impl FnMut(&[u8]) -> Result<(), E>,
+    ) -> Checked<Result<(), E>> {
+        while !self.step(RECORDS_PER_STEP)? {}
         let mut export = self.finish();
         while let Some(chunk_bytes) = export.next_bytes() {
             let mut chunk = BytesMut::with_capacity(chunk_bytes);
-            export.write_next(&mut chunk).map_err(to_io_error)?;
-            write(&chunk)?;
+            export.write_next(&mut chunk)?;
+            if let Err(error) = write(&chunk) {
+                return Ok(Err(error));
+            }
         }
-        Ok(())
+        Ok(Ok(()))
+    }
+
+    /// Like [`Self::try_for_each_chunk`], for callers that cannot repair damage.
+    pub(super) fn write_chunks(self, write: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        self.try_for_each_chunk(write).map_err(|damage| io::Error::other(damage.with_remedy()))?
     }
 }
 

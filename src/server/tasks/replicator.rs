@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
+use urd_api::migration::SourceFault;
 use urd_api::migration::replicator::{self, MigratingMember};
 use urd_api::node::{LogAccess, Tasks};
 use urd_base::limits::REQUEST_BYTES_MAX;
@@ -71,9 +72,13 @@ impl MigratingMember for MemberAccess {
         receiver
     }
 
-    fn record_failure(&self, text: String) {
+    fn record_failure(&self, text: String, fault: Option<SourceFault>) {
         self.shared.metrics.migration.failures.fetch_add(1, Relaxed);
-        self.shared.migration.record_failure(text);
+        self.shared.migration.record_failure(text, fault);
+    }
+
+    fn clear_failure(&self) {
+        self.shared.migration.clear_failure();
     }
 
     fn record_caught_up(&self, time: SystemTime) {

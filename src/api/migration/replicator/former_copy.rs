@@ -7,9 +7,9 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use bytes::BytesMut;
 use urd_base::files::{create_private, remove_if_present, sync_path};
-use urd_formats::etcd::export::ExportPlan;
+use urd_formats::etcd::export::{ExportPlan, database_bytes};
+use urd_store::View;
 use urd_wal::disk::free_bytes;
 
 use super::copy::Temporary;
@@ -18,7 +18,6 @@ use super::{Interruption, MigratingMember, Replicator};
 const PREFIX: &str = "former-copy-";
 const KEPT_FILES: usize = 2;
 const LOG_GROWTH_BYTES: u64 = 256 << 20;
-const RECORDS_PER_STEP: usize = 10_000;
 
 impl<M: MigratingMember> Replicator<M> {
     /// Fails unless the disk also has room for the new copy.
@@ -27,25 +26,23 @@ impl<M: MigratingMember> Replicator<M> {
         let view = self.member.view();
         let path = self.directory.join(format!("{PREFIX}{}.db", view.revision()));
         let not_saved = |error| Interruption::File { path: path.clone(), error };
-        let mut plan = ExportPlan::new(view);
-        while !self.fail_if_damaged(plan.step(RECORDS_PER_STEP))? {}
-        let mut export = plan.finish();
-        let own_bytes = export.remaining_after_next();
+        let own_bytes = self.measure_copy(&view)?;
         let new_bytes = room_for_new_copy(own_bytes, source_bytes);
         // An earlier attempt has saved it, or an operator has created the file to skip this.
         let is_saved = path.exists();
         self.make_room(&path, if is_saved { 0 } else { own_bytes }, new_bytes)?;
+        self.member.clear_failure();
         if is_saved {
             return Ok(());
         }
         let partial = Temporary::in_directory(&self.directory);
         let mut file = create_private(&partial.0).map_err(not_saved)?;
-        let mut chunk = BytesMut::new();
-        while export.next_bytes().is_some() {
-            chunk.clear();
-            self.fail_if_damaged(export.write_next(&mut chunk))?;
-            file.write_all(&chunk).map_err(not_saved)?;
-        }
+        self.fail_if_damaged(ExportPlan::new(view).try_for_each_chunk(|chunk| {
+            if !self.member.leads() {
+                return Err(Interruption::NotLeading);
+            }
+            file.write_all(chunk).map_err(not_saved)
+        }))??;
         file.sync_all().map_err(not_saved)?;
         fs::rename(&partial.0, &path).map_err(not_saved)?;
         sync_path(&self.directory).map_err(not_saved)?;
@@ -55,6 +52,18 @@ impl<M: MigratingMember> Replicator<M> {
              has the changes that the source has lost, and otherwise you can delete it"
         );
         Ok(())
+    }
+
+    /// Reads the whole store, but only once while the retries wait for room.
+    fn measure_copy(&self, view: &View) -> Result<u64, Interruption> {
+        if let Some((revision, bytes)) = self.measured_copy.get()
+            && revision == view.revision()
+        {
+            return Ok(bytes);
+        }
+        let bytes = self.fail_if_damaged(database_bytes(view.clone()))?;
+        self.measured_copy.set(Some((view.revision(), bytes)));
+        Ok(bytes)
     }
 
     /// Deletes older files, so that `save_bytes` fit at `path`, and `new_bytes` remain free.

@@ -71,7 +71,7 @@ impl<M: MigratingMember> Replicator<M> {
                 let Err(reason) = self.release_expired(ids, &mut earliest_expiries).await else {
                     continue;
                 };
-                self.member.record_failure(reason.to_string());
+                self.member.record_failure(reason.to_string(), None);
                 if warning_throttle.admit() {
                     tracing::warn!(
                         %reason,

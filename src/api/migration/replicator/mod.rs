@@ -45,7 +45,7 @@ use urd_rpc::method::Method;
 use urd_store::migration::{Begin, Change, Phase, Step};
 use urd_store::{Checked, Damage, View};
 
-use super::is_empty;
+use super::{SourceFault, is_empty};
 
 /// In a request to etcd: its newest revision.
 const NEWEST: Revision = Revision(0);
@@ -74,7 +74,11 @@ pub trait MigratingMember: Send + Sync + 'static {
     fn propose(&self, step: Step) -> oneshot::Receiver<Result<(), String>>;
 
     /// Counts an error of etcd or of a proposal, and keeps its text for `urdctl migrate status`.
-    fn record_failure(&self, text: String);
+    /// `fault` is for `urdctl doctor`.
+    fn record_failure(&self, text: String, fault: Option<SourceFault>);
+
+    /// Reports that the last error is resolved.
+    fn clear_failure(&self);
 
     /// Reports that this cluster has all changes that etcd had at `time`.
     fn record_caught_up(&self, time: SystemTime);
@@ -141,6 +145,13 @@ enum Interruption {
     NoRoomToCopy { needed_mib: u64 },
 }
 
+impl Interruption {
+    fn fault(&self) -> Option<SourceFault> {
+        matches!(self, Self::NoRoomToSave { .. } | Self::NoRoomToCopy { .. })
+            .then_some(SourceFault::NoRoomToCopy)
+    }
+}
+
 /// Copies from etcd until the migration has ended, then lets each migrated lease expire once it has
 /// expired at etcd. Returns early if the member stops. etcd's snapshot is downloaded to a temporary
 /// file in `directory`.
@@ -153,6 +164,7 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
         wants_fragments: Cell::new(false),
         next_lease_to_check: Cell::new(LeaseId(i64::MIN)),
         uncopied_position: Cell::new(None),
+        measured_copy: Cell::new(None),
         next_hash_comparison: Cell::new(tokio::time::Instant::now()),
     };
     replicator.remove_leftover();
@@ -179,7 +191,7 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
                     failures = 0;
                 }
                 failures += 1;
-                replicator.member.record_failure(interruption.to_string());
+                replicator.member.record_failure(interruption.to_string(), interruption.fault());
                 match failures {
                     1 => tracing::warn!(%interruption, "cannot follow etcd; retrying"),
                     _ => tracing::debug!(%interruption, failures, "cannot follow etcd"),
@@ -212,6 +224,8 @@ struct Replicator<M> {
     next_lease_to_check: Cell<LeaseId>,
     /// A position that the source has reported, and that the copy had not reached then.
     uncopied_position: Cell<Option<Position>>,
+    /// A revision of the copy, and the size of its snapshot.
+    measured_copy: Cell<Option<(Revision, u64)>>,
     next_hash_comparison: Cell<tokio::time::Instant>,
 }
 
@@ -432,7 +446,8 @@ mod tests {
         }
 
         fn report_damage(&self, _: &Damage) {}
-        fn record_failure(&self, _: String) {}
+        fn record_failure(&self, _: String, _: Option<SourceFault>) {}
+        fn clear_failure(&self) {}
         fn record_caught_up(&self, _: SystemTime) {}
         fn record_held(&self, _: usize) {}
         fn record_watchers(&self, _: i64) {}

@@ -76,7 +76,10 @@ pub(super) async fn finish<N: LogAccess>(
 async fn copied_revision<N: LogAccess>(node: &Rc<N>) -> Result<Revision, Status> {
     linearizable(node).await?;
     if let Some(reason) = why_incomplete(&**node) {
-        return Err(precondition_error(&format!("{reason}; without the source, restore a backup")));
+        return Err(precondition_error(&format!(
+            "{reason}; without the source, restore a backup, or the newest \
+             member/snap/urd/former-copy-*.db if a member has one"
+        )));
     }
     let view = &node.published().view;
     let no_migration =

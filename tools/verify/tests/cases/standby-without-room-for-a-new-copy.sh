@@ -20,7 +20,9 @@ mount -o "remount,size=$(($(du -sm "$T/m1" | cut -f 1) + 180))M" "$T/m1"
 touch "$T/m1/member/snap/urd/former-copy-2.db"
 start_standby
 eventually prints 'on every member: free that much' 1 migrate status || wrong "$(at 1 migrate status)"
+eventually prints 'lacks the disk space to copy' 1 doctor || wrong "$(at 1 doctor)"
 prints old 1 get key --consistency=s || wrong "the copy is gone"
 mount -o remount,size=1G "$T/m1"
 eventually prints new 1 get key || wrong "no new copy: $(at 1 migrate status)"
+! prints 'free that much' 1 migrate status || wrong "a resolved error is still shown"
 right
