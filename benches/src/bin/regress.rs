@@ -206,8 +206,9 @@ impl Bench {
         Ok(server)
     }
 
-    /// The sides run one after the other. Rounds with the same number have the same requests and the
-    /// same data, so they form pairs.
+    /// Rounds with the same number have the same requests and the same data, so they form pairs. The
+    /// sides take turns, because the work of several members depends on the timing of their
+    /// messages, and so on the machine's speed at that moment.
     fn counted_rounds(
         &self,
         workload: &Workload,
@@ -216,17 +217,23 @@ impl Bench {
     ) -> io::Result<()> {
         // One transaction creates the keys. Concurrent ones would shift the merges between rounds.
         let workload = &Workload { keys: 100, ..*workload };
+        let mut servers = Vec::new();
         for (program, side) in self.programs.iter().zip(sides) {
-            let mut server = Callgrind::start(program, &self.data_root, members(workload))?;
+            let server = Callgrind::start(program, &self.data_root, members(workload))?;
             self.generator.fill(&server.cluster, workload)?;
             self.generator.load(&server.cluster, workload, &[])?;
-            server.take_counts()?;
-            for _ in 0..count {
+            servers.push((server, side));
+        }
+        for _ in 0..count {
+            for (server, side) in &mut servers {
+                // Discard what it did during the other side's turn.
+                server.take_counts()?;
                 let report = self.generator.load(&server.cluster, workload, &[])?;
                 side.push(Round::counted(report.requests, server.take_counts()?));
             }
-            eprintln!("{}: {} is counted", workload.name, program.name);
+            servers.reverse();
         }
+        eprintln!("{}: counted", workload.name);
         Ok(())
     }
 
