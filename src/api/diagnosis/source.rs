@@ -74,9 +74,9 @@ fn describe(fault: SourceFault) -> Finding {
         SourceFault::NoRoomToCopy => Check::Source
             .finds("Writes time out, because this cluster lacks the disk space to copy its source again")
             .down()
-            .because(["the source has compacted changes that were not copied yet"])
+            .because(["the source has compacted changes that were not copied yet", "the source still applies the writes that time out here"])
             .advise("Run `urdctl migrate status` against the leader to see how much is needed")
-            .advise("Enlarge the disk of every member, the leader's last. Do not delete keys here, because that deletes them at the source"),
+            .advise("Enlarge the disk of every member. Do not delete keys here, because that deletes them at the source"),
         SourceFault::Writable => Check::Source
             .finds("The former source accepts writes that this cluster does not receive")
             .because(["the alarms that `migrate finish` raised there have been disarmed"])

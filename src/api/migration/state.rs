@@ -30,6 +30,8 @@ pub struct Migration {
     /// This member's last error in copying from etcd.
     failure: watch::Sender<Option<Failure>>,
     source_fault: watch::Sender<Option<SourceFault>>,
+    /// Measured by the replicator's thread, because a shard must not wait for the disk.
+    free_bytes: watch::Sender<Option<u64>>,
     /// Bytes of the requests that were forwarded to etcd and wait for its response.
     forwarded_bytes: AtomicUsize,
     progress: watch::Sender<MigrationProgress>,
@@ -54,7 +56,7 @@ pub enum SourceFault {
     /// It accepts writes, although this cluster has taken over.
     Writable = 4,
     Diverged = 5,
-    /// It has to be copied again, which does not fit on the leader's disk.
+    /// It has to be copied again, which does not fit on this cluster's disks.
     NoRoomToCopy = 6,
 }
 
@@ -160,6 +162,14 @@ impl Migration {
 
     fn unexpired_failure(&self) -> Option<Failure> {
         self.failure.borrow().clone().filter(|it| it.time.elapsed() < FAILURE_AGE_MAX)
+    }
+
+    pub fn record_free_bytes(&self, bytes: u64) {
+        self.free_bytes.send_replace(Some(bytes));
+    }
+
+    pub fn free_bytes(&self) -> Option<u64> {
+        self.free_bytes.borrow().filter(|_| self.is_on())
     }
 
     pub fn source_fault(&self) -> Option<SourceFault> {

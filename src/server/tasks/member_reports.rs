@@ -190,6 +190,7 @@ fn health_report(shared: &MemberShared) -> HealthReport {
         forces_new_cluster: startup.forces_new_cluster,
         awaits_checkpoint: published.awaits_checkpoint && !published.is_disk_full,
         source_fault: shared.migration.source_fault().map(Into::into),
+        free_bytes: shared.migration.free_bytes(),
         archive_needs_name: metrics.archive.needs_name.load(Relaxed),
     }
 }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
+use urd_api::member_report::Reported;
 use urd_api::migration::SourceFault;
 use urd_api::migration::replicator::{self, MigratingMember};
 use urd_api::node::{LogAccess, Tasks};
@@ -75,6 +76,14 @@ impl MigratingMember for MemberAccess {
     fn record_failure(&self, text: String, fault: Option<SourceFault>) {
         self.shared.metrics.migration.failures.fetch_add(1, Relaxed);
         self.shared.migration.record_failure(text, fault);
+    }
+
+    fn record_free_bytes(&self, bytes: u64) {
+        self.shared.migration.record_free_bytes(bytes);
+    }
+
+    fn request_reports(&self) -> oneshot::Receiver<Arc<Vec<Reported>>> {
+        self.shared.console.member_reports.request_link_tests()
     }
 
     fn clear_failure(&self) {

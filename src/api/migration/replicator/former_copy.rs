@@ -14,13 +14,14 @@ use urd_wal::disk::free_bytes;
 
 use super::copy::Temporary;
 use super::{Interruption, MigratingMember, Replicator};
+use crate::member_report::Reported;
 
 const PREFIX: &str = "former-copy-";
 const KEPT_FILES: usize = 2;
 const LOG_GROWTH_BYTES: u64 = 256 << 20;
 
 impl<M: MigratingMember> Replicator<M> {
-    /// Fails unless the disk also has room for the new copy.
+    /// Fails unless a majority, including this member, also has room for the new copy.
     pub(super) async fn save_former_copy(&self) -> Result<(), Interruption> {
         let source_bytes = u64::try_from(self.source_status().await?.db_size).unwrap_or(0);
         let view = self.member.view();
@@ -30,7 +31,12 @@ impl<M: MigratingMember> Replicator<M> {
         let new_bytes = room_for_new_copy(own_bytes, source_bytes);
         // An earlier attempt has saved it, or an operator has created the file to skip this.
         let is_saved = path.exists();
-        self.make_room(&path, if is_saved { 0 } else { own_bytes }, new_bytes)?;
+        let save_bytes = if is_saved { 0 } else { own_bytes };
+        let reports = self.member.request_reports().await.map_err(|_| Interruption::NotLeading)?;
+        if is_majority_short_of(new_bytes, &view, &reports) {
+            return Err(no_room_to_copy(save_bytes, new_bytes));
+        }
+        self.make_room(&path, save_bytes, new_bytes)?;
         self.member.clear_failure();
         if is_saved {
             return Ok(());
@@ -78,16 +84,11 @@ impl<M: MigratingMember> Replicator<M> {
         let free_bytes = free_bytes(&self.directory);
         let missing_bytes = save_bytes.saturating_add(new_bytes).saturating_sub(free_bytes);
         let expendable = choose_expendable(&older, missing_bytes).map_err(|missing_bytes| {
-            let mib = |bytes: u64| bytes.div_ceil(1 << 20);
             if new_bytes > free_bytes {
-                return Interruption::NoRoomToCopy { needed_mib: mib(save_bytes) + mib(new_bytes) };
+                return no_room_to_copy(save_bytes, new_bytes);
             }
             let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-            Interruption::NoRoomToSave {
-                path,
-                needed_mib: mib(new_bytes),
-                missing_mib: mib(missing_bytes),
-            }
+            Interruption::NoRoomToSave { path, missing_mib: mib(missing_bytes) }
         })?;
         for file in expendable {
             tracing::info!(file = %file.path.display(), "deleting an older saved copy");
@@ -95,6 +96,26 @@ impl<M: MigratingMember> Replicator<M> {
         }
         Ok(())
     }
+}
+
+/// Judges only followers, since the leader can make room. Earlier releases report no free space,
+/// and are assumed to have enough.
+fn is_majority_short_of(bytes: u64, view: &View, reports: &[Reported]) -> bool {
+    let has_room = |reported: &Reported| {
+        let report = reported.report.as_ref().ok()?;
+        let free_bytes = report.health.as_ref().and_then(|it| it.free_bytes);
+        Some(report.leader == reported.member.0 || free_bytes.is_none_or(|free| free >= bytes))
+    };
+    let can_copy = |id| reports.iter().any(|it| it.member == id && has_room(it) == Some(true));
+    reports.iter().any(|it| has_room(it) == Some(false)) && !view.members().has_majority(can_copy)
+}
+
+fn no_room_to_copy(save_bytes: u64, new_bytes: u64) -> Interruption {
+    Interruption::NoRoomToCopy { needed_mib: mib(save_bytes) + mib(new_bytes) }
+}
+
+fn mib(bytes: u64) -> u64 {
+    bytes.div_ceil(1 << 20)
 }
 
 /// An estimate. The new data is on disk as the download, up to twice in the engine's files while

@@ -7,7 +7,7 @@
 //! etcd ── leases, users, compactions ───> `compare` ──┘
 //! ```
 //!
-//! Every member has a thread for [`run`], but only the leader's does any work. The progress is
+//! Every member has a thread for [`run`], but only the leader's copies anything. The progress is
 //! replicated ([`MigrationRecord`](urd_store::migration::MigrationRecord)), so a new leader
 //! continues where the log ends. After an error, copying resumes from the newest view.
 //!
@@ -30,6 +30,7 @@ mod watch;
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_lite::future::or;
@@ -44,8 +45,10 @@ use urd_proto::etcdserverpb as pb;
 use urd_rpc::method::Method;
 use urd_store::migration::{Begin, Change, Phase, Step};
 use urd_store::{Checked, Damage, View};
+use urd_wal::disk::free_bytes;
 
 use super::{SourceFault, is_empty};
+use crate::member_report::Reported;
 
 /// In a request to etcd: its newest revision.
 const NEWEST: Revision = Revision(0);
@@ -79,6 +82,12 @@ pub trait MigratingMember: Send + Sync + 'static {
 
     /// Reports that the last error is resolved.
     fn clear_failure(&self);
+
+    /// Updates the free disk space in this member's report.
+    fn record_free_bytes(&self, bytes: u64);
+
+    /// Collects a new report from every member.
+    fn request_reports(&self) -> oneshot::Receiver<Arc<Vec<Reported>>>;
 
     /// Reports that this cluster has all changes that etcd had at `time`.
     fn record_caught_up(&self, time: SystemTime);
@@ -133,15 +142,12 @@ enum Interruption {
     #[error("file {path} for the snapshot of etcd: {error}")]
     File { path: PathBuf, error: std::io::Error },
     #[error(
-        "copying the source again needs {needed_mib} MiB free on every member, and the leader \
-         needs {missing_mib} MiB more than it has to save the old data first: free that much, or \
-         run `urdctl snapshot save` elsewhere and then `touch {path:?}` on the leader"
+        "the leader needs {missing_mib} MiB more to save the old data before it copies the source \
+         again: free that much, or run `urdctl snapshot save` elsewhere and then \
+         `touch {path:?}` on the leader"
     )]
-    NoRoomToSave { path: PathBuf, needed_mib: u64, missing_mib: u64 },
-    #[error(
-        "copying the source again needs {needed_mib} MiB free on every member: free that much, \
-         on the leader last"
-    )]
+    NoRoomToSave { path: PathBuf, missing_mib: u64 },
+    #[error("copying the source again needs {needed_mib} MiB free on every member: free that much")]
     NoRoomToCopy { needed_mib: u64 },
 }
 
@@ -175,6 +181,7 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
             tracing::info!("the migration is finished: this cluster accepts writes");
             return replicator.release_leases().await;
         }
+        replicator.member.record_free_bytes(free_bytes(&replicator.directory));
         if !replicator.member.leads() {
             tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
             continue;
@@ -400,7 +407,7 @@ fn is_future(status: &Status) -> bool {
 mod tests {
     use std::net::TcpListener;
     use std::pin::pin;
-    use std::sync::{Arc, Mutex};
+    use std::sync::Mutex;
 
     use futures_lite::future::{block_on, poll_once};
     use urd_base::ids::Term;
@@ -445,6 +452,11 @@ mod tests {
             receiver
         }
 
+        fn request_reports(&self) -> oneshot::Receiver<Arc<Vec<Reported>>> {
+            oneshot::channel().1
+        }
+
+        fn record_free_bytes(&self, _: u64) {}
         fn report_damage(&self, _: &Damage) {}
         fn record_failure(&self, _: String, _: Option<SourceFault>) {}
         fn clear_failure(&self) {}

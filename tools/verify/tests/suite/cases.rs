@@ -196,6 +196,7 @@ cases! {
         standby_of_a_replaced_etcd,
         standby_of_a_restored_etcd,
         standby_without_room_for_a_new_copy,
+        standby_whose_followers_lack_room,
         locks_after_a_switch_from_urd,
         switch_during_an_upgrade,
         restore_beside_its_former_cluster,
