@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use urd_base::files::{create_private, remove_if_present, sync_path};
 use urd_formats::etcd::export::{ExportPlan, database_bytes};
 use urd_store::View;
+use urd_store::members::Members;
 use urd_wal::disk::free_bytes;
 
 use super::copy::Temporary;
@@ -33,9 +34,7 @@ impl<M: MigratingMember> Replicator<M> {
         let is_saved = path.exists();
         let save_bytes = if is_saved { 0 } else { own_bytes };
         let reports = self.member.request_reports().await.map_err(|_| Interruption::NotLeading)?;
-        if is_majority_short_of(new_bytes, &view, &reports) {
-            return Err(no_room_to_copy(save_bytes, new_bytes));
-        }
+        check_followers(view.members(), &reports, save_bytes, new_bytes)?;
         self.make_room(&path, save_bytes, new_bytes)?;
         self.member.clear_failure();
         if is_saved {
@@ -98,16 +97,29 @@ impl<M: MigratingMember> Replicator<M> {
     }
 }
 
-/// Judges only followers, since the leader can make room. Earlier releases report no free space,
-/// and are assumed to have enough.
-fn is_majority_short_of(bytes: u64, view: &View, reports: &[Reported]) -> bool {
-    let has_room = |reported: &Reported| {
-        let report = reported.report.as_ref().ok()?;
-        let free_bytes = report.health.as_ref().and_then(|it| it.free_bytes);
-        Some(report.leader == reported.member.0 || free_bytes.is_none_or(|free| free >= bytes))
+/// Requires a majority with room. The leader counts, because it checks its own disk afterwards.
+/// Earlier releases report no free space, and are assumed to have enough.
+fn check_followers(
+    members: &Members,
+    reports: &[Reported],
+    save_bytes: u64,
+    new_bytes: u64,
+) -> Result<(), Interruption> {
+    let report_of = |id| reports.iter().find(|it| it.member == id)?.report.as_ref().ok();
+    if !members.has_majority(|id| report_of(id).is_some()) {
+        return Err(Interruption::RoomUnknown);
+    }
+    let has_room = |id| {
+        report_of(id).is_some_and(|report| {
+            let free_bytes = report.health.as_ref().and_then(|it| it.free_bytes);
+            report.leader == id.0 || free_bytes.is_none_or(|free| free >= new_bytes)
+        })
     };
-    let can_copy = |id| reports.iter().any(|it| it.member == id && has_room(it) == Some(true));
-    reports.iter().any(|it| has_room(it) == Some(false)) && !view.members().has_majority(can_copy)
+    if members.has_majority(has_room) {
+        Ok(())
+    } else {
+        Err(no_room_to_copy(save_bytes, new_bytes))
+    }
 }
 
 fn no_room_to_copy(save_bytes: u64, new_bytes: u64) -> Interruption {
@@ -155,7 +167,32 @@ fn choose_expendable(saved: &[SavedCopy], missing_bytes: u64) -> Result<&[SavedC
 
 #[cfg(test)]
 mod tests {
+    use urd_base::ids::MemberId;
+    use urd_proto::etcdserverpb::Member;
+    use urd_store::Store;
+
     use super::*;
+    use crate::member_report::{HealthReport, MemberReport};
+
+    #[test]
+    fn a_silent_follower_does_not_count_as_having_room() {
+        let mut store = Store::new();
+        store.bootstrap(&[1, 2, 3].map(|id| Member { id, ..Member::default() })).unwrap();
+        let with_free = |free_bytes| {
+            let health = Some(HealthReport { free_bytes, ..HealthReport::default() });
+            Ok(MemberReport { leader: 1, health, ..MemberReport::default() })
+        };
+        let silent = || Err("no response".to_owned());
+        let check = |second| {
+            let reports = [(1, with_free(Some(0))), (2, second), (3, silent())]
+                .map(|(id, report)| Reported { member: MemberId(id), report, clock_offset: 0 });
+            check_followers(store.members(), &reports, 10, 100)
+        };
+        assert!(matches!(check(silent()), Err(Interruption::RoomUnknown)));
+        assert!(matches!(check(with_free(Some(99))), Err(Interruption::NoRoomToCopy { .. })));
+        assert!(check(with_free(Some(100))).is_ok());
+        assert!(check(with_free(None)).is_ok(), "an earlier release");
+    }
 
     #[test]
     fn the_oldest_copies_make_room_unless_that_is_not_enough() {

@@ -149,6 +149,8 @@ enum Interruption {
     NoRoomToSave { path: PathBuf, missing_mib: u64 },
     #[error("copying the source again needs {needed_mib} MiB free on every member: free that much")]
     NoRoomToCopy { needed_mib: u64 },
+    #[error("too few members respond to copy the source again; see `urdctl doctor`")]
+    RoomUnknown,
 }
 
 impl Interruption {
