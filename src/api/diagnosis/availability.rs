@@ -230,7 +230,8 @@ fn absence(facts: &Facts, member: &Member) -> Finding {
 }
 
 fn progress(facts: &Facts, id: MemberId) -> Option<Finding> {
-    let report = facts.report(id)?;
+    // A full disk has its own finding, and waiting would not help.
+    let report = facts.report(id).filter(|it| !it.is_disk_full)?;
     let name = facts.name(id);
     if report.operations.iter().any(|it| it.kind == "snapshot_receive") {
         return Some(

@@ -75,8 +75,8 @@ fn slow_disks(facts: &Facts) -> Option<Finding> {
         .health()
         .filter(|(_, it)| it.pending_write_ms >= STALLED_WRITE_MS || it.awaits_checkpoint);
     let slow = facts.health().flat_map(|(_, it)| &it.slow_disks).map(|id| MemberId(*id));
-    // To the leader, a member that is down can look slow.
-    let slow = slow.filter(|id| facts.report(*id).is_some());
+    // To the leader, a member that is down or has a full disk can look slow.
+    let slow = slow.filter(|id| facts.report(*id).is_some_and(|it| !it.is_disk_full));
     let names = facts.names(stalled.clone().map(|(id, _)| id).chain(slow.clone()));
     if names.is_empty() {
         return None;

@@ -187,6 +187,17 @@ fn the_quota_of_a_standby_does_not_wait_for_the_lag_that_it_causes() {
 }
 
 #[test]
+fn a_full_disk_is_not_also_reported_as_slow_or_lagging() {
+    let mut facts = healthy();
+    health(&mut facts, 0).slow_disks = vec![1];
+    report(&mut facts, 1).operations.push(Default::default());
+    report(&mut facts, 1).operations[0].kind = "snapshot_receive".into();
+    assert_eq!(findings(&facts).len(), 2);
+    report(&mut facts, 1).is_disk_full = true;
+    assert_eq!(checks(&facts), "full-disk");
+}
+
+#[test]
 fn a_standby_deletes_nothing_to_free_its_disk() {
     for is_migrating in [false, true] {
         let facts = Facts { is_migrating, is_disk_full: true, ..healthy() };
