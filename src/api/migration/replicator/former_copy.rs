@@ -8,22 +8,45 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use urd_base::files::{create_private, remove_if_present, sync_path};
+use urd_base::ids::MemberId;
 use urd_formats::etcd::export::{ExportPlan, database_bytes};
 use urd_store::View;
 use urd_store::members::Members;
 use urd_wal::disk::free_bytes;
 
-use super::copy::Temporary;
+use super::copy::{Download, Temporary};
 use super::{Interruption, MigratingMember, Replicator};
-use crate::member_report::Reported;
+use crate::member_report::{Reported, member_name};
 
 const PREFIX: &str = "former-copy-";
 const KEPT_FILES: usize = 2;
 const LOG_GROWTH_BYTES: u64 = 256 << 20;
 
 impl<M: MigratingMember> Replicator<M> {
-    /// Fails unless a majority, including this member, also has room for the new copy.
-    pub(super) async fn save_former_copy(&self) -> Result<(), Interruption> {
+    /// Saves the copy, and downloads its replacement. Fails unless a majority, including this
+    /// member, has room to install that.
+    pub(super) async fn prepare_new_copy(&self) -> Result<Download, Interruption> {
+        let new_bytes = self.save_former_copy().await?;
+        let interruption = Interruption::Compacted;
+        tracing::warn!(%interruption, "copying etcd's data again from the start");
+        let download = self.download_snapshot().await?;
+        // Both steps can take minutes, in which a member may stop or a disk may fill. Members can
+        // share a disk, so the download counts for all of them.
+        let remaining_bytes = new_bytes.saturating_sub(download.database.database_bytes());
+        self.check_majority(remaining_bytes, new_bytes).await?;
+        if free_bytes(&self.directory) < remaining_bytes {
+            return Err(no_room_on_leader(new_bytes));
+        }
+        Ok(download)
+    }
+
+    async fn check_majority(&self, bytes_min: u64, advised_bytes: u64) -> Result<(), Interruption> {
+        let reports = self.member.request_reports().await.map_err(|_| Interruption::NotLeading)?;
+        check_followers(self.member.view().members(), &reports, bytes_min, advised_bytes)
+    }
+
+    /// Returns the room that the new copy needs.
+    async fn save_former_copy(&self) -> Result<u64, Interruption> {
         let source_bytes = u64::try_from(self.source_status().await?.db_size).unwrap_or(0);
         let view = self.member.view();
         let path = self.directory.join(format!("{PREFIX}{}.db", view.revision()));
@@ -33,12 +56,11 @@ impl<M: MigratingMember> Replicator<M> {
         // An earlier attempt has saved it, or an operator has created the file to skip this.
         let is_saved = path.exists();
         let save_bytes = if is_saved { 0 } else { own_bytes };
-        let reports = self.member.request_reports().await.map_err(|_| Interruption::NotLeading)?;
-        check_followers(view.members(), &reports, save_bytes, new_bytes)?;
+        self.check_majority(new_bytes, save_bytes.saturating_add(new_bytes)).await?;
         self.make_room(&path, save_bytes, new_bytes)?;
         self.member.clear_failure();
         if is_saved {
-            return Ok(());
+            return Ok(new_bytes);
         }
         let partial = Temporary::in_directory(&self.directory);
         let mut file = create_private(&partial.0).map_err(not_saved)?;
@@ -56,7 +78,7 @@ impl<M: MigratingMember> Replicator<M> {
             "saved a snapshot of the copy that will be replaced: if the source was restored, it \
              has the changes that the source has lost, and otherwise you can delete it"
         );
-        Ok(())
+        Ok(new_bytes)
     }
 
     /// Reads the whole store, but only once while the retries wait for room.
@@ -84,7 +106,7 @@ impl<M: MigratingMember> Replicator<M> {
         let missing_bytes = save_bytes.saturating_add(new_bytes).saturating_sub(free_bytes);
         let expendable = choose_expendable(&older, missing_bytes).map_err(|missing_bytes| {
             if new_bytes > free_bytes {
-                return no_room_to_copy(save_bytes, new_bytes);
+                return no_room_on_leader(save_bytes.saturating_add(new_bytes));
             }
             let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
             Interruption::NoRoomToSave { path, missing_mib: mib(missing_bytes) }
@@ -97,33 +119,53 @@ impl<M: MigratingMember> Replicator<M> {
     }
 }
 
-/// Requires a majority with room. The leader counts, because it checks its own disk afterwards.
-/// Earlier releases report no free space, and are assumed to have enough.
-fn check_followers(
-    members: &Members,
-    reports: &[Reported],
-    save_bytes: u64,
-    new_bytes: u64,
-) -> Result<(), Interruption> {
-    let report_of = |id| reports.iter().find(|it| it.member == id)?.report.as_ref().ok();
-    if !members.has_majority(|id| report_of(id).is_some()) {
-        return Err(Interruption::RoomUnknown);
-    }
-    let has_room = |id| {
-        report_of(id).is_some_and(|report| {
-            let free_bytes = report.health.as_ref().and_then(|it| it.free_bytes);
-            report.leader == id.0 || free_bytes.is_none_or(|free| free >= new_bytes)
-        })
+#[derive(Clone, Copy, PartialEq)]
+enum Room {
+    Enough,
+    TooLittle,
+    Unknown,
+}
+
+fn room_of(id: MemberId, reports: &[Reported], bytes_min: u64) -> Room {
+    let Some(Ok(report)) = reports.iter().find(|it| it.member == id).map(|it| &it.report) else {
+        return Room::Unknown;
     };
-    if members.has_majority(has_room) {
-        Ok(())
-    } else {
-        Err(no_room_to_copy(save_bytes, new_bytes))
+    // The leader checks its own disk separately. Earlier releases send no health report.
+    let Some(health) = report.health.as_ref().filter(|_| report.leader != id.0) else {
+        return Room::Enough;
+    };
+    match health.free_bytes {
+        Some(free_bytes) if free_bytes >= bytes_min => Room::Enough,
+        Some(_) => Room::TooLittle,
+        None => Room::Unknown,
     }
 }
 
-fn no_room_to_copy(save_bytes: u64, new_bytes: u64) -> Interruption {
-    Interruption::NoRoomToCopy { needed_mib: mib(save_bytes) + mib(new_bytes) }
+/// Requires a majority with `bytes_min` free. The error asks for `advised_bytes`, which is enough
+/// for a member that becomes the leader.
+fn check_followers(
+    members: &Members,
+    reports: &[Reported],
+    bytes_min: u64,
+    advised_bytes: u64,
+) -> Result<(), Interruption> {
+    let room = |id| room_of(id, reports, bytes_min);
+    let names_with = |wanted| {
+        let matching = members.voters().filter(|it| room(MemberId(it.id)) == wanted);
+        Vec::from_iter(matching.map(member_name)).join(", ")
+    };
+    if members.has_majority(|id| room(id) == Room::Enough) {
+        Ok(())
+    } else if members.has_majority(|id| room(id) != Room::Unknown) {
+        let names = names_with(Room::TooLittle);
+        Err(Interruption::NoRoomToCopy { needed_mib: mib(advised_bytes), names })
+    } else {
+        Err(Interruption::RoomUnknown { names: names_with(Room::Unknown) })
+    }
+}
+
+fn no_room_on_leader(needed_bytes: u64) -> Interruption {
+    Interruption::NoRoomToCopy { needed_mib: mib(needed_bytes), names: "the leader".to_owned() }
 }
 
 fn mib(bytes: u64) -> u64 {
@@ -167,7 +209,6 @@ fn choose_expendable(saved: &[SavedCopy], missing_bytes: u64) -> Result<&[SavedC
 
 #[cfg(test)]
 mod tests {
-    use urd_base::ids::MemberId;
     use urd_proto::etcdserverpb::Member;
     use urd_store::Store;
 
@@ -186,12 +227,17 @@ mod tests {
         let check = |second| {
             let reports = [(1, with_free(Some(0))), (2, second), (3, silent())]
                 .map(|(id, report)| Reported { member: MemberId(id), report, clock_offset: 0 });
-            check_followers(store.members(), &reports, 10, 100)
+            check_followers(store.members(), &reports, 100, 110)
         };
-        assert!(matches!(check(silent()), Err(Interruption::RoomUnknown)));
-        assert!(matches!(check(with_free(Some(99))), Err(Interruption::NoRoomToCopy { .. })));
+        for second in [silent(), with_free(None)] {
+            assert!(
+                matches!(check(second), Err(Interruption::RoomUnknown { names }) if names == "2, 3")
+            );
+        }
+        let short = check(with_free(Some(99)));
+        assert!(matches!(short, Err(Interruption::NoRoomToCopy { names, .. }) if names == "2"));
         assert!(check(with_free(Some(100))).is_ok());
-        assert!(check(with_free(None)).is_ok(), "an earlier release");
+        assert!(check(Ok(MemberReport::default())).is_ok(), "an earlier release");
     }
 
     #[test]

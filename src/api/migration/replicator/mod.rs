@@ -147,10 +147,16 @@ enum Interruption {
          `touch {path:?}` on the leader"
     )]
     NoRoomToSave { path: PathBuf, missing_mib: u64 },
-    #[error("copying the source again needs {needed_mib} MiB free on every member: free that much")]
-    NoRoomToCopy { needed_mib: u64 },
-    #[error("too few members respond to copy the source again; see `urdctl doctor`")]
-    RoomUnknown,
+    #[error(
+        "copying the source again needs {needed_mib} MiB free on every member: free that much, \
+         starting with {names}"
+    )]
+    NoRoomToCopy { needed_mib: u64, names: String },
+    #[error(
+        "cannot copy the source again without knowing the free disk space of {names}: check that \
+         every member is reachable and runs with --migrate-from"
+    )]
+    RoomUnknown { names: String },
 }
 
 impl Interruption {
@@ -280,10 +286,8 @@ impl<M: MigratingMember> Replicator<M> {
         if !matches!(interruption, Interruption::Compacted) {
             return Err(interruption);
         }
-        self.save_former_copy().await?;
-        tracing::warn!(%interruption, "copying etcd's data again from the start");
         // Download before clearing, because our data are the only copy if etcd fails.
-        let download = self.download_snapshot().await?;
+        let download = self.prepare_new_copy().await?;
         self.clear_copied_data().await?;
         self.copy_snapshot(&download).await
     }
