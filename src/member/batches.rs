@@ -113,14 +113,14 @@ impl<W, R> Batches<W, R> {
 
     /// Registers a membership change, which is never batched, and returns the request to send.
     pub fn change_members(&mut self, now: Instant, change: Bytes, waiter: W) -> ShardRequest {
-        let bytes = change.len();
-        let waiters = vec![Some(waiter)];
+        ShardRequest::ChangeMembers { key: self.add_unbatched(now, change.len(), waiter), change }
+    }
+
+    /// Registers a write that the caller sends in a request of its own, with the returned key.
+    pub fn add_unbatched(&mut self, now: Instant, bytes: usize, waiter: W) -> RequestKey {
         self.pending_writes += 1;
         self.pending_bytes += bytes;
-        ShardRequest::ChangeMembers {
-            key: self.sent_batches.insert(SentBatch { sent_at: now, bytes, waiters }),
-            change,
-        }
+        self.sent_batches.insert(SentBatch { sent_at: now, bytes, waiters: vec![Some(waiter)] })
     }
 
     pub fn add_read(&mut self, read: R) {

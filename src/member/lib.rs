@@ -281,6 +281,9 @@ impl<W: World> Member<W> {
             ShardRequest::Propose { key, since, batch } => {
                 self.proposals.push(since, BatchOwner::Shard { shard, key }, batch);
             }
+            ShardRequest::ProposeAsLeader { key, term, batch } => {
+                self.proposals.push(now, BatchOwner::LeadingShard { shard, key, term }, batch);
+            }
             ShardRequest::ChangeMembers { key, change } => {
                 self.membership.queue(now, shard, key, change);
             }
@@ -394,7 +397,7 @@ impl<W: World> Member<W> {
         for ProposalPart { owner, request_count } in parts {
             self.world.measure(Measurement::RequestsFailed(request_count));
             match owner {
-                BatchOwner::Shard { shard, key } => {
+                BatchOwner::Shard { shard, key } | BatchOwner::LeadingShard { shard, key, .. } => {
                     self.world.respond(shard, ShardResponse::Failed { key, unavailable });
                 }
                 BatchOwner::Lessor(term) => {

@@ -458,7 +458,7 @@ impl<W: World> Member<W> {
             let slow_entry = slow_entry.as_ref().map(|it| it.starting_at(first_position));
             first_position += request_count;
             match owner {
-                BatchOwner::Shard { shard, key } => {
+                BatchOwner::Shard { shard, key } | BatchOwner::LeadingShard { shard, key, .. } => {
                     let view = self.driver.published().clone();
                     let response =
                         ShardResponse::Applied { key, outcomes, view, stages, slow: slow_entry };

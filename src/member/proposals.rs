@@ -165,6 +165,18 @@ impl Proposals {
         if is_memory_full && !upkeep.space.is_full() {
             return ProposalAttempt::Postponed;
         }
+        let is_outdated = |queued: &QueuedBatch| {
+            queued.parts.iter().any(|part| {
+                matches!(part.owner, BatchOwner::LeadingShard { term, .. }
+                    if !driver.node().leads() || driver.node().term() != term)
+            })
+        };
+        if self.queue.iter().any(is_outdated) {
+            return ProposalAttempt::Refused(
+                Unavailable::NoLeader,
+                self.take_matching(is_outdated),
+            );
+        }
         let Some(queued) = self.join(settings.bounds) else { return ProposalAttempt::Postponed };
         if is_memory_full {
             return ProposalAttempt::Refused(Unavailable::DiskFull, queued.parts);

@@ -30,6 +30,12 @@ pub(super) enum BatchOwner {
         shard: usize,
         key: RequestKey,
     },
+    /// A shard whose batch is valid only while this member leads in `term`.
+    LeadingShard {
+        shard: usize,
+        key: RequestKey,
+        term: Term,
+    },
     Lessor(Term),
     V2Expiry,
     /// This member's own request to disarm the NOSPACE alarm.

@@ -48,6 +48,9 @@ pub enum ShardRequest {
         since: Instant,
         batch: BatchBuilder,
     },
+    /// Like `Propose`, for a decision that a change of leader outdates. The batch fails unless this
+    /// member leads in `term`, and is never forwarded or repeated.
+    ProposeAsLeader { key: RequestKey, term: Term, batch: BatchBuilder },
     /// Propose a membership change, as a batch of one command. It has the same responses as a
     /// proposal.
     ChangeMembers { key: RequestKey, change: Bytes },

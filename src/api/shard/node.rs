@@ -8,13 +8,13 @@ use bytes::Bytes;
 use prost::Message as _;
 use tokio::sync::{oneshot, watch};
 use urd_base::error::{Error, Rejected, Unavailable};
-use urd_base::ids::{LeaseId, MemberId, Revision};
+use urd_base::ids::{LeaseId, MemberId, Revision, Term};
 use urd_base::limits;
 use urd_member::ShardRequest;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_member::published::Published;
 use urd_rpc::reply::{Reply, Respond};
-use urd_store::command::CommandKind;
+use urd_store::command::{BatchBuilder, CommandKind};
 use urd_store::v2;
 
 use super::Shard;
@@ -126,6 +126,26 @@ impl<H: ShardHost> Shard<H> {
             }
             batch.append(kind, message);
         });
+    }
+
+    /// Proposes an internal command that is appended in `term` with this member as the leader, or
+    /// not at all.
+    pub fn propose_as_leader(
+        &self,
+        term: Term,
+        kind: CommandKind,
+        message: &Bytes,
+        reply: Box<dyn Respond>,
+    ) {
+        if self.batches.borrow().is_full() {
+            return reply.fail(Unavailable::TooManyRequests.into());
+        }
+        let mut batch = BatchBuilder::default();
+        batch.append(kind, message);
+        let waiter = WriteWaiter::OtherV3(reply);
+        let key =
+            self.batches.borrow_mut().add_unbatched(self.host.now(), batch.byte_len(), waiter);
+        self.host.post(ShardRequest::ProposeAsLeader { key, term, batch });
     }
 }
 

@@ -307,6 +307,47 @@ fn compressed_puts_of_one_entry_share_a_prefetch_job() {
 }
 
 #[test]
+fn a_leaders_decision_is_not_applied_in_another_term() {
+    let mut nodes = led_by_1();
+    let term = nodes[0].member.driver.node().term();
+    let propose = |node: &mut Node| {
+        let batch = BatchBuilder::of_command(&put(0));
+        let request = ShardRequest::ProposeAsLeader { key: 0, term, batch };
+        node.receive(MemberEvent::Request { shard: 0, request });
+    };
+    let elect = |nodes: &mut [Node; 3], from, to: u64| {
+        let node = &mut nodes[to as usize - 1];
+        let term = node.member.driver.node().term().0;
+        let msg_type = MessageType::MsgTimeoutNow;
+        let message = Message { msg_type, from, to, term, ..Message::default() };
+        node.receive(MemberEvent::Peer(PeerEvent::Message(message)));
+        deliver(nodes);
+        nodes[to as usize - 1].advance(MOMENT);
+        deliver(nodes);
+        assert!(nodes[to as usize - 1].member.leads());
+    };
+    let assert_failed = |nodes: &mut [Node; 3], when| {
+        deliver(nodes);
+        let responses = nodes[0].world().shard_responses.take();
+        assert!(responses.iter().any(|it| matches!(it, ShardResponse::Failed { .. })), "{when}");
+        assert!(nodes.iter().all(|node| revision(node) == Revision(2)), "{when}");
+    };
+    propose(&mut nodes[0]);
+    deliver(&mut nodes);
+    assert_eq!(revision(&nodes[0]), Revision(2));
+
+    propose(&mut nodes[0]);
+    nodes[0].world().messages.take();
+    elect(&mut nodes, 1, 2);
+    assert_failed(&mut nodes, "lost in the election");
+    propose(&mut nodes[0]);
+    assert_failed(&mut nodes, "as a follower");
+    elect(&mut nodes, 2, 1);
+    propose(&mut nodes[0]);
+    assert_failed(&mut nodes, "as the leader of a later term");
+}
+
+#[test]
 fn a_lagging_learner_does_not_delay_the_promotion_of_another() {
     let mut leader = sole_leader();
     leader.member.settings.promotes_learners = true;

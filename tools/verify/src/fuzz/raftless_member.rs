@@ -110,7 +110,8 @@ impl RaftlessMember {
 
     fn respond(&self, request: ShardRequest) -> Option<ShardResponse> {
         Some(match request {
-            ShardRequest::Propose { key, batch, .. } => self.applied(key, batch.finish()),
+            ShardRequest::Propose { key, batch, .. }
+            | ShardRequest::ProposeAsLeader { key, batch, .. } => self.applied(key, batch.finish()),
             ShardRequest::ChangeMembers { key, change } => self.applied(key, change),
             ShardRequest::ReadIndex { key } => ShardResponse::Readable { key, outcome: Ok(()) },
             ShardRequest::Leases(requests) => ShardResponse::Leases(
