@@ -143,6 +143,13 @@ pub struct HealthReport {
     pub free_bytes: Option<u64>,
 }
 
+impl HealthReport {
+    pub(crate) fn is_disk_stalled(&self) -> bool {
+        const STALLED_WRITE_MS: u64 = 2000;
+        self.pending_write_ms >= STALLED_WRITE_MS || self.awaits_checkpoint
+    }
+}
+
 /// A member's connection with one peer.
 #[derive(Clone, PartialEq, Message, Serialize)]
 pub struct LinkReport {

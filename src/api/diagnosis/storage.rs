@@ -11,7 +11,6 @@ use super::facts::{DAY_SECONDS, Facts, SAVE_SNAPSHOT, in_words, seconds_since, u
 use crate::member_report::MemberReport;
 use crate::v3::migration::alarms::is_raised_by_switch;
 
-const STALLED_WRITE_MS: u64 = 2000;
 const QUOTA_WARNING_PERCENT: u64 = 80;
 /// Old versions are worth a finding from this number on, or from this share of the quota.
 const OLD_VERSIONS_MAX: u64 = 100_000;
@@ -71,9 +70,7 @@ fn full_disks(facts: &Facts) -> Option<Finding> {
 }
 
 fn slow_disks(facts: &Facts) -> Option<Finding> {
-    let stalled = facts
-        .health()
-        .filter(|(_, it)| it.pending_write_ms >= STALLED_WRITE_MS || it.awaits_checkpoint);
+    let stalled = facts.health().filter(|(_, it)| it.is_disk_stalled());
     let slow = facts.health().flat_map(|(_, it)| &it.slow_disks).map(|id| MemberId(*id));
     // To the leader, a member that is down or has a full disk can look slow.
     let slow = slow.filter(|id| facts.report(*id).is_some_and(|it| !it.is_disk_full));

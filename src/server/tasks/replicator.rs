@@ -15,7 +15,8 @@ use tokio::sync::{mpsc, oneshot};
 use urd_api::member_report::Reported;
 use urd_api::migration::SourceFault;
 use urd_api::migration::replicator::{self, MigratingMember};
-use urd_api::node::{LogAccess, Tasks};
+use urd_api::node::Tasks;
+use urd_base::ids::Term;
 use urd_base::limits::REQUEST_BYTES_MAX;
 use urd_base::race::after;
 use urd_client::Client;
@@ -29,6 +30,7 @@ use urd_system::clock::unix_seconds;
 type Outcome = Result<(), String>;
 
 struct Proposal {
+    term: Term,
     message: Bytes,
     outcome: oneshot::Sender<Outcome>,
 }
@@ -48,17 +50,18 @@ impl MigratingMember for MemberAccess {
     }
 
     /// Having applied an entry of its own term, a leader has applied all those of earlier leaders.
-    fn leads(&self) -> bool {
+    fn leading_term(&self) -> Option<Term> {
         let published = self.shared.publication.load();
-        published.leader == Some(self.shared.identity.member)
-            && published.view.term() == published.term
+        let leads = published.leader == Some(self.shared.identity.member)
+            && published.view.term() == published.term;
+        leads.then_some(published.term)
     }
 
     fn is_stopping(&self) -> bool {
         self.proposals.is_closed()
     }
 
-    fn propose(&self, step: Step) -> oneshot::Receiver<Outcome> {
+    fn propose(&self, term: Term, step: Step) -> oneshot::Receiver<Outcome> {
         let (sender, receiver) = oneshot::channel();
         let message = Bytes::from(MigrationRequest { step: Some(step) }.encode_to_vec());
         if message.len() > REQUEST_BYTES_MAX {
@@ -69,7 +72,7 @@ impl MigratingMember for MemberAccess {
         }
         // A failed send drops the proposal's outcome channel, which shows the caller that the
         // member is stopping.
-        self.proposals.send(Proposal { message, outcome: sender }).ok();
+        self.proposals.send(Proposal { term, message, outcome: sender }).ok();
         receiver
     }
 
@@ -125,13 +128,13 @@ pub async fn run(shard: Rc<ServerShard>, client: Client, snapshot_dir: PathBuf) 
     let mut stopping = pin!(shard.until_draining());
     // Propose until the member stops. Queued changes are dropped at the stop: the next leader reads
     // them from etcd again.
-    while let Some(Proposal { message, outcome }) =
+    while let Some(Proposal { term, message, outcome }) =
         or(proposal_receiver.recv(), after(stopping.as_mut(), None)).await
     {
         let reply = callback(|response| {
             // The replicator may no longer be waiting.
             outcome.send(response.map(drop).map_err(|status| status.message.into_owned())).ok();
         });
-        shard.propose(CommandKind::Migration, &message, reply);
+        shard.propose_as_leader(term, CommandKind::Migration, &message, reply);
     }
 }

@@ -23,7 +23,7 @@ use urd_store::migration::{
 use urd_store::watch::{CHANGE_COST_BYTES, for_each_change};
 
 use super::entries::{ChangeEntries, lease_steps};
-use super::{Interruption, MigratingMember, Proposals, Replicator};
+use super::{Interruption, MigratingMember, Replicator};
 
 /// Approximate number of copied changes that one raft entry deletes when the copy starts again.
 const CLEARED_PER_ENTRY: usize = 10_000;
@@ -67,9 +67,6 @@ impl<M: MigratingMember> Replicator<M> {
         while let Some(response) = responses.next().await {
             let response: pb::SnapshotResponse = response?;
             file.write_all(&response.blob).map_err(file_error)?;
-            if !self.member.leads() {
-                return Err(Interruption::NotLeading);
-            }
         }
         drop(file);
         // The source may have been restored or replaced in the meantime.
@@ -105,7 +102,7 @@ impl<M: MigratingMember> Replicator<M> {
             self.clear_copied_data().await?;
         }
         let copied_revision = self.migration_record()?.revision;
-        let mut proposals = Proposals::new(&self.member);
+        let mut proposals = self.proposals();
         // `Snapshot` and `Copied` mark the beginning and the end of the copy. Changes up to
         // `copied_revision` are here already.
         proposals.add(Step::Snapshot(snapshot)).await?;
@@ -155,7 +152,7 @@ impl<M: MigratingMember> Replicator<M> {
     /// which remove the revisions up to each entry's `up_to`.
     pub(super) async fn clear_copied_data(&self) -> Result<(), Interruption> {
         let view = self.member.view();
-        let mut proposals = Proposals::new(&self.member);
+        let mut proposals = self.proposals();
         let mut next_revision = Revision(1);
         while next_revision <= view.revision() {
             // Skip about `CLEARED_PER_ENTRY` changes. Each costs `CHANGE_COST_BYTES`, and the

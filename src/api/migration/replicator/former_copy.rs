@@ -21,21 +21,31 @@ use crate::member_report::{Reported, member_name};
 const PREFIX: &str = "former-copy-";
 const KEPT_FILES: usize = 2;
 const LOG_GROWTH_BYTES: u64 = 256 << 20;
+/// Covers checksums and partly used blocks, so that they cannot cause one download after another.
+const FILE_OVERHEAD_BYTES: u64 = 1 << 20;
 
 impl<M: MigratingMember> Replicator<M> {
     /// Saves the copy, and downloads its replacement. Fails unless a majority, including this
     /// member, has room to install that.
     pub(super) async fn prepare_new_copy(&self) -> Result<Download, Interruption> {
-        let new_bytes = self.save_former_copy().await?;
+        let source_bytes = u64::try_from(self.source_status().await?.db_size).unwrap_or(0);
+        let view = self.member.view();
+        let saved_revision = view.revision();
+        let new_bytes = self.save_former_copy(view, source_bytes).await?;
         let interruption = Interruption::Compacted;
         tracing::warn!(%interruption, "copying etcd's data again from the start");
         let download = self.download_snapshot().await?;
         // Both steps can take minutes, in which a member may stop or a disk may fill. Members can
         // share a disk, so the download counts for all of them.
-        let remaining_bytes = new_bytes.saturating_sub(download.database.database_bytes());
+        let used_bytes = download.database.database_bytes() + FILE_OVERHEAD_BYTES;
+        let remaining_bytes = new_bytes.saturating_sub(used_bytes);
         self.check_majority(remaining_bytes, new_bytes).await?;
         if free_bytes(&self.directory) < remaining_bytes {
             return Err(no_room_on_leader(new_bytes));
+        }
+        // Changes that were still pending when the copy was saved would be missing from the file.
+        if self.member.view().revision() != saved_revision {
+            return Err(interruption);
         }
         Ok(download)
     }
@@ -46,9 +56,7 @@ impl<M: MigratingMember> Replicator<M> {
     }
 
     /// Returns the room that the new copy needs.
-    async fn save_former_copy(&self) -> Result<u64, Interruption> {
-        let source_bytes = u64::try_from(self.source_status().await?.db_size).unwrap_or(0);
-        let view = self.member.view();
+    async fn save_former_copy(&self, view: View, source_bytes: u64) -> Result<u64, Interruption> {
         let path = self.directory.join(format!("{PREFIX}{}.db", view.revision()));
         let not_saved = |error| Interruption::File { path: path.clone(), error };
         let own_bytes = self.measure_copy(&view)?;
@@ -65,7 +73,7 @@ impl<M: MigratingMember> Replicator<M> {
         let partial = Temporary::in_directory(&self.directory);
         let mut file = create_private(&partial.0).map_err(not_saved)?;
         self.fail_if_damaged(ExportPlan::new(view).try_for_each_chunk(|chunk| {
-            if !self.member.leads() {
+            if !self.leads() {
                 return Err(Interruption::NotLeading);
             }
             file.write_all(chunk).map_err(not_saved)
@@ -135,9 +143,9 @@ fn room_of(id: MemberId, reports: &[Reported], bytes_min: u64) -> Room {
         return Room::Enough;
     };
     match health.free_bytes {
-        Some(free_bytes) if free_bytes >= bytes_min => Room::Enough,
-        Some(_) => Room::TooLittle,
-        None => Room::Unknown,
+        Some(free_bytes) if free_bytes < bytes_min || report.is_disk_full => Room::TooLittle,
+        Some(_) if !health.is_disk_stalled() => Room::Enough,
+        _ => Room::Unknown,
     }
 }
 
@@ -152,7 +160,9 @@ fn check_followers(
     let room = |id| room_of(id, reports, bytes_min);
     let names_with = |wanted| {
         let matching = members.voters().filter(|it| room(MemberId(it.id)) == wanted);
-        Vec::from_iter(matching.map(member_name)).join(", ")
+        let mut names = Vec::from_iter(matching.map(member_name));
+        names.sort();
+        names.join(", ")
     };
     if members.has_majority(|id| room(id) == Room::Enough) {
         Ok(())
@@ -229,7 +239,9 @@ mod tests {
                 .map(|(id, report)| Reported { member: MemberId(id), report, clock_offset: 0 });
             check_followers(store.members(), &reports, 100, 110)
         };
-        for second in [silent(), with_free(None)] {
+        let mut frozen = with_free(Some(100));
+        frozen.as_mut().unwrap().health.as_mut().unwrap().pending_write_ms = 8000;
+        for second in [silent(), with_free(None), frozen] {
             assert!(
                 matches!(check(second), Err(Interruption::RoomUnknown { names }) if names == "2, 3")
             );

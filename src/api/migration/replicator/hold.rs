@@ -31,21 +31,16 @@ impl<M: MigratingMember> Replicator<M> {
     pub(super) async fn release_leases(&self) {
         let is_holding = || self.member.view().lease_hold().is_some() && !self.member.is_stopping();
         while is_holding() {
-            if self.member.leads() {
-                let hold_or_leadership_ended = async {
-                    while is_holding() && self.member.leads() {
-                        sleep(LEADER_CHECK_INTERVAL).await;
-                    }
-                };
-                or(
-                    hold_or_leadership_ended,
-                    or(self.release_held_leases(), self.report_watchers()),
-                )
-                .await;
-                // Only the leader reports these numbers.
-                self.member.record_held(0);
-                self.member.record_watchers(0);
-            }
+            let hold_ended = async {
+                while is_holding() {
+                    sleep(LEADER_CHECK_INTERVAL).await;
+                }
+            };
+            let work = or(self.release_held_leases(), self.report_watchers());
+            self.within_one_term(or(hold_ended, work)).await;
+            // Only the leader reports these numbers.
+            self.member.record_held(0);
+            self.member.record_watchers(0);
             sleep(LEADER_CHECK_INTERVAL).await;
         }
     }

@@ -9,7 +9,8 @@
 //!
 //! Every member has a thread for [`run`], but only the leader's copies anything. The progress is
 //! replicated ([`MigrationRecord`](urd_store::migration::MigrationRecord)), so a new leader
-//! continues where the log ends. After an error, copying resumes from the newest view.
+//! continues where the log ends. After an error, copying resumes from the newest view. Each
+//! attempt belongs to one term, because another leader may have made what it has read outdated.
 //!
 //! The copy starts over only if etcd has compacted revisions that are not copied yet.
 //! `store::migration` applies all changes of a revision together: they are in one entry, or in
@@ -37,7 +38,7 @@ use futures_lite::future::or;
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
 use urd_base::history::{ClusterHistory, Timeline};
-use urd_base::ids::{Index, LeaseId, Revision};
+use urd_base::ids::{Index, LeaseId, Revision, Term};
 use urd_base::version::Feature;
 use urd_client::Client;
 use urd_formats::etcd::EtcdFileError;
@@ -67,14 +68,14 @@ pub trait MigratingMember: Send + Sync + 'static {
     /// call returns.
     fn report_damage(&self, damage: &Damage);
 
-    /// Whether this member is the leader and has applied all entries of earlier leaders.
-    fn leads(&self) -> bool;
+    /// The term, if this member is the leader and has applied all entries of earlier leaders.
+    fn leading_term(&self) -> Option<Term>;
 
     fn is_stopping(&self) -> bool;
 
     /// Proposes a step of the migration to raft. The receiver gets `Ok` once readers see the step,
-    /// or an error text to log.
-    fn propose(&self, step: Step) -> oneshot::Receiver<Result<(), String>>;
+    /// or an error text to log. The step is never appended in another term than `term`.
+    fn propose(&self, term: Term, step: Step) -> oneshot::Receiver<Result<(), String>>;
 
     /// Counts an error of etcd or of a proposal, and keeps its text for `urdctl migrate status`.
     /// `fault` is for `urdctl doctor`.
@@ -154,7 +155,7 @@ enum Interruption {
     NoRoomToCopy { needed_mib: u64, names: String },
     #[error(
         "cannot copy the source again without knowing the free disk space of {names}: check that \
-         every member is reachable and runs with --migrate-from"
+         every member is reachable, has a working disk, and runs with --migrate-from"
     )]
     RoomUnknown { names: String },
 }
@@ -174,6 +175,7 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
         member,
         client,
         directory,
+        term: Cell::new(Term(0)),
         version_polls: Cell::new(0),
         wants_fragments: Cell::new(false),
         next_lease_to_check: Cell::new(LeaseId(i64::MIN)),
@@ -190,12 +192,12 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
             return replicator.release_leases().await;
         }
         replicator.member.record_free_bytes(free_bytes(&replicator.directory));
-        if !replicator.member.leads() {
+        let begun = tokio::time::Instant::now();
+        let Some(outcome) = replicator.within_one_term(replicator.run_phase()).await else {
             tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
             continue;
-        }
-        let begun = tokio::time::Instant::now();
-        match replicator.run_phase().await {
+        };
+        match outcome {
             Ok(()) | Err(Interruption::NotLeading | Interruption::PhaseChanged) => {}
             Err(Interruption::MigrationAborted) => return,
             Err(interruption) => {
@@ -229,6 +231,8 @@ struct Replicator<M> {
     member: M,
     client: Client,
     directory: PathBuf,
+    /// The term in which the current attempt began.
+    term: Cell<Term>,
     /// Number of checks that have found the cluster version too low to begin the migration.
     version_polls: Cell<u32>,
     /// Whether the next watch asks etcd to split large responses. It is toggled when a watch stays
@@ -257,6 +261,26 @@ type UntilInterrupted = Result<std::convert::Infallible, Interruption>;
 impl<M: MigratingMember> Replicator<M> {
     fn fail_if_damaged<T>(&self, read: Checked<T>) -> Result<T, Interruption> {
         read.inspect_err(|damage| self.member.report_damage(damage)).map_err(Interruption::Damaged)
+    }
+
+    /// Returns `None` if this member does not lead, or if its term ends before `attempt` does.
+    async fn within_one_term<T>(&self, attempt: impl Future<Output = T>) -> Option<T> {
+        self.term.set(self.member.leading_term()?);
+        let term_ended = async {
+            while self.leads() {
+                tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
+            }
+            None
+        };
+        or(term_ended, async { Some(attempt.await) }).await.filter(|_| self.leads())
+    }
+
+    fn leads(&self) -> bool {
+        self.member.leading_term() == Some(self.term.get())
+    }
+
+    fn proposals(&self) -> Proposals<'_, M> {
+        Proposals::new(&self.member, self.term.get())
     }
 
     /// After `Ok`, call again for the next phase.
@@ -325,7 +349,7 @@ impl<M: MigratingMember> Replicator<M> {
 
     /// Proposes migration steps to raft in order, and waits until all are applied.
     async fn propose_all(&self, steps: impl IntoIterator<Item = Step>) -> Result<(), Interruption> {
-        let mut proposals = Proposals::new(&self.member);
+        let mut proposals = self.proposals();
         proposals.add_all(steps).await?;
         proposals.wait_for_all().await
     }
@@ -334,12 +358,13 @@ impl<M: MigratingMember> Replicator<M> {
 /// The migration's raft proposals that have no outcome yet, the oldest first.
 struct Proposals<'a, M> {
     member: &'a M,
+    term: Term,
     pending: VecDeque<oneshot::Receiver<Result<(), String>>>,
 }
 
 impl<'a, M: MigratingMember> Proposals<'a, M> {
-    fn new(member: &'a M) -> Self {
-        Self { member, pending: VecDeque::new() }
+    fn new(member: &'a M, term: Term) -> Self {
+        Self { member, term, pending: VecDeque::new() }
     }
 
     fn is_empty(&self) -> bool {
@@ -348,7 +373,7 @@ impl<'a, M: MigratingMember> Proposals<'a, M> {
 
     /// Proposes a step, once fewer than [`PENDING_STEPS_MAX`] are pending.
     async fn add(&mut self, mut step: Step) -> Result<(), Interruption> {
-        if !self.member.leads() {
+        if self.member.leading_term() != Some(self.term) {
             return Err(Interruption::NotLeading);
         }
         // Propose `Copied`, the end of the snapshot, only after all earlier steps have succeeded.
@@ -369,7 +394,7 @@ impl<'a, M: MigratingMember> Proposals<'a, M> {
                 request.changes.iter_mut().for_each(Change::compress);
             }
         }
-        self.pending.push_back(self.member.propose(step));
+        self.pending.push_back(self.member.propose(self.term, step));
         Ok(())
     }
 
@@ -414,9 +439,10 @@ mod tests {
     use std::net::TcpListener;
     use std::pin::pin;
     use std::sync::Mutex;
+    use std::sync::atomic::AtomicU64;
+    use std::sync::atomic::Ordering::Relaxed;
 
     use futures_lite::future::{block_on, poll_once};
-    use urd_base::ids::Term;
     use urd_base::source::SourceCluster;
     use urd_base::url::Url;
     use urd_proto::authpb::User;
@@ -429,6 +455,7 @@ mod tests {
     /// A leader whose log has space for all steps but those with changes.
     #[derive(Default)]
     struct NearlyFullLeader {
+        term: Arc<AtomicU64>,
         applied: Mutex<Vec<Step>>,
         /// `None` means an empty store.
         published: Arc<Mutex<Option<View>>>,
@@ -439,15 +466,15 @@ mod tests {
             self.published.lock().unwrap().clone().unwrap_or_else(|| Store::new().view())
         }
 
-        fn leads(&self) -> bool {
-            true
+        fn leading_term(&self) -> Option<Term> {
+            Some(Term(self.term.load(Relaxed)))
         }
 
         fn is_stopping(&self) -> bool {
             false
         }
 
-        fn propose(&self, step: Step) -> oneshot::Receiver<Result<(), String>> {
+        fn propose(&self, _: Term, step: Step) -> oneshot::Receiver<Result<(), String>> {
             let (sender, receiver) = oneshot::channel();
             if matches!(step, Step::Changes(_)) {
                 sender.send(Err("the disk is full".to_owned())).unwrap();
@@ -491,8 +518,7 @@ mod tests {
         store.publish()
     }
 
-    #[tokio::test]
-    async fn a_phase_does_not_keep_its_first_view() {
+    fn silent_source() -> (TcpListener, SourceCluster) {
         let silent_etcd = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", silent_etcd.local_addr().unwrap());
         let source = SourceCluster {
@@ -501,6 +527,31 @@ mod tests {
             login: Default::default(),
             ca_flag: "--cacert",
         };
+        (silent_etcd, source)
+    }
+
+    #[tokio::test]
+    async fn a_reelected_leader_abandons_its_download() {
+        let (_silent_etcd, source) = silent_source();
+        let directory = tempfile::tempdir().unwrap();
+        let leader = NearlyFullLeader::default();
+        *leader.published.lock().unwrap() = Some(view_during_copy());
+        let term = Arc::clone(&leader.term);
+        let files = || directory.path().read_dir().unwrap().count();
+
+        let mut copying =
+            pin!(run(leader, Client::start(&source).unwrap(), directory.path().to_owned()));
+        poll_once(&mut copying).await;
+        assert_eq!(files(), 1);
+        term.store(2, Relaxed);
+        tokio::time::sleep(2 * LEADER_CHECK_INTERVAL).await;
+        poll_once(&mut copying).await;
+        assert_eq!(files(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_phase_does_not_keep_its_first_view() {
+        let (_silent_etcd, source) = silent_source();
         let directory = tempfile::tempdir().unwrap();
         let view = view_during_copy();
         let name_in_view = Arc::downgrade(view.auth().user("ann").unwrap().name());
@@ -517,7 +568,7 @@ mod tests {
     #[test]
     fn a_copy_does_not_end_after_refused_changes() {
         let leader = NearlyFullLeader::default();
-        let mut proposals = Proposals::new(&leader);
+        let mut proposals = Proposals::new(&leader, Term(0));
         block_on(proposals.add(Step::Changes(Changes::default()))).unwrap();
         let ended = block_on(proposals.add(Step::Copied(Copied {})));
         assert!(matches!(ended, Err(Interruption::Refused(_))));

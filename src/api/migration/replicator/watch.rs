@@ -21,8 +21,7 @@ use urd_store::migration::{Change, Changes, MigrationRecord, Phase, Step};
 
 use super::entries::ChangeEntries;
 use super::{
-    Interruption, LEADER_CHECK_INTERVAL, MigratingMember, NEWEST, Proposals, Replicator,
-    UntilInterrupted,
+    Interruption, LEADER_CHECK_INTERVAL, MigratingMember, NEWEST, Replicator, UntilInterrupted,
 };
 
 /// The key `\0`. As both the key and the range end of a request, it selects all keys.
@@ -46,7 +45,7 @@ impl<M: MigratingMember> Replicator<M> {
         let (_requests, mut responses) =
             self.client.streaming(Method::Watch.path(), request).await?;
         let mut collector = ChangeCollector::new(copied_revision);
-        let mut proposals = Proposals::new(&self.member);
+        let mut proposals = self.proposals();
         let mut leader_check = interval(LEADER_CHECK_INTERVAL);
         loop {
             let mut next_response: Option<Result<WatchResponse, tonic::Status>> = tokio::select! {
@@ -92,7 +91,7 @@ impl<M: MigratingMember> Replicator<M> {
 
     /// Fails unless this member leads, and the phase is following or switching.
     pub(super) fn progress_while_following(&self) -> Result<MigrationRecord, Interruption> {
-        if !self.member.leads() {
+        if !self.leads() {
             return Err(Interruption::NotLeading);
         }
         let migration_record = self.migration_record()?;

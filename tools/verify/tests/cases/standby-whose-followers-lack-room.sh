@@ -38,7 +38,7 @@ for disk in "$T/m1" "$T/m2"; do leave_too_little "$disk"; done
 start_standby
 eventually elect 0 || wrong "member 0 does not lead"
 waits_for_room() {
-    eventually prints 'free that much, starting with m[12], m[12]' 0 migrate status || wrong "$1: $(at 0 migrate status)"
+    eventually prints 'free that much, starting with m1, m2' 0 migrate status || wrong "$1: $(at 0 migrate status)"
     prints old 0 get key --consistency=s || wrong "$1: the copy is gone"
 }
 waits_for_room "before the download"

@@ -13,9 +13,9 @@ use bytes::Bytes;
 use fastrand::Rng;
 use prost::Message;
 use tokio::sync::oneshot;
-use urd_api::node::{LogAccess, StateAccess, Tasks};
+use urd_api::node::{StateAccess, Tasks};
 use urd_api::shard::Shard;
-use urd_base::ids::{Index, Revision};
+use urd_base::ids::{Index, Revision, Term};
 use urd_base::version::SUPPORTED_VERSIONS;
 use urd_rpc::reply::callback;
 use urd_store::View;
@@ -39,6 +39,8 @@ struct Interrupted;
 pub(in crate::simulator) struct Follower {
     shard: Rc<Shard<SteppedHost>>,
     source: Rc<RefCell<SourceCluster>>,
+    /// The term in which the current attempt began.
+    term: Term,
     /// Each receives whether its step was applied.
     in_flight: VecDeque<oneshot::Receiver<bool>>,
     /// Upper bound of the changes in one step, in bytes.
@@ -56,12 +58,14 @@ impl Follower {
         let mut follower = Self {
             shard: Rc::clone(shard),
             source: Rc::clone(source),
+            term: Term(0),
             in_flight: VecDeque::new(),
             step_bytes: rng.usize(200..3000),
             rng,
         };
         shard.spawn(async move {
             loop {
+                follower.term = follower.shard.published().term;
                 if follower.leads() && follower.work().await.is_err() {
                     follower.in_flight.clear();
                 }
@@ -278,7 +282,7 @@ impl Follower {
             let reply = callback(|outcome| {
                 sender.send(outcome.is_ok()).ok();
             });
-            self.shard.propose(CommandKind::Migration, &message, reply);
+            self.shard.propose_as_leader(self.term, CommandKind::Migration, &message, reply);
             self.in_flight.push_back(receiver);
         }
         self.wait_for_outcomes(0).await
