@@ -253,7 +253,7 @@ fn finish_or_queue_range<N: MaintenanceAccess>(
         }
         Ok((RangeStart::Done(tail), encoded)) => {
             node.upkeep().measure(MeasuredRead::Range { is_success: true }, started_at.elapsed());
-            finish_range(&**node, &published, &request, &tail, encoded, reply);
+            finish_range(node, &published, &request, &tail, encoded, reply);
         }
         Ok((RangeStart::More(scan), encoded)) => {
             let reply = LargeRangeTimer { node: Rc::clone(node), started_at }.attach(reply);
@@ -264,15 +264,21 @@ fn finish_or_queue_range<N: MaintenanceAccess>(
 
 /// Sends the response to a range whose key-values are all in `encoded`.
 #[inline]
-fn finish_range<N: StateAccess>(
-    node: &N,
+fn finish_range<N: Tasks>(
+    node: &Rc<N>,
     published: &Published,
     request: &RangeRequest,
     tail: &RangeTail,
     mut encoded: Encoded,
     reply: Box<dyn Reply>,
 ) {
-    encoded.append(&range_tail(node, published, tail));
+    // The client may leave a large response unread. One that is sent in parts holds no memory then.
+    if encoded.payload_len() > limits::RANGE_AT_ONCE_BYTES
+        && node.state().turns.memory().pressure() != MemoryPressure::Low
+    {
+        return read_in_parts(node, published, request.clone(), None, reply);
+    }
+    encoded.append(&range_tail(&**node, published, tail));
     let details = || SlowCallDetails::of_range(request, Some(tail.count));
     node.state().slow_calls.answer(|| reply.unary(encoded), details);
 }
@@ -327,7 +333,7 @@ fn continue_range_in_turn<N: Tasks>(
         });
         let Ok(((scan, encoded), step)) = scan_slice.await else { return reply.fail(DAMAGED) };
         if let RangeStep::Done(tail) = &step {
-            return finish_range(&*node, &published, &request, tail, encoded, reply);
+            return finish_range(&node, &published, &request, tail, encoded, reply);
         }
         let has_memory = node.state().turns.memory().pressure() == MemoryPressure::Low;
         // Large values overrun the slices. They are cheap to scan again, and costly to hold for
@@ -386,10 +392,14 @@ pub fn answer_range_stream<N: MaintenanceAccess>(
         };
         let mut stream = reply.stream();
         let mut credit = Credit::default();
-        while poll_fn(|context| stream.poll_ready(context)).await.is_ok() {
+        while let Ok(capacity) = poll_fn(|context| stream.poll_capacity(context)).await {
             let slice_bytes = limits::RANGE_SLICE_BYTES;
             node.state().turns.next_part(&share, &mut credit, slice_bytes).await;
-            let read = run_read_step(&*node, scan, scan_piece).await;
+            // What exceeds the client's window waits in memory.
+            let has_memory = node.state().turns.memory().pressure() == MemoryPressure::Low;
+            let piece_bytes =
+                if has_memory { slice_bytes } else { capacity.clamp(4096, slice_bytes) };
+            let read = run_read_step(&*node, scan, move |scan| scan_piece(scan, piece_bytes)).await;
             let Ok((advanced_scan, (mut piece, step))) = read else {
                 return stream.finish(DAMAGED);
             };
@@ -409,16 +419,14 @@ pub fn answer_range_stream<N: MaintenanceAccess>(
 
 /// Encodes the key-values of the next `RangeStream` message, after space for the head that
 /// [`Encoded::of_field`] fills in.
-fn scan_piece(scan: &mut RangeScan) -> Checked<(BytesMut, RangeStep)> {
-    let mut piece = BytesMut::with_capacity(PIECE_BYTES);
+fn scan_piece(scan: &mut RangeScan, bytes: usize) -> Checked<(BytesMut, RangeStep)> {
+    // The margin is for the key-value that crosses the limit.
+    let mut piece = BytesMut::with_capacity(bytes + bytes / 4);
     piece.put_bytes(0, Encoded::FIELD_HEAD_BYTES);
-    let step = scan.step(limits::RANGE_SLICE_BYTES, &mut piece)?;
+    let step = scan.step(bytes, &mut piece)?;
     Ok((piece, step))
 }
 
-/// Initial capacity of a `RangeStream` message: the byte limit of a scan step, plus a margin for
-/// the key-value that crosses it.
-const PIECE_BYTES: usize = limits::RANGE_SLICE_BYTES + 64 * 1024;
 /// Protobuf's field number of `RangeStreamResponse.range_response`.
 const RANGE_STREAM_RESPONSE_FIELD: u32 = 1;
 
