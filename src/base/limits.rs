@@ -45,7 +45,7 @@ pub const GUEST_WRITE_BYTES_MAX: usize = 16 * 1024;
 /// Most values in a JSON request other than a transaction, and most fields in an HTTP form.
 pub const TEXT_REQUEST_ITEMS_MAX: usize = 10_000;
 /// Maximum of `--max-concurrent-streams`.
-pub const STREAMS_PER_CONNECTION_MAX: u32 = 16 * 1024;
+pub const STREAMS_PER_CONNECTION_MAX: u32 = 256 * 1024;
 
 /// Size at which a batch, which becomes one raft entry, is closed. A larger request is a batch by
 /// itself.

@@ -478,7 +478,7 @@ fn invalid_combinations_give_etcds_errors() {
 fn values_out_of_range_are_replaced_by_the_bound() {
     let (config, warnings) = run(
         "--max-request-bytes=33554432 --watch-progress-notify-interval=1ms --max-txn-ops=0 \
-         --max-concurrent-streams=20000",
+         --max-concurrent-streams=300000",
         &[],
     );
     assert_eq!(config.max_request_bytes, limits::REQUEST_BYTES_MAX);
@@ -489,7 +489,7 @@ fn values_out_of_range_are_replaced_by_the_bound() {
         [
             "--max-request-bytes=33554432 is above the maximum of 16777216, \
              which is used instead",
-            "--max-concurrent-streams=20000 is above the maximum of 16384, \
+            "--max-concurrent-streams=300000 is above the maximum of 262144, \
              which is used instead",
             "--watch-progress-notify-interval=1ms is below the minimum of 100ms, \
              which is used instead",

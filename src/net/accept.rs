@@ -1,15 +1,17 @@
 //! Accepts connections.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use urd_base::throttle::Throttle;
+use urd_rpc::fair::MemoryBudget;
 use urd_rpc::{Scope, Service};
 use urd_runtime::{self as runtime, AcceptedTcpStream};
 
 use super::connection::serve;
 use super::connections::Connections;
-use super::descriptors;
+use super::descriptors::{self, Shortage};
 use super::listener::{Bound, Listener, ListenerOptions};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -17,21 +19,30 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Passes each accepted connection to `on_accepted`. While too few file descriptors are left for a
-/// listener of `scope`, connections wait in the backlog, as in etcd. Dropping the future closes the
-/// listener.
-pub async fn accept(listener: Listener, scope: Scope, on_accepted: impl Fn(AcceptedTcpStream)) {
+/// listener of `scope`, or too little of `memory`, connections wait in the backlog. Dropping the
+/// future closes the listener.
+pub async fn accept(
+    listener: Listener,
+    scope: Scope,
+    memory: Arc<MemoryBudget>,
+    on_accepted: impl Fn(AcceptedTcpStream),
+) {
     let mut warning_throttle = Throttle::new(WARNING_INTERVAL);
+    let mut warn = |reason: &str| {
+        if warning_throttle.admit() {
+            tracing::warn!("new connections at {} wait: {reason}", scope.flag());
+        }
+    };
     loop {
         match listener.accept().await {
             Ok(accepted) => {
                 while !descriptors::has_spare_descriptors(scope) {
-                    if warning_throttle.admit() {
-                        tracing::warn!(
-                            "new connections at {} wait: few file descriptors are left; raise the \
-                             open file limit (ulimit -n)",
-                            scope.flag()
-                        );
-                    }
+                    let _shortage = Shortage::begin();
+                    warn("few file descriptors are left; raise the open file limit (ulimit -n)");
+                    runtime::sleep(RETRY_PAUSE).await;
+                }
+                while !has_spare_memory(scope, &memory) {
+                    warn("the open connections use up their memory; raise --memory-limit");
                     runtime::sleep(RETRY_PAUSE).await;
                 }
                 on_accepted(accepted);
@@ -44,6 +55,13 @@ pub async fn accept(listener: Listener, scope: Scope, on_accepted: impl Fn(Accep
     }
 }
 
+/// Probes and scrapers may exceed the budget a little, so that they still work when clients wait.
+fn has_spare_memory(scope: Scope, memory: &MemoryBudget) -> bool {
+    let budget = memory.connections_budget();
+    let reserve = if scope == Scope::Metrics { budget / 8 } else { 0 };
+    memory.connections_used() < budget + reserve
+}
+
 /// Serves the connections of `listeners` on this executor. Dropping the tasks closes the listeners.
 pub fn accept_all<S: Service>(
     listeners: Vec<(Bound, ListenerOptions)>,
@@ -53,7 +71,8 @@ pub fn accept_all<S: Service>(
     let accepting = listeners.into_iter().map(|(bound, options)| {
         let service = Rc::clone(service);
         let connections = Rc::clone(connections);
-        runtime::spawn_local(accept(bound.listen(), options.scope, move |accepted| {
+        let memory = Arc::clone(&connections.options().memory);
+        runtime::spawn_local(accept(bound.listen(), options.scope, memory, move |accepted| {
             let service = Rc::clone(&service);
             let connections = Rc::clone(&connections);
             let stream = accepted.bind_to_executor();

@@ -39,7 +39,7 @@ pub async fn serve<S: Service>(
     // The server batches frames itself. If this fails, the next read reports the closed socket.
     stream.set_nodelay(true).ok();
     let address = stream.peer_addr().ok();
-    let registration = connections.register();
+    let registration = connections.register(listener.identity.is_some());
     let stream = match &listener.identity {
         None => ClientStream::Plain(stream),
         // Boxed, so that connections without TLS need no space for a handshake.
@@ -75,7 +75,7 @@ pub async fn serve_encrypted<S: Service>(
     }
     stream.inner().set_nodelay(true).ok();
     let address = stream.inner().peer_addr().ok();
-    serve_http(stream, address, &listener, service, connections.register()).await;
+    serve_http(stream, address, &listener, service, connections.register(true)).await;
 }
 
 async fn serve_http<S: Service>(
@@ -89,6 +89,7 @@ async fn serve_http<S: Service>(
     let common_name = common_name(&stream, listener);
     let client = Rc::new(ClientInfo { address, common_name, connection: registration.number });
     let is_encrypted = stream.is_encrypted();
+    control.enter_phase(ConnectionPhase::New, connections.current_tick());
     let transport = ClientTransport::new(stream, Rc::clone(connections), Rc::clone(control));
     let Some(protocol) = detect_protocol(&transport, control).await else { return };
     let Some(scope) = gate::pass(listener.scope, protocol, &transport, connections, control).await
@@ -103,11 +104,19 @@ async fn serve_http<S: Service>(
         connections: Rc::clone(connections),
         control: Rc::clone(control),
     };
-    match protocol {
-        Protocol::Http2 => http2::serve(&transport, Rc::new(served)).await,
-        Protocol::Http1 => http1::serve(&transport, &served).await,
-    }
-    linger(&transport, connections, control).await;
+    let linger_phase = match protocol {
+        Protocol::Http2 => {
+            http2::serve(&transport, Rc::new(served)).await;
+            ConnectionPhase::Linger
+        }
+        Protocol::Http1 => {
+            // Boxed, so that HTTP/2 connections need no space for it.
+            Box::pin(http1::serve(&transport, &served)).await;
+            ConnectionPhase::LingerWhileSending
+        }
+    };
+    control.enter_phase(linger_phase, connections.current_tick());
+    linger(&transport, control).await;
 }
 
 /// The common name in the client's certificate, which names the user. As in etcd, `None` without
@@ -169,6 +178,7 @@ async fn accept_tls(
         if listener.is_tls_optional && !begins_tls(&stream).await? {
             return Ok(ClientStream::Plain(stream));
         }
+        control.enter_phase(ConnectionPhase::TlsHandshake, connections.current_tick());
         let stream = ClientStream::accept(stream, identity.server()).await?;
         // Only at a metrics address must a client's certificate match the address that the client
         // connects from.
@@ -217,11 +227,10 @@ async fn detect_protocol(transport: &ClientTransport, control: &Control) -> Opti
 
 /// Sends the remaining bytes and waits until the client closes its side. Closing a socket with
 /// unread input resets the connection, and the client may then lose the last response.
-async fn linger(transport: &ClientTransport, connections: &Connections, control: &Control) {
+async fn linger(transport: &ClientTransport, control: &Control) {
     if control.must_close.get() {
         return;
     }
-    control.enter_phase(ConnectionPhase::Linger, connections.current_tick());
     if let Some(Ok(())) = transport.drive(|context| transport.poll_shutdown(context)).await {
         transport.drive(|context| transport.poll_discard(context)).await;
     }

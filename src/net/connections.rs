@@ -3,27 +3,37 @@
 //! Each shard's clock task checks the timeouts of all connections once a tick, and wakes only those
 //! that have something to do. An idle connection needs no timer and no poll. The same task expires
 //! the deadlines of calls.
+//!
+//! An idle connection stays open, as in etcd, unless new ones wait for its descriptor or memory.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use slab::Slab;
 use urd_base::limits;
 use urd_base::signal::Signal;
+use urd_rpc::fair::{HeldMemory, MemoryPressure};
 use urd_rpc::slow::{SlowCall, SlowCalls};
 use urd_runtime::{self as runtime, Timer};
 
-use super::control::Control;
+use super::control::{ConnectionPhase, Control};
 use super::deadline::{self, Deadlines};
+use super::descriptors;
 use super::handshakes::Handshakes;
 use super::held_acks::HeldAcks;
-use super::options::{Options, POOLED_SEND_BUFFERS_MAX, SEND_BUFFER_BYTES};
+use super::options::{CONNECTION_BYTES, Options, TLS_BYTES};
+use super::send_buffers::SendBuffers;
 use super::statistics::{Statistics, increase};
 
 /// How long a connection sleeps in [`Connections::continue_later`]. Even the shortest sleep lets
 /// other tasks run and the executor check for I/O.
 const YIELD_PAUSE: Duration = Duration::from_micros(1);
+/// The interval at which a connection looks whether other connections have freed memory.
+const MEMORY_RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// Most idle connections that a shard closes in one tick.
+const EVICTIONS_PER_TICK: usize = 64;
 
 /// The connections of one shard. Created on the shard's executor, and given to each
 /// [`serve`](super::serve).
@@ -32,8 +42,9 @@ pub struct Connections {
     statistics: Statistics,
     open_connections: RefCell<Slab<Rc<Control>>>,
     deadlines: Deadlines<Expiry>,
-    spare_send_buffers: RefCell<Vec<Vec<u8>>>,
-    paused_at_poll_limit: RefCell<Vec<Rc<Control>>>,
+    send_buffers: SendBuffers,
+    paused_at_poll_limit: PausedConnections,
+    paused_for_memory: PausedConnections,
     held_acks: Rc<HeldAcks>,
     slow_calls: RefCell<Option<Rc<SlowCalls>>>,
     handshakes: Rc<Handshakes>,
@@ -45,6 +56,40 @@ pub struct Connections {
     clock_wakeup: Rc<Signal>,
     /// When the clock task wakes by itself. `None` while nothing can time out.
     next_check: Cell<Option<Instant>>,
+}
+
+/// Connections that one timer task wakes together.
+struct PausedConnections {
+    pause: Duration,
+    /// The flag that shows whether a connection is in `list`.
+    is_listed: fn(&Control) -> &Cell<bool>,
+    list: Rc<RefCell<Vec<Rc<Control>>>>,
+}
+
+impl PausedConnections {
+    fn new(pause: Duration, is_listed: fn(&Control) -> &Cell<bool>) -> Self {
+        Self { pause, is_listed, list: Rc::default() }
+    }
+
+    fn add(&self, control: &Rc<Control>) {
+        let Self { pause, is_listed, .. } = *self;
+        if is_listed(control).replace(true) {
+            return;
+        }
+        let is_first = self.list.borrow().is_empty();
+        self.list.borrow_mut().push(Rc::clone(control));
+        if is_first {
+            let list = Rc::clone(&self.list);
+            runtime::spawn_local(async move {
+                Timer::new(pause).await;
+                for control in list.take() {
+                    is_listed(&control).set(false);
+                    control.wake();
+                }
+            })
+            .detach();
+        }
+    }
 }
 
 struct CoarseClock {
@@ -92,8 +137,9 @@ impl Connections {
             statistics: Statistics::default(),
             open_connections: RefCell::new(Slab::new()),
             deadlines: Deadlines::new(),
-            spare_send_buffers: RefCell::new(Vec::new()),
-            paused_at_poll_limit: RefCell::default(),
+            send_buffers: SendBuffers::default(),
+            paused_at_poll_limit: PausedConnections::new(YIELD_PAUSE, |it| &it.has_yielded),
+            paused_for_memory: PausedConnections::new(MEMORY_RETRY_PAUSE, |it| &it.awaits_memory),
             held_acks: Rc::default(),
             slow_calls: RefCell::default(),
             handshakes: Rc::default(),
@@ -201,7 +247,7 @@ impl Connections {
     }
 
     /// Registers a connection until the returned guard is dropped.
-    pub(super) fn register(self: &Rc<Self>) -> OpenConnection {
+    pub(super) fn register(self: &Rc<Self>, has_tls: bool) -> OpenConnection {
         if self.count() == 0 {
             // The clock task sleeps while there are no connections, so the tick is stale.
             self.clock.tick.set(self.tick_at(Instant::now()));
@@ -210,7 +256,9 @@ impl Connections {
         let control = Rc::new(Control::new(self.clock.tick.get()));
         let key = self.open_connections.borrow_mut().insert(Rc::clone(&control));
         increase(&self.statistics.accepted, 1);
+        let bytes = CONNECTION_BYTES + if has_tls { TLS_BYTES } else { 0 };
         OpenConnection {
+            _memory_charge: HeldMemory::connection(Arc::clone(&self.options.memory), bytes),
             connections: Rc::clone(self),
             control,
             key,
@@ -251,40 +299,57 @@ impl Connections {
         self.deadlines.remove(key);
     }
 
-    /// Takes an empty send buffer from the shard's pool. A connection holds one only while it has
-    /// unsent frames.
-    pub(super) fn take_send_buffer(&self) -> Vec<u8> {
-        self.spare_send_buffers.borrow_mut().pop().unwrap_or_default()
-    }
-
-    pub(super) fn return_send_buffer(&self, mut buffer: Vec<u8>) {
-        let mut pool = self.spare_send_buffers.borrow_mut();
-        if pool.len() < POOLED_SEND_BUFFERS_MAX && buffer.capacity() <= 2 * SEND_BUFFER_BYTES {
-            buffer.clear();
-            pool.push(buffer);
-        }
+    pub(super) fn send_buffers(&self) -> &SendBuffers {
+        &self.send_buffers
     }
 
     /// Wakes a connection that has yielded at its per-poll limit of bytes or requests, once the
     /// executor has polled the other sockets. If the connection's task woke itself, the executor
     /// would not poll them for milliseconds.
-    pub(super) fn continue_later(self: &Rc<Self>, control: &Rc<Control>) {
-        if control.has_yielded.replace(true) {
-            return;
+    pub(super) fn continue_later(&self, control: &Rc<Control>) {
+        self.paused_at_poll_limit.add(control);
+    }
+
+    /// Wakes a connection that waits for the memory pressure to fall. Other shards may free the
+    /// memory, and nothing reports that.
+    pub(super) fn retry_later(&self, control: &Rc<Control>) {
+        self.paused_for_memory.add(control);
+    }
+
+    /// Closes some of the longest idle connections, to make room for new ones.
+    fn evict_idle(&self, tick: u64) {
+        let open_connections = self.open_connections.borrow();
+        let mut idle: Vec<_> = (open_connections.iter())
+            .filter_map(|(_, control)| Some((control.idle_since()?, control)))
+            .filter(|(since, _)| self.options.has_passed(self.options.idle_time_min, *since, tick))
+            .collect();
+        idle.sort_unstable_by_key(|(since, _)| *since);
+        for (_, control) in idle.iter().take(idle.len().div_ceil(4).min(EVICTIONS_PER_TICK)) {
+            increase(&self.statistics.timeouts, u64::from(!control.must_drain.get()));
+            control.evict();
         }
-        let is_first_to_yield = self.paused_at_poll_limit.borrow().is_empty();
-        self.paused_at_poll_limit.borrow_mut().push(Rc::clone(control));
-        // One timer task wakes all connections that yield before it fires.
-        if is_first_to_yield {
-            let connections = Rc::clone(self);
-            runtime::spawn_local(async move {
-                Timer::new(YIELD_PAUSE).await;
-                for control in connections.paused_at_poll_limit.take() {
-                    control.has_yielded.set(false);
-                    control.wake();
-                }
-            })
-            .detach();
+    }
+
+    fn check_connections(&self, now: Instant, tick: u64) {
+        let memory = &self.options.memory;
+        // Ticks are not evenly spaced, so a check may come a little early.
+        let has_stalled_uploads = memory.check_uploads(now, self.options.tick * 3 / 4);
+        let may_have_stalled = has_stalled_uploads || memory.pressure() == MemoryPressure::Severe;
+        let is_short_of_streams = memory.is_short_of_streams();
+        for (_, control) in self.open_connections.borrow().iter() {
+            control.ping_if_silent(&self.options, tick);
+            if control.close_if_timed_out(&self.options, tick) {
+                increase(&self.statistics.timeouts, 1);
+            }
+            if may_have_stalled && control.has_streams.get()
+                || is_short_of_streams && control.phase() == ConnectionPhase::Http2
+            {
+                control.must_sweep.set(true);
+                control.wake();
+            }
+        }
+        if descriptors::are_awaited() || memory.connections_used() >= memory.connections_budget() {
+            self.evict_idle(tick);
         }
     }
 
@@ -293,12 +358,7 @@ impl Connections {
     fn check_timeouts(&self, now: Instant) -> Option<Duration> {
         let tick = self.tick_at(now);
         if tick != self.clock.tick.replace(tick) {
-            for (_, control) in self.open_connections.borrow().iter() {
-                control.ping_if_silent(&self.options, tick);
-                if control.close_if_timed_out(&self.options, tick) {
-                    increase(&self.statistics.timeouts, 1);
-                }
-            }
+            self.check_connections(now, tick);
         }
 
         for Expiry { calls, slot } in self.deadlines.expire(now) {
@@ -341,6 +401,7 @@ pub(super) struct OpenConnection {
     /// Distinguishes the connections of one shard, from 1 on.
     pub(super) number: u64,
     key: usize,
+    _memory_charge: HeldMemory,
 }
 
 impl Drop for OpenConnection {

@@ -9,32 +9,40 @@ use std::time::Duration;
 use urd_rpc::fair::MemoryPressure;
 
 use super::acks::Acks;
-use super::options::{Options, UNREAD_BYTES_MIN, UNREAD_TIMEOUT};
+use super::options::{Options, STALL_TICKS};
 
 /// The stage of a connection's life, which selects its timeout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum ConnectionPhase {
-    /// The connection is in its TLS handshake, or waits for the first bytes, which show the HTTP
-    /// version.
+    /// The connection waits for its first bytes, which show the HTTP version.
     #[default]
-    Handshake,
+    New,
+    TlsHandshake,
     /// The connection waits until the member admits clients. The client decides when to give up.
     Held,
     /// A held client has closed its sending side, so nothing would show that it has given up.
     HeldAfterEof,
-    /// An HTTP/1.1 connection waits until its next request has arrived completely.
+    /// An HTTP/1.1 connection waits for the head of its next request.
     Http1Idle,
+    /// An HTTP/1.1 connection waits for the rest of a request's body.
+    Http1Body,
     /// An HTTP/1.1 connection has a request that the server is responding to.
     Http1Busy,
+    WebSocket,
     /// The connection uses HTTP/2. Its client may be idle as long as it answers pings.
     Http2,
     /// The server has ended the connection, and waits until the client closes its side.
     Linger,
+    /// Like `Linger`, for a client that reads only after it has sent its whole request.
+    LingerWhileSending,
 }
 
 /// How long the server reads on after it has ended a connection, so that the client receives the
 /// reason before a reset.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a client may go on sending a request that the server has refused.
+const LINGER_WHILE_SENDING_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Bounds the descriptors that abandoned probes take during a long startup.
 const HELD_AFTER_EOF_TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,15 +56,18 @@ pub(super) struct Control {
     /// The clock tick in which the socket's send buffer became full. `None` while the socket
     /// accepts bytes.
     blocked_since: Cell<Option<u64>>,
-    /// The last tick in which the client read response bytes. `None` while few or no bytes wait for
-    /// the client.
-    unread_since: Cell<Option<u64>>,
+    /// The last tick in which the connection began a phase, opened a stream or sent a response.
+    last_used_tick: Cell<u64>,
     /// The clock tick at which the client was sent a keepalive ping. `None` if any bytes have
     /// arrived since.
     ping_sent_tick: Cell<Option<u64>>,
 
     /// The task has reached its per-poll limit, and is queued to be woken again.
     pub(super) has_yielded: Cell<bool>,
+    /// The task waits for the memory pressure to fall, and is queued to be woken again.
+    pub(super) awaits_memory: Cell<bool>,
+    pub(super) has_streams: Cell<bool>,
+    awaits_rest: Cell<bool>,
     pub(super) acks: Acks,
     /// The connection has access to the member's data.
     pub(super) is_admitted_client: Cell<bool>,
@@ -66,6 +77,8 @@ pub(super) struct Control {
     pub(super) must_close: Cell<bool>,
     pub(super) must_drain: Cell<bool>,
     pub(super) must_ping: Cell<bool>,
+    /// Asks an HTTP/2 connection to look for streams that have stalled.
+    pub(super) must_sweep: Cell<bool>,
 }
 
 impl Control {
@@ -73,6 +86,7 @@ impl Control {
         Self {
             phase_since: Cell::new(tick),
             last_received_tick: Cell::new(tick),
+            last_used_tick: Cell::new(tick),
             ..Self::default()
         }
     }
@@ -95,6 +109,34 @@ impl Control {
     pub(super) fn enter_phase(&self, phase: ConnectionPhase, tick: u64) {
         self.phase.set(phase);
         self.phase_since.set(tick);
+        self.record_use(tick);
+    }
+
+    pub(super) fn phase(&self) -> ConnectionPhase {
+        self.phase.get()
+    }
+
+    pub(super) fn record_use(&self, tick: u64) {
+        self.last_used_tick.set(tick);
+    }
+
+    /// The tick since which the server has had nothing to do for the connection. `None` if it has a
+    /// call in progress. Pings do not count as use.
+    pub(super) fn idle_since(&self) -> Option<u64> {
+        match self.phase.get() {
+            _ if self.must_close.get() => None,
+            ConnectionPhase::Http2 if !self.has_streams.get() => Some(self.last_used_tick.get()),
+            ConnectionPhase::New | ConnectionPhase::Http1Idle | ConnectionPhase::Http1Body => {
+                Some(self.last_used_tick.get().max(self.last_received_tick.get()))
+            }
+            _ => None,
+        }
+    }
+
+    /// Closes an idle connection gracefully, or at once if that has been tried before.
+    pub(super) fn evict(&self) {
+        self.must_close.set(self.must_drain.replace(true));
+        self.wake();
     }
 
     /// Any received bytes restart the keepalive timeout.
@@ -103,35 +145,30 @@ impl Control {
         self.ping_sent_tick.set(None);
     }
 
-    /// Records that the socket is full, unless it was already. If it stays full for `send_timeout`,
-    /// the connection is closed.
-    pub(super) fn start_send_timeout(&self, tick: u64) {
+    /// Records that the socket is full, unless it was already.
+    pub(super) fn record_blocked(&self, tick: u64) {
         if self.blocked_since.get().is_none() {
             self.blocked_since.set(Some(tick));
         }
     }
 
-    pub(super) fn stop_send_timeout(&self) {
+    /// Records whether a part of a message is in memory that only the client can complete. The time
+    /// in which the server did not read is not held against the client.
+    pub(super) fn set_awaits_rest(&self, awaits_rest: bool, tick: u64) {
+        if !self.awaits_rest.replace(awaits_rest) && awaits_rest {
+            self.last_received_tick.set(tick);
+        }
+    }
+
+    pub(super) fn is_blocked(&self) -> bool {
+        self.blocked_since.get().is_some()
+    }
+
+    /// Records that the socket has taken bytes.
+    pub(super) fn record_sent(&self, tick: u64) {
         self.blocked_since.set(None);
-    }
-
-    /// Starts or stops the timeout for unread responses.
-    pub(super) fn record_unread(&self, bytes: usize, tick: u64) {
-        if bytes < UNREAD_BYTES_MIN {
-            self.unread_since.set(None);
-        } else if self.unread_since.get().is_none() {
-            self.unread_since.set(Some(tick));
-        }
-    }
-
-    /// Restarts the timeouts for unread responses and for idle HTTP/1.1, because the socket has
-    /// taken bytes.
-    pub(super) fn record_send_progress(&self, tick: u64) {
-        if self.unread_since.get().is_some() {
-            self.unread_since.set(Some(tick));
-        }
         if self.phase.get() == ConnectionPhase::Http1Idle {
-            self.phase_since.set(tick);
+            self.record_use(tick);
         }
     }
 
@@ -157,22 +194,31 @@ impl Control {
         };
         let phase_since = Some(self.phase_since.get());
         let is_phase_overdue = match self.phase.get() {
-            ConnectionPhase::Handshake => has_passed(phase_since, options.handshake_timeout),
-            ConnectionPhase::Http1Idle => has_passed(phase_since, options.http1_idle_timeout),
+            ConnectionPhase::TlsHandshake => has_passed(phase_since, options.handshake_timeout),
+            ConnectionPhase::LingerWhileSending => {
+                let active_at = self.phase_since.get().max(self.last_received_tick.get());
+                has_passed(Some(active_at), LINGER_TIMEOUT)
+                    || has_passed(phase_since, LINGER_WHILE_SENDING_TIMEOUT)
+            }
             ConnectionPhase::Linger => has_passed(phase_since, LINGER_TIMEOUT),
             ConnectionPhase::HeldAfterEof => has_passed(phase_since, HELD_AFTER_EOF_TIMEOUT),
-            ConnectionPhase::Held | ConnectionPhase::Http1Busy => false,
+            ConnectionPhase::New
+            | ConnectionPhase::Held
+            | ConnectionPhase::Http1Idle
+            | ConnectionPhase::Http1Body
+            | ConnectionPhase::Http1Busy
+            | ConnectionPhase::WebSocket => false,
             ConnectionPhase::Http2 => {
                 has_passed(self.ping_sent_tick.get(), options.keepalive_timeout)
             }
         };
-        // Unread responses hold memory, so under memory pressure a client that reads none of them
-        // is disconnected.
-        let holds_scarce_memory = has_passed(self.unread_since.get(), UNREAD_TIMEOUT)
-            && options.memory.pressure() > MemoryPressure::Low;
-        is_phase_overdue
-            || holds_scarce_memory
-            || has_passed(self.blocked_since.get(), options.send_timeout)
+        // Unsent responses and incomplete requests hold memory that only the client can free.
+        let silent_since = self.awaits_rest.get().then(|| self.last_received_tick.get());
+        let has_stalled = [self.blocked_since.get(), silent_since]
+            .into_iter()
+            .flatten()
+            .any(|since| tick.saturating_sub(since) > u64::from(STALL_TICKS));
+        is_phase_overdue || has_stalled && options.memory.pressure() == MemoryPressure::Severe
     }
 
     /// Asks the connection's task to close if one of its timeouts has passed at `tick`. Returns
@@ -190,6 +236,20 @@ impl Control {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn idle_and_slow_clients_have_no_timeout() {
+        use ConnectionPhase::{Http1Body, Http1Busy, Http1Idle, Http2, New, WebSocket};
+        let options = Options::default();
+        for phase in [New, Http1Idle, Http1Body, Http1Busy, WebSocket, Http2] {
+            let control = Control::new(0);
+            control.enter_phase(phase, 0);
+            control.record_blocked(0);
+            control.set_awaits_rest(true, 0);
+            let year = options.ticks(Duration::from_hours(24 * 365));
+            assert!(!control.close_if_timed_out(&options, year), "{phase:?}");
+        }
+    }
 
     #[test]
     fn a_keepalive_timeout_of_zero_keeps_a_silent_client() {

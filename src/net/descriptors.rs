@@ -5,6 +5,7 @@
 //! free leaves the high numbers to others, without any count.
 
 use std::os::fd::AsRawFd;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use rustix::process::{Resource, getrlimit};
 use urd_rpc::Scope;
@@ -12,6 +13,29 @@ use urd_rpc::Scope;
 /// Descriptors that clients must leave free, as in etcd. With a low limit they leave a quarter of
 /// it.
 const RESERVED_DESCRIPTORS: u64 = 150;
+
+/// Like the descriptors themselves, this is shared by the whole process.
+static PAUSED_LISTENERS: AtomicUsize = AtomicUsize::new(0);
+
+/// Tells all shards that a connection waits for a descriptor, until it is dropped.
+pub(super) struct Shortage(());
+
+impl Shortage {
+    pub(super) fn begin() -> Self {
+        PAUSED_LISTENERS.fetch_add(1, Relaxed);
+        Self(())
+    }
+}
+
+impl Drop for Shortage {
+    fn drop(&mut self) {
+        PAUSED_LISTENERS.fetch_sub(1, Relaxed);
+    }
+}
+
+pub(super) fn are_awaited() -> bool {
+    PAUSED_LISTENERS.load(Relaxed) > 0
+}
 
 /// Whether a listener of `scope` may serve the connection that it has just accepted.
 pub(super) fn has_spare_descriptors(scope: Scope) -> bool {

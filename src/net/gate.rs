@@ -6,12 +6,11 @@
 //! A client that closes its sending side may have given up, and its write must not run minutes
 //! later. Only a `GET` stays held for a while in that case, since the client may be `nc`.
 
-use std::sync::Arc;
 use std::task::Poll;
 
 use http::Uri;
 use urd_rpc::Scope;
-use urd_rpc::fair::{HeldMemory, MemoryPressure};
+use urd_rpc::fair::MemoryPressure;
 use urd_rpc::gateway::body_bytes_max;
 
 use super::connections::{ClientGate, Connections};
@@ -38,7 +37,6 @@ pub(super) async fn pass(
         return Some(scope);
     }
     let Options { message_bytes_max, memory, .. } = connections.options();
-    let mut memory_charge = HeldMemory::new(Arc::clone(memory));
     let mut is_sending = true;
     let passing = transport.drive(|context| match connections.gate() {
         ClientGate::Open => {
@@ -58,7 +56,6 @@ pub(super) async fn pass(
                 control.enter_phase(phase, connections.current_tick());
             }
             let unread = transport.unread();
-            memory_charge.set(unread.capacity());
             let head = &unread[..unread.len().min(HEAD_BYTES_MAX)];
             if requests_probe_or_console(protocol, head) {
                 Poll::Ready(Some(Scope::NotReady))
@@ -70,7 +67,7 @@ pub(super) async fn pass(
         }
     });
     let scope = passing.await?;
-    control.enter_phase(ConnectionPhase::Handshake, connections.current_tick());
+    control.enter_phase(ConnectionPhase::New, connections.current_tick());
     scope
 }
 

@@ -12,13 +12,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_lite::future::or;
-use http::{HeaderMap, Request, Response, StatusCode};
-use urd_base::error::Unavailable;
+use http::{HeaderMap, Request, Response};
 use urd_rpc::counters::ClientVersion;
 use urd_rpc::fair::HeldMemory;
 use urd_rpc::gateway::{self, ConnectionBacklog, GatewayConnection, GatewaySettings};
 use urd_rpc::layer::{CallStep, Layer};
-use urd_rpc::responses::plain;
 use urd_rpc::slow::SlowCall;
 use urd_rpc::status::DEADLINE_EXCEEDED;
 use urd_rpc::{Body, BodyPieces, Call, ClientInfo, Code, Method, Service, Status};
@@ -80,15 +78,6 @@ async fn serve_within_timeout<S: Service>(
         })),
         body => body,
     })
-}
-
-/// The response to a request over HTTP whose body is refused because of memory pressure.
-pub(super) fn too_many_requests() -> Response<Bytes> {
-    gateway::refusal(&Unavailable::TooManyRequests.into())
-}
-
-pub(super) fn body_too_large() -> Response<Bytes> {
-    plain(StatusCode::PAYLOAD_TOO_LARGE, "the request body is too large\n")
 }
 
 /// Parses the header `grpc-timeout`. `None` if it is missing or, as in etcd's gateway, zero.

@@ -85,6 +85,42 @@ impl Assembler {
         self.body.len()
     }
 
+    /// The most memory that the request takes, as far as that is known. `missing_bytes` is what
+    /// `content-length` announces beyond the buffered bytes.
+    pub(super) fn expected_bytes(&self, missing_bytes: Option<u64>) -> usize {
+        let Some(encoding) = self.frame_encoding else {
+            let missing_bytes = missing_bytes.map_or(1, |it| it.try_into().unwrap_or(usize::MAX));
+            return self.body.len().saturating_add(missing_bytes);
+        };
+        let head = parse_frame_head(&self.body, self.bytes_max, encoding).ok().flatten();
+        head.map_or(0, |head| head.frame_bytes)
+    }
+
+    /// The size to reserve for a request of `expected_bytes`. It is the limit if the size is not
+    /// exact, or if the message is compressed.
+    pub(super) fn bytes_to_reserve(&self, expected_bytes: usize, has_length: bool) -> usize {
+        // A body that is too large must be able to arrive until it is refused.
+        let bytes_max = self.bytes_max + HEAD_BYTES;
+        let is_exact =
+            if self.frame_encoding.is_some() { !self.is_compressed() } else { has_length };
+        if is_exact { expected_bytes.min(bytes_max) } else { bytes_max }
+    }
+
+    #[inline]
+    fn is_compressed(&self) -> bool {
+        self.frame_encoding == Some(Encoding::Gzip) && self.body.first() == Some(&1)
+    }
+
+    /// The size that a complete, compressed message claims to have. 0 for other messages.
+    #[inline]
+    pub(super) fn decompressed_bytes(&self) -> usize {
+        if self.is_compressed() { gzip::claimed_bytes(&self.body).min(self.bytes_max) } else { 0 }
+    }
+
+    pub(super) fn bytes_max(&self) -> usize {
+        self.bytes_max
+    }
+
     pub(super) fn clear(&mut self) {
         self.body = Vec::new();
     }
@@ -141,6 +177,12 @@ impl GrpcDeframer {
         self.bytes.len()
     }
 
+    /// The size of the next message with its head, if that message has begun and is incomplete.
+    pub(super) fn incomplete_frame_bytes(&self, bytes_max: usize) -> Option<usize> {
+        let head = parse_frame_head(&self.bytes, bytes_max, self.frame_encoding?).ok()??;
+        (head.frame_bytes > self.bytes.len()).then_some(head.frame_bytes)
+    }
+
     /// Takes the next message, if one has arrived in full.
     pub(super) fn next(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Status> {
         let Some(encoding) = self.frame_encoding else {
@@ -158,9 +200,9 @@ impl GrpcDeframer {
                 } else {
                     Bytes::copy_from_slice(&message)
                 };
-                if self.bytes.is_empty() {
-                    // Free the empty buffer: streams are long-lived, and mostly idle.
-                    self.bytes = BytesMut::new();
+                if self.bytes.len() < head.frame_bytes {
+                    // Free the used part of the buffer: streams are long-lived, and mostly idle.
+                    self.bytes = self.bytes[..].into();
                 }
                 Ok(Some(message))
             }

@@ -25,6 +25,11 @@ pub(super) fn compress(message: Encoded) -> Encoded {
     compressed
 }
 
+/// The decompressed size that a gzip stream claims in its last four bytes.
+pub(super) fn claimed_bytes(message: &[u8]) -> usize {
+    message.last_chunk().map_or(0, |size| u32::from_le_bytes(*size) as usize)
+}
+
 /// Decompresses a message. More than `bytes_max` decompressed bytes are an error.
 pub(super) fn decompress(message: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
     let mut bytes = Vec::new();

@@ -20,15 +20,16 @@
 //!
 //! # What always holds
 //!
-//! - Each connection's memory is bounded: requests in progress and their bytes, incomplete
-//!   requests, queued responses and unsent frames (`options.rs` has the limits). At a limit the
-//!   connection reads no new requests, or refuses the newest.
+//! - Whatever a client can make grow is charged to the memory budget (`urd_rpc::fair`). At a limit
+//!   (`options.rs`), the client waits through flow control or the socket's backpressure.
+//! - A stream that its client does not read holds back no other stream, unless the connection's
+//!   unsent bytes exceed its share of an exhausted budget.
 //! - Each poll is bounded, so that a client that never stops sending does not delay other
 //!   connections.
 //! - A malformed request gets an error status. Only malformed HTTP closes the connection.
 //! - A call keeps its slot until the service drops it, even if the client has reset its stream.
-//! - The shard's clock (`connections.rs`) closes connections whose client does not read or is
-//!   silent for too long. A guard (`http2/guard.rs`) closes those whose client floods the server.
+//! - Idle and stalled clients are disconnected only if others need their memory or descriptors
+//!   (`connections.rs`). A guard (`http2/guard.rs`) closes connections that flood the server.
 //!
 //! gzip is the only compression. The service bounds the size of a response, and `server` assigns
 //! connections to shards.
@@ -51,6 +52,7 @@ mod http1;
 mod http2;
 mod listener;
 mod options;
+mod send_buffers;
 mod served;
 mod sniff;
 mod statistics;

@@ -15,22 +15,19 @@ pub struct Options {
     pub message_bytes_max: usize,
     /// `--max-concurrent-streams`, at most [`limits::STREAMS_PER_CONNECTION_MAX`].
     pub streams_max: u32,
-    /// How long a new connection may take for its TLS handshake and its first bytes.
+    /// How long a TLS handshake may take. etcd has the same limit.
     pub handshake_timeout: Duration,
-    /// How long an HTTP/1.1 client may take to send its next complete request.
-    pub http1_idle_timeout: Duration,
+    /// While descriptors or memory are short, connections that were idle for this long may be
+    /// closed.
+    pub idle_time_min: Duration,
     /// `--grpc-keepalive-interval`: the server pings a connection that was silent for this long.
     /// Zero: never.
     pub keepalive_interval: Duration,
     /// `--grpc-keepalive-timeout`: the server closes a connection that stays silent for this long
     /// after a ping. Zero turns the pings off.
     pub keepalive_timeout: Duration,
-    /// `--grpc-keepalive-min-time`: the shortest interval between pings of a client.
+    /// `--grpc-keepalive-min-time`: the shortest interval between pings of a client without TLS.
     pub keepalive_min_time: Duration,
-    /// How long a client may leave the socket's send buffer full.
-    pub send_timeout: Duration,
-    /// How long the body of a request may take to arrive, if the client has set no deadline.
-    pub body_timeout: Duration,
     /// How long a new gRPC connection is held back while the server sheds clients.
     pub shed_delay: Duration,
     /// Calls that take longer are [reported](super::Connections::set_slow_calls) to the log of slow
@@ -48,13 +45,11 @@ impl Default for Options {
             message_bytes_max: limits::REQUEST_BYTES_DEFAULT + limits::REQUEST_OVERHEAD_BYTES,
             streams_max: limits::STREAMS_PER_CONNECTION_MAX,
             handshake_timeout: Duration::from_secs(10),
-            http1_idle_timeout: Duration::from_secs(75),
+            idle_time_min: Duration::from_secs(15),
             keepalive_interval: Duration::from_secs(2 * 3600),
             keepalive_timeout: Duration::from_secs(20),
             keepalive_min_time: Duration::from_secs(5),
-            send_timeout: Duration::from_secs(60),
             shed_delay: Duration::ZERO,
-            body_timeout: Duration::from_secs(60),
             slow_after: Duration::MAX,
             tick: Duration::from_secs(1),
             memory: Arc::default(),
@@ -67,6 +62,13 @@ impl Options {
     /// of `since_tick`, so that tick does not count.
     pub(super) fn has_passed(&self, limit: Duration, since_tick: u64, now_tick: u64) -> bool {
         now_tick.saturating_sub(since_tick) > self.ticks(limit)
+    }
+
+    /// The streams that a client may open on one connection. The limit lets a client wait, where the
+    /// budget for connections would have to refuse it.
+    pub(super) fn streams_per_connection(&self) -> u32 {
+        let affordable = self.memory.connections_budget() / (2 * STREAM_BYTES);
+        self.streams_max.min(u32::try_from(affordable).unwrap_or(u32::MAX)).max(1)
     }
 
     /// Converts `duration` to ticks, rounding up.
@@ -86,79 +88,89 @@ pub(super) const BYTES_PER_EXTRA_REQUEST: usize = 64 * 1024;
 /// Bytes of frames that are gathered for one send. With smaller sends, clients do not grow their
 /// flow-control windows, and large responses spend most of their time waiting for window updates.
 pub(super) const SEND_BUFFER_BYTES: usize = 512 * 1024;
-/// Bytes that are gathered for one send under memory pressure, and for HTTP/1.1.
+/// Bytes that are gathered for one send for HTTP/1.1, and once half of the memory budget is used.
 pub(super) const SMALL_SEND_BUFFER_BYTES: usize = 128 * 1024;
-/// Empty send buffers that a shard keeps for reuse.
-pub(super) const POOLED_SEND_BUFFERS_MAX: usize = 4;
+/// A connection keeps an empty send buffer up to this size. A larger one goes to the shard's pool.
+pub(super) const KEPT_SEND_BUFFER_BYTES: usize = 4 * 1024;
+/// Total size of the empty send buffers that a shard keeps for reuse.
+pub(super) const POOLED_SEND_BUFFER_BYTES: usize = 4 * limits::MIB;
 
-/// A connection takes no new requests while more bytes of responses than this are queued.
+/// What the budget for connections is charged for a connection: its task, its socket, and its header
+/// table or small buffers. An idle one takes 5.6 KiB.
+pub(super) const CONNECTION_BYTES: usize = 8 * 1024;
+/// The additional charge for the keys and the record buffer of TLS.
+pub(super) const TLS_BYTES: usize = 8 * 1024;
+/// The additional charge for HTTP/1.1, without the buffer into which it reads.
+pub(super) const HTTP1_BYTES: usize = 6 * 1024;
+/// The charge for a stream's call, beyond its entry in the session.
+pub(super) const STREAM_BYTES: usize = 1024;
+
+/// A connection that cannot send takes no new requests while more bytes of responses are queued.
 pub(super) const QUEUED_BYTES_MAX: usize = 4 * limits::MIB;
 /// A connection takes no new requests while the service works on more bytes of its requests than
-/// this.
+/// this. Those with a reservation do not count.
 pub(super) const IN_SERVICE_BYTES_MAX: usize = 64 * limits::MIB;
-/// Maximum number of bytes of incomplete requests on a connection. The request that exceeds the
-/// limit is refused.
-pub(super) const BODIES_BYTES_MAX: usize = 64 * limits::MIB;
+/// A connection takes no new requests while this many wait for the start of their response.
+pub(super) const UNANSWERED_CALLS_MAX: u32 = 16 * 1024;
 
 /// The memory limits of one connection: the constants above, or less under memory pressure.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Allowance {
+    pub(super) pressure: MemoryPressure,
     pub(super) queued_bytes_max: usize,
+    /// The connection's fair share of the budget, which is enforced only under severe pressure.
+    /// Unlike `queued_bytes_max`, it also limits what waits for the windows of single streams.
+    pub(super) share_bytes: usize,
     pub(super) in_service_bytes_max: usize,
-    pub(super) bodies_bytes_max: usize,
     pub(super) send_buffer_bytes: usize,
-    /// Whether memory pressure has lowered the limits.
-    pub(super) is_reduced: bool,
 }
 
 impl Allowance {
-    pub(super) const fn at_pressure(level: MemoryPressure) -> Self {
-        const fn reduced(bytes: usize) -> Allowance {
-            Allowance {
-                queued_bytes_max: bytes,
-                in_service_bytes_max: 4 * bytes,
-                bodies_bytes_max: 4 * bytes,
-                send_buffer_bytes: SMALL_SEND_BUFFER_BYTES,
-                is_reduced: true,
-            }
-        }
-        match level {
-            MemoryPressure::Low => Self {
-                queued_bytes_max: QUEUED_BYTES_MAX,
-                in_service_bytes_max: IN_SERVICE_BYTES_MAX,
-                bodies_bytes_max: BODIES_BYTES_MAX,
-                send_buffer_bytes: SEND_BUFFER_BYTES,
-                is_reduced: false,
-            },
-            MemoryPressure::High => reduced(limits::MIB),
-            MemoryPressure::Severe => reduced(64 * 1024),
-        }
-    }
-
-    /// Whether a request of this size is refused because of memory pressure.
-    pub(super) const fn refuses_body(&self, bytes: usize) -> bool {
-        self.is_reduced && bytes > self.bodies_bytes_max
+    #[inline]
+    pub(super) fn current(memory: &MemoryBudget) -> Self {
+        const KIB: usize = 1024;
+        let pressure = memory.pressure();
+        let share = || memory.share_of(memory.budget() / 4);
+        let (queued_bytes_max, share_bytes, in_service_bytes_max, send_buffer_bytes) =
+            match pressure {
+                MemoryPressure::Low => {
+                    (QUEUED_BYTES_MAX, usize::MAX, IN_SERVICE_BYTES_MAX, SEND_BUFFER_BYTES)
+                }
+                MemoryPressure::High => {
+                    (limits::MIB, usize::MAX, 4 * limits::MIB, SMALL_SEND_BUFFER_BYTES)
+                }
+                MemoryPressure::Severe if memory.used() < memory.budget() => {
+                    (64 * KIB, share().max(256 * KIB), 256 * KIB, 32 * KIB)
+                }
+                MemoryPressure::Severe => (16 * KIB, share(), 256 * KIB, 16 * KIB),
+            };
+        Self { pressure, queued_bytes_max, share_bytes, in_service_bytes_max, send_buffer_bytes }
     }
 }
 
-/// Under memory pressure, a connection is closed if its client reads nothing of the waiting
-/// responses for this long.
-pub(super) const UNREAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// `UNREAD_TIMEOUT` applies only if at least this many bytes are waiting.
-pub(super) const UNREAD_BYTES_MIN: usize = 16 * 1024;
-/// Receive window of a stream. The largest request that etcd accepts by default fits in it.
-pub(super) const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-/// The server's HTTP/2 flow-control window for receiving on a whole connection.
-pub(super) const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
-/// Largest header list of a request, in bytes as HTTP/2 counts them. This is the limit of Go's
-/// gRPC, and so etcd's.
-pub(super) const HEADER_LIST_BYTES: u32 = 16 << 20;
+/// Under severe memory pressure, a stream or a connection that holds memory is ended after this many
+/// ticks in which its client has neither read nor sent.
+pub(super) const STALL_TICKS: u8 = 10;
+/// The same for the streams of a connection that exceeds its share, whose other streams wait.
+pub(super) const OVER_SHARE_STALL_TICKS: u8 = 3;
 
-/// Maximum number of HTTP/2 frames without request data, such as SETTINGS, PRIORITY or empty DATA,
+/// The HTTP/2 receive window of a whole connection. A client can fill it before the server can
+/// object, so it is small if the memory limit is.
+pub(super) fn connection_window_bytes(memory: &MemoryBudget) -> u32 {
+    u32::try_from(memory.budget() / 256).unwrap_or(u32::MAX).clamp(64 << 10, 4 << 20)
+}
+
+/// Largest header list of an HTTP/2 request, in bytes as HTTP/2 counts them. If the memory limit
+/// allows, this is the limit of Go's gRPC, and so etcd's.
+pub(super) fn header_list_bytes(memory: &MemoryBudget) -> u32 {
+    u32::try_from(memory.budget() / 32).unwrap_or(u32::MAX).clamp(512 << 10, 16 << 20)
+}
+
+/// Largest head of an HTTP/1.1 request, as in Go's servers.
+pub(super) const REQUEST_HEAD_BYTES_MAX: usize = 1 << 20;
+
+/// Maximum number of HTTP/2 frames without request data, such as PING, SETTINGS or empty DATA,
 /// that a client may send in one second.
 pub(super) const IDLE_FRAMES_PER_SECOND: u32 = 1000;
 /// The sustained rate of RST_STREAM frames that a client may send. Bursts may be larger.
 pub(super) const RESETS_PER_SECOND: u32 = 8192;
-
-const _: () = assert!(STREAM_WINDOW_BYTES < CONNECTION_WINDOW_BYTES);
-const _: () = assert!(limits::REQUEST_BYTES_DEFAULT < STREAM_WINDOW_BYTES as usize);

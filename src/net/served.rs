@@ -4,14 +4,50 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use http::{HeaderMap, Method, Request, Response, Uri};
-use urd_rpc::gateway::{ConnectionBacklog, GatewaySettings, is_gateway_request};
-use urd_rpc::{Body, ClientInfo, Scope, Service, hosts};
+use http::request::Parts;
+use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
+use urd_rpc::fair::Stalled;
+use urd_rpc::gateway::{ConnectionBacklog, GatewaySettings, is_gateway_request, refusal};
+use urd_rpc::responses::plain;
+use urd_rpc::status::too_large;
+use urd_rpc::{Body, ClientInfo, Code, NOT_READY_TEXT, Scope, Service, Status, hosts};
 
 use super::connections::Connections;
 use super::control::Control;
 use super::gateway;
 use super::statistics::increase;
+
+/// Why the body of a request that is not gRPC did not reach the service.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum BodyFailure {
+    /// The body has at least this many bytes.
+    TooLarge(usize),
+    Unreadable,
+    Stalled,
+}
+
+impl BodyFailure {
+    /// The response outside of the JSON gateway.
+    pub(super) fn plain_response(self) -> Response<Bytes> {
+        match self {
+            Self::TooLarge(_) => {
+                plain(StatusCode::PAYLOAD_TOO_LARGE, "the request body is too large\n")
+            }
+            Self::Unreadable => plain(StatusCode::BAD_REQUEST, "the request body cannot be read\n"),
+            Self::Stalled => refusal(&Stalled.into()),
+        }
+    }
+
+    /// The gateway's error. etcd's gateway converts a request of any size, and reports the size of
+    /// the gRPC message. Here that is estimated from the JSON.
+    pub(super) fn status(self, message_bytes_max: usize) -> Status {
+        match self {
+            Self::TooLarge(json_bytes) => too_large(json_bytes / 4 * 3, message_bytes_max),
+            Self::Unreadable => Status::new(Code::InvalidArgument, "unexpected EOF"),
+            Self::Stalled => Stalled.into(),
+        }
+    }
+}
 
 /// The state that all requests of a connection share.
 pub(super) struct ServedConnection<S> {
@@ -48,6 +84,16 @@ impl<S: Service> ServedConnection<S> {
         }
     }
 
+    /// The response to a request whose body has failed.
+    pub(super) fn refuse_body(&self, head: &Parts, failure: BodyFailure) -> Response<Bytes> {
+        let Some(settings) = self.gateway_settings(&head.method, head.uri.path()) else {
+            return failure.plain_response();
+        };
+        let mut response = refusal(&failure.status(self.connections.options().message_bytes_max));
+        response.headers_mut().extend(settings.origins.fields(&head.headers));
+        response
+    }
+
     /// Passes a request to the JSON gateway, or else to the service.
     pub(super) async fn respond(
         &self,
@@ -59,12 +105,24 @@ impl<S: Service> ServedConnection<S> {
         if let Some(settings) = self.gateway_settings(request.method(), request.uri().path()) {
             return gateway::serve(service, settings, client, backlog, connections, request).await;
         }
+        let is_for_gateway = is_gateway_request(request.method(), request.uri().path());
         // Discard a streamed body. Only requests for the JSON gateway have one, and they get here
         // only if the gateway is off.
         let request = request.map(|body| match body {
             Body::Whole(bytes) => bytes,
             Body::Pieces(_) => Bytes::new(),
         });
-        service.http(*scope, client, request).await
+        let mut response = service.http(*scope, client, request).await;
+        if is_for_gateway
+            && *scope == Scope::NotReady
+            && response.status() == StatusCode::SERVICE_UNAVAILABLE
+        {
+            // The gateway's clients read every error as JSON. The service's other headers stay.
+            let (head, json) =
+                refusal(&Status::new(Code::Unavailable, NOT_READY_TEXT)).into_parts();
+            response.headers_mut().extend(head.headers);
+            *response.body_mut() = Body::Whole(json);
+        }
+        response
     }
 }

@@ -7,21 +7,29 @@
 //!
 //! `hyper` uses the socket through [`Http1Io`]. Its writes go to a buffer, which is sent when it is
 //! full or flushed. While a full buffer cannot be sent, `hyper` has to wait.
+//!
+//! `hyper` and `tungstenite` collect a request's head or a message in buffers of their own. The
+//! transport counts these bytes as they pass, and stops reading until a large message is admitted.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
 use futures_lite::io::{AsyncRead, AsyncWrite};
+use urd_rpc::fair::{Arrival, HeldMemory, MemoryPressure, SMALL_UPLOAD_BYTES_MAX};
+use urd_rpc::gateway::body_bytes_max;
 use urd_runtime::TcpStream;
 
 use super::connections::Connections;
-use super::control::Control;
-use super::options::{RECEIVE_BYTES_PER_POLL, SMALL_SEND_BUFFER_BYTES};
+use super::control::{ConnectionPhase, Control};
+use super::options::{
+    Allowance, HTTP1_BYTES, RECEIVE_BYTES_PER_POLL, REQUEST_HEAD_BYTES_MAX, SMALL_SEND_BUFFER_BYTES,
+};
 use super::sniff::{Protocol, sniff};
 use super::statistics::increase;
 
@@ -29,6 +37,9 @@ use super::statistics::increase;
 pub type ClientStream = urd_client::tls::MaybeTlsStream<TcpStream>;
 
 const RECEIVE_BUFFER_BYTES: usize = 32 * 1024;
+/// `hyper` doubles its buffer of 8 KiB whenever a read fills it, and never frees it. Reads of this
+/// size keep it small.
+const SHORT_READ_BYTES: usize = 8000;
 
 thread_local! {
     static RECEIVE_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; RECEIVE_BUFFER_BYTES]);
@@ -53,6 +64,16 @@ pub(super) struct ClientTransport {
     send_offset: RefCell<usize>,
     /// An HTTP/1.1 write by `hyper` is blocked until `send_buffer` has space.
     is_writer_blocked: Cell<bool>,
+
+    /// `unread`, `send_buffer` and the buffers of TLS.
+    buffers_charge: RefCell<HeldMemory>,
+    /// The state of `hyper` or `tungstenite`, and the most space that it has offered for a read.
+    library_charge: RefCell<HeldMemory>,
+    library_buffer_bytes: Cell<usize>,
+    /// The head of an HTTP/1.1 request, or a websocket's message.
+    arrival: RefCell<Arrival>,
+    /// A large message has arrived. The library keeps the buffer, so its reservation stays too.
+    keeps_upload: Cell<bool>,
 }
 
 impl ClientTransport {
@@ -61,7 +82,13 @@ impl ClientTransport {
         connections: Rc<Connections>,
         control: Rc<Control>,
     ) -> Self {
+        let memory = &connections.options().memory;
         Self {
+            buffers_charge: RefCell::new(HeldMemory::new(Arc::clone(memory))),
+            library_charge: RefCell::new(HeldMemory::streams(Arc::clone(memory))),
+            library_buffer_bytes: Cell::new(0),
+            arrival: RefCell::new(Arrival::new(memory)),
+            keeps_upload: Cell::new(false),
             connections,
             control,
             stream: RefCell::new(stream),
@@ -85,8 +112,60 @@ impl ClientTransport {
     /// HTTP/1.1 write.
     pub(super) fn must_wake_itself(&self) -> bool {
         self.receive_bytes_left.get() == 0
-            || (self.is_writer_blocked.get()
-                && self.send_buffer.borrow().len() < SMALL_SEND_BUFFER_BYTES)
+            || (self.is_writer_blocked.get() && !self.control.is_blocked())
+    }
+
+    /// `taken_bytes` were received, and wait in a buffer of the caller.
+    pub(super) fn update_memory_charge(&self, taken_bytes: usize) {
+        let bytes = taken_bytes
+            + self.unread.borrow().capacity()
+            + self.send_buffer.borrow().len()
+            + self.stream.borrow_mut().buffered_bytes();
+        self.buffers_charge.borrow_mut().set(bytes);
+    }
+
+    /// Records that `hyper` or `tungstenite` has taken a whole head or message from its buffer.
+    pub(super) fn end_message(&self) {
+        let mut arrival = self.arrival.borrow_mut();
+        self.keeps_upload.set(self.keeps_upload.get() || arrival.bytes() > SMALL_UPLOAD_BYTES_MAX);
+        if self.keeps_upload.get() {
+            arrival.set_bytes(0);
+        } else {
+            arrival.finish();
+        }
+        self.control.set_awaits_rest(false, self.connections.current_tick());
+    }
+
+    /// Takes bytes that were no part of a message out of the count, such as a websocket's ping.
+    pub(super) fn discount(&self, bytes: usize) {
+        let mut arrival = self.arrival.borrow_mut();
+        let message_bytes = arrival.bytes().saturating_sub(bytes);
+        arrival.set_bytes(message_bytes);
+        self.control.set_awaits_rest(message_bytes > 0, self.connections.current_tick());
+    }
+
+    /// While the service has a large message, the connection is not closed for its reservation.
+    pub(super) fn set_message_in_service(&self, is_in_service: bool) {
+        if let Some(upload) = self.arrival.borrow().upload() {
+            upload.set_complete(is_in_service);
+        }
+    }
+
+    /// Frees the reservation of a connection whose library has dropped its buffers.
+    pub(super) fn end_all_messages(&self) {
+        self.keeps_upload.set(false);
+        self.arrival.borrow_mut().finish();
+    }
+
+    /// Whether other requests wait for a reservation of which this connection makes no use.
+    fn has_stalled(&self, context: &Context<'_>) -> bool {
+        let arrival = self.arrival.borrow();
+        let admitted = arrival.upload().map(|upload| upload.poll_admitted(context));
+        let has_stalled = matches!(admitted, Some(Poll::Ready(Err(_))));
+        if has_stalled {
+            arrival.count_refused();
+        }
+        has_stalled
     }
 
     /// Polls `step` until it is ready, with a fresh receive budget each time. `None` if the
@@ -98,10 +177,11 @@ impl ClientTransport {
         poll_fn(|context| {
             self.control.register_waker(context);
             self.reset_receive_budget();
-            if self.control.must_close.get() {
+            if self.control.must_close.get() || self.has_stalled(context) {
                 return Poll::Ready(None);
             }
             let progress = step(context);
+            self.update_memory_charge(0);
             if progress.is_pending() && self.must_wake_itself() {
                 context.waker().wake_by_ref();
             }
@@ -114,9 +194,9 @@ impl ClientTransport {
     /// closed or broken.
     pub(super) fn poll_protocol(&self, context: &mut Context<'_>) -> Poll<Option<Protocol>> {
         let unread = &mut *self.unread.borrow_mut();
-        while let Ok(1..) =
-            ready!(self.poll_receive(context, |bytes| unread.extend_from_slice(bytes)))
-        {
+        while let Ok(1..) = ready!(self.poll_receive_up_to(context, SHORT_READ_BYTES, |bytes| {
+            unread.extend_from_slice(bytes)
+        })) {
             if let Some(protocol) = sniff(unread) {
                 return Poll::Ready(Some(protocol));
             }
@@ -155,12 +235,22 @@ impl ClientTransport {
         context: &mut Context<'_>,
         on_bytes: impl FnOnce(&[u8]),
     ) -> Poll<io::Result<usize>> {
+        self.poll_receive_up_to(context, RECEIVE_BUFFER_BYTES, on_bytes)
+    }
+
+    #[inline]
+    fn poll_receive_up_to(
+        &self,
+        context: &mut Context<'_>,
+        bytes_max: usize,
+        on_bytes: impl FnOnce(&[u8]),
+    ) -> Poll<io::Result<usize>> {
         let bytes_left = self.receive_bytes_left.get();
         if self.is_socket_empty.get() || bytes_left == 0 {
             return Poll::Pending;
         }
         RECEIVE_BUFFER.with_borrow_mut(|buffer| {
-            let space = buffer.get_mut(..bytes_left.min(RECEIVE_BUFFER_BYTES)).unwrap_or_default();
+            let space = buffer.get_mut(..bytes_left.min(bytes_max)).unwrap_or_default();
             let read = Pin::new(&mut *self.stream.borrow_mut()).poll_read(context, space);
             self.is_socket_empty.set(read.is_pending());
             let received = ready!(read)?;
@@ -172,15 +262,57 @@ impl ClientTransport {
         })
     }
 
+    /// Reads for `hyper` or `tungstenite`, once there is room for the head or the message.
+    fn poll_read_message(
+        &self,
+        context: &mut Context<'_>,
+        bytes_max: usize,
+        on_bytes: impl FnOnce(&[u8]),
+    ) -> Poll<io::Result<()>> {
+        // A reservation covers what exceeds the size of a small message.
+        let buffer_bytes = bytes_max.min(SMALL_UPLOAD_BYTES_MAX);
+        if buffer_bytes > self.library_buffer_bytes.get() {
+            self.library_buffer_bytes.set(buffer_bytes);
+            self.library_charge.borrow_mut().set(HTTP1_BYTES + buffer_bytes);
+        }
+        let message_bytes_max = match self.control.phase() {
+            ConnectionPhase::Http1Idle => REQUEST_HEAD_BYTES_MAX,
+            ConnectionPhase::WebSocket => {
+                body_bytes_max(self.connections.options().message_bytes_max)
+            }
+            // Whoever reads a request's body accounts for it.
+            _ => return self.poll_read(context, bytes_max, on_bytes),
+        };
+        let arrival = &mut *self.arrival.borrow_mut();
+        let room = arrival.poll_room(context, 0, message_bytes_max);
+        let read = match room {
+            Poll::Ready(Ok(())) => self.poll_read(context, bytes_max, |bytes| {
+                arrival.set_bytes(arrival.bytes() + bytes.len());
+                on_bytes(bytes);
+            }),
+            Poll::Ready(Err(_)) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
+            Poll::Pending => Poll::Pending,
+        };
+        let awaits_rest = room.is_ready() && arrival.bytes() > 0;
+        self.control.set_awaits_rest(awaits_rest, self.connections.current_tick());
+        read
+    }
+
     fn poll_read(
         &self,
         context: &mut Context<'_>,
         bytes_max: usize,
         on_bytes: impl FnOnce(&[u8]),
     ) -> Poll<io::Result<()>> {
+        let memory = &self.connections.options().memory;
+        let has_memory = memory.pressure() == MemoryPressure::Low
+            && memory.connections_used() < memory.connections_budget() / 4;
+        let bytes_max = if has_memory { bytes_max } else { bytes_max.min(SHORT_READ_BYTES) };
         let unread = &mut *self.unread.borrow_mut();
         if unread.is_empty() {
-            let received = self.poll_receive(context, |bytes| {
+            // Reading ahead saves system calls, but the bytes may have to wait in memory.
+            let receive_bytes = if has_memory { RECEIVE_BUFFER_BYTES } else { bytes_max.max(1) };
+            let received = self.poll_receive_up_to(context, receive_bytes, |bytes| {
                 let (taken, rest) = bytes.split_at(bytes.len().min(bytes_max));
                 on_bytes(taken);
                 unread.extend_from_slice(rest);
@@ -204,7 +336,9 @@ impl ClientTransport {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let is_full = self.send_buffer.borrow().len() >= SMALL_SEND_BUFFER_BYTES;
+        let allowance = Allowance::current(&self.connections.options().memory);
+        let bytes_max = allowance.send_buffer_bytes.min(SMALL_SEND_BUFFER_BYTES);
+        let is_full = self.send_buffer.borrow().len() >= bytes_max;
         if is_full && self.poll_send_buffered(context)?.is_pending() {
             self.is_writer_blocked.set(true);
             return Poll::Pending;
@@ -212,9 +346,9 @@ impl ClientTransport {
         self.is_writer_blocked.set(false);
         let send_buffer = &mut *self.send_buffer.borrow_mut();
         if send_buffer.capacity() == 0 {
-            *send_buffer = self.connections.take_send_buffer();
+            *send_buffer = self.connections.send_buffers().take();
         }
-        let taken = bytes.len().min(SMALL_SEND_BUFFER_BYTES - send_buffer.len());
+        let taken = bytes.len().min(bytes_max - send_buffer.len());
         send_buffer.extend_from_slice(bytes.get(..taken).unwrap_or_default());
         Poll::Ready(Ok(taken))
     }
@@ -228,8 +362,8 @@ impl ClientTransport {
         )
     }
 
-    /// Writes `buffer` from `offset` on to the socket. Once all of it is written, gives the buffer
-    /// back to the shard for reuse.
+    /// Writes `buffer` from `offset` on to the socket. Once all of it is written, recycles the
+    /// buffer. If the socket is full, the rest may move to the start of a smaller buffer.
     pub(super) fn poll_send_all(
         &self,
         context: &mut Context<'_>,
@@ -240,15 +374,11 @@ impl ClientTransport {
         while *offset < buffer.len() {
             let rest = buffer.get(*offset..).unwrap_or_default();
             match Pin::new(&mut *stream).poll_write(context, rest) {
-                Poll::Pending => {
-                    self.control.start_send_timeout(self.connections.current_tick());
-                    return Poll::Pending;
-                }
+                Poll::Pending => return self.wait_for_socket(buffer, offset),
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 Poll::Ready(Ok(written)) => {
-                    self.control.stop_send_timeout();
-                    self.control.record_send_progress(self.connections.current_tick());
+                    self.control.record_sent(self.connections.current_tick());
                     *offset += written;
                 }
             }
@@ -256,16 +386,21 @@ impl ClientTransport {
         if stream.is_encrypted() {
             // Flush the TLS records that the socket has not taken yet.
             if Pin::new(&mut *stream).poll_flush(context)?.is_pending() {
-                self.control.start_send_timeout(self.connections.current_tick());
-                return Poll::Pending;
+                return self.wait_for_socket(buffer, offset);
             }
-            self.control.stop_send_timeout();
+            if self.control.is_blocked() {
+                self.control.record_sent(self.connections.current_tick());
+            }
         }
-        if buffer.capacity() > 0 {
-            *offset = 0;
-            self.connections.return_send_buffer(std::mem::take(buffer));
-        }
+        *offset = 0;
+        self.connections.send_buffers().recycle(buffer);
         Poll::Ready(Ok(()))
+    }
+
+    fn wait_for_socket(&self, buffer: &mut Vec<u8>, offset: &mut usize) -> Poll<io::Result<()>> {
+        self.control.record_blocked(self.connections.current_tick());
+        self.connections.send_buffers().compact(buffer, offset);
+        Poll::Pending
     }
 
     /// Stores `bytes`, which [`ClientTransport::poll_shutdown`] sends from offset `sent` on before
@@ -301,7 +436,8 @@ impl hyper::rt::Read for Http1Io<'_> {
         context: &mut Context<'_>,
         mut buffer: hyper::rt::ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
-        self.transport.poll_read(context, buffer.remaining(), |bytes| buffer.put_slice(bytes))
+        self.transport
+            .poll_read_message(context, buffer.remaining(), |bytes| buffer.put_slice(bytes))
     }
 }
 

@@ -218,7 +218,7 @@ struct ConnectionOptions {
     /// How long the proxy waits for a client's response to a ping (0: no limit).
     #[arg(long, value_name = "DURATION", value_parser = values::duration, default_value = "20s")]
     grpc_keepalive_timeout: Duration,
-    /// Maximum number of concurrent streams per connection, up to 16384.
+    /// Maximum number of concurrent streams per connection, up to 262144.
     #[arg(long, value_name = "NUMBER", default_value_t = u32::MAX)]
     max_concurrent_streams: u32,
 }

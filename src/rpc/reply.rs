@@ -107,7 +107,8 @@ impl From<Cancelled> for Status {
 /// A stream of messages to a client. Dropped without [`ReplyStream::finish`], it ends the call with
 /// an internal error.
 pub trait ReplyStream {
-    /// Ready once the client has taken enough for the next message to be queued.
+    /// Ready once the client has taken enough for the next message to be queued. Other streams that
+    /// the client does not read matter only if their unsent bytes use up the memory budget.
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cancelled>>;
     /// Ready once the client has gone, or its deadline has passed.
     fn poll_cancelled(&mut self, context: &mut Context<'_>) -> Poll<()>;
@@ -123,8 +124,9 @@ pub trait ReplyStream {
     /// Begins a message of `bytes` bytes, which is sent in parts, so that it is never in memory as
     /// a whole.
     fn begin_message(&mut self, bytes: u32);
-    /// Ready once the next part of a message can be sent, with the bytes that fit now: at least
-    /// one.
+    /// Ready with the bytes that can be sent now without waiting: at least one, and fewer under
+    /// memory pressure. Between messages, it also implies [`ReplyStream::poll_ready`]. Bytes beyond
+    /// the capacity stay in memory until the client reads them.
     fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>>;
     /// Queues the next part of the message that [`ReplyStream::begin_message`] has begun.
     fn send_part(&mut self, part: Bytes);

@@ -144,6 +144,12 @@ impl HeaderFields {
         Self { bytes: Vec::new(), name_and_value_ends: Vec::new(), list_bytes: 0, list_bytes_max }
     }
 
+    /// Changes the limit for the next block.
+    #[inline]
+    pub fn set_list_bytes_max(&mut self, list_bytes_max: usize) {
+        self.list_bytes_max = list_bytes_max;
+    }
+
     /// Size of the decoded header list, as `SETTINGS_MAX_HEADER_LIST_SIZE` counts it.
     #[must_use]
     pub fn list_bytes(&self) -> usize {

@@ -150,6 +150,14 @@ impl<S> MaybeTlsStream<S> {
         }
     }
 
+    /// Bytes that TLS holds for the socket or for the reader.
+    pub fn buffered_bytes(&mut self) -> usize {
+        let Self::Tls(encrypted) = self else { return 0 };
+        let state = encrypted.tls.process_new_packets();
+        encrypted.undecrypted.capacity()
+            + state.map_or(0, |it| it.tls_bytes_to_write() + it.plaintext_bytes_to_read())
+    }
+
     /// The underlying stream, without TLS.
     pub fn inner(&self) -> &S {
         match self {

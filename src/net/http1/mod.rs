@@ -4,9 +4,8 @@
 //! The service gets a request when its body is complete. Only request streams of the gateway are
 //! passed on as they arrive.
 //!
-//! [`http1_idle_timeout`](super::Options::http1_idle_timeout) bounds the silence between requests,
-//! and the time in which a request must arrive. A response has no time limit and may come in pieces
-//! ([`Body::Pieces`]), so that clients can wait for an event.
+//! As in etcd, neither the silence between requests nor a request or a response has a time limit. A
+//! response may come in pieces ([`Body::Pieces`]), so that clients can wait for an event.
 //!
 //! A client may close its sending side after a request, as `nc` does, and still gets the response.
 //! TCP does not tell that from a client that has left. So the end of input cancels the requests that
@@ -14,6 +13,7 @@
 //!
 //! The gateway also works over a [`websocket`]. gRPC needs HTTP/2.
 
+mod body;
 pub mod probe;
 mod websocket;
 
@@ -23,32 +23,26 @@ use std::future::Future;
 use std::io;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::{Bytes, BytesMut};
-use http::{Request, Response, StatusCode, Uri};
-use http_body_util::BodyExt;
+use bytes::Bytes;
+use http::{Request, Response, Uri};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use urd_rpc::fair::{HeldMemory, MemoryBudget, charge_until_dropped};
+use urd_rpc::fair::charge_until_dropped;
 use urd_rpc::gateway::{
     ConnectionBacklog, SingleRequestBacklog, body_bytes_max, route_waits_for_others,
     streams_requests,
 };
-use urd_rpc::responses::plain;
 use urd_rpc::{Body, BodyPieces, Service};
 
+use self::body::read_whole_body;
 use super::connections::Connections;
 use super::control::{ConnectionPhase, Control};
-use super::gateway;
-use super::options::{Allowance, Options};
+use super::options::{Options, REQUEST_HEAD_BYTES_MAX};
 use super::served::ServedConnection;
 use super::transport::{ClientTransport, Http1Io};
-
-/// Largest head of a request, as in Go's servers.
-const REQUEST_HEAD_BYTES_MAX: usize = 1 << 20;
 
 /// Serves an HTTP/1.1 connection until it ends. After a websocket handshake, serves the websocket
 /// on the same socket.
@@ -57,6 +51,8 @@ pub(super) async fn serve<S: Service>(transport: &ClientTransport, served: &Serv
     control.enter_phase(ConnectionPhase::Http1Idle, connections.current_tick());
     let handler = &Handler {
         served,
+        transport,
+        is_body_paused: Rc::default(),
         backlog: Rc::new(SingleRequestBacklog),
         websocket_request: Cell::default(),
         ends_with_input: Cell::new(false),
@@ -76,6 +72,9 @@ pub(super) async fn serve<S: Service>(transport: &ClientTransport, served: &Serv
         if connection.as_mut().poll(context).is_ready() {
             return Poll::Ready(());
         }
+        if !control.is_blocked() && handler.is_body_paused.take() {
+            context.waker().wake_by_ref();
+        }
         let has_left = handler.ends_with_input.get() && !transport.read_ahead(context, 1);
         if has_left { Poll::Ready(()) } else { Poll::Pending }
     });
@@ -83,14 +82,17 @@ pub(super) async fn serve<S: Service>(transport: &ClientTransport, served: &Serv
     if let Some(request) = handler.websocket_request.take()
         && !control.must_close.get()
     {
-        control.enter_phase(ConnectionPhase::Http1Busy, connections.current_tick());
-        websocket::serve(transport, served, request).await;
+        control.enter_phase(ConnectionPhase::WebSocket, connections.current_tick());
+        Box::pin(websocket::serve(transport, served, request)).await;
     }
+    transport.end_all_messages();
 }
 
 fn hyper_builder() -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder.max_buf_size(REQUEST_HEAD_BYTES_MAX);
+    // Otherwise `hyper` copies each response into a buffer that it never shrinks.
+    builder.writev(true);
     // Capitalize header names as Go does: scripts search the output of `curl -i` for names such as
     // `X-Etcd-Index`.
     builder.title_case_headers(true);
@@ -106,6 +108,9 @@ fn waits_for_others(uri: &Uri) -> bool {
 /// Handles the requests that `hyper` reads from one connection.
 struct Handler<'a, S> {
     served: &'a ServedConnection<S>,
+    transport: &'a ClientTransport,
+    /// A response in pieces waits until the socket is no longer full.
+    is_body_paused: Rc<Cell<bool>>,
     backlog: Rc<dyn ConnectionBacklog>,
     /// The request of a websocket handshake, which is served once `hyper` has answered the
     /// handshake and released the socket.
@@ -116,23 +121,27 @@ struct Handler<'a, S> {
 
 impl<S: Service> Handler<'_, S> {
     async fn serve(&self, request: Request<Incoming>) -> Response<ResponseBody> {
+        self.transport.end_message();
         self.ends_with_input.set(waits_for_others(request.uri()));
         let response = match self.served.host_refusal(request.uri(), request.headers()) {
             Some(refused) => refused.map(Body::Whole),
             None => self.respond(request).await,
         };
         let ServedConnection { connections, control, .. } = self.served;
-        let busy_guard =
-            BusyGuard { connections: Rc::clone(connections), control: Rc::clone(control) };
+        let busy_guard = BusyGuard {
+            connections: Rc::clone(connections),
+            control: Rc::clone(control),
+            is_body_paused: Rc::clone(&self.is_body_paused),
+        };
         let memory = &connections.options().memory;
         response.map(|body| match body {
-            // A complete response body lets the idle timeout start at once. Only a streamed one
-            // keeps the connection marked busy.
+            // A complete response body leaves the connection idle at once. Only a streamed one
+            // keeps it marked busy.
             Body::Whole(bytes) => ResponseBody {
                 body: Body::Whole(charge_until_dropped(memory, bytes)),
-                _busy_guard: None,
+                busy_guard: None,
             },
-            Body::Pieces(_) => ResponseBody { body, _busy_guard: Some(busy_guard) },
+            Body::Pieces(_) => ResponseBody { body, busy_guard: Some(busy_guard) },
         })
     }
 
@@ -146,8 +155,10 @@ impl<S: Service> Handler<'_, S> {
             self.websocket_request.set(Some(websocket::to_gateway_request(request)));
             return accepted;
         }
-        let request = if is_for_gateway && streams_requests(request.uri().path()) {
-            Ok(request.map(|body| Body::Pieces(Box::new(IncomingPieces { body }))))
+        let (head, body) = request.into_parts();
+        // The reservation of a large body lasts until the response begins.
+        let (body, _upload) = if is_for_gateway && streams_requests(head.uri.path()) {
+            (Body::Pieces(Box::new(IncomingPieces { body })), None)
         } else {
             let Options { message_bytes_max, memory, .. } = connections.options();
             let bytes_max = if is_for_gateway {
@@ -155,15 +166,26 @@ impl<S: Service> Handler<'_, S> {
             } else {
                 *message_bytes_max
             };
-            let request = read_whole_body(request, bytes_max, memory).await;
-            request.map(|request| request.map(Body::Whole))
+            let set_awaits_client = |awaits_client| {
+                let phase = if awaits_client {
+                    ConnectionPhase::Http1Body
+                } else {
+                    ConnectionPhase::Http1Busy
+                };
+                if control.phase() != phase {
+                    control.enter_phase(phase, connections.current_tick());
+                    control.set_awaits_rest(awaits_client, connections.current_tick());
+                }
+            };
+            let read = read_whole_body(body, bytes_max, memory, set_awaits_client).await;
+            set_awaits_client(false);
+            match read {
+                Ok((bytes, upload)) => (Body::Whole(bytes), upload),
+                Err(failure) => return self.served.refuse_body(&head, failure).map(Body::Whole),
+            }
         };
-        // Stop the idle timeout while the server responds.
         control.enter_phase(ConnectionPhase::Http1Busy, connections.current_tick());
-        match request {
-            Ok(request) => self.served.respond(request, Rc::clone(&self.backlog)).await,
-            Err(refusal) => refusal.map(Body::Whole),
-        }
+        self.served.respond(Request::from_parts(head, body), Rc::clone(&self.backlog)).await
     }
 }
 
@@ -187,46 +209,11 @@ impl BodyPieces for IncomingPieces {
     }
 }
 
-/// Reads a request's whole body, up to `bytes_max`, and charges it to `memory` until dropped. `Err`
-/// is the HTTP response to send.
-async fn read_whole_body(
-    request: Request<Incoming>,
-    bytes_max: usize,
-    memory: &Arc<MemoryBudget>,
-) -> Result<Request<Bytes>, Response<Bytes>> {
-    let (parts, mut body) = request.into_parts();
-    // The request body so far; `None` once the request is refused under memory pressure. The rest
-    // is then read and discarded, because a client that is still sending would otherwise miss the
-    // error response.
-    let mut kept_body = Some(BytesMut::new());
-    let mut memory_charge = HeldMemory::new(Arc::clone(memory));
-    let mut body_bytes = 0;
-    while let Some(frame) = body.frame().await {
-        let unreadable = |_| plain(StatusCode::BAD_REQUEST, "the request body cannot be read\n");
-        let Ok(data) = frame.map_err(unreadable)?.into_data() else { continue };
-        body_bytes += data.len();
-        if body_bytes > bytes_max {
-            return Err(gateway::body_too_large());
-        }
-        if Allowance::at_pressure(memory.pressure()).refuses_body(body_bytes) {
-            kept_body = None;
-        }
-        if let Some(kept_body) = &mut kept_body {
-            kept_body.extend_from_slice(&data);
-        }
-        memory_charge.set(kept_body.as_ref().map_or(0, BytesMut::capacity));
-    }
-    let Some(body) = kept_body else {
-        memory.count_refused();
-        return Err(gateway::too_many_requests());
-    };
-    Ok(Request::from_parts(parts, charge_until_dropped(memory, body.freeze())))
-}
-
 /// Marks the connection as busy with a request until this value is dropped.
 struct BusyGuard {
     connections: Rc<Connections>,
     control: Rc<Control>,
+    is_body_paused: Rc<Cell<bool>>,
 }
 
 impl Drop for BusyGuard {
@@ -237,7 +224,7 @@ impl Drop for BusyGuard {
 
 struct ResponseBody {
     body: Body,
-    _busy_guard: Option<BusyGuard>,
+    busy_guard: Option<BusyGuard>,
 }
 
 impl hyper::body::Body for ResponseBody {
@@ -250,6 +237,13 @@ impl hyper::body::Body for ResponseBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
+        // `hyper` would take many more pieces for a client that does not read.
+        if let Some(guard) = &self.busy_guard
+            && guard.control.is_blocked()
+        {
+            guard.is_body_paused.set(true);
+            return Poll::Pending;
+        }
         Poll::Ready(match ready!(self.body.poll_piece(context)) {
             Some(piece) => Some(Ok(Frame::data(piece))),
             None if self.body.is_cut_off() => Some(Err(io::ErrorKind::UnexpectedEof.into())),

@@ -9,12 +9,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use http::Request;
 use hyper::rt::ReadBufCursor;
 use hyper::service::service_fn;
 use urd_base::waker::WakerSlot;
 use urd_rpc::{Body, Scope, Service};
 
-use super::{ResponseBody, hyper_builder, read_whole_body};
+use super::body::read_whole_body;
+use super::{ResponseBody, hyper_builder};
 
 /// The client's end of an in-memory HTTP/1.1 connection, for fuzzing. [`serve`] has the server's
 /// end.
@@ -60,13 +62,17 @@ pub fn serve<S: Service>(
 ) -> impl Future<Output = ()> + 'static {
     let server = Server { wire: Rc::clone(&client.wire) };
     async move {
-        let handler = service_fn(|request| async {
-            let response = match read_whole_body(request, message_bytes_max, &Arc::default()).await
-            {
-                Ok(request) => service.http(Scope::Clients, &Rc::default(), request).await,
-                Err(refusal) => refusal.map(Body::Whole),
+        let handler = service_fn(|request: Request<_>| async {
+            let (head, body) = request.into_parts();
+            let read = read_whole_body(body, message_bytes_max, &Arc::default(), drop).await;
+            let response = match read {
+                Ok((body, _)) => {
+                    let request = Request::from_parts(head, body);
+                    service.http(Scope::Clients, &Rc::default(), request).await
+                }
+                Err(failure) => failure.plain_response().map(Body::Whole),
             };
-            Ok::<_, Infallible>(response.map(|body| ResponseBody { body, _busy_guard: None }))
+            Ok::<_, Infallible>(response.map(|body| ResponseBody { body, busy_guard: None }))
         });
         // Ignore the connection's error: it concerns only the client.
         hyper_builder().serve_connection(server, handler).await.ok();

@@ -14,7 +14,6 @@ use std::future::{Future, poll_fn};
 use std::io::{self, ErrorKind};
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use base64::Engine as _;
@@ -23,19 +22,20 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::rt::{Read as _, ReadBuf};
 use sha1::{Digest, Sha1};
+use tungstenite::error::CapacityError;
 use tungstenite::protocol::frame::Frame;
 use tungstenite::protocol::frame::coding::{Data, OpCode};
 use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
 use tungstenite::{Error, Message};
 use urd_base::waker::WakerSlot;
-use urd_rpc::fair::{HeldMemory, MemoryBudget};
-use urd_rpc::gateway::{SingleRequestBacklog, body_bytes_max, streams_requests};
+use urd_rpc::gateway::{
+    SingleRequestBacklog, body_bytes_max, error_line, refuse, streams_requests,
+};
 use urd_rpc::responses::with_status;
 use urd_rpc::{Body, BodyPieces, Service};
 
 use crate::control::Control;
-use crate::options::Allowance;
-use crate::served::ServedConnection;
+use crate::served::{BodyFailure, ServedConnection};
 use crate::transport::{ClientTransport, Http1Io};
 
 /// Hashed with the client's key for the response to its handshake (RFC 6455, section 1.3).
@@ -120,16 +120,16 @@ pub(super) async fn serve<S: Service>(
         .write_buffer_size(BUFFER_BYTES)
         .max_message_size(Some(message_bytes_max))
         .max_frame_size(Some(message_bytes_max));
-    let memory = &served.connections.options().memory;
+    let streams_requests = streams_requests(request.uri().path());
     let mut socket = Socket {
         transport,
         protocol: WebSocketContext::new(Role::Server, Some(config)),
         requests: requests.clone(),
         response: ResponseProgress::Awaited(Box::pin(respond(served, request, requests))),
         is_sending_message: false,
-        partial_message_bytes: 0,
-        memory_charge: HeldMemory::new(Arc::clone(memory)),
-        memory,
+        streams_requests,
+        message_bytes_max: served.connections.options().message_bytes_max,
+        is_receiving: true,
         is_socket_full: false,
     };
     let serving = transport.drive(|context| {
@@ -229,10 +229,11 @@ struct Socket<'a> {
     response: ResponseProgress<'a>,
     /// An outgoing message is incomplete, so the next frame is a continuation frame.
     is_sending_message: bool,
-    /// Bytes received of the client's incomplete message.
-    partial_message_bytes: usize,
-    memory_charge: HeldMemory,
-    memory: &'a MemoryBudget,
+    streams_requests: bool,
+    /// The size limit of a request as protobuf.
+    message_bytes_max: usize,
+    /// False after a message that is too large.
+    is_receiving: bool,
     is_socket_full: bool,
 }
 
@@ -252,6 +253,9 @@ impl Socket<'_> {
                 self.protocol.flush(stream)
             };
             self.is_socket_full = !has_completed(flushed)?;
+            if self.is_socket_full && !was_socket_full {
+                self.transport.set_message_in_service(false);
+            }
             // While the socket is full, `protocol` may still hold the last message and the close
             // frame.
             if has_response_ended && !self.is_socket_full {
@@ -268,34 +272,42 @@ impl Socket<'_> {
     /// Reads messages until the queue is full or the socket is empty.
     fn receive(&mut self, context: &mut Context<'_>) -> Result<(), ConnectionEnded> {
         let stream = &mut Stream::new(self.transport, context);
-        while self.requests.has_space() {
-            let message = self.protocol.read(stream);
-            let received_bytes = std::mem::take(&mut stream.received_bytes);
-            // A partly received message counts against the memory budget until it is whole.
-            self.partial_message_bytes = match &message {
-                Ok(Message::Text(_) | Message::Binary(_)) => 0,
-                // A control frame, such as a ping, may come between a message's frames. Its bytes
-                // are no part of the message.
-                Ok(control_frame) => (self.partial_message_bytes + received_bytes)
-                    .saturating_sub(control_frame.len() + CONTROL_HEAD_BYTES),
-                Err(_) => self.partial_message_bytes + received_bytes,
-            };
-            self.memory_charge.set(self.partial_message_bytes);
-            if Allowance::at_pressure(self.memory.pressure())
-                .refuses_body(self.partial_message_bytes)
-            {
-                self.memory.count_refused();
-                return Err(ConnectionEnded);
-            }
-            match message {
-                Ok(Message::Text(text)) => self.requests.push(text.into()),
-                Ok(Message::Binary(bytes)) => self.requests.push(bytes),
-                Ok(_) => {}
+        while self.is_receiving && self.requests.has_space() {
+            let request = match self.protocol.read(stream) {
+                Ok(Message::Text(text)) => text.into(),
+                Ok(Message::Binary(bytes)) => bytes,
+                // A control frame, such as a ping, may come between a message's frames.
+                Ok(control_frame) => {
+                    self.transport.discount(control_frame.len() + CONTROL_HEAD_BYTES);
+                    continue;
+                }
                 Err(Error::Io(error)) if error.kind() == ErrorKind::WouldBlock => break,
+                Err(Error::Capacity(CapacityError::MessageTooLong { size, .. }))
+                    if !self.is_sending_message =>
+                {
+                    self.refuse(BodyFailure::TooLarge(size));
+                    break;
+                }
                 Err(_) => return Err(ConnectionEnded),
+            };
+            self.transport.end_message();
+            if !self.streams_requests && matches!(self.response, ResponseProgress::Awaited(_)) {
+                self.transport.set_message_in_service(true);
             }
+            self.requests.push(request);
         }
         Ok(())
+    }
+
+    /// Cancels the call, and ends the response with an error.
+    fn refuse(&mut self, failure: BodyFailure) {
+        let status = failure.status(self.message_bytes_max);
+        self.is_receiving = false;
+        self.response = ResponseProgress::Begun(if self.streams_requests {
+            Body::Whole(error_line(&status))
+        } else {
+            refuse(&status).into_body()
+        });
     }
 
     /// Sends the response's available pieces, a frame each, until the socket blocks. Returns true
@@ -341,13 +353,11 @@ fn has_completed(result: Result<(), Error>) -> Result<bool, ConnectionEnded> {
 struct Stream<'a, 'b> {
     transport: &'a ClientTransport,
     context: &'a mut Context<'b>,
-    /// Bytes read from the socket, for the memory budget.
-    received_bytes: usize,
 }
 
 impl<'a, 'b> Stream<'a, 'b> {
     fn new(transport: &'a ClientTransport, context: &'a mut Context<'b>) -> Self {
-        Self { transport, context, received_bytes: 0 }
+        Self { transport, context }
     }
 }
 
@@ -365,7 +375,6 @@ impl io::Read for Stream<'_, '_> {
             Pin::new(&mut Http1Io { transport: self.transport })
                 .poll_read(self.context, buffer.unfilled()),
         )?;
-        self.received_bytes += buffer.filled().len();
         Ok(buffer.filled().len())
     }
 }
@@ -406,16 +415,15 @@ mod tests {
                 ClientTransport::new(ClientStream::Plain(stream), connections, Rc::clone(&control));
             // These bytes exceed the kernel's buffers.
             transport.leave_unsent(vec![0; 16 << 20], 0);
-            let memory = Arc::new(MemoryBudget::default());
             let mut socket = Socket {
                 transport: &transport,
                 protocol: WebSocketContext::new(Role::Server, None),
                 requests: Requests { queue: Rc::default(), control },
                 response: ResponseProgress::Begun(Body::Whole("last".into())),
                 is_sending_message: false,
-                partial_message_bytes: 0,
-                memory_charge: HeldMemory::new(Arc::clone(&memory)),
-                memory: &memory,
+                streams_requests: false,
+                message_bytes_max: 0,
+                is_receiving: true,
                 is_socket_full: false,
             };
             let serving = async {

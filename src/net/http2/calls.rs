@@ -29,10 +29,14 @@ use urd_rpc::{
 
 use super::head::CallMetadata;
 use super::session::Session;
-use super::stream::{CallState, DeadlineKind, ResponseEnd, StreamHandle};
+use super::stream::{CallState, ResponseEnd, StreamHandle};
+use super::uploads::LOWERED_WINDOW_BYTES;
 use crate::connections::{Connections, Expire};
 use crate::control::Control;
-use crate::options::Allowance;
+use crate::options::UNANSWERED_CALLS_MAX;
+
+/// A smaller response is charged by the connection's task, together with others.
+const CHARGED_AT_ONCE_BYTES: usize = 8 * 1024;
 
 pub(crate) struct Calls {
     connections: Rc<Connections>,
@@ -47,11 +51,12 @@ pub(crate) struct Calls {
     /// The number of requests that the service is working on. `bytes_in_service` has their bytes.
     requests_in_service: Cell<usize>,
     bytes_in_service: Cell<usize>,
+    /// The part of `requests_in_service` whose response is a stream that has begun.
+    streams_in_service: Cell<usize>,
+    /// The part of `bytes_in_service` that neither a reservation nor the charge for a stream covers.
+    limited_bytes: Cell<usize>,
     /// The connection's task has been woken and has not run since.
     is_connection_woken: Cell<bool>,
-    /// Whether a stream waits to send, and must be woken once the connection's queue of unsent
-    /// bytes has space.
-    has_blocked_streams: Cell<bool>,
     /// Whether received requests wait because the connection is at its limits. If so, a call that
     /// ends wakes the connection.
     pub(super) has_waiting_requests: Cell<bool>,
@@ -75,7 +80,8 @@ impl Calls {
             requests_in_service: Cell::new(0),
             bytes_in_service: Cell::new(0),
             is_connection_woken: Cell::new(false),
-            has_blocked_streams: Cell::new(false),
+            streams_in_service: Cell::new(0),
+            limited_bytes: Cell::new(0),
             has_waiting_requests: Cell::new(false),
         })
     }
@@ -85,9 +91,15 @@ impl Calls {
     pub(super) fn session(&self) -> RefMut<'_, Session> {
         let mut session = self.session.borrow_mut();
         if session.sender.buffer.capacity() == 0 {
-            session.sender.replace_buffer(self.connections.take_send_buffer());
+            session.sender.replace_buffer(self.connections.send_buffers().take());
         }
         session
+    }
+
+    /// Borrows the session without a send buffer, for work that rarely writes frames.
+    #[inline]
+    pub(super) fn state(&self) -> RefMut<'_, Session> {
+        self.session.borrow_mut()
     }
 
     /// Lets calls wake the connection's task again. Must be called at the start of each poll of
@@ -105,35 +117,31 @@ impl Calls {
     #[inline]
     pub(super) fn has_capacity(&self) -> bool {
         let session = self.session.borrow();
-        self.requests_in_service.get() < self.connections.options().streams_max as usize
-            && self.bytes_in_service.get() <= session.bounds.allowance.in_service_bytes_max
+        let calls_max = self.connections.options().streams_max.min(UNANSWERED_CALLS_MAX);
+        self.requests_in_service.get() - self.streams_in_service.get() < calls_max as usize
+            && self.limited_bytes.get() <= session.bounds.allowance.in_service_bytes_max
             && session.has_capacity()
     }
 
     /// A request in service counts twice, since most are also copied into a batch for raft.
     pub(super) fn update_memory_charge(&self) {
-        let session = self.session.borrow();
-        let unread_bytes = session.unread_bytes();
-        self.buffers_charge.borrow_mut().set(unread_bytes + session.bodies_bytes);
+        self.buffers_charge.borrow_mut().set(self.session.borrow().buffered_bytes());
         self.in_service_charge.borrow_mut().set(2 * self.bytes_in_service.get());
-        self.control.record_unread(unread_bytes, self.connections.current_tick());
     }
 
-    /// The connection calls this after each send.
-    pub(super) fn wake_blocked_streams(&self) {
-        if self.has_blocked_streams.get() && self.session.borrow().has_capacity() {
-            self.has_blocked_streams.set(false);
-            self.session.borrow_mut().wake_all();
-        }
+    /// Charges a stream's data at once, because many streams may send before the connection's task
+    /// runs.
+    fn finish_sending(&self) {
+        self.update_memory_charge();
+        self.wake_connection();
     }
 
     /// Makes the call in `slot` expire at the time `at`. It must have no deadline yet.
-    pub(super) fn set_deadline(self: &Rc<Self>, slot: usize, at: Instant, kind: DeadlineKind) {
+    pub(super) fn set_deadline(self: &Rc<Self>, slot: usize, at: Instant) {
         if let Some(stream) = self.session.borrow_mut().streams.get_mut(slot) {
             debug_assert!(stream.call.deadline.is_none(), "invariant: a call gets one deadline");
             stream.call.deadline =
                 Some(self.connections.insert_deadline(at, Rc::<Self>::downgrade(self), slot));
-            stream.call.deadline_kind = kind;
         }
     }
 
@@ -172,20 +180,33 @@ impl Calls {
         self.release(slot);
     }
 
-    /// The request counts against the connection's limits until [`Calls::release`]. Its body
-    /// timeout ends, while a client's deadline stays.
+    /// The request counts against the connection's limits until [`Calls::release`].
     pub(super) fn mark_in_service(&self, slot: usize, bytes: usize) {
         if let Some(stream) = self.session.borrow_mut().streams.get_mut(slot) {
             stream.call.is_in_service = true;
             stream.call.request_bytes = bytes;
-            if stream.call.deadline_kind == DeadlineKind::BodyTimeout
-                && let Some(deadline) = stream.call.deadline.take()
-            {
-                self.connections.remove_deadline(deadline);
+            if bytes > LOWERED_WINDOW_BYTES && !stream.request.is_admitted() {
+                stream.call.is_limited = true;
+                self.limited_bytes.set(self.limited_bytes.get() + bytes);
             }
         }
         self.bytes_in_service.set(self.bytes_in_service.get() + bytes);
         self.requests_in_service.set(self.requests_in_service.get() + 1);
+    }
+
+    /// Records that a response has begun which may last as long as its client likes. From now on, the
+    /// call keeps no other request waiting.
+    fn mark_streaming(&self, slot: usize) {
+        let mut session = self.state();
+        let Some(stream) = session.streams.get_mut(slot) else { return };
+        stream.call.is_streaming = true;
+        self.streams_in_service.set(self.streams_in_service.get() + 1);
+        if std::mem::take(&mut stream.call.is_limited) {
+            self.limited_bytes.set(self.limited_bytes.get() - stream.call.request_bytes);
+        }
+        if stream.request.streamed_body.is_none() {
+            session.end_upload(slot);
+        }
     }
 
     pub(super) fn respond_http(&self, slot: usize, response: Response<Bytes>) {
@@ -203,12 +224,13 @@ impl Calls {
         mut pieces: Box<dyn BodyPieces>,
     ) {
         self.session().begin_http(slot, head);
+        self.mark_streaming(slot);
         self.wake_connection();
         while let Some(piece) =
             poll_fn(|context| self.poll_piece(slot, &mut *pieces, context)).await
         {
             self.session().send_part(slot, piece);
-            self.wake_connection();
+            self.finish_sending();
         }
         // If the body has ended within a message, reset the stream so that the client notices.
         // `end` then does nothing.
@@ -220,12 +242,33 @@ impl Calls {
         self.wake_connection();
     }
 
-    fn poll_ready(&self, slot: usize, context: &Context<'_>) -> Poll<Result<(), Cancelled>> {
-        let ready = self.session().poll_ready(slot, context);
-        if ready.is_pending() {
-            self.has_blocked_streams.set(true);
+    /// Lets the connection's task see a stream that now waits for memory.
+    fn note_waiting<T>(&self, poll: Poll<T>) -> Poll<T> {
+        if poll.is_pending() && self.session.borrow().awaits_share {
+            self.connections.retry_later(&self.control);
         }
-        ready
+        poll
+    }
+
+    fn poll_ready(&self, slot: usize, context: &Context<'_>) -> Poll<Result<(), Cancelled>> {
+        let ready = self.state().poll_ready(slot, context);
+        self.note_waiting(ready)
+    }
+
+    /// Takes the next message of a request stream, which may open the stream's window.
+    pub(super) fn poll_request(
+        &self,
+        slot: usize,
+        context: &Context<'_>,
+    ) -> Poll<Option<Result<Bytes, Status>>> {
+        let mut session = self.state();
+        let request = session.poll_request(slot, context);
+        if request.is_ready()
+            && (!session.sender.buffer.is_empty() || session.uploads.has_waiting())
+        {
+            self.wake_connection();
+        }
+        request
     }
 
     /// The next piece of a response body, once the stream can send. `None` at the end, or if the
@@ -241,7 +284,7 @@ impl Calls {
         }
         let piece = pieces.poll_piece(context);
         // While no piece is ready, also wait for a reset of the stream.
-        if piece.is_pending() && self.session().poll_cancelled(slot, context).is_ready() {
+        if piece.is_pending() && self.state().poll_cancelled(slot, context).is_ready() {
             return Poll::Ready(None);
         }
         piece
@@ -259,6 +302,12 @@ impl Calls {
         self.requests_in_service
             .set(self.requests_in_service.get() - usize::from(call.is_in_service));
         self.bytes_in_service.set(self.bytes_in_service.get() - call.request_bytes);
+        if call.is_streaming {
+            self.streams_in_service.set(self.streams_in_service.get() - 1);
+        }
+        if call.is_limited {
+            self.limited_bytes.set(self.limited_bytes.get() - call.request_bytes);
+        }
         if let Some(deadline) = call.deadline {
             self.connections.remove_deadline(deadline);
         }
@@ -285,11 +334,7 @@ impl ConnectionBacklog for Calls {
     }
 
     fn congested(&self) -> bool {
-        let queued_bytes = self.session.borrow().queued_bytes;
-        queued_bytes > 0
-            && queued_bytes
-                > Allowance::at_pressure(self.connections.options().memory.pressure())
-                    .queued_bytes_max
+        self.state().is_congested()
     }
 }
 
@@ -329,7 +374,7 @@ struct CallResponder {
 
 impl CallResponder {
     fn code_unless_cancelled(&self, code: Code) -> Code {
-        if self.calls.session().awaits_response(self.slot) { code } else { Code::Cancelled }
+        if self.calls.state().awaits_response(self.slot) { code } else { Code::Cancelled }
     }
 
     fn count_sent(&mut self, bytes: usize) {
@@ -359,7 +404,9 @@ impl Drop for CallResponder {
 impl Respond for CallResponder {
     fn unary(mut self: Box<Self>, message: Encoded) {
         let sent_bytes = self.calls.session().respond_unary(self.slot, message);
-        if self.calls.session.borrow().queued_bytes > 0 {
+        if self.calls.session.borrow().queued_bytes > 0
+            || sent_bytes.is_ok_and(|bytes| bytes > CHARGED_AT_ONCE_BYTES)
+        {
             // Update the memory budget now, because many more responses may be queued before the
             // connection's task runs.
             self.calls.update_memory_charge();
@@ -391,16 +438,17 @@ impl Respond for CallResponder {
 impl Reply for CallResponder {
     fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
         self.calls.session().begin_stream(self.slot);
+        self.calls.mark_streaming(self.slot);
         self.calls.wake_connection();
         self
     }
 
     fn cancelled(&self) -> bool {
-        !self.calls.session().awaits_response(self.slot)
+        !self.calls.state().awaits_response(self.slot)
     }
 
     fn poll_cancelled(&self, context: &mut Context<'_>) -> Poll<()> {
-        self.calls.session().poll_cancelled(self.slot, context)
+        self.calls.state().poll_cancelled(self.slot, context)
     }
 
     fn congested(&self) -> bool {
@@ -418,11 +466,11 @@ impl ReplyStream for CallResponder {
     }
 
     fn poll_cancelled(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        self.calls.session().poll_cancelled(self.slot, context)
+        self.calls.state().poll_cancelled(self.slot, context)
     }
 
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
-        let request = self.calls.session().poll_request(self.slot, context);
+        let request = self.calls.poll_request(self.slot, context);
         if let Poll::Ready(Some(Ok(message))) = &request {
             self.calls.connections.statistics().count_request_message(self.method, message.len());
         }
@@ -434,13 +482,13 @@ impl ReplyStream for CallResponder {
         if let Some(bytes) = sent_bytes {
             self.count_sent(bytes);
         }
-        self.calls.wake_connection();
+        self.calls.finish_sending();
     }
 
     fn send_all(&mut self, messages: Frames) {
         // With gzip, each message is compressed by itself. Otherwise the buffer already has the
         // form in which it is sent.
-        if self.calls.session().is_compressed(self.slot) {
+        if self.calls.state().is_compressed(self.slot) {
             return messages.into_messages().for_each(|message| self.send(message));
         }
         let payload_bytes = messages.bytes() - messages.len() * Encoded::HEAD_BYTES;
@@ -450,7 +498,7 @@ impl ReplyStream for CallResponder {
             payload_bytes,
         );
         self.calls.session().send_part(self.slot, messages.into_bytes());
-        self.calls.wake_connection();
+        self.calls.finish_sending();
     }
 
     /// The metrics count the whole message now.
@@ -461,12 +509,13 @@ impl ReplyStream for CallResponder {
     }
 
     fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
-        self.calls.session().poll_capacity(self.slot, context)
+        let capacity = self.calls.state().poll_capacity(self.slot, context);
+        self.calls.note_waiting(capacity)
     }
 
     fn send_part(&mut self, part: Bytes) {
         self.calls.session().send_part(self.slot, part);
-        self.calls.wake_connection();
+        self.calls.finish_sending();
     }
 
     fn finish(mut self: Box<Self>, status: Status) {

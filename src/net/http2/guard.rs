@@ -1,7 +1,7 @@
 //! Limits frames that HTTP/2 allows, but that cost the server work without use.
 //!
-//! - Pings: gRPC's keepalive rule, as in etcd. A ping sooner than `--grpc-keepalive-min-time` after
-//!   the last one (without calls in progress: sooner than two hours) is a strike. The third strike
+//! - Pings: a budget for each second. Without TLS, gRPC's keepalive rule applies too, as in etcd. A
+//!   ping sooner than `--grpc-keepalive-min-time` after the last one is a strike. The third strike
 //!   ends the connection with `too_many_pings`. Clients also send pings to measure the bandwidth,
 //!   one for each round trip in which data arrives. Such a ping follows HEADERS, DATA or
 //!   WINDOW_UPDATE frames that the server has written since the last ping
@@ -19,15 +19,16 @@
 use std::time::{Duration, Instant};
 
 const PING_STRIKES_MAX: u32 = 2;
-/// Shortest allowed interval between a client's pings while no call is in progress.
-const PING_IDLE_INTERVAL: Duration = Duration::from_secs(2 * 3600);
+/// A change of the initial window counts as one more idle frame for this many streams, since it
+/// updates all of them.
+const STREAMS_PER_IDLE_FRAME: usize = 4096;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FloodLimits {
     pub(super) idle_frames_per_second: u32,
     pub(super) reset_burst_max: u32,
     pub(super) resets_per_second: u32,
-    /// Shortest allowed interval between a client's pings while calls are in progress.
+    /// Shortest allowed interval between a client's pings.
     pub(super) ping_interval_min: Duration,
 }
 
@@ -57,6 +58,8 @@ pub(super) struct FloodGuard {
     idle_frames_in_second: u32,
     /// A leaky bucket of the client's RST_STREAM frames, which drains at `resets_per_second`.
     recent_resets: u32,
+    /// The most streams that were open when the client reset one.
+    open_streams_peak: usize,
     last_ping_at: Option<Instant>,
     ping_strikes: u32,
 }
@@ -69,6 +72,7 @@ impl FloodGuard {
             last_refill_second: 0,
             idle_frames_in_second: 0,
             recent_resets: 0,
+            open_streams_peak: 0,
             last_ping_at: None,
             ping_strikes: 0,
         }
@@ -94,9 +98,15 @@ impl FloodGuard {
         Ok(())
     }
 
-    pub(super) fn count_reset(&mut self) -> Result<(), Flood> {
+    pub(super) fn count_window_change(&mut self, open_streams: usize) {
+        self.idle_frames_in_second += (open_streams / STREAMS_PER_IDLE_FRAME) as u32;
+    }
+
+    pub(super) fn count_reset(&mut self, open_streams: usize) -> Result<(), Flood> {
         self.recent_resets += 1;
-        if self.recent_resets > self.limits.reset_burst_max {
+        self.open_streams_peak = self.open_streams_peak.max(open_streams);
+        let burst_max = (self.limits.reset_burst_max as usize).max(4 * self.open_streams_peak);
+        if self.recent_resets as usize > burst_max {
             return Err(Flood::Resets);
         }
         Ok(())
@@ -105,7 +115,6 @@ impl FloodGuard {
     pub(super) fn check_ping(
         &mut self,
         now: Instant,
-        has_calls: bool,
         may_be_bandwidth_probe: bool,
     ) -> Result<(), Flood> {
         let previous_ping_at = self.last_ping_at.replace(now);
@@ -113,8 +122,9 @@ impl FloodGuard {
             self.ping_strikes = 0;
             return Ok(());
         }
-        let interval = if has_calls { self.limits.ping_interval_min } else { PING_IDLE_INTERVAL };
-        if previous_ping_at.is_some_and(|at| now.duration_since(at) < interval) {
+        self.count_idle_frame().map_err(|_| Flood::Pings)?;
+        if previous_ping_at.is_some_and(|at| now.duration_since(at) < self.limits.ping_interval_min)
+        {
             self.ping_strikes += 1;
         }
         if self.ping_strikes > PING_STRIKES_MAX {
@@ -148,50 +158,53 @@ mod tests {
     #[test]
     fn the_budget_of_resets_allows_a_burst_and_refills_slowly() {
         let mut guard = FloodGuard::new(LIMITS);
-        assert!((0..5).all(|_| guard.count_reset().is_ok()));
+        assert!((0..5).all(|_| guard.count_reset(0).is_ok()));
         for second in 1..4 {
             guard.refill_budgets(second);
-            assert!((0..2).all(|_| guard.count_reset().is_ok()));
+            assert!((0..2).all(|_| guard.count_reset(0).is_ok()));
         }
         guard.refill_budgets(1_000_000_000_000);
-        assert!((0..5).all(|_| guard.count_reset().is_ok()));
-        assert_eq!(guard.count_reset(), Err(Flood::Resets));
+        assert!((0..5).all(|_| guard.count_reset(0).is_ok()));
+        assert_eq!(guard.count_reset(0), Err(Flood::Resets));
     }
 
     #[test]
     fn the_third_early_ping_ends_the_connection() {
-        let mut guard = FloodGuard::new(LIMITS);
+        let mut guard = FloodGuard::new(FloodLimits { idle_frames_per_second: 100, ..LIMITS });
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
-        assert!(
-            [0, 5, 10].into_iter().all(|second| guard.check_ping(at(second), true, false).is_ok())
-        );
-        assert!(
-            [11, 12].into_iter().all(|second| guard.check_ping(at(second), true, false).is_ok())
-        );
-        assert_eq!(guard.check_ping(at(13), true, false), Err(Flood::Pings));
+        assert!([0, 5, 10].into_iter().all(|second| guard.check_ping(at(second), false).is_ok()));
+        assert!([11, 12].into_iter().all(|second| guard.check_ping(at(second), false).is_ok()));
+        assert_eq!(guard.check_ping(at(13), false), Err(Flood::Pings));
     }
 
     #[test]
     fn a_bandwidth_ping_is_free_and_clears_strikes() {
-        let mut guard = FloodGuard::new(LIMITS);
+        let mut guard = FloodGuard::new(FloodLimits { idle_frames_per_second: 100, ..LIMITS });
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
-        assert!((0..100).all(|_| guard.check_ping(begin, true, true).is_ok()));
-        assert!([1, 2].into_iter().all(|second| guard.check_ping(at(second), true, false).is_ok()));
-        assert!(guard.check_ping(at(3), true, true).is_ok());
-        assert!([4, 5].into_iter().all(|second| guard.check_ping(at(second), true, false).is_ok()));
-        assert_eq!(guard.check_ping(at(6), true, false), Err(Flood::Pings));
+        assert!((0..100).all(|_| guard.check_ping(begin, true).is_ok()));
+        assert!([1, 2].into_iter().all(|second| guard.check_ping(at(second), false).is_ok()));
+        assert!(guard.check_ping(at(3), true).is_ok());
+        assert!([4, 5].into_iter().all(|second| guard.check_ping(at(second), false).is_ok()));
+        assert_eq!(guard.check_ping(at(6), false), Err(Flood::Pings));
     }
 
     #[test]
-    fn without_calls_a_client_may_ping_every_two_hours() {
+    fn without_a_minimum_interval_only_a_flood_of_pings_ends_the_connection() {
+        let mut guard =
+            FloodGuard::new(FloodLimits { ping_interval_min: Duration::ZERO, ..LIMITS });
+        let now = Instant::now();
+        for second in 1..10 {
+            guard.refill_budgets(second);
+            assert!((0..3).all(|_| guard.check_ping(now, false).is_ok()));
+        }
+        assert_eq!(guard.check_ping(now, false), Err(Flood::Pings));
+    }
+
+    #[test]
+    fn a_client_may_reset_all_its_streams_however_many() {
         let mut guard = FloodGuard::new(LIMITS);
-        let begin = Instant::now();
-        let at = |minutes: u64| begin + Duration::from_secs(60 * minutes);
-        let ping = |guard: &mut FloodGuard, minute| guard.check_ping(at(minute), false, false);
-        assert!([0, 121, 242].into_iter().all(|minute| ping(&mut guard, minute).is_ok()));
-        assert!([300, 360].into_iter().all(|minute| ping(&mut guard, minute).is_ok()));
-        assert_eq!(ping(&mut guard, 400), Err(Flood::Pings));
+        assert!((1..=1000).rev().all(|open_streams| guard.count_reset(open_streams).is_ok()));
     }
 }

@@ -31,6 +31,23 @@ pub(super) enum RequestTarget {
     Http(Box<Parts>),
 }
 
+impl RequestTarget {
+    /// Estimates what the request keeps of its header `fields`, beyond an ordinary gRPC call.
+    #[inline]
+    pub(super) fn retained_bytes(&self, fields: &HeaderFields) -> usize {
+        const ORDINARY_TOKEN_BYTES: usize = 128;
+        const HTTP_TASK_BYTES: usize = 4096;
+        match self {
+            Self::Call(_, CallMetadata { token: Some(token), .. }) => {
+                token.0.len().saturating_sub(ORDINARY_TOKEN_BYTES)
+            }
+            // A `HeaderMap` takes more for a field than the 32 bytes that the list counts.
+            Self::Http(_) => HTTP_TASK_BYTES + 4 * fields.list_bytes(),
+            Self::Call(..) | Self::Refused(..) | Self::Unsupported => 0,
+        }
+    }
+}
+
 /// Metadata of a gRPC call that etcd uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct CallMetadata {

@@ -8,7 +8,6 @@ use urd_proto::http2::frame::{ErrorCode, FrameHeader, HEAD_BYTES, PAYLOAD_BYTES_
 use urd_proto::http2::hpack::{HeaderDecoder, HeaderFields, TABLE_BYTES_DEFAULT};
 
 use super::failure::{Http2Failure, frame_size_error, protocol_error};
-use crate::options::HEADER_LIST_BYTES;
 
 /// A header block may have this many CONTINUATION frames, and one more for each
 /// `CONTINUATION_BYTES_MIN` bytes.
@@ -31,6 +30,7 @@ pub(super) struct Incoming {
     partial_frame: Vec<u8>,
     partial_block: Option<Box<HeaderBlock>>,
     decoder: HeaderDecoder,
+    list_bytes_max: usize,
     /// The client's first SETTINGS frame has arrived.
     pub(super) has_settings: bool,
 }
@@ -45,11 +45,12 @@ pub(super) struct HeaderBlock {
 }
 
 impl Incoming {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(list_bytes_max: usize) -> Self {
         Self {
             partial_frame: Vec::new(),
             partial_block: None,
             decoder: HeaderDecoder::new(TABLE_BYTES_DEFAULT),
+            list_bytes_max,
             has_settings: false,
         }
     }
@@ -94,6 +95,16 @@ impl Incoming {
         self.partial_block.is_some()
     }
 
+    #[inline]
+    pub(super) fn partial_block_bytes(&self) -> usize {
+        self.partial_block.as_ref().map_or(0, |block| block.bytes.len())
+    }
+
+    #[inline]
+    pub(super) fn partial_frame_bytes(&self) -> usize {
+        self.partial_frame.capacity()
+    }
+
     pub(super) fn begin_block(&mut self, stream: u32, ends_stream: bool, block: &[u8]) {
         let bytes = block.to_vec();
         self.partial_block =
@@ -116,8 +127,7 @@ impl Incoming {
         // Allow more frames as the block grows, so that a large block passes, but a flood of tiny
         // frames does not.
         let continuations_max = CONTINUATIONS_MAX + block.bytes.len() / CONTINUATION_BYTES_MIN;
-        if block.continuations > continuations_max || block.bytes.len() > HEADER_LIST_BYTES as usize
-        {
+        if block.continuations > continuations_max || block.bytes.len() > self.list_bytes_max {
             return Err(Http2Failure::Protocol(
                 ErrorCode::ENHANCE_YOUR_CALM,
                 "header block too large",
@@ -132,8 +142,8 @@ impl Incoming {
 
     /// Decodes a complete header block. Give the result to [`reuse_fields`] afterwards.
     pub(super) fn decode(&mut self, block: &[u8]) -> Result<HeaderFields, Http2Failure> {
-        let spare = SPARE_FIELDS.take();
-        let mut fields = spare.unwrap_or_else(|| HeaderFields::new(HEADER_LIST_BYTES as usize));
+        let mut fields = SPARE_FIELDS.take().unwrap_or_else(|| HeaderFields::new(0));
+        fields.set_list_bytes_max(self.list_bytes_max);
         match self.decoder.decode(block, &mut fields) {
             Ok(()) => Ok(fields),
             Err(_) => Err(Http2Failure::Protocol(ErrorCode::COMPRESSION_ERROR, "header block")),

@@ -20,16 +20,19 @@ mod calls;
 mod failure;
 mod guard;
 mod head;
+mod holdings;
 mod incoming;
 pub mod probe;
+mod queue;
 mod response;
 mod sender;
 mod session;
 mod stream;
+mod uploads;
 
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -38,8 +41,10 @@ use futures_lite::future::or;
 use http::request::Parts;
 use http::{Method as HttpMethod, Request, Response, StatusCode, Uri};
 use urd_base::error::Unavailable;
+use urd_base::limits::MEMORY_LIMIT_MIN;
 use urd_base::race::after;
 use urd_proto::http2::frame::PREFACE;
+use urd_rpc::fair::{Arrival, MemoryBudget, MemoryPressure, SMALL_UPLOAD_BYTES_MAX, Stalled};
 use urd_rpc::responses::plain;
 use urd_rpc::{Body, BodyPieces, Code, Method, NOT_READY_TEXT, Scope, Service, Status};
 use urd_runtime as runtime;
@@ -48,20 +53,24 @@ use self::calls::Calls;
 use self::failure::Http2Failure;
 use self::guard::{FloodGuard, FloodLimits};
 use self::head::{CallMetadata, RequestTarget};
+use self::queue::{End, StreamQueue};
 use self::sender::Sender;
 use self::session::{Session, SessionEvent, Shutdown};
-use self::stream::{DeadlineKind, StreamHandle};
+use self::stream::{Admission, StreamHandle};
 use super::acks::AckAge;
 use super::connections::{Connections, Expire};
 use super::control::{ConnectionPhase, Control};
-use super::gateway::{body_too_large, too_many_requests};
 use super::options::{
-    Allowance, BYTES_PER_EXTRA_REQUEST, IDLE_FRAMES_PER_SECOND, REQUESTS_PER_POLL,
-    RESETS_PER_SECOND,
+    BYTES_PER_EXTRA_REQUEST, IDLE_FRAMES_PER_SECOND, REQUESTS_PER_POLL, RESETS_PER_SECOND,
+    UNANSWERED_CALLS_MAX, header_list_bytes,
 };
-use super::served::ServedConnection;
+use super::served::{BodyFailure, ServedConnection};
 use super::statistics::increase;
 use super::transport::ClientTransport;
+
+/// A refusal counts as this many requests against `REQUESTS_PER_POLL`. Its text may repeat a header
+/// that took a single byte on the wire.
+const REQUESTS_PER_REFUSAL: usize = 16;
 
 /// Serves a connection that has sent HTTP/2's preface, until it ends. Leaves its last frames, such
 /// as a GOAWAY with the client's error, in `transport` for the caller to send.
@@ -72,13 +81,21 @@ pub(super) async fn serve<S: Service>(
     let ServedConnection { client, connections, control, .. } = &*served;
     let options = connections.options();
     control.enter_phase(ConnectionPhase::Http2, connections.current_tick());
+    // With TLS, etcd serves gRPC through Go's HTTP server, which has no rule for pings, unless the
+    // address is for gRPC only.
+    let limits_pings = !served.is_encrypted || served.scope == Scope::Grpc;
     let guard = FloodGuard::new(FloodLimits {
         idle_frames_per_second: IDLE_FRAMES_PER_SECOND,
-        reset_burst_max: RESETS_PER_SECOND.max(options.streams_max.saturating_mul(4)),
+        reset_burst_max: RESETS_PER_SECOND.max(4 * options.streams_max.min(UNANSWERED_CALLS_MAX)),
         resets_per_second: RESETS_PER_SECOND,
-        ping_interval_min: options.keepalive_min_time,
+        ping_interval_min: if limits_pings { options.keepalive_min_time } else { Duration::ZERO },
     });
-    let session = Session::new(options.streams_max, options.message_bytes_max, guard);
+    let session = Session::new(
+        options.streams_per_connection(),
+        options.message_bytes_max,
+        guard,
+        &options.memory,
+    );
     let calls = Calls::new(Rc::clone(connections), Rc::clone(control), Rc::clone(client), session);
     let mut unread = transport.take_unread();
     unread.drain(..PREFACE.len().min(unread.len()));
@@ -89,8 +106,9 @@ pub(super) async fn serve<S: Service>(
         calls: &calls,
         served: &served,
         unread,
-        awaiting_body: Vec::new(),
-        waiting_requests: VecDeque::new(),
+        header_block: Arrival::new(&options.memory),
+        was_blocked: true,
+        waiting_requests: StreamQueue::default(),
         requests_in_poll: 0,
         cached_now: None,
         server_preface: ServerPreface::Withheld,
@@ -119,7 +137,8 @@ pub(super) fn requested_uris(bytes: &[u8]) -> Vec<Uri> {
         resets_per_second: RESETS_PER_SECOND,
         ping_interval_min: Duration::ZERO,
     });
-    let mut session = Session::new(u32::MAX, bytes.len(), guard);
+    let mut session =
+        Session::new(u32::MAX, bytes.len(), guard, &Arc::new(MemoryBudget::new(MEMORY_LIMIT_MIN)));
     let mut frames = bytes.strip_prefix(PREFACE).unwrap_or_default();
     let mut uris = Vec::new();
     while !frames.is_empty()
@@ -143,6 +162,18 @@ enum ConnectionEnd {
     Failed(Http2Failure),
 }
 
+/// Why a poll has stopped receiving.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Received {
+    All,
+    /// The poll has reached its limit of bytes or requests.
+    Enough,
+    /// The send buffer is full, and handling frames may add to it.
+    Blocked,
+    /// The client's requests wait for memory.
+    Paused,
+}
+
 /// Whether the server may send its first SETTINGS frame, which it delays while it
 /// [sheds](Connections::set_shedding) clients.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -163,11 +194,13 @@ struct Connection<'a, S> {
     served: &'a Rc<ServedConnection<S>>,
     /// Received bytes that are left for the next poll.
     unread: Vec<u8>,
-    /// Streams that were opened in the current poll without a complete body, and may need a body
-    /// timeout.
-    awaiting_body: Vec<StreamHandle>,
+    /// A header block in several frames. Flow control does not cover it, so a large one waits in the
+    /// socket.
+    header_block: Arrival,
+    /// The last poll has left bytes in the transport's buffers.
+    was_blocked: bool,
     /// Complete requests that wait because the connection is at its limits.
-    waiting_requests: VecDeque<StreamHandle>,
+    waiting_requests: StreamQueue,
     /// Counts towards `REQUESTS_PER_POLL`.
     requests_in_poll: usize,
     /// Read lazily, at most once per poll.
@@ -187,7 +220,7 @@ impl BodyPieces for IncomingPieces {
         if !self.calls.awaits_response(self.stream) {
             return Poll::Ready(None);
         }
-        let piece = self.calls.session().poll_request(self.stream.slot, context);
+        let piece = self.calls.poll_request(self.stream.slot, context);
         piece.map(|piece| piece.and_then(Result::ok))
     }
 }
@@ -222,38 +255,72 @@ impl<S: Service> Connection<'_, S> {
         self.calls.rearm_wakeup();
         self.update_buffer_and_rate_limits();
         self.queue_due_goaway_and_ping();
+        if self.control.must_sweep.take() {
+            let stalled = self.calls.session().sweep();
+            stalled.into_iter().for_each(|event| self.on_event(event));
+        }
+        self.admit_uploads(context);
         self.start_waiting_requests();
-        let has_more_to_receive = self.receive(context);
-        let was_send_buffer_full = !self.calls.session().sender.has_capacity();
-        self.set_body_timeouts();
+        let received = self.receive(context);
+        self.admit_uploads(context);
         let has_more_to_send = self.send(context);
-        match (has_more_to_receive, has_more_to_send) {
+        let is_paused = received == Ok(Received::Paused);
+        match (received, has_more_to_send) {
             (Err(end), _) | (_, Err(end)) => return Poll::Ready(end),
-            (Ok(true), Ok(_)) | (Ok(_), Ok(true)) => self.connections.continue_later(self.control),
+            (Ok(Received::Enough), Ok(_)) | (Ok(_), Ok(true)) => {
+                self.connections.continue_later(self.control)
+            }
             // Reading stopped at a full send buffer, which has space again. Poll again: no socket
             // event would wake the task.
-            _ if was_send_buffer_full && self.calls.session().sender.has_capacity() => {
+            (Ok(Received::Blocked), _) if self.calls.state().sender.can_reply() => {
                 context.waker().wake_by_ref()
             }
-            (Ok(false), Ok(false)) => {}
+            (Ok(_), Ok(false)) => {}
         }
         if self.is_shut_down() {
             return Poll::Ready(ConnectionEnd::Closed);
         }
-        self.calls.update_memory_charge();
-        self.calls.wake_blocked_streams();
+        self.finish_poll(is_paused);
         if !self.waiting_requests.is_empty() && self.calls.has_capacity() {
             context.waker().wake_by_ref();
         }
         Poll::Pending
     }
 
+    /// Reports the connection's memory and state, and arranges for those that wait to be woken.
+    fn finish_poll(&mut self, is_paused: bool) {
+        self.calls.update_memory_charge();
+        let is_blocked = is_paused || self.control.is_blocked();
+        if std::mem::replace(&mut self.was_blocked, is_blocked) || is_blocked {
+            self.transport.update_memory_charge(self.unread.capacity());
+        }
+        let mut session = self.calls.state();
+        session.wake_if_queue_has_shrunk();
+        session.release_unused_streams();
+        let has_streams = !session.streams.is_empty();
+        if self.control.has_streams.replace(has_streams) || self.requests_in_poll > 0 {
+            self.control.record_use(self.connections.current_tick());
+        }
+        // The limits rise again when other connections free memory.
+        let is_waiting = is_paused || session.awaits_share || !self.waiting_requests.is_empty();
+        if is_waiting && session.bounds.allowance.pressure > MemoryPressure::Low {
+            self.connections.retry_later(self.control);
+        }
+    }
+
     fn update_buffer_and_rate_limits(&self) {
         let mut session = self.calls.session();
-        let allowance = Allowance::at_pressure(self.connections.options().memory.pressure());
-        session.bounds.allowance = allowance;
-        session.sender.bytes_max = allowance.send_buffer_bytes;
+        session.update_allowance();
+        session.adjust_initial_window();
         session.guard.refill_budgets(self.connections.current_second());
+    }
+
+    #[inline]
+    fn admit_uploads(&mut self, context: &Context<'_>) {
+        while self.calls.state().uploads.has_waiting() {
+            let Some(slot) = self.calls.session().poll_uploads(context) else { return };
+            self.start_or_queue(slot);
+        }
     }
 
     fn queue_due_goaway_and_ping(&mut self) {
@@ -273,28 +340,62 @@ impl<S: Service> Connection<'_, S> {
     }
 
     fn is_shut_down(&self) -> bool {
-        let session = self.calls.session();
+        let session = self.calls.state();
         (session.shutdown == Shutdown::Final || session.has_client_sent_goaway)
             && session.open_streams.is_empty()
             && session.sender.buffer.is_empty()
     }
 
-    /// Reads and handles frames from the socket. Returns true if it has stopped at the limit of
-    /// bytes or requests per poll.
-    fn receive(&mut self, context: &mut Context<'_>) -> Result<bool, ConnectionEnd> {
-        let unread = std::mem::take(&mut self.unread);
-        self.handle_frames(&unread)?;
-        // Stop reading while the send buffer is full: handling frames may add to it.
-        while self.unread.is_empty() && self.calls.session().sender.has_capacity() {
-            let mut handled = Ok(());
-            match self.transport.poll_receive(context, |bytes| handled = self.handle_frames(bytes))
-            {
-                Poll::Pending => return Ok(self.transport.must_wake_itself()),
-                Poll::Ready(Err(_) | Ok(0)) => return Err(ConnectionEnd::Closed),
-                Poll::Ready(Ok(_)) => handled?,
+    /// Reads and handles frames from the socket.
+    fn receive(&mut self, context: &mut Context<'_>) -> Result<Received, ConnectionEnd> {
+        let transport = self.transport;
+        loop {
+            if !self.calls.state().sender.can_reply() {
+                return Ok(Received::Blocked);
+            }
+            if !self.has_memory_to_receive(context)? {
+                return Ok(Received::Paused);
+            }
+            if self.unread.is_empty() {
+                let mut handled = Ok(());
+                let handle = |bytes: &[u8]| handled = self.handle_frames(bytes);
+                match transport.poll_receive(context, handle) {
+                    Poll::Pending if transport.must_wake_itself() => return Ok(Received::Enough),
+                    Poll::Pending => return Ok(Received::All),
+                    Poll::Ready(Err(_) | Ok(0)) => return Err(ConnectionEnd::Closed),
+                    Poll::Ready(Ok(_)) => handled?,
+                }
+            } else {
+                let unread = std::mem::take(&mut self.unread);
+                self.handle_frames(&unread)?;
+            }
+            if !self.unread.is_empty() {
+                return Ok(Received::Enough);
             }
         }
-        Ok(!self.unread.is_empty())
+    }
+
+    #[inline]
+    fn has_memory_to_receive(&mut self, context: &Context<'_>) -> Result<bool, ConnectionEnd> {
+        let session = self.calls.state();
+        let block_bytes = session.incoming.partial_block_bytes();
+        if block_bytes == 0 && self.header_block.bytes() == 0 {
+            return Ok(!session.must_pause_for_uploads());
+        }
+        // If the next block is already longer, it inherits the reservation.
+        if block_bytes < self.header_block.bytes() {
+            self.header_block.finish();
+        }
+        self.header_block.set_bytes(block_bytes);
+        let bytes_max = header_list_bytes(&session.memory) as usize;
+        let room = self.header_block.poll_room(context, 0, bytes_max);
+        let awaits_rest = block_bytes > 0 && room.is_ready();
+        self.control.set_awaits_rest(awaits_rest, self.connections.current_tick());
+        if let Poll::Ready(Err(_)) = room {
+            self.header_block.count_refused();
+            return Err(ConnectionEnd::Closed);
+        }
+        Ok(room.is_ready())
     }
 
     /// Leaves the rest in `unread` once `REQUESTS_PER_POLL` is reached.
@@ -321,7 +422,6 @@ impl<S: Service> Connection<'_, S> {
             SessionEvent::Refused(slot, status) => self.refuse_arriving_body(slot, &status),
             SessionEvent::Reset(slot) => {
                 if self.calls.session().is_undispatched(slot) {
-                    self.waiting_requests.retain(|waiting| waiting.slot != slot);
                     self.calls.release(slot);
                 }
             }
@@ -351,7 +451,7 @@ impl<S: Service> Connection<'_, S> {
             self.control.must_drain.set(true);
         }
         let has_grpc = self.served.scope.has_grpc();
-        let target = self.calls.session().take_target_before_body(slot, has_grpc);
+        let target = self.calls.state().take_target_before_body(slot, has_grpc);
         match target {
             // The request is an ordinary one, which starts when its whole body has arrived.
             None => self.await_body(slot, timeout, is_complete),
@@ -359,6 +459,7 @@ impl<S: Service> Connection<'_, S> {
                 self.refuse_grpc(slot)
             }
             Some(RequestTarget::Refused(http_status, status)) => {
+                self.requests_in_poll += REQUESTS_PER_REFUSAL;
                 self.calls.refuse(slot, http_status, &status)
             }
             Some(RequestTarget::Unsupported) => {
@@ -385,16 +486,13 @@ impl<S: Service> Connection<'_, S> {
     }
 
     fn set_timeout(&mut self, slot: usize, timeout: Duration) {
-        self.calls.set_deadline(slot, self.now() + timeout, DeadlineKind::GrpcTimeout);
+        self.calls.set_deadline(slot, self.now() + timeout);
     }
 
-    /// Without a client `timeout`, the request gets the body timeout at the end of this poll, if it
-    /// is still incomplete then.
     fn await_body(&mut self, slot: usize, timeout: Option<Duration>, is_complete: bool) {
         match timeout {
             Some(Duration::ZERO) => return self.calls.expire(slot),
             Some(timeout) => self.set_timeout(slot, timeout),
-            None if !is_complete => self.awaiting_body.extend(self.calls.stream_handle(slot)),
             None => {}
         }
         if is_complete {
@@ -410,18 +508,22 @@ impl<S: Service> Connection<'_, S> {
         if self.waiting_requests.is_empty() && self.calls.has_capacity() {
             self.start_request(slot);
         } else {
-            self.waiting_requests.extend(self.calls.stream_handle(slot));
+            self.waiting_requests.push(End::Back, slot, &self.calls.state().streams);
             self.calls.has_waiting_requests.set(true);
         }
     }
 
     fn start_waiting_requests(&mut self) {
-        while self.requests_in_poll < REQUESTS_PER_POLL && self.calls.has_capacity() {
-            let Some(stream) = self.waiting_requests.pop_front() else { break };
+        while !self.waiting_requests.is_empty()
+            && self.requests_in_poll < REQUESTS_PER_POLL
+            && self.calls.has_capacity()
+        {
+            let next = self.waiting_requests.pop(End::Front, &self.calls.state().streams);
+            let Some(slot) = next else { break };
             // Skip a call that has ended, for example at its deadline, while the connection's
             // limits held it back.
-            if self.calls.awaits_response(stream) {
-                self.start_request(stream.slot);
+            if self.calls.state().awaits_response(slot) {
+                self.start_request(slot);
             }
         }
         self.calls.has_waiting_requests.set(!self.waiting_requests.is_empty());
@@ -429,14 +531,16 @@ impl<S: Service> Connection<'_, S> {
 
     fn start_request(&mut self, slot: usize) {
         self.requests_in_poll += 1;
-        let Some((target, body)) = self.calls.session().take_request(slot) else {
+        let Some((target, body)) = self.calls.state().take_request(slot) else {
             return;
         };
         // Use the decompressed size: on the wire a large request may be tiny.
         self.requests_in_poll += body.as_ref().map_or(0, Bytes::len) / BYTES_PER_EXTRA_REQUEST;
-        let allowance = self.calls.session().bounds.allowance;
         match (target, body) {
-            (RequestTarget::Call(..), Ok(message)) if allowance.refuses_body(message.len()) => {
+            (RequestTarget::Call(..), Ok(message))
+                if message.len() > SMALL_UPLOAD_BYTES_MAX
+                    && self.exceeds_reservation(slot, &message) =>
+            {
                 self.connections.options().memory.count_refused();
                 self.calls.refuse(slot, StatusCode::OK, &Unavailable::TooManyRequests.into());
             }
@@ -450,6 +554,14 @@ impl<S: Service> Connection<'_, S> {
             // `on_request_head` has already answered these requests.
             (RequestTarget::Refused(..) | RequestTarget::Unsupported, Ok(_)) => {}
         }
+    }
+
+    /// Whether a compressed message has understated its size, while there is no memory to spare.
+    fn exceeds_reservation(&self, slot: usize, message: &Bytes) -> bool {
+        let session = self.calls.state();
+        let admission = session.streams.get(slot).map(|stream| stream.request.admission);
+        !matches!(admission, Some(Admission::Admitted(bytes)) if bytes >= message.len())
+            && session.memory.pressure() == MemoryPressure::Severe
     }
 
     fn start_call(&self, slot: usize, method: Method, metadata: CallMetadata, message: Bytes) {
@@ -473,7 +585,7 @@ impl<S: Service> Connection<'_, S> {
             let response =
                 async { Some(served.respond(request, Rc::<Calls>::clone(&calls)).await) };
             let cancelled =
-                after(poll_fn(|context| calls.session().poll_cancelled(slot, context)), None);
+                after(poll_fn(|context| calls.state().poll_cancelled(slot, context)), None);
             let Some(response) = or(response, cancelled).await else {
                 calls.release(slot);
                 return;
@@ -489,9 +601,6 @@ impl<S: Service> Connection<'_, S> {
     }
 
     fn refuse_arriving_body(&self, slot: usize, status: &Status) {
-        if self.calls.session().bounds.allowance.is_reduced {
-            self.connections.options().memory.count_refused();
-        }
         let target = self.calls.session().take_target(slot);
         if let Some(target) = target {
             self.refuse_body(slot, &target, status);
@@ -499,26 +608,18 @@ impl<S: Service> Connection<'_, S> {
     }
 
     fn refuse_body(&self, slot: usize, target: &RequestTarget, status: &Status) {
-        match target {
-            RequestTarget::Http(_) if *status == Unavailable::TooManyRequests.into() => {
-                self.calls.respond_http(slot, too_many_requests())
-            }
-            RequestTarget::Http(_) => self.calls.respond_http(slot, body_too_large()),
-            _ => self.calls.refuse(slot, StatusCode::OK, status),
-        }
-    }
-
-    /// Sets a deadline for the body of each newly opened request that is still incomplete, unless
-    /// the client has set one.
-    fn set_body_timeouts(&mut self) {
-        for StreamHandle { slot, id } in std::mem::take(&mut self.awaiting_body) {
-            let needs_body_timeout = (self.calls.session().streams.get(slot))
-                .is_some_and(|stream| stream.id == id && stream.needs_body_timeout());
-            if needs_body_timeout {
-                let deadline = self.now() + self.connections.options().body_timeout;
-                self.calls.set_deadline(slot, deadline, DeadlineKind::BodyTimeout);
-            }
-        }
+        let RequestTarget::Http(head) = target else {
+            return self.calls.refuse(slot, StatusCode::OK, status);
+        };
+        let failure = if *status == Stalled.into() {
+            BodyFailure::Stalled
+        } else {
+            let session = self.calls.state();
+            BodyFailure::TooLarge(
+                session.streams.get(slot).map_or(0, |it| it.request.known_bytes()),
+            )
+        };
+        self.calls.respond_http(slot, self.served.refuse_body(head, failure));
     }
 
     /// Sends the frames that flow control and the socket allow. Returns true if calling `send`
@@ -537,10 +638,14 @@ impl<S: Service> Connection<'_, S> {
             self.control.acks.age.set(None);
         }
         match self.transport.poll_send_all(context, &mut sender.buffer, &mut sender.sent_bytes) {
-            Poll::Pending => Ok(false),
+            Poll::Pending => {
+                sender.close_last_frame();
+                Ok(false)
+            }
             Poll::Ready(Err(_)) => Err(ConnectionEnd::Closed),
             Poll::Ready(Ok(())) => {
-                Ok(!session.waiting_to_send.is_empty() && session.sender.can_write_data())
+                sender.close_last_frame();
+                Ok(session.can_serve_waiting_streams())
             }
         }
     }

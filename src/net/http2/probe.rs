@@ -3,6 +3,7 @@
 //! A [`Probe`] handles a session's events as the connection's task does. The fuzzer plays the
 //! service: it decides when calls get a response, and checks the counters after every step.
 
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -86,7 +87,7 @@ impl Probe {
             resets_per_second: RESETS_PER_SECOND,
             ping_interval_min: Duration::ZERO,
         });
-        let session = Session::new(streams_max, message_bytes_max, guard);
+        let session = Session::new(streams_max, message_bytes_max, guard, &Arc::default());
         Self { session, streams_max: streams_max as usize }
     }
 
@@ -107,6 +108,9 @@ impl Probe {
                     });
                 }
             }
+        }
+        while let Some(slot) = self.session.poll_uploads(&Context::from_waker(Waker::noop())) {
+            effects.extend(self.on_complete_request(slot));
         }
         Ok(effects)
     }
@@ -268,6 +272,9 @@ impl Probe {
         let buffered_bytes: usize =
             session.streams.iter().map(|(_, it)| it.request.buffered_bytes()).sum();
         assert_eq!(session.bodies_bytes, buffered_bytes, "bytes of bodies");
+        let admitted = session.streams.iter().filter(|(_, it)| it.request.is_admitted());
+        let admitted_bytes: usize = admitted.map(|(_, it)| it.request.buffered_bytes()).sum();
+        assert_eq!(session.uploads.admitted_bytes, admitted_bytes, "bytes with a reservation");
         for (id, slot) in &session.open_streams {
             let stream = session.streams.get(*slot).expect("an open stream has a slot");
             assert!(!stream.is_closed() && stream.id == *id, "stream {id} is open");

@@ -4,13 +4,16 @@
 //! its stream until [`Session::write_waiting_streams`] can write it. Streams with pending data take
 //! turns.
 //!
+//! Streams are independent: data that waits for one stream's window does not keep another from
+//! sending. Producers size their messages by [`Session::poll_capacity`], so little data waits at all.
+//!
 //! A status never follows half a message, since clients would report a malformed response. The
 //! stream is reset instead.
 
 #![deny(clippy::indexing_slicing)]
 
 use std::collections::VecDeque;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
@@ -19,10 +22,18 @@ use urd_proto::http2::frame::{ErrorCode, flag};
 use urd_rpc::status::DROPPED;
 use urd_rpc::{Cancelled, Code, Encoded, Status};
 
+use super::queue::End;
 use super::session::Session;
-use super::stream::{Http2Stream, ResponseEnd};
+use super::stream::{Admission, Http2Stream, ResponseEnd, ResponseState, Turn};
 use crate::grpc::{Encoding, incomplete_message};
 use crate::gzip;
+use crate::options::Allowance;
+
+/// Streams that are woken at a time to produce data. Waking all would cost a pass over thousands of
+/// streams for each send buffer.
+const WOKEN_PRODUCERS_MAX: usize = 256;
+/// A window of this size takes most messages whole.
+const AMPLE_WINDOW_BYTES: i64 = 32 * 1024;
 
 /// The stream in `slot`, if its client still waits for a response.
 fn unanswered_stream(streams: &mut Slab<Http2Stream>, slot: usize) -> Option<&mut Http2Stream> {
@@ -57,6 +68,7 @@ impl Session {
         self.sender.write_grpc_head(stream.id, stream.response.encoding);
         let written = self.sender.write_data(stream.id, &mut stream.response.send_window, frame);
         if written < frame.len() {
+            stream.response.written_front_bytes = written;
             self.queue_data(slot, message.into_bytes().slice(written..));
         }
         self.end(slot, ResponseEnd::Status(Status::OK));
@@ -148,6 +160,11 @@ impl Session {
         slot: usize,
         context: &Context<'_>,
     ) -> Poll<Result<usize, Cancelled>> {
+        if self.streams.get(slot).is_some_and(|it| it.response.missing_message_bytes == 0) {
+            ready!(self.poll_ready(slot, context))?;
+        } else {
+            self.update_allowance();
+        }
         let connection_capacity = self.sender.capacity();
         let Some(stream) = unanswered_stream(&mut self.streams, slot) else {
             return Poll::Ready(Err(Cancelled));
@@ -156,14 +173,22 @@ impl Session {
         if stream.response.pending.is_empty() && connection_capacity.min(stream_window) > 0 {
             return Poll::Ready(Ok(connection_capacity.min(stream_window)));
         }
+        // A WINDOW_UPDATE, or the end of its pending data, wakes the stream.
         stream.register_waker(context);
-        // Queue the stream, so that it is woken when the connection can send again. If its own
-        // flow-control window is used up, a WINDOW_UPDATE wakes it instead.
-        if stream_window > 0 && !stream.response.is_waiting_to_send {
-            stream.response.is_waiting_to_send = true;
-            self.waiting_to_send.push_back(slot);
+        if stream_window > 0 && stream.response.pending.is_empty() {
+            self.wait_for_connection(slot);
         }
         Poll::Pending
+    }
+
+    /// Queues a stream, so that it is woken when the connection can send again.
+    fn wait_for_connection(&mut self, slot: usize) {
+        let Some(stream) = self.streams.get_mut(slot) else { return };
+        match std::mem::replace(&mut stream.response.turn, Turn::Queued) {
+            Turn::Queued => {}
+            Turn::None => self.waiting_to_produce.push(End::Back, slot, &self.streams),
+            Turn::Offered => self.waiting_to_produce.push(End::Front, slot, &self.streams),
+        }
     }
 
     /// Ends a call whose deadline has passed. Pending data is dropped.
@@ -194,11 +219,15 @@ impl Session {
         stream.call.released = true;
         if stream.is_answered() {
             if stream.is_closed() {
-                self.streams.remove(slot);
+                self.remove_stream(slot);
+            } else {
+                self.end_upload(slot);
             }
             return;
         }
-        if stream.response.begun {
+        let has_begun = stream.response.begun;
+        self.end_upload(slot);
+        if has_begun {
             self.end(slot, ResponseEnd::Status(DROPPED));
         } else {
             self.respond_status(slot, StatusCode::OK, &DROPPED);
@@ -206,34 +235,88 @@ impl Session {
     }
 
     #[inline]
+    pub(super) fn update_allowance(&mut self) {
+        self.bounds.allowance = Allowance::current(&self.memory);
+        self.sender.bytes_max = self.bounds.allowance.send_buffer_bytes;
+    }
+
+    /// Whether the connection takes more responses. While it can send, the queued bytes belong to
+    /// streams that the client does not read, and only the memory budget limits those.
+    #[inline]
     pub(super) fn has_capacity(&self) -> bool {
-        self.queued_bytes <= self.bounds.allowance.queued_bytes_max
+        !self.is_over_share()
+            && (self.queued_bytes <= self.bounds.allowance.queued_bytes_max
+                || self.sender.can_write_data())
     }
 
-    /// Bytes of responses that the client has not taken.
-    pub(super) fn unread_bytes(&self) -> usize {
-        self.queued_bytes + self.sender.buffer.len() - self.sender.sent_bytes
+    #[inline]
+    pub(super) fn is_over_share(&self) -> bool {
+        self.queued_bytes > self.bounds.allowance.share_bytes
     }
 
-    /// Ready when the stream can take the next message. A stream that waits only for the
-    /// connection's capacity is in no queue: the caller must arrange for [`Session::wake_all`], as
-    /// `Calls::poll_ready` does.
+    /// Whether a response of unknown size should not be produced now.
+    #[inline]
+    pub(super) fn is_congested(&mut self) -> bool {
+        let window = self.initial_send_window.min(self.sender.window());
+        if self.queued_bytes == 0 && window >= AMPLE_WINDOW_BYTES {
+            return false;
+        }
+        self.update_allowance();
+        // Even one response for each of many connections can exceed the budget.
+        !self.has_capacity() || (window < AMPLE_WINDOW_BYTES && self.memory.is_exhausted())
+    }
+
+    /// Bytes of responses that the client has not taken, and of requests that the service has not.
+    #[inline]
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.queued_bytes
+            + self.sender.buffer.len()
+            + self.bodies_bytes
+            + self.incoming.partial_frame_bytes()
+    }
+
+    /// Ready when the stream can take the next message.
     pub(super) fn poll_ready(
         &mut self,
         slot: usize,
         context: &Context<'_>,
     ) -> Poll<Result<(), Cancelled>> {
+        self.update_allowance();
         let has_capacity = self.has_capacity();
+        let is_over_share = self.is_over_share();
+        let has_long_queue = self.queued_bytes > self.bounds.allowance.queued_bytes_max;
         let Some(stream) = unanswered_stream(&mut self.streams, slot) else {
             return Poll::Ready(Err(Cancelled));
         };
-        // One byte of flow-control window is enough to accept a message: the bytes that do not fit
-        // are queued.
-        if stream.response.pending.is_empty() && stream.response.send_window > 0 && has_capacity {
+        let ResponseState { pending, send_window, .. } = &stream.response;
+        // One byte of window is usually enough, and the rest of the message is queued. Once much is
+        // queued, a stream whose client may have stopped reading gets no further message. A client
+        // that reads reopens its window when half of it is used, at the latest.
+        let is_window_low = *send_window < AMPLE_WINDOW_BYTES.min(self.initial_send_window / 4);
+        let is_open = pending.is_empty() && *send_window > 0;
+        if is_open && has_capacity && !(has_long_queue && is_window_low) {
             return Poll::Ready(Ok(()));
         }
+        // A WINDOW_UPDATE, or the end of its pending data, wakes the stream.
         stream.register_waker(context);
+        if is_open && is_over_share {
+            self.awaits_share = true;
+        } else if is_open && is_window_low {
+            self.awaits_short_queue = true;
+        } else if is_open {
+            self.wait_for_connection(slot);
+        }
         Poll::Pending
+    }
+
+    /// Wakes the streams that have waited for the connection's queued bytes to shrink.
+    #[inline]
+    pub(super) fn wake_if_queue_has_shrunk(&mut self) {
+        let is_short = || self.queued_bytes <= self.bounds.allowance.queued_bytes_max / 2;
+        if self.awaits_share && !self.is_over_share() || self.awaits_short_queue && is_short() {
+            (self.awaits_share, self.awaits_short_queue) = (false, false);
+            self.streams.iter_mut().for_each(|(_, stream)| stream.wake());
+        }
     }
 
     /// The next request of a call that streams its requests. `None` after the last one.
@@ -250,8 +333,8 @@ impl Session {
         };
         let buffered_before = streamed_body.len();
         let next_message = streamed_body.next(self.bounds.message_bytes_max);
-        self.bodies_bytes -= buffered_before - streamed_body.len();
-        match next_message {
+        let buffered_bytes = streamed_body.len();
+        let next = match next_message {
             Ok(Some(message)) => Poll::Ready(Some(Ok(message))),
             Err(status) => Poll::Ready(Some(Err(status))),
             Ok(None) if stream.request.ended && buffered_before == 0 => Poll::Ready(None),
@@ -260,7 +343,15 @@ impl Session {
                 stream.wait_for_request(context);
                 Poll::Pending
             }
+        };
+        if buffered_bytes < buffered_before {
+            let is_admitted = stream.request.is_admitted();
+            stream.idle_ticks = 0;
+            self.count_body(is_admitted, buffered_before, buffered_bytes);
+            self.end_upload(slot);
+            self.update_receive_window(slot);
         }
+        next
     }
 
     /// Ready when the client no longer waits for a response on the stream in `slot`.
@@ -282,6 +373,9 @@ impl Session {
         let Some(stream) = self.streams.get_mut(slot) else { return };
         self.queued_bytes += data.len();
         stream.response.pending.push_back(data);
+        if stream.response.turn == Turn::Offered {
+            stream.response.turn = Turn::None;
+        }
         self.write_pending(slot);
     }
 
@@ -305,17 +399,29 @@ impl Session {
         while let Some(data) = response.pending.front_mut() {
             let written = self.sender.write_data(stream.id, &mut response.send_window, data);
             self.queued_bytes -= written;
+            if written > 0 {
+                stream.idle_ticks = 0;
+            }
             if written < data.len() {
                 *data = data.slice(written..);
+                response.written_front_bytes += written;
+                // The rest may wait long for a window, and must not hold more than it is charged for.
+                if response.send_window.min(self.sender.window()) <= 0
+                    && response.written_front_bytes > data.len()
+                {
+                    *data = Bytes::copy_from_slice(data);
+                    response.written_front_bytes = 0;
+                }
                 // Queue the stream for its turn to send, unless its own window is empty and needs a
                 // WINDOW_UPDATE first.
                 if response.send_window > 0 && !response.is_waiting_to_send {
                     response.is_waiting_to_send = true;
-                    self.waiting_to_send.push_back(slot);
+                    self.waiting_to_send.push(End::Back, slot, &self.streams);
                 }
                 return;
             }
             response.pending.pop_front();
+            response.written_front_bytes = 0;
         }
         // Free the empty queue's allocation: streams such as watches are long-lived, and mostly
         // idle.
@@ -333,18 +439,32 @@ impl Session {
     }
 
     /// Gives the waiting streams a turn each, while there is capacity.
+    #[inline]
     pub(super) fn write_waiting_streams(&mut self) {
-        while self.sender.can_write_data() {
-            let Some(slot) = self.waiting_to_send.pop_front() else { return };
-            if let Some(stream) = self.streams.get_mut(slot) {
-                stream.response.is_waiting_to_send = false;
-                self.write_pending(slot);
+        while self.can_serve_waiting_streams()
+            && let Some(slot) = self.waiting_to_send.pop(End::Front, &self.streams)
+            && let Some(stream) = self.streams.get_mut(slot)
+        {
+            stream.response.is_waiting_to_send = false;
+            self.write_pending(slot);
+        }
+        for _ in 0..WOKEN_PRODUCERS_MAX {
+            if self.can_serve_waiting_streams()
+                && let Some(slot) = self.waiting_to_produce.pop(End::Front, &self.streams)
+                && let Some(stream) = self.streams.get_mut(slot)
+            {
+                stream.response.turn = Turn::Offered;
+                stream.wake();
+            } else {
+                return;
             }
         }
     }
 
-    pub(super) fn wake_all(&mut self) {
-        self.streams.iter_mut().for_each(|(_, stream)| stream.wake());
+    #[inline]
+    pub(super) fn can_serve_waiting_streams(&self) -> bool {
+        !(self.waiting_to_send.is_empty() && self.waiting_to_produce.is_empty())
+            && self.sender.can_write_data()
     }
 
     /// Marks all streams as reset, because the connection has ended.
@@ -371,13 +491,23 @@ impl Session {
         self.queued_bytes -= stream.pending_bytes();
         stream.response.pending.clear();
         stream.response.queued_end = None;
-        self.bodies_bytes -= stream.request.buffered_bytes();
+        let (is_admitted, body_bytes) =
+            (stream.request.is_admitted(), stream.request.buffered_bytes());
         stream.request.body.clear();
         stream.request.streamed_body = None;
+        // The reservation of a request that the service has stays until the call is dropped.
+        if stream.request.admission != Admission::NotNeeded
+            && !(is_admitted && body_bytes == 0 && stream.call.is_in_service)
+        {
+            stream.request.admission = Admission::NotNeeded;
+            stream.request.upload = None;
+        }
         stream.wake();
         self.open_streams.remove(&stream.id);
-        if stream.call.released {
-            self.streams.remove(slot);
+        let is_released = stream.call.released;
+        self.count_body(is_admitted, body_bytes, 0);
+        if is_released {
+            self.remove_stream(slot);
         }
     }
 }

@@ -39,6 +39,8 @@ const GRPC_ENTRIES_BYTES: usize =
     2 * ENTRY_OVERHEAD_BYTES + CONTENT_TYPE.len() + GRPC_CONTENT_TYPE.len() + GRPC_STATUS.len() + 1;
 /// The HPACK index of the entry that was last added to the dynamic table.
 const NEWEST_ENTRY_INDEX: usize = STATIC_ENTRIES + 1;
+/// Space in the send buffer that responses cannot fill, for the replies to the client's frames.
+const CONTROL_BYTES: usize = 2 * PAYLOAD_BYTES_MAX;
 /// Bytes of data after which the acknowledgement of a ping is no longer held back. This is half of
 /// HTTP/2's default window: with less in use, gRPC's clients do not widen it.
 const WINDOW_GROWTH_BYTES_MIN: usize = 32 << 10;
@@ -62,6 +64,7 @@ pub(super) struct Sender {
     held_ping_ack: Option<[u8; 8]>,
     /// Bytes of DATA that were written since the last acknowledgement of a ping.
     data_bytes_since_ping_ack: usize,
+    has_written_data: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -92,6 +95,7 @@ impl Sender {
             expects_bandwidth_probe: false,
             held_ping_ack: None,
             data_bytes_since_ping_ack: 0,
+            has_written_data: false,
         }
     }
 
@@ -138,6 +142,27 @@ impl Sender {
     #[inline]
     pub(super) fn has_capacity(&self) -> bool {
         self.buffer.len() - self.sent_bytes < self.bytes_max
+    }
+
+    /// Whether the connection may handle more frames. It still can when data fills the buffer, so that
+    /// a busy stream does not keep new requests out.
+    #[inline]
+    pub(super) fn can_reply(&self) -> bool {
+        self.buffer.len() - self.sent_bytes < self.bytes_max + CONTROL_BYTES
+    }
+
+    /// Call this after bytes have moved within the buffer.
+    pub(super) fn close_last_frame(&mut self) {
+        self.last_data_frame = None;
+    }
+
+    /// Whether any DATA was written since the last call.
+    pub(super) fn take_has_written_data(&mut self) -> bool {
+        std::mem::take(&mut self.has_written_data)
+    }
+
+    pub(super) fn window(&self) -> i64 {
+        self.connection_window
     }
 
     pub(super) fn can_write_data(&self) -> bool {
@@ -213,6 +238,7 @@ impl Sender {
             self.connection_window -= piece_bytes as i64;
             *stream_window -= piece_bytes as i64;
             written += piece_bytes;
+            self.has_written_data = true;
         }
         written
     }

@@ -10,36 +10,41 @@
 //!   the RFC specifies.
 //! - Frames for a closed stream are skipped: the client may have sent them before it knew.
 //! - The number of open streams is at most the advertised one. With streams that were reset, but
-//!   whose calls the service still has, there are at most twice as many. The bytes of all
-//!   incomplete bodies are bounded, too.
-//! - Receive windows open again as data arrives, because other limits bound the memory.
+//!   whose calls the service still has, there are at most twice as many.
+//! - Flow control bounds the bytes of incomplete bodies (`uploads.rs`), and the streams themselves
+//!   are charged to the memory budget (`holdings.rs`).
 //!
 //! Server push, priorities and `CONNECT` are not supported.
 
 #![deny(clippy::indexing_slicing)]
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use slab::Slab;
-use urd_base::error::Unavailable;
 use urd_proto::http2::frame::{
     ErrorCode, FrameHeader as FrameHead, HEAD_BYTES, STREAM_ID_MAX, WHOLE_CONNECTION,
     WINDOW_DEFAULT, WINDOW_MAX, flag, kind, setting,
 };
 use urd_proto::http2::hpack::HeaderFields;
-use urd_rpc::fair::MemoryPressure;
-use urd_rpc::{Code, Status};
+use urd_rpc::Status;
+use urd_rpc::fair::{MemoryBudget, SMALL_UPLOAD_BYTES_MAX};
 
 use super::failure::{Http2Failure, frame_size_error, protocol_error};
 use super::guard::FloodGuard;
 use super::head::{self, Http2RequestHead, RequestTarget};
+use super::holdings::Holdings;
 use super::incoming::{Incoming, check_frame_length, reuse_fields};
+use super::queue::StreamQueue;
 use super::sender::Sender;
-use super::stream::{CallState, Http2Stream, IncomingRequest, ReceiveWindow, ResponseState};
-use crate::options::{Allowance, CONNECTION_WINDOW_BYTES, HEADER_LIST_BYTES, STREAM_WINDOW_BYTES};
+use super::stream::{
+    Admission, CallState, Http2Stream, IncomingRequest, ReceiveWindow, ResponseState,
+};
+use super::uploads::Uploads;
+use crate::options::{Allowance, connection_window_bytes, header_list_bytes};
 
 /// Payloads of the server's pings, by which it recognizes the acknowledgements.
 const PING_SHUTDOWN: [u8; 8] = *b"shutdown";
@@ -61,7 +66,7 @@ pub(super) enum SessionEvent {
         is_complete: bool,
     },
     RequestComplete(usize),
-    /// A request's body is invalid or exceeds a limit, so the request must be refused with this
+    /// A request's body is invalid, exceeds a limit or has stalled, so the request must be refused with this
     /// status.
     Refused(usize, Status),
     /// The stream was reset, maybe after the service has got the request.
@@ -82,6 +87,7 @@ pub(super) enum Shutdown {
 pub(super) struct SessionBounds {
     streams_max: usize,
     pub(super) message_bytes_max: usize,
+    pub(super) connection_window_bytes: usize,
     /// The connection's memory limits. Set before each poll of the connection.
     pub(super) allowance: Allowance,
 }
@@ -89,7 +95,8 @@ pub(super) struct SessionBounds {
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) bounds: SessionBounds,
-    incoming: Incoming,
+    pub(super) memory: Arc<MemoryBudget>,
+    pub(super) incoming: Incoming,
     /// The newest stream that the client has opened.
     last_stream_id: u32,
     receive_window: ReceiveWindow,
@@ -102,26 +109,40 @@ pub(super) struct Session {
     pub(super) open_streams: BTreeMap<u32, usize>,
     /// Buffered bytes of the request bodies that the service has not taken yet.
     pub(super) bodies_bytes: usize,
+    pub(super) uploads: Uploads,
+    pub(super) holdings: Holdings,
 
     pub(super) sender: Sender,
-    /// Slots of the streams that wait only for the connection's window or for space in the send
+    /// Streams with pending data that wait only for the connection's window or for space in the send
     /// buffer.
-    pub(super) waiting_to_send: VecDeque<usize>,
+    pub(super) waiting_to_send: StreamQueue,
+    /// Streams that wait for the same before they produce data. They come after `waiting_to_send`.
+    pub(super) waiting_to_produce: StreamQueue,
+    /// A stream waits until the connection's unsent bytes are within its share of the budget.
+    pub(super) awaits_share: bool,
+    /// A stream with a small window waits until few bytes are queued.
+    pub(super) awaits_short_queue: bool,
     /// Response bytes of all streams that are not in the send buffer yet.
     pub(super) queued_bytes: usize,
     /// The send window of a new stream: the client's SETTINGS_INITIAL_WINDOW_SIZE.
-    initial_send_window: i64,
+    pub(super) initial_send_window: i64,
 }
 
 impl Session {
     /// A session that begins after the client's preface. Writes the server's settings.
-    pub(super) fn new(streams_max: u32, message_bytes_max: usize, guard: FloodGuard) -> Self {
+    pub(super) fn new(
+        streams_max: u32,
+        message_bytes_max: usize,
+        guard: FloodGuard,
+        memory: &Arc<MemoryBudget>,
+    ) -> Self {
+        let window_bytes = connection_window_bytes(memory);
+        let list_bytes_max = header_list_bytes(memory);
         let mut sender = Sender::new();
         let mut settings = Vec::new();
         for (name, value) in [
             (setting::MAX_CONCURRENT_STREAMS, streams_max),
-            (setting::INITIAL_WINDOW_SIZE, STREAM_WINDOW_BYTES),
-            (setting::MAX_HEADER_LIST_SIZE, HEADER_LIST_BYTES),
+            (setting::MAX_HEADER_LIST_SIZE, list_bytes_max),
         ] {
             settings.extend_from_slice(&name.to_be_bytes());
             settings.extend_from_slice(&value.to_be_bytes());
@@ -130,19 +151,18 @@ impl Session {
         // SETTINGS cannot change the connection's receive window, so raise it from HTTP/2's default
         // with a WINDOW_UPDATE.
         let window_default = u32::try_from(WINDOW_DEFAULT).unwrap_or_default();
-        sender.write_window_update(
-            WHOLE_CONNECTION,
-            CONNECTION_WINDOW_BYTES.saturating_sub(window_default),
-        );
+        sender.write_window_update(WHOLE_CONNECTION, window_bytes.saturating_sub(window_default));
         Self {
             bounds: SessionBounds {
                 streams_max: usize::try_from(streams_max).unwrap_or(usize::MAX),
                 message_bytes_max,
-                allowance: Allowance::at_pressure(MemoryPressure::Low),
+                connection_window_bytes: window_bytes as usize,
+                allowance: Allowance::current(memory),
             },
-            incoming: Incoming::new(),
+            memory: Arc::clone(memory),
+            incoming: Incoming::new(list_bytes_max as usize),
             last_stream_id: 0,
-            receive_window: ReceiveWindow::new(CONNECTION_WINDOW_BYTES),
+            receive_window: ReceiveWindow::new(window_bytes),
             guard,
             shutdown: Shutdown::No,
             has_client_sent_goaway: false,
@@ -150,7 +170,12 @@ impl Session {
             open_streams: BTreeMap::new(),
             bodies_bytes: 0,
             sender,
-            waiting_to_send: VecDeque::new(),
+            uploads: Uploads::new(),
+            holdings: Holdings::new(memory),
+            waiting_to_send: StreamQueue::default(),
+            waiting_to_produce: StreamQueue::default(),
+            awaits_share: false,
+            awaits_short_queue: false,
             queued_bytes: 0,
             initial_send_window: WINDOW_DEFAULT,
         }
@@ -235,7 +260,7 @@ impl Session {
             return Err(Http2Failure::Protocol(ErrorCode::FLOW_CONTROL_ERROR, "window exceeded"));
         }
         if let Some(increment) = self.receive_window.refill() {
-            self.sender.write_window_update(WHOLE_CONNECTION, increment);
+            self.reopen_connection_window(increment)?;
         }
         let chunk = strip_padding(head, payload)?;
         let ends_stream = head.has(flag::END_STREAM);
@@ -258,7 +283,10 @@ impl Session {
         if request.ended {
             return self.reset(slot, ErrorCode::STREAM_CLOSED);
         }
-        if !request.receive_window.consume(frame_bytes) {
+        // The client may not have received a lowered initial window yet, so the default one counts.
+        // A single message may even exceed it, since its size and the connection's total are limited.
+        request.window_beyond_initial -= i64::from(frame_bytes);
+        if request.window_beyond_initial < -WINDOW_DEFAULT && request.streamed_body.is_some() {
             return self.reset(slot, ErrorCode::FLOW_CONTROL_ERROR);
         }
         if let Some(missing_bytes) = &mut request.missing_content_bytes {
@@ -274,34 +302,23 @@ impl Session {
         } else {
             request.body.push(chunk)
         };
-        // The count may also shrink here, because a refused request drops its body.
-        self.bodies_bytes = self.bodies_bytes + request.buffered_bytes() - buffered_before;
-        if let Err(status) = pushed {
-            return Some(SessionEvent::Refused(slot, status));
+        if let Some(upload) = &mut request.upload {
+            upload.record_received(chunk.len());
         }
-        let Allowance { bodies_bytes_max: bytes_max, is_reduced, .. } = self.bounds.allowance;
-        if self.bodies_bytes > bytes_max && request.streamed_body.is_some() {
-            // A streaming call has already begun and cannot be refused.
-            return self.reset(slot, ErrorCode::ENHANCE_YOUR_CALM);
-        }
-        if self.bodies_bytes > bytes_max {
-            let text = "too many incomplete requests on one connection";
-            let status = if is_reduced {
-                Unavailable::TooManyRequests.into()
-            } else {
-                Status::new(Code::ResourceExhausted, text)
-            };
-            return Some(SessionEvent::Refused(slot, status));
-        }
+        let (is_admitted, buffered_bytes) = (request.is_admitted(), request.buffered_bytes());
         if request.streamed_body.is_some() {
             stream.wake();
+        }
+        stream.idle_ticks = 0;
+        // The count may also shrink here, because a refused request drops its body.
+        self.count_body(is_admitted, buffered_before, buffered_bytes);
+        if let Err(status) = pushed {
+            return Some(SessionEvent::Refused(slot, status));
         }
         if ends_stream {
             return self.end_request(slot);
         }
-        if let Some(increment) = stream.request.receive_window.refill() {
-            self.sender.write_window_update(stream.id, increment);
-        }
+        self.update_receive_window(slot);
         None
     }
 
@@ -315,6 +332,19 @@ impl Session {
         if request.streamed_body.is_some() {
             self.streams.get_mut(slot)?.wake();
             return None;
+        }
+        match request.admission {
+            Admission::Admitted(_) => {}
+            // The request is complete when it is admitted.
+            Admission::Waiting(_) => return None,
+            // A compressed request may be tiny on the wire.
+            Admission::NotNeeded => {
+                let bytes = request.body.decompressed_bytes();
+                if bytes > SMALL_UPLOAD_BYTES_MAX {
+                    self.queue_upload(slot, bytes);
+                    return None;
+                }
+            }
         }
         Some(SessionEvent::RequestComplete(slot))
     }
@@ -416,6 +446,11 @@ impl Session {
                 return None;
             }
         };
+        let head_bytes = head.target.retained_bytes(fields);
+        if !self.charge_stream(head_bytes) {
+            self.sender.write_reset(id, ErrorCode::REFUSED_STREAM);
+            return None;
+        }
         let Http2RequestHead { timeout, encoding, .. } = head;
         let slot = self.streams.insert(Http2Stream {
             id,
@@ -427,6 +462,8 @@ impl Session {
             },
             call: CallState::default(),
             reset: false,
+            head_bytes,
+            idle_ticks: 0,
         });
         self.open_streams.insert(id, slot);
         Some(SessionEvent::Opened { slot, timeout, is_complete: ends_stream })
@@ -442,7 +479,7 @@ impl Session {
             return Err(frame_size_error());
         }
         let open_slot = self.find_open_slot(head.stream)?;
-        self.guard.count_reset()?;
+        self.guard.count_reset(self.open_streams.len())?;
         Ok(open_slot.and_then(|slot| self.mark_reset(slot)))
     }
 
@@ -505,6 +542,7 @@ impl Session {
         if value > WINDOW_MAX {
             return Err(WINDOW_TOO_LARGE);
         }
+        self.guard.count_window_change(self.open_streams.len());
         let change = value - std::mem::replace(&mut self.initial_send_window, value);
         let slots: Vec<usize> = self.open_streams.values().copied().collect();
         for slot in slots {
@@ -523,11 +561,7 @@ impl Session {
         let Ok(payload) = payload.try_into() else { return Err(frame_size_error()) };
         if !head.has(flag::ACK) {
             let may_be_bandwidth_probe = self.sender.take_expects_bandwidth_probe();
-            self.guard.check_ping(
-                Instant::now(),
-                !self.streams.is_empty(),
-                may_be_bandwidth_probe,
-            )?;
+            self.guard.check_ping(Instant::now(), may_be_bandwidth_probe)?;
             self.sender.acknowledge_ping(payload);
         } else if payload == PING_SHUTDOWN && self.shutdown == Shutdown::Announced {
             self.shutdown = Shutdown::Final;
@@ -608,8 +642,13 @@ impl Session {
     ) -> Option<(RequestTarget, Result<Bytes, Status>)> {
         let request = &mut self.streams.get_mut(slot)?.request;
         let target = request.target.take()?;
-        self.bodies_bytes -= request.body.len();
-        Some((target, request.body.finish()))
+        if let Some(upload) = &request.upload {
+            upload.set_complete(true);
+        }
+        let (is_admitted, bytes) = (request.is_admitted(), request.body.len());
+        let body = request.body.finish();
+        self.count_body(is_admitted, bytes, 0);
+        Some((target, body))
     }
 
     pub(super) fn send_keepalive_ping(&mut self) {

@@ -4,16 +4,17 @@ use std::collections::VecDeque;
 use std::task::Context;
 
 use bytes::Bytes;
+use slab::Slab;
 use urd_base::waker::WakerSlot;
 use urd_proto::http2::frame::WINDOW_MAX;
+use urd_rpc::fair::Upload;
 use urd_rpc::{Status, gateway};
 
 use super::head::{Http2RequestHead, RequestTarget};
 use crate::deadline;
 use crate::grpc::{Assembler, Encoding, GrpcDeframer};
-use crate::options::STREAM_WINDOW_BYTES;
 
-/// A receive window (RFC 9113, section 5.2): the bytes that the client may send before the next
+/// The connection's receive window (RFC 9113, section 5.2): the bytes that the client may send before the next
 /// window update.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReceiveWindow {
@@ -55,6 +56,18 @@ pub(super) struct Http2Stream {
     pub(super) call: CallState,
     /// The client or the server has reset the stream.
     pub(super) reset: bool,
+    /// The memory that the call keeps of its headers, beyond that of an ordinary call.
+    pub(super) head_bytes: usize,
+    /// Ticks under memory pressure in which the stream has held memory without progress.
+    pub(super) idle_ticks: u8,
+}
+
+/// Whether the message that is arriving has a reservation, and for how many bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    NotNeeded,
+    Waiting(usize),
+    Admitted(usize),
 }
 
 #[derive(Debug)]
@@ -62,7 +75,12 @@ pub(super) struct IncomingRequest {
     /// The request's gRPC method or HTTP head. `None` once the request was passed to the service.
     pub(super) target: Option<RequestTarget>,
     pub(super) body: Assembler,
-    pub(super) receive_window: ReceiveWindow,
+    /// The stream's window updates minus the bytes received. With the initial window, which may
+    /// change, this gives the receive window.
+    pub(super) window_beyond_initial: i64,
+    pub(super) admission: Admission,
+    /// The reservation lasts until the response begins, or until a streamed message is taken.
+    pub(super) upload: Option<Upload>,
     /// Bytes of the body that `content-length` has announced and that have not arrived. `None`
     /// without that header.
     pub(super) missing_content_bytes: Option<u64>,
@@ -97,11 +115,41 @@ impl IncomingRequest {
         Self {
             target: Some(head.target),
             body,
-            receive_window: ReceiveWindow::new(STREAM_WINDOW_BYTES),
+            window_beyond_initial: 0,
+            admission: Admission::NotNeeded,
+            upload: None,
             missing_content_bytes: head.content_length,
             streamed_body,
             ended,
         }
+    }
+
+    #[inline]
+    pub(super) fn is_admitted(&self) -> bool {
+        matches!(self.admission, Admission::Admitted(_))
+    }
+
+    /// The bytes to reserve, if the message that is arriving does not fit into `window_bytes`.
+    pub(super) fn needed_bytes(
+        &self,
+        window_bytes: usize,
+        message_bytes_max: usize,
+    ) -> Option<usize> {
+        if let Some(streamed_body) = &self.streamed_body {
+            let frame_bytes = streamed_body.incomplete_frame_bytes(message_bytes_max);
+            return frame_bytes.filter(|bytes| *bytes > window_bytes);
+        }
+        let expected_bytes = self.body.expected_bytes(self.missing_content_bytes);
+        let has_length = self.missing_content_bytes.is_some();
+        (expected_bytes > window_bytes)
+            .then(|| self.body.bytes_to_reserve(expected_bytes, has_length))
+    }
+
+    /// The least size of a plain body that was refused as too large.
+    pub(super) fn known_bytes(&self) -> usize {
+        let missing_bytes =
+            self.missing_content_bytes.map_or(0, |it| it.try_into().unwrap_or(usize::MAX));
+        (self.body.bytes_max() + 1).saturating_add(missing_bytes)
     }
 
     pub(super) fn buffered_bytes(&self) -> usize {
@@ -117,6 +165,8 @@ pub(super) struct ResponseState {
     pub(super) encoding: Encoding,
     /// Data that waits for a window or for space in the send buffer.
     pub(super) pending: VecDeque<Bytes>,
+    /// Bytes that are already written of the first of `pending`, and are freed only with its rest.
+    pub(super) written_front_bytes: usize,
     /// Bytes that the service still has to supply of a message that it sends in parts.
     pub(super) missing_message_bytes: usize,
     /// Written after the pending data.
@@ -124,8 +174,19 @@ pub(super) struct ResponseState {
     /// The stream is queued in
     /// [`Session::waiting_to_send`](super::session::Session::waiting_to_send).
     pub(super) is_waiting_to_send: bool,
+    pub(super) turn: Turn,
     /// The whole response is written to the send buffer.
     pub(super) ended: bool,
+}
+
+/// The place of a stream among those that wait for the connection before they produce more data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Turn {
+    #[default]
+    None,
+    Queued,
+    /// The stream was woken, and has not sent since. If others were faster, it keeps its place.
+    Offered,
 }
 
 #[derive(Debug)]
@@ -136,34 +197,31 @@ pub(super) enum ResponseEnd {
     Plain,
 }
 
-/// The origin of a call's deadline.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum DeadlineKind {
-    /// The client's `grpc-timeout`, which lasts until the call ends.
-    #[default]
-    GrpcTimeout,
-    /// The server's timeout for receiving the request's body, which lasts until the service gets
-    /// the request.
-    BodyTimeout,
-}
-
 /// Names a stream that may end meanwhile. The id shows whether another stream has reused its slot
 /// in `Session::streams`.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct StreamHandle {
     pub(super) slot: usize,
     pub(super) id: u32,
 }
 
+impl StreamHandle {
+    pub(super) fn is_current(self, streams: &Slab<Http2Stream>) -> bool {
+        streams.get(self.slot).is_some_and(|stream| stream.id == self.id)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct CallState {
     pub(super) deadline: Option<deadline::DeadlineKey>,
-    pub(super) deadline_kind: DeadlineKind,
-    /// Size of the request in bytes. Until the call ends, it counts against the connection's memory
-    /// limit for running calls.
+    /// Size of the request in bytes. It is charged until the call ends.
     pub(super) request_bytes: usize,
     /// The request was passed to the service.
     pub(super) is_in_service: bool,
+    /// The call's response is a stream, and has begun.
+    pub(super) is_streaming: bool,
+    /// The request is so large that it counts against the connection's limit for running calls.
+    pub(super) is_limited: bool,
     pub(super) expired: bool,
     /// The service has dropped the call.
     pub(super) released: bool,
@@ -183,11 +241,6 @@ impl Http2Stream {
     /// queued.
     pub(super) fn is_answered(&self) -> bool {
         self.reset || self.response.ended || self.response.queued_end.is_some()
-    }
-
-    /// Whether the server waits for the rest of the request, and no deadline limits that wait.
-    pub(super) fn needs_body_timeout(&self) -> bool {
-        !self.request.ended && !self.is_answered() && self.call.deadline.is_none()
     }
 
     pub(super) fn pending_bytes(&self) -> usize {

@@ -215,15 +215,13 @@ fn a_call_ends_at_its_deadline() {
 
 #[test]
 fn an_incomplete_request_ends_at_its_deadline() {
-    let options = Options { body_timeout: Duration::from_millis(20), ..Options::default() };
-    with_server(options, async |server| {
+    with_server(Options::default(), async |server| {
         let client = server.client().await;
-        for call in [request(PUT), request(PUT).header("grpc-timeout", "20m")] {
-            let mut send = client.send.clone().ready().await.unwrap();
-            let (response, mut body) = send.send_request(call.body(()).unwrap(), false).unwrap();
-            body.send_data(frame(b"hello").slice(..3), false).unwrap();
-            assert_eq!(collect(response).await.unwrap().status().0, 4);
-        }
+        let call = request(PUT).header("grpc-timeout", "20m");
+        let mut send = client.send.clone().ready().await.unwrap();
+        let (response, mut body) = send.send_request(call.body(()).unwrap(), false).unwrap();
+        body.send_data(frame(b"hello").slice(..3), false).unwrap();
+        assert_eq!(collect(response).await.unwrap().status().0, 4);
         assert_eq!(client.call(PUT, b"hello").await.status().0, 0);
         assert_eq!(server.toy.taken.get(), 1);
     });

@@ -113,3 +113,60 @@ fn a_websocket_has_a_message_for_each_request_and_line() {
         until(|| server.calls_open() == 0).await;
     });
 }
+
+/// Opens a websocket to `path`.
+pub(super) async fn websocket(server: &Server, path: &str) -> TcpStream {
+    let mut raw = server.raw().await;
+    let handshake = format!(
+        "GET {path} HTTP/1.1\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
+         sec-websocket-version: 13\r\nsec-websocket-key: a\r\n\r\n"
+    );
+    write(&mut raw, handshake.as_bytes()).await;
+    read_until(&mut raw, b"\r\n\r\n").await;
+    raw
+}
+
+/// A websocket's text message of `bytes` bytes, with the request `{}` and a mask of zeros.
+pub(super) fn padded_message(bytes: usize) -> Vec<u8> {
+    [&b"\x81\xff"[..], &(bytes as u64).to_be_bytes(), b"\0\0\0\0{}", &vec![b' '; bytes - 2]]
+        .concat()
+}
+
+#[test]
+fn a_body_that_fails_gets_a_json_error() {
+    const TOO_LARGE: &str = "\"message\":\"grpc: received message larger than max (";
+    const BYTES: usize = 3_000_000;
+    with_gateway(async |server| {
+        let head = "POST /v3/kv/txn HTTP/1.1\r\nconnection: close\r\n";
+        let body = " ".repeat(BYTES);
+        for (rest, status, error) in [
+            (format!("content-length: {BYTES}\r\n\r\n{body}"), 429, TOO_LARGE),
+            (
+                format!("transfer-encoding: chunked\r\n\r\n{BYTES:x}\r\n{body}\r\n0\r\n\r\n"),
+                429,
+                TOO_LARGE,
+            ),
+            ("content-length: 10\r\n\r\n{".to_owned(), 400, "\"code\":3}"),
+        ] {
+            let mut raw = server.raw().await;
+            assert!(write(&mut raw, format!("{head}{rest}").as_bytes()).await);
+            raw.close().await.unwrap();
+            let response = String::from_utf8(read_all(&mut raw).await).unwrap();
+            assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{response}");
+            assert!(
+                response.contains("application/json") && response.contains(error),
+                "{response}"
+            );
+        }
+
+        let request = Request::post("http://test/v3/kv/txn");
+        let response = server.client().await.exchange(request, &[body.into()]).await.unwrap();
+        assert_eq!(response.http, 429);
+        assert!(String::from_utf8(response.body).unwrap().contains(TOO_LARGE));
+
+        let mut raw = websocket(&server, "/v3/kv/txn").await;
+        write(&mut raw, &padded_message(BYTES)[..100]).await;
+        assert!(String::from_utf8_lossy(&read_all(&mut raw).await).contains(TOO_LARGE));
+        assert_eq!(server.toy.taken.get(), 0);
+    });
+}

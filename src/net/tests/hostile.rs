@@ -31,7 +31,7 @@ pub(super) fn preface() -> Vec<u8> {
 }
 
 /// HPACK literals without indexing, which need no state.
-fn headers(path: &str) -> Vec<u8> {
+pub(super) fn headers(path: &str) -> Vec<u8> {
     let mut block = vec![0x83, 0x86];
     let mut literal = |name: &str, value: &str| {
         block.extend([0, u8::try_from(name.len()).unwrap()]);
@@ -115,20 +115,6 @@ fn too_many_pings_end_the_connection_as_in_grpc() {
         let response = flood(&server, b"", |_| raw_frame(PING, 0, 0, b"12345678")).await;
         assert_eq!(calm(&response).as_deref(), Some("too_many_pings"));
         assert_eq!(server.connections.statistics().floods.get(), 1);
-    });
-}
-
-#[test]
-fn a_stream_does_not_inherit_the_body_timeout_of_the_call_before_it() {
-    let options = Options { body_timeout: Duration::from_millis(20), ..Options::default() };
-    with_server(options, async |server| {
-        let mut raw = server.raw().await;
-        // The put is answered at once, so the watch gets its slot in the same poll.
-        let watch = raw_frame(HEADERS, END_HEADERS, 3, &headers(STREAM));
-        write(&mut raw, &[preface(), call(1, PUT, b""), watch].concat()).await;
-        until(|| server.toy.taken.get() == 2).await;
-        runtime::sleep(Duration::from_millis(100)).await;
-        assert_eq!(server.calls_open(), 1);
     });
 }
 
@@ -276,12 +262,9 @@ fn a_reset_stream_counts_until_the_service_has_dropped_its_call() {
 }
 
 #[test]
-fn a_client_that_stops_reading_is_closed_without_delay_for_others() {
-    let options = Options {
-        send_timeout: Duration::from_millis(50),
-        tick: Duration::from_millis(5),
-        ..Options::default()
-    };
+fn a_client_that_stops_reading_is_closed_when_memory_is_short() {
+    let memory = std::sync::Arc::new(urd_rpc::fair::MemoryBudget::new(4 << 20));
+    let options = Options { memory, tick: Duration::from_millis(5), ..Options::default() };
     with_server(options, async |server| {
         // The largest windows, and a client that does not read.
         let mut raw = server.raw().await;
@@ -292,6 +275,9 @@ fn a_client_that_stops_reading_is_closed_without_delay_for_others() {
         for round in 0..100 {
             write(&mut raw, &call(2 * round + 1, TXN, b"1000000")).await;
         }
+        let mut others =
+            urd_rpc::fair::HeldMemory::new(server.connections.options().memory.clone());
+        others.set(1 << 20);
         let client = server.client().await;
         for _ in 0..100 {
             assert_eq!(client.call(PUT, b"hello").await.status().0, 0);

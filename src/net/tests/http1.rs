@@ -1,7 +1,5 @@
 //! HTTP/1.1 on the same port.
 
-use urd_runtime as runtime;
-
 use super::*;
 
 async fn exchange(server: &Server, request: &str) -> String {
@@ -72,25 +70,6 @@ fn a_body_that_is_too_large_is_refused() {
 }
 
 #[test]
-fn a_silent_client_is_closed() {
-    let options = Options {
-        handshake_timeout: Duration::from_millis(20),
-        http1_idle_timeout: Duration::from_millis(20),
-        tick: Duration::from_millis(5),
-        ..Options::default()
-    };
-    with_server(options, async |server| {
-        for begin in ["", "P", "PRI * HTTP/2", "GET / HTT", "GET / HTTP/1.1\r\nhost: a\r\n\r\n"] {
-            let mut raw = server.raw().await;
-            write(&mut raw, begin.as_bytes()).await;
-            read_all(&mut raw).await;
-        }
-        until(|| server.connections.count() == 0).await;
-        assert_eq!(server.connections.statistics().timeouts.get(), 5);
-    });
-}
-
-#[test]
 fn a_graceful_shutdown_finishes_the_request() {
     with_server(Options::default(), async |server| {
         let mut idle = server.raw().await;
@@ -109,18 +88,11 @@ fn a_graceful_shutdown_finishes_the_request() {
 
 #[test]
 fn a_response_may_have_pieces() {
-    let options = Options {
-        http1_idle_timeout: Duration::from_millis(20),
-        tick: Duration::from_millis(5),
-        ..Options::default()
-    };
-    with_server(options, async |server| {
+    with_server(Options::default(), async |server| {
         let mut raw = server.raw().await;
         write(&mut raw, b"GET /pieces?wait=true HTTP/1.1\r\nhost: a\r\n\r\n").await;
         let head = read_until(&mut raw, b"\r\n\r\n").await;
         assert!(head.contains("Transfer-Encoding: chunked"), "{head}");
-        // Longer than the timeout of idle connections.
-        runtime::sleep(Duration::from_millis(60)).await;
         for nth in 1..=3 {
             server.toy.pieces.set(nth);
             server.toy.piece_wakers.take().into_iter().for_each(std::task::Waker::wake);

@@ -5,6 +5,7 @@ mod gate;
 mod gateway;
 mod hostile;
 mod http1;
+mod memory;
 mod ping_acks;
 mod tls;
 
@@ -300,6 +301,8 @@ impl Server {
 
     async fn client_with(&self, builder: &h2::client::Builder) -> Client {
         let stream = TcpStream::connect(self.address).await.unwrap();
+        // As in gRPC's libraries. Otherwise each window of a large request waits for a delayed ACK.
+        stream.set_nodelay(true).unwrap();
         let (send, connection) = builder.handshake(ClientIo(stream)).await.unwrap();
         let ended = Rc::new(RefCell::new(None));
         let ending = Rc::clone(&ended);

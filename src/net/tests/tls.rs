@@ -197,3 +197,25 @@ fn an_incomplete_handshake_times_out() {
         assert_eq!(server.connections.count(), 0);
     });
 }
+
+#[test]
+fn pings_are_tolerated_until_they_are_a_flood() {
+    use super::hostile::{preface, raw_frame};
+    let options = Options { tick: Duration::from_secs(3600), ..Options::default() };
+    with_tls(options, |server, config| async move {
+        let mut client = server.encrypted(config).await;
+        let ping = raw_frame(6, 0, 0, b"12345678");
+        for (pings, end) in [
+            ([preface(), ping.repeat(100), raw_frame(6, 0, 0, b"the last")].concat(), "the last"),
+            (ping.repeat(1000), "too_many_pings"),
+        ] {
+            client.write_all(&pings).await.unwrap();
+            let mut received = Vec::new();
+            while !received.ends_with(end.as_bytes()) {
+                let mut byte = [0];
+                client.read_exact(&mut byte).await.unwrap();
+                received.extend(byte);
+            }
+        }
+    });
+}

@@ -1,13 +1,19 @@
 //! The budget of memory for the requests and responses of all connections.
 //!
 //! Connections count what they hold. If they hold too much together, each may hold less from then
-//! on ([`MemoryPressure`]), large reads wait, and large requests are refused. Small requests are
-//! always accepted.
+//! on ([`MemoryPressure`]), and large reads wait. Large requests wait for their
+//! [admission](super::admission).
+//!
+//! The state of connections and streams has a separate budget. It lasts as long as clients like, so
+//! it would otherwise keep the member under pressure while nothing is in flight.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+
+use super::admission::Admission;
 
 /// A connection updates the shared memory budget only when its usage has changed by this much, so
 /// small requests cost nothing.
@@ -23,6 +29,10 @@ pub struct MemoryBudget {
     /// The bytes in `used_bytes` that gRPC calls hold until they end, such as the keys of a sorted
     /// range.
     until_call_end_bytes: AtomicUsize,
+    /// The state of connections and streams, which is not part of `used_bytes`.
+    connection_bytes: AtomicUsize,
+    connections: AtomicUsize,
+    admission: Mutex<Admission>,
     waiting_reads: AtomicUsize,
     refused_requests: AtomicU64,
 }
@@ -57,6 +67,9 @@ impl MemoryBudget {
             used_bytes: AtomicUsize::new(0),
             decoded_bytes: AtomicUsize::new(0),
             until_call_end_bytes: AtomicUsize::new(0),
+            connection_bytes: AtomicUsize::new(0),
+            connections: AtomicUsize::new(0),
+            admission: Mutex::default(),
             waiting_reads: AtomicUsize::new(0),
             refused_requests: AtomicU64::new(0),
         }
@@ -104,6 +117,42 @@ impl MemoryBudget {
         used >= budget && used.saturating_sub(self.until_call_end_bytes.load(Relaxed)) >= budget / 4
     }
 
+    /// Bytes that the state of all connections and streams may use.
+    pub fn connections_budget(&self) -> usize {
+        self.budget()
+    }
+
+    pub fn connections_used(&self) -> usize {
+        self.connection_bytes.load(Relaxed)
+    }
+
+    /// Whether only the last eighth of [`MemoryBudget::connections_budget`] is left, which is kept
+    /// for new connections and for those with few streams.
+    pub fn is_short_of_streams(&self) -> bool {
+        self.connections_used() >= self.connections_budget() / 8 * 7
+    }
+
+    /// Divides `bytes` evenly among the open connections.
+    pub fn share_of(&self, bytes: usize) -> usize {
+        bytes / self.connections.load(Relaxed).max(1)
+    }
+
+    pub(super) fn admission(&self) -> MutexGuard<'_, Admission> {
+        self.admission.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Wakes the owners of uploads that have stalled, and returns whether there are any. All shards
+    /// call this periodically, and one call in each `interval` counts.
+    pub fn check_uploads(&self, now: Instant, interval: Duration) -> bool {
+        self.admission().check(now, interval, self.budget())
+    }
+
+    /// Number of requests that wait for their admission. An HTTP/2 connection may have more behind
+    /// its first.
+    pub fn waiting_uploads(&self) -> usize {
+        self.admission().waiting()
+    }
+
     /// Number of large reads that are queued for CPU time, or for memory.
     pub fn waiting(&self) -> usize {
         self.waiting_reads.load(Relaxed)
@@ -135,8 +184,9 @@ impl Drop for MemoryBudget {
             self.used(),
             self.decoded_bytes.load(Relaxed),
             self.until_call_end_bytes.load(Relaxed),
+            self.connections_used(),
         ];
-        debug_assert_eq!(counts, [0; 3], "invariant: the counts of memory return to zero");
+        debug_assert_eq!(counts, [0; 4], "invariant: the counts of memory return to zero");
     }
 }
 
@@ -145,23 +195,45 @@ impl Drop for MemoryBudget {
 pub struct HeldMemory {
     memory: Arc<MemoryBudget>,
     charged_bytes: usize,
-    lasts_until_call_end: bool,
+    holder: Holder,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Holder {
+    Buffer,
+    Call,
+    Connection,
+    Streams,
 }
 
 impl HeldMemory {
     /// For bytes that can be freed while their call goes on, for example by sending a response.
     /// Otherwise use [`HeldMemory::until_call_end`].
     pub fn new(memory: Arc<MemoryBudget>) -> Self {
-        Self { memory, charged_bytes: 0, lasts_until_call_end: false }
+        Self { memory, charged_bytes: 0, holder: Holder::Buffer }
     }
 
     /// Tracks memory that a call frees only when it ends, such as the keys of a sorted range.
     /// Sending responses frees none of it.
     pub fn until_call_end(memory: Arc<MemoryBudget>) -> Self {
-        Self { memory, charged_bytes: 0, lasts_until_call_end: true }
+        Self { memory, charged_bytes: 0, holder: Holder::Call }
+    }
+
+    /// Counts an open connection, whose state has `bytes` bytes.
+    pub fn connection(memory: Arc<MemoryBudget>, bytes: usize) -> Self {
+        memory.connections.fetch_add(1, Relaxed);
+        let mut held = Self { memory, charged_bytes: 0, holder: Holder::Connection };
+        held.set_exactly(bytes);
+        held
+    }
+
+    /// Tracks the state of a connection that grows with its use, such as its streams, in the budget for connections.
+    pub fn streams(memory: Arc<MemoryBudget>) -> Self {
+        Self { memory, charged_bytes: 0, holder: Holder::Streams }
     }
 
     /// Sets the total that this holder charges. Differences below `CHANGE_BYTES_MIN` are ignored.
+    #[inline]
     pub fn set(&mut self, bytes: usize) {
         if bytes.abs_diff(self.charged_bytes) >= CHANGE_BYTES_MIN {
             self.set_exactly(bytes);
@@ -171,8 +243,15 @@ impl HeldMemory {
     fn set_exactly(&mut self, bytes: usize) {
         // A decrease wraps around, so that adding `change` to the counters subtracts from them.
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.charged_bytes, bytes));
-        self.memory.used_bytes.fetch_add(change, Relaxed);
-        if self.lasts_until_call_end {
+        if change == 0 {
+            return;
+        }
+        match self.holder {
+            Holder::Buffer | Holder::Call => &self.memory.used_bytes,
+            Holder::Connection | Holder::Streams => &self.memory.connection_bytes,
+        }
+        .fetch_add(change, Relaxed);
+        if self.holder == Holder::Call {
             self.memory.until_call_end_bytes.fetch_add(change, Relaxed);
         }
     }
@@ -195,6 +274,9 @@ impl HeldMemory {
 impl Drop for HeldMemory {
     fn drop(&mut self) {
         self.set_exactly(0);
+        if self.holder == Holder::Connection {
+            self.memory.connections.fetch_sub(1, Relaxed);
+        }
     }
 }
 

@@ -8,11 +8,16 @@
 //!   connection.
 //! - [`Turns`] lets a task wait for its turn. The shard's executor grants them (`shard/slices`).
 //! - [`MemoryBudget`] is the budget for requests and responses.
+//! - An [`Upload`] is a large request's turn to arrive.
 
+mod admission;
 mod memory;
 mod rounds;
 mod turns;
+mod upload;
 
+pub use self::admission::SMALL_UPLOAD_BYTES_MAX;
 pub use self::memory::{Decoded, HeldMemory, MemoryBudget, MemoryPressure, charge_until_dropped};
 pub use self::rounds::{QueuedCounts, Rounds, Share};
 pub use self::turns::{Credit, Turns};
+pub use self::upload::{Arrival, Stalled, Upload};

@@ -3,21 +3,16 @@
 //!
 //! Each object is read as soon as it is complete, while the rest of the body is still arriving.
 
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
-use urd_base::error::Unavailable;
 
 use super::connection::{GatewayConnection, body_bytes_max};
 use super::json::read_request;
 use crate::Method;
 use crate::body::{Body, BodyPieces};
-use crate::fair::{HeldMemory, MemoryBudget, MemoryPressure};
+use crate::fair::Arrival;
 use crate::status::{Status, too_large};
-
-/// Limits the buffered bytes of an incomplete request under severe memory pressure.
-const UNREAD_BYTES_MAX_UNDER_PRESSURE: usize = 256 * 1024;
 
 /// Splits an HTTP body into the JSON objects of a request stream.
 pub(super) struct JsonRequests {
@@ -26,8 +21,7 @@ pub(super) struct JsonRequests {
     body: Option<Body>,
     unread: BytesMut,
     /// Counts the bytes of `unread` in the memory budget.
-    memory_charge: HeldMemory,
-    memory: Arc<MemoryBudget>,
+    arrival: Arrival,
     scanner: Scanner,
     message_bytes_max: usize,
 }
@@ -39,8 +33,7 @@ impl JsonRequests {
             body: Some(body),
             unread: BytesMut::new(),
             scanner: Scanner::default(),
-            memory_charge: HeldMemory::new(Arc::clone(&connection.memory)),
-            memory: Arc::clone(&connection.memory),
+            arrival: Arrival::new(&connection.memory),
             message_bytes_max: connection.message_bytes_max,
         }
     }
@@ -58,13 +51,13 @@ impl JsonRequests {
         if message.is_err() {
             self.body = None;
             self.unread = BytesMut::new();
-            self.memory_charge.set(0);
+            self.arrival.finish();
         }
         Poll::Ready(Some(message))
     }
 
     /// The next JSON object of the request body. `None` at the body's end. An error if an
-    /// incomplete object exceeds the size limit, which is lower under severe memory pressure.
+    /// incomplete object exceeds the size limit, or stalls.
     fn poll_object(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<BytesMut, Status>>> {
         loop {
             if let Some(object) = self.scanner.next(&mut self.unread) {
@@ -73,21 +66,20 @@ impl JsonRequests {
                     // long-lived, and mostly idle.
                     self.unread = self.unread[..].into();
                 }
-                self.memory_charge.set(self.unread.len());
+                self.arrival.finish();
+                self.arrival.set_bytes(self.unread.len());
                 return Poll::Ready(Some(Ok(object)));
             }
-            self.memory_charge.set(self.unread.len());
-            if self.unread.len() > UNREAD_BYTES_MAX_UNDER_PRESSURE
-                && self.memory.pressure() == MemoryPressure::Severe
-            {
-                self.memory.count_refused();
-                return Poll::Ready(Some(Err(Unavailable::TooManyRequests.into())));
-            }
+            self.arrival.set_bytes(self.unread.len());
             let bytes_max = body_bytes_max(self.message_bytes_max);
             if self.unread.len() > bytes_max {
                 return Poll::Ready(Some(Err(too_large(self.unread.len(), bytes_max))));
             }
             let Some(body) = &mut self.body else { return Poll::Ready(None) };
+            if let Err(stalled) = ready!(self.arrival.poll_room(context, 0, bytes_max)) {
+                self.arrival.count_refused();
+                return Poll::Ready(Some(Err(stalled.into())));
+            }
             match ready!(body.poll_piece(context)) {
                 Some(piece) => self.unread.extend_from_slice(&piece),
                 None => {

@@ -84,7 +84,8 @@ fn spawn_accept_tasks(
     let accept_tasks = listeners.into_iter().map(|(bound, options)| {
         let shard_channels = Rc::clone(shard_channels);
         let shared = Arc::clone(shared);
-        runtime::spawn_local(accept(bound.listen(), options.scope, move |accepted| {
+        let memory = Arc::clone(&shared.memory);
+        runtime::spawn_local(accept(bound.listen(), options.scope, memory, move |accepted| {
             hand_to_shard((accepted, options.clone()), &shard_channels, &shared);
         }))
     });

@@ -98,11 +98,18 @@ pub fn accept_all(
             http: http.clone(),
             handshake_permits: Semaphore::new(PEER_HANDSHAKES_MAX),
         });
-        runtime::spawn_local(accept(bound.listen(), port.options.scope, move |accepted| {
-            let port = Rc::clone(&port);
-            let stream = accepted.bind_to_executor();
-            runtime::spawn_local(async move { port.serve(stream).await }).detach();
-        }))
+        // Peers never wait for memory that clients hold.
+        let unlimited = std::sync::Arc::default();
+        runtime::spawn_local(accept(
+            bound.listen(),
+            port.options.scope,
+            unlimited,
+            move |accepted| {
+                let port = Rc::clone(&port);
+                let stream = accepted.bind_to_executor();
+                runtime::spawn_local(async move { port.serve(stream).await }).detach();
+            },
+        ))
     });
     accept_tasks.collect()
 }

@@ -1,13 +1,13 @@
 //! A session without sockets, frame by frame.
 
 use urd_proto::http2::hpack::{NEW_NAME, Prefix, put_literal};
-use urd_rpc::Encoded;
+use urd_rpc::{Code, Encoded};
 
 use super::super::guard::{FloodGuard, FloodLimits};
 use super::super::incoming::REUSED_FRAME_BYTES_MAX;
 use super::super::stream::ResponseEnd;
+use super::super::uploads::STREAM_WINDOW_BYTES;
 use super::*;
-use crate::options::BODIES_BYTES_MAX;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const CALL: u8 = flag::END_HEADERS;
@@ -19,7 +19,7 @@ fn session() -> Session {
         resets_per_second: 100,
         ping_interval_min: Duration::ZERO,
     };
-    let mut session = Session::new(4, 1 << 20, FloodGuard::new(limits));
+    let mut session = Session::new(4, 1 << 20, FloodGuard::new(limits), &Arc::default());
     session.sender.buffer.clear();
     session
 }
@@ -383,8 +383,23 @@ fn requests_of_a_stream_that_the_service_does_not_read_are_bounded() {
         most = most.max(session.bodies_bytes);
         matches!(events[..], [SessionEvent::Reset(0)])
     });
-    assert!(gone && most <= BODIES_BYTES_MAX + 16_000, "{most}");
+    assert!(gone && most <= STREAM_WINDOW_BYTES, "{most}");
     assert_eq!(session.bodies_bytes, 0);
+}
+
+#[test]
+fn a_client_that_ignores_the_lowered_window_is_disconnected() {
+    let memory = Arc::new(MemoryBudget::new(64 << 20));
+    let guard = session().guard;
+    let mut session = Session::new(1000, 1 << 20, guard, &memory);
+    feed(&mut session, &frame(kind::SETTINGS, 0, 0, b"")).unwrap();
+    let body = [&[0, 0, 1, 0, 0][..], &[0; 16_000]].concat();
+    let failure = (0..100).find_map(|nth| {
+        let head = frame(kind::HEADERS, CALL, 2 * nth + 1, &block(&[]));
+        feed(&mut session, &[head, frame(kind::DATA, 0, 2 * nth + 1, &body)].concat()).err()
+    });
+    assert!(matches!(failure, Some(Http2Failure::Protocol(ErrorCode::FLOW_CONTROL_ERROR, _))));
+    assert!(sent(&mut session).contains(&(kind::SETTINGS, 0, 0, vec![0, 4, 0, 0, 4, 0])));
 }
 
 #[test]

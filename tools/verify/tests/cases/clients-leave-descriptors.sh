@@ -22,6 +22,16 @@ assert not select.select(held[-1:], [], [], 1)[0], "the last connection waits"
 for connection in held[:-1]:
     connection.close()
 assert b" 200 " in held[-1].recv(100), "it is served once others have closed"
+
+# This time nobody closes, so the member closes the connections that have been idle the longest.
+held = [socket.create_connection(("127.0.0.1", port), timeout=30) for _ in range(420)]
+held[-1].sendall(b"GET /version HTTP/1.0\r\n\r\n")
+for _ in range(120):
+    put()
+    if select.select(held[-1:], [], [], 1)[0]:
+        break
+assert b" 200 " in held[-1].recv(100), "idle connections make room"
+put()
 END
 grep -q "few file descriptors are left" "$T/m.log" || wrong "the log does not say why connections wait"
 healthy || wrong "it does not serve afterwards: $(last_words)"

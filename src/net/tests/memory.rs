@@ -1,0 +1,303 @@
+//! Clients that need more memory than there is. They wait, and those that stall make room.
+
+use std::sync::Arc;
+
+use urd_rpc::fair::{HeldMemory, MemoryBudget};
+
+use super::hostile::{call, headers, preface, raw_frame};
+use super::*;
+use crate::options::CONNECTION_BYTES;
+
+const MIB: usize = 1 << 20;
+/// Two requests of a megabyte fit into the quarter that is for large uploads.
+const BUDGET: usize = 8 * MIB;
+const LARGE: usize = 1_000_000;
+
+/// No tick passes, so no client counts as stalled.
+fn patient() -> Options {
+    let memory = Arc::new(MemoryBudget::new(4 * BUDGET as u64));
+    Options { memory, tick: Duration::from_secs(3600), ..Options::default() }
+}
+
+fn impatient() -> Options {
+    Options { tick: Duration::from_millis(5), ..patient() }
+}
+
+impl Server {
+    fn memory(&self) -> &Arc<MemoryBudget> {
+        &self.connections.options().memory
+    }
+
+    /// Uses up most of the budget, as other clients would.
+    fn press(&self) -> HeldMemory {
+        let mut held = HeldMemory::new(Arc::clone(self.memory()));
+        held.set(BUDGET / 4 * 3);
+        held
+    }
+
+    /// A client that keeps the connection's window open, as gRPC's libraries do.
+    async fn grpc_client(&self) -> Client {
+        self.client_with(h2::client::Builder::new().initial_connection_window_size(1 << 30)).await
+    }
+
+    /// Answers `count` held calls as they arrive. Returns the most memory that was in use.
+    async fn answer_held(&self, count: usize) -> usize {
+        let mut used = 0;
+        for _ in 0..count {
+            until(|| !self.toy.held.borrow().is_empty()).await;
+            used = used.max(self.memory().used());
+            self.toy.respond_held(b"");
+        }
+        used
+    }
+}
+
+impl Client {
+    /// Sends a request, and leaves its response unread.
+    async fn begin(&self, path: &str, message: &[u8]) -> h2::client::ResponseFuture {
+        let mut send = self.send.clone().ready().await.unwrap();
+        let (response, mut body) =
+            send.send_request(request(path).body(()).unwrap(), false).unwrap();
+        body.send_data(frame(message), true).unwrap();
+        response
+    }
+}
+
+fn post(path: &str, body_bytes: usize) -> Vec<u8> {
+    let head = format!("POST {path} HTTP/1.1\r\nconnection: close\r\ncontent-length: {body_bytes}");
+    [head.as_bytes(), b"\r\n\r\n", &vec![b' '; body_bytes]].concat()
+}
+
+#[test]
+fn unread_streams_hold_back_no_other_call() {
+    for is_pressed in [false, true] {
+        with_server(patient(), async |server| {
+            let _pressure = is_pressed.then(|| server.press());
+            let client = server.grpc_client().await;
+            let mut unread = Vec::new();
+            for _ in 0..if is_pressed { 100 } else { 4 } {
+                let (path, size) =
+                    if is_pressed { (RANGE_STREAM, "100") } else { (TXN, "1400000") };
+                unread.push(client.begin(path, size.as_bytes()).await.await.unwrap());
+            }
+            assert_eq!(client.call(PUT, b"hello").await.messages(), [b"hello"]);
+            assert_eq!(client.call(RANGE_STREAM, b"30").await.messages().len(), 30);
+        });
+    }
+}
+
+#[test]
+fn the_capacity_between_messages_is_the_window() {
+    with_server(patient(), async |server| {
+        let client = server.grpc_client().await;
+        let mut response = client.begin(WATCH, b"").await.await.unwrap().into_body();
+        let mut stream = server.toy.watches.borrow_mut().pop().unwrap();
+        let context = &mut Context::from_waker(std::task::Waker::noop());
+        assert_eq!(stream.poll_capacity(context), Poll::Ready(Ok(65_535)));
+        stream.send(encoded(&[7; 995]));
+        assert_eq!(stream.poll_capacity(context), Poll::Ready(Ok(64_535)));
+        stream.send(encoded(&vec![7; LARGE]));
+        assert!(server.memory().used() >= LARGE - 8192, "unsent data is charged at once");
+        assert!(
+            stream.poll_capacity(context).is_pending() && stream.poll_ready(context).is_pending()
+        );
+
+        let reading = runtime::spawn_local(async move {
+            while let Some(Ok(data)) = response.data().await {
+                response.flow_control().release_capacity(data.len()).unwrap();
+            }
+        });
+        std::future::poll_fn(|context| stream.poll_capacity(context)).await.unwrap();
+        stream.finish(Status::OK);
+        reading.await;
+    });
+}
+
+#[test]
+fn unread_responses_beyond_the_budget_are_reset_and_their_connection_goes_on() {
+    with_server(impatient(), async |server| {
+        let client = server.grpc_client().await;
+        let mut unread = Vec::new();
+        for _ in 0..12 {
+            unread.push(client.begin(TXN, b"1000000").await.await.unwrap());
+            assert!(server.memory().used() < BUDGET);
+        }
+        assert_eq!(client.call(PUT, b"hello").await.messages(), [b"hello"]);
+        let mut first = unread.remove(0).into_body();
+        let error = loop {
+            if let Err(error) = first.data().await.expect("the response is incomplete") {
+                break error;
+            }
+        };
+        assert_eq!(error.reason(), Some(h2::Reason::INTERNAL_ERROR));
+    });
+}
+
+#[test]
+fn interleaved_large_requests_wait_for_each_other() {
+    for (connections, calls, bytes) in [(1, 10, LARGE), (5, 2, LARGE), (1, 200, 40_000)] {
+        with_server(patient(), async |server| {
+            let mut responses = Vec::new();
+            let mut clients = Vec::new();
+            for _ in 0..connections {
+                let client = server.grpc_client().await;
+                for _ in 0..calls {
+                    responses.push(client.begin(RANGE, &vec![7; bytes]).await);
+                }
+                clients.push(client);
+            }
+            if bytes == LARGE {
+                until(|| server.memory().waiting_uploads() > 0).await;
+                assert_eq!(clients[0].call(PUT, b"hello").await.messages(), [b"hello"]);
+            }
+            let used = server.answer_held(responses.len()).await;
+            assert!(used < BUDGET, "{used}");
+            for response in responses {
+                assert_eq!(collect(response).await.unwrap().status().0, 0);
+            }
+        });
+    }
+}
+
+#[test]
+fn messages_of_any_size_pass_a_lowered_window() {
+    with_server(patient(), async |server| {
+        let _pressure = server.press();
+        let client = server.grpc_client().await;
+        let messages = [0, 1019, 1020, 5000, 65_530, 65_531, 300_000, 10].map(|it| vec![7; it]);
+        for message in &messages {
+            assert!(client.call(PUT, message).await.messages() == [message.clone()]);
+        }
+        let frames = messages.each_ref().map(|message| frame(message));
+        assert!(client.exchange(request(STREAM), &frames).await.unwrap().messages() == messages);
+    });
+}
+
+#[test]
+fn large_requests_over_http1_wait_for_each_other() {
+    with_server(patient(), async |server| {
+        let _pressure = server.press();
+        let mut uploads = Vec::new();
+        for _ in 0..6 {
+            let mut raw = server.raw().await;
+            uploads.push(runtime::spawn_local(async move {
+                write(&mut raw, &post("/wait", LARGE)).await;
+                read_all(&mut raw).await
+            }));
+        }
+        let started = || server.connections.statistics().http_requests.get();
+        until(|| server.memory().waiting_uploads() == 4 && started() == 2).await;
+        server.toy.http_released.set(true);
+        for upload in uploads {
+            assert!(upload.await.ends_with(b"POST /wait 1000000\n"));
+        }
+    });
+}
+
+#[test]
+fn large_websocket_messages_wait_for_each_other() {
+    with_server(patient(), async |server| {
+        server.toy.has_gateway.set(true);
+        let _pressure = server.press();
+        let mut uploads = Vec::new();
+        for _ in 0..3 {
+            let mut raw = super::gateway::websocket(&server, "/v3/kv/range").await;
+            uploads.push(runtime::spawn_local(async move {
+                write(&mut raw, &super::gateway::padded_message(300_000)).await;
+                read_all(&mut raw).await
+            }));
+        }
+        until(|| server.memory().waiting_uploads() == 2).await;
+        server.answer_held(3).await;
+        for upload in uploads {
+            assert_eq!(upload.await, b"\x81\x02{}\x88\x00");
+        }
+    });
+}
+
+#[test]
+fn stalled_uploads_make_room_for_others() {
+    with_server(impatient(), async |server| {
+        let mut http1 = server.raw().await;
+        write(&mut http1, &post("/a", LARGE)[..100]).await;
+        let client = server.grpc_client().await;
+        let mut send = client.send.clone().ready().await.unwrap();
+        let (http2, mut body) = send.send_request(request(PUT).body(()).unwrap(), false).unwrap();
+        body.send_data(frame(&vec![7; LARGE]).slice(..100), false).unwrap();
+        assert_eq!(client.call(PUT, b"").await.status().0, 0);
+
+        // This request needs the whole lane. It is only its head, which cannot stall before it is
+        // admitted, so the test does not depend on the speed of a transfer.
+        let mut next = server.raw().await;
+        write(
+            &mut next,
+            b"POST /a HTTP/1.1\r\nexpect: 100-continue\r\ncontent-length: 2000000\r\n\r\n",
+        )
+        .await;
+        assert_eq!(read_until(&mut next, b"\r\n\r\n").await, "HTTP/1.1 100 Continue\r\n\r\n");
+        assert_eq!(collect(http2).await.unwrap().status(), (8, "etcdserver: too many requests"));
+    });
+}
+
+#[test]
+fn decoded_headers_and_streams_are_charged() {
+    // Each of the last bytes repeats a header of 4 KB.
+    let head = b"\x83\x86\x04\x02/a\x40\x01a\x7f\x21";
+    let large =
+        [&b"\x83\x86\x04\x02/a\x40\x01a\x7f\xa1\x1e"[..], &[b'a'; 4000], &[0xbe; 100]].concat();
+    let small = [&head[..], &[b'a'; 160]].concat();
+    for (block, streams, connections) in [(large, 30, 1), (small, 700, 3), (headers(PUT), 3000, 3)]
+    {
+        with_server(patient(), async |server| {
+            let mut greedy = Vec::new();
+            for _ in 0..connections {
+                let mut raw = server.raw().await;
+                let heads = (0..streams).flat_map(|nth| raw_frame(1, 4, 2 * nth + 1, &block));
+                let ping = raw_frame(6, 0, 0, b"the end.");
+                write(&mut raw, &[preface(), heads.collect(), ping].concat()).await;
+                let mut received = Vec::new();
+                while !received.ends_with(b"the end.") {
+                    let mut bytes = [0; 4096];
+                    let count = raw.read(&mut bytes).await.unwrap();
+                    received.extend(&bytes[..count]);
+                }
+                greedy.push(raw);
+            }
+            let used = server.memory().connections_used();
+            assert!(server.memory().refused() > 0 && used < BUDGET + BUDGET / 8, "{used}");
+            assert_eq!(server.client().await.call(PUT, b"hello").await.messages(), [b"hello"]);
+            drop(greedy);
+            until(|| server.memory().connections_used() <= CONNECTION_BYTES).await;
+        });
+    }
+}
+
+#[test]
+fn idle_connections_are_closed_only_when_memory_is_short() {
+    let options = Options { idle_time_min: Duration::ZERO, ..impatient() };
+    with_server(options, async |server| {
+        let mut busy = server.raw().await;
+        write(&mut busy, &[preface(), call(1, WATCH, b"")].concat()).await;
+        let mut idle = Vec::new();
+        for begin in [&b""[..], b"GET / HT", b"GET / HTTP/1.1\r\n\r\n", &preface()] {
+            idle.push(server.raw().await);
+            write(idle.last_mut().unwrap(), begin).await;
+        }
+        until(|| server.connections.count() == 5 && server.calls_open() == 1).await;
+        let tick = server.connections.current_tick();
+        until(|| server.connections.current_tick() > tick + 10).await;
+        assert_eq!(server.connections.statistics().timeouts.get(), 0);
+
+        let _others = HeldMemory::connection(Arc::clone(server.memory()), BUDGET);
+        for raw in &mut idle {
+            read_all(raw).await;
+        }
+        drop(idle);
+        until(|| server.connections.count() == 1).await;
+        assert!(
+            server.toy.watches.borrow_mut()[0]
+                .poll_cancelled(&mut Context::from_waker(std::task::Waker::noop()))
+                .is_pending()
+        );
+    });
+}
