@@ -79,21 +79,33 @@ fn final_response(response: Operation) -> CommandResponse {
 impl ResponseDraft {
     /// Fills in the response's key-values from `view`. Returns `Err(self)` if that costs more than
     /// copying about `work` bytes.
-    pub fn complete(
+    pub fn complete(self, view: &View, work: usize) -> Checked<Result<CommandResponse, Self>> {
+        self.complete_within(view, work, usize::MAX)
+    }
+
+    /// Like [`ResponseDraft::complete`], whose last value may exceed `work`, but also returns
+    /// `Err(self)` if the values have more than `value_bytes_max` bytes.
+    pub fn complete_within(
         mut self,
         view: &View,
         mut work: usize,
+        mut value_bytes_max: usize,
     ) -> Checked<Result<CommandResponse, Self>> {
         let mut read_results = Vec::new();
         for read in &self.reads {
             if work == 0 {
                 return Ok(Err(self));
             }
-            let mut kvs = Vec::new();
+            let mut kvs: Vec<KeyValue> = Vec::new();
             let Some(end) = read.begin_scan(view)?.step(view.snapshot(), &mut work, &mut kvs)?
             else {
                 return Ok(Err(self));
             };
+            let value_bytes = kvs.iter().map(|kv| kv.value.len()).sum();
+            let Some(bytes_left) = value_bytes_max.checked_sub(value_bytes) else {
+                return Ok(Err(self));
+            };
+            value_bytes_max = bytes_left;
             spend(&mut work, work::OPERATION_COST);
             read_results.push(ReadResult { operation_index: read.operation_index, kvs, end });
         }

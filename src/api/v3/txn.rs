@@ -12,7 +12,7 @@ use urd_base::error::{Rejected, Unavailable};
 use urd_base::limits::RANGE_SLICE_BYTES;
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::TxnRequest;
-use urd_rpc::fair::HeldMemory;
+use urd_rpc::fair::{HeldMemory, MemoryPressure};
 use urd_rpc::reply::{CallEvent, Reply};
 use urd_rpc::slow::SlowCallDetails;
 use urd_rpc::status::{CANCELLED, Status};
@@ -141,7 +141,11 @@ fn answer_draft<N: Tasks>(
     // If the client lags in reading responses, fetch no key-values from the store yet, so that they
     // do not wait in memory.
     let budget_bytes = if reply.congested() { 0 } else { RANGE_SLICE_BYTES };
-    let complete = move || (draft.complete(&view, budget_bytes), view);
+    // The client may also leave this response unread. One that is sent in parts holds no memory then.
+    let has_memory = node.state().turns.memory().pressure() == MemoryPressure::Low;
+    let value_bytes_max =
+        if has_memory { usize::MAX } else { urd_base::limits::RANGE_AT_ONCE_BYTES };
+    let complete = move || (draft.complete_within(&view, budget_bytes, value_bytes_max), view);
     read_then(node, complete, move |node, (response, view)| {
         let Ok(response) = fail_if_damaged(&**node, response) else { return reply.fail(DAMAGED) };
         let published = node.published();

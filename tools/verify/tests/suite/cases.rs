@@ -106,6 +106,7 @@ cases! {
         clients_leave_descriptors,
         costly_transactions,
         each_request_is_bounded,
+        unread_ranges_hold_little,
     }
     long {
         bucket_during_an_upgrade,
