@@ -18,12 +18,15 @@ use urd_base::error::{Rejected, Unavailable};
 use urd_base::race::after;
 use urd_base::waker::WakerSlot;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
-use urd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use urd_proto::etcdserverpb::{
+    RangeRequest, RangeResponse, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
+    WatchResponse,
+};
 use urd_rpc::call::{Call, Credentials};
 use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
 use urd_rpc::reply::{CallEvent, Cancelled, Proven, Reply, ReplyStream, Respond, unless_cancelled};
-use urd_rpc::status::{Code, Status};
+use urd_rpc::status::{CANCELLED, Code, Status};
 use urd_store::auth::Caller;
 
 use super::access;
@@ -32,8 +35,7 @@ use crate::node::ApiNode;
 
 /// The largest part of a large response that is taken at a time.
 const PART_BYTES_MAX: usize = 256 * 1024;
-/// Bounds the retries of [`QueueAgent::remove_leftover`].
-const REMOVAL_ATTEMPTS_MAX: u32 = 10;
+/// Pause between two attempts of [`QueueAgent::remove_leftover`].
 const REMOVAL_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Routes<N> {
@@ -41,6 +43,12 @@ pub(super) struct Routes<N> {
     pub(super) authenticating: fn(&Rc<N>, Call),
     /// Skips the credential check, so that cleanup works with an expired token.
     pub(super) already_authenticated: fn(&Rc<N>, Call),
+}
+
+pub(super) struct TxnFailure {
+    pub(super) status: Status,
+    /// The outcome is unknown, as after a timeout.
+    pub(super) may_be_applied: bool,
 }
 
 /// Calls the KV, Lease and Watch services on behalf of the client of a lock or an election.
@@ -63,9 +71,38 @@ impl<N: ApiNode> QueueAgent<N> {
         method: Method,
         request: &impl Message,
     ) -> Result<A, Status> {
+        self.call_with_own_code(method, request).await.map_err(with_code_unknown)
+    }
+
+    /// Like [`Self::call`], for a caller that must know whether a failed transaction has an effect.
+    pub(super) async fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, TxnFailure> {
+        self.call_with_own_code(Method::Txn, request).await.map_err(|status| {
+            let is_refused = matches!(
+                status.code,
+                Code::InvalidArgument
+                    | Code::NotFound
+                    | Code::PermissionDenied
+                    | Code::ResourceExhausted
+                    | Code::Unauthenticated
+            );
+            TxnFailure { status: with_code_unknown(status), may_be_applied: !is_refused }
+        })
+    }
+
+    /// A linearizable read of `key`, without its value.
+    pub(super) async fn read_revisions(&self, key: &Bytes) -> Result<RangeResponse, Status> {
+        let request = RangeRequest { key: key.clone(), keys_only: true, ..RangeRequest::default() };
+        self.call(Method::Range, &request).await
+    }
+
+    async fn call_with_own_code<A: Message + Default>(
+        &self,
+        method: Method,
+        request: &impl Message,
+    ) -> Result<A, Status> {
         let mut responses =
             self.start_call(self.routes.authenticating, method, request, /* caller */ None);
-        let response = responses.next().await.map_err(with_code_unknown)?;
+        let response = responses.next().await?;
         if self.node.is_auth_enabled() && self.user.borrow().is_none() {
             let published = self.node.published();
             let user = access::identify(&*self.node, published.view.auth(), &self.credentials);
@@ -85,12 +122,19 @@ impl<N: ApiNode> QueueAgent<N> {
     }
 
     /// Removes a key or a lease that a lock or election call has left, even if the client's token
-    /// has expired. Retries while the cluster is unavailable, and after changes of users or roles.
-    pub(super) async fn remove_leftover(&self, method: Method, request: &impl Message) {
+    /// has expired. Retries for as long as the cluster is unavailable, and after changes of users or
+    /// roles, so `request` must be harmless at any later time.
+    pub(super) async fn remove_leftover<A: Message + Default>(
+        &self,
+        method: Method,
+        request: &impl Message,
+    ) -> Option<A> {
         let is_temporary = |status: &Status| {
-            status.code == Code::Unavailable || *status == Rejected::AuthOldRevision.into()
+            status.code == Code::Unavailable
+                || *status == Unavailable::TooManyRequests.into()
+                || *status == Rejected::AuthOldRevision.into()
         };
-        for _ in 0..REMOVAL_ATTEMPTS_MAX {
+        loop {
             // Act as the remembered user at the present auth revision, so that a change of users
             // does not outdate the call.
             let auth_revision = self.node.published().view.auth().revision();
@@ -103,7 +147,7 @@ impl<N: ApiNode> QueueAgent<N> {
                     self.node.sleep(REMOVAL_PAUSE).await;
                 }
                 // A key that could not be removed is deleted when its lease expires.
-                _ => return,
+                outcome => return decode(&outcome.ok()?).ok(),
             }
         }
     }
@@ -143,6 +187,12 @@ impl<N: ApiNode> QueueAgent<N> {
         route(&self.node, call);
         ResponseReader(pipe)
     }
+}
+
+/// Call this before each write. A client that has given up may have moved on at another member, so
+/// what was read since then can belong to its later calls.
+pub(super) fn fail_if_cancelled(reply: &dyn Reply) -> Result<(), Status> {
+    if reply.cancelled() { Err(CANCELLED) } else { Ok(()) }
 }
 
 /// etcd's lock and election services report the errors of inner calls with this code.

@@ -26,12 +26,12 @@ use urd_rpc::method::Method;
 use urd_rpc::reply::{Cancelled, Reply, ReplyStream};
 use urd_rpc::status::{Code, Status};
 
-use super::agent::QueueAgent;
+use super::agent::{QueueAgent, fail_if_cancelled};
 use super::answers::respond_in_task;
 use super::lock::{lock, unlock};
 use super::queue::{
-    QueueKey, QueueLease, delete_if_created_at, is_created_at, oldest_key_request, operation,
-    prefix_of,
+    QueueKey, QueueLease, delete_if, is_created_at, is_modified_at, key_read_by,
+    oldest_key_request, operation, prefix_of, read_key,
 };
 use super::requests::decode;
 use super::waits::until_leaderless_or_migration_aborted;
@@ -45,13 +45,14 @@ pub(super) fn call<N: ApiNode>(
     reply: Box<dyn Reply>,
 ) {
     let node = Rc::clone(&agent.node);
+    let agent = Rc::new(agent);
     respond_in_task(&node, reply, async move |_, reply| match method {
         Method::Lock => lock(&agent, decode(&message)?, reply).await,
-        Method::Unlock => unlock(&agent, decode(&message)?).await,
+        Method::Unlock => unlock(&agent, decode(&message)?, reply).await,
         Method::Campaign => campaign(&agent, decode(&message)?, reply).await,
-        Method::Proclaim => proclaim(&agent, decode(&message)?).await,
+        Method::Proclaim => proclaim(&agent, decode(&message)?, reply).await,
         Method::Leader => leader(&agent, decode(&message)?).await,
-        _ => resign(&agent, decode(&message)?).await,
+        _ => resign(&agent, decode(&message)?, reply).await,
     });
 }
 
@@ -65,73 +66,67 @@ fn not_leader() -> Status {
 
 /// `Campaign`. The response comes when the caller is elected.
 async fn campaign<N: ApiNode>(
-    agent: &QueueAgent<N>,
+    agent: &Rc<QueueAgent<N>>,
     request: CampaignRequest,
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
     let CampaignRequest { name, lease, value } = request;
-    let queue_key = QueueKey::create(agent, &name, LeaseId(lease), value.clone()).await?;
-    // As in etcd, a repeated campaign with the same lease updates the candidate's value at once,
-    // even before it is elected.
-    if queue_key.previous_value.as_ref().is_some_and(|previous_value| *previous_value != value)
-        && let Err(status) = put_if_created_at(
-            agent,
-            &queue_key.key,
-            queue_key.create_revision,
-            queue_key.lease.id,
-            value,
-        )
-        .await
-    {
-        queue_key.leave(agent).await;
-        return Err(status);
-    }
+    let elected = QueueKey::acquire(agent, reply, &name, LeaseId(lease), Some(value)).await?;
     // Fail if the candidate's key was deleted while it waited. etcd lacks this check, and may elect
     // two leaders.
-    let queue_key = queue_key.wait_until_first(agent, reply).await?.ok_or_else(not_leader)?;
-    let QueueKey { key, lease, create_revision, entry_header, .. } = queue_key;
+    let QueueKey { key, lease, create_revision, entry_header, .. } =
+        elected.ok_or_else(not_leader)?;
     let leader = LeaderKey { name, key, rev: create_revision.0, lease: lease.id.0 };
     Ok(Encoded::new(&CampaignResponse { header: entry_header, leader: Some(leader) }))
-}
-
-/// Changes the value of a candidate's key. Fails with "not leader" unless the key was created at
-/// `revision`.
-async fn put_if_created_at<N: ApiNode>(
-    agent: &QueueAgent<N>,
-    key: &Bytes,
-    revision: Revision,
-    lease: LeaseId,
-    value: Bytes,
-) -> Result<Option<ResponseHeader>, Status> {
-    let put = PutRequest { key: key.clone(), value, lease: lease.0, ..PutRequest::default() };
-    let request = TxnRequest {
-        compare: vec![is_created_at(key, revision)],
-        success: vec![operation(Request::RequestPut(put))],
-        failure: Vec::new(),
-    };
-    let response: TxnResponse = agent.call(Method::Txn, &request).await?;
-    if response.succeeded { Ok(response.header) } else { Err(not_leader()) }
 }
 
 fn required_leader_key(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
     leader.ok_or_else(|| election_error("\"leader\" field must be provided"))
 }
 
-/// `Proclaim`: changes the value of the leader's key. A lease that was granted only for this call
-/// is revoked if that fails.
+/// `Proclaim`: changes the value of the leader's key.
 async fn proclaim<N: ApiNode>(
-    agent: &QueueAgent<N>,
+    agent: &Rc<QueueAgent<N>>,
     request: ProclaimRequest,
+    reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
     let leader = required_leader_key(request.leader)?;
-    let lease = QueueLease::use_or_grant(agent, LeaseId(leader.lease)).await?;
-    match put_if_created_at(agent, &leader.key, Revision(leader.rev), lease.id, request.value).await
-    {
-        Ok(header) => Ok(Encoded::new(&ProclaimResponse { header })),
-        Err(status) => {
-            lease.revoke_if_new(agent).await;
-            Err(status)
+    let mut lease = QueueLease::use_or_grant(agent, LeaseId(leader.lease)).await?;
+    let outcome = replace_value(agent, reply, &leader, &mut lease, request.value).await;
+    if outcome.is_err() {
+        lease.clean_up(agent, None).await;
+    }
+    Ok(Encoded::new(&ProclaimResponse { header: outcome? }))
+}
+
+/// Fails with "not leader" unless the key has the leader's create revision. The write replaces only
+/// a version that was read while the call was under way, so a late one cannot undo a newer value.
+async fn replace_value<N: ApiNode>(
+    agent: &QueueAgent<N>,
+    reply: &dyn Reply,
+    leader: &LeaderKey,
+    lease: &mut QueueLease,
+    value: Bytes,
+) -> Result<Option<ResponseHeader>, Status> {
+    let key = &leader.key;
+    let put = PutRequest { key: key.clone(), value, lease: lease.id.0, ..PutRequest::default() };
+    let mut modified = agent.read_revisions(key).await?.kvs.first().map_or(0, |kv| kv.mod_revision);
+    loop {
+        fail_if_cancelled(reply)?;
+        let request = TxnRequest {
+            compare: vec![
+                is_created_at(key, Revision(leader.rev)),
+                is_modified_at(key, Revision(modified)),
+            ],
+            success: vec![operation(Request::RequestPut(put.clone()))],
+            failure: vec![read_key(key)],
+        };
+        let response = lease.attach(agent, &request).await?;
+        if response.succeeded {
+            return Ok(response.header);
         }
+        let latest = key_read_by(&response, 0).filter(|kv| kv.create_revision == leader.rev);
+        modified = latest.ok_or_else(not_leader)?.mod_revision;
     }
 }
 
@@ -139,10 +134,15 @@ async fn proclaim<N: ApiNode>(
 async fn resign<N: ApiNode>(
     agent: &QueueAgent<N>,
     request: ResignRequest,
+    reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
     let LeaderKey { key, rev, .. } = required_leader_key(request.leader)?;
-    let response: TxnResponse =
-        agent.call(Method::Txn, &delete_if_created_at(&key, Revision(rev))).await?;
+    // A member without a quorum would hold the deletion, while the client gives up and is elected
+    // again with the same key. The read waits for the quorum instead.
+    agent.read_revisions(&key).await?;
+    fail_if_cancelled(reply)?;
+    let deletion = delete_if(is_created_at(&key, Revision(rev)));
+    let response: TxnResponse = agent.call(Method::Txn, &deletion).await?;
     Ok(Encoded::new(&ResignResponse { header: response.header }))
 }
 

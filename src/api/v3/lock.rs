@@ -1,37 +1,56 @@
 //! `v3lockpb.Lock`: locks for clients that cannot use a [queue](super::queue) directly.
 
-use bytes::Bytes;
-use urd_base::ids::LeaseId;
-use urd_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
+use std::rc::Rc;
+
+use urd_base::error::Rejected;
+use urd_base::ids::{LeaseId, Revision};
+use urd_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, TxnResponse};
 use urd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
 use urd_rpc::reply::Reply;
 use urd_rpc::status::{Code, Status};
 
-use super::agent::QueueAgent;
-use super::queue::QueueKey;
+use super::agent::{QueueAgent, fail_if_cancelled};
+use super::queue::{QueueKey, delete_if, is_created_at};
 use crate::node::ApiNode;
 
 /// `Lock`. The response comes when the caller has the lock.
 pub(super) async fn lock<N: ApiNode>(
-    agent: &QueueAgent<N>,
+    agent: &Rc<QueueAgent<N>>,
     request: LockRequest,
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
-    let queue_key =
-        QueueKey::create(agent, &request.name, LeaseId(request.lease), Bytes::new()).await?;
-    let expired = || Status::new(Code::Unknown, "mutex: session is expired");
-    let holder = queue_key.wait_until_first(agent, reply).await?.ok_or_else(expired)?;
+    let holder =
+        QueueKey::acquire(agent, reply, &request.name, LeaseId(request.lease), None).await?;
+    let holder = holder.ok_or_else(|| Status::new(Code::Unknown, "mutex: session is expired"))?;
     Ok(Encoded::new(&LockResponse { header: holder.latest_header, key: holder.key }))
 }
 
 /// `Unlock`. It is no error if the key does not exist.
+///
+/// The request names only the key, which the client's next `Lock` creates again. So the deletion
+/// compares the create revision that the key had while this call was under way.
 pub(super) async fn unlock<N: ApiNode>(
     agent: &QueueAgent<N>,
     request: UnlockRequest,
+    reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
-    let deletion = DeleteRangeRequest { key: request.key, ..DeleteRangeRequest::default() };
-    let DeleteRangeResponse { header, .. } = agent.call(Method::DeleteRange, &deletion).await?;
+    let UnlockRequest { key } = request;
+    let found = agent.read_revisions(&key).await;
+    fail_if_cancelled(reply)?;
+    let header = match found {
+        Ok(found) => {
+            let created = Revision(found.kvs.first().map_or(0, |kv| kv.create_revision));
+            let deletion = delete_if(is_created_at(&key, created));
+            agent.call::<TxnResponse>(Method::Txn, &deletion).await?.header
+        }
+        // As in etcd, the permission to write is enough. Such a user cannot have taken the lock.
+        Err(status) if status.message == Status::from(Rejected::PermissionDenied).message => {
+            let deletion = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
+            agent.call::<DeleteRangeResponse>(Method::DeleteRange, &deletion).await?.header
+        }
+        Err(status) => return Err(status),
+    };
     Ok(Encoded::new(&UnlockResponse { header }))
 }

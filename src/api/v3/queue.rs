@@ -5,10 +5,29 @@
 //! whose key was created first has the lock, or is elected. The others wait until the key before
 //! theirs is deleted.
 //!
-//! A call that fails or is cancelled removes its key, and its lease if that was granted for the
-//! call. etcd does not remove that lease, and while authentication is enabled not even the key.
+//! # Calls that share a key
+//!
+//! A waiting call that fails or is cancelled deletes its key. That deletion can be applied at any
+//! later time, for example when its member rejoins the cluster. By then the client may have
+//! repeated the call elsewhere, with the same lease and therefore the same key. Three rules keep
+//! the deletion from removing a key that any call was granted:
+//!
+//! 1. A call may delete the key only if its own write is the key's latest, which the deletion
+//!    compares, and only if the key was not first at that write.
+//! 2. Before a call is granted the key, it rewrites it if rule 1 allows another call to delete it.
+//!    A key that is first stays first, so no call can meet rule 1 again.
+//! 3. A call that finds the key waiting rewrites it at once. It then keeps its place when the
+//!    earlier call ends, and leaves the queue when it is cancelled itself.
+//!
+//! So a call that is not repeated writes what it does in etcd, and so does a repeated call of a
+//! holder that never had to wait. The price is that, as in etcd, a call keeps its key if it is
+//! cancelled without having waited. [`QueueKey::acquire`] makes that rare.
+
+use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 use urd_base::ids::{LeaseId, Revision};
 use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -24,20 +43,24 @@ use urd_proto::keys::prefix_end;
 use urd_proto::mvccpb::KeyValue;
 use urd_rpc::method::Method;
 use urd_rpc::reply::Reply;
-use urd_rpc::status::{CANCELLED, Status};
+use urd_rpc::status::Status;
 
-use super::agent::QueueAgent;
-use crate::node::ApiNode;
+use super::agent::{QueueAgent, fail_if_cancelled};
+use crate::node::{ApiNode, with_timeout};
 
 /// TTL in seconds of the lease that is granted for a lock or election request without one. That
 /// lease is not renewed.
 const LEASE_TTL: i64 = 60;
+/// How long a failed call waits for its cleanup before it responds. The cleanup goes on after that.
+const CLEANUP_WAIT: Duration = Duration::from_secs(7);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct QueueLease {
     pub(super) id: LeaseId,
     /// Granted by the server, because the request named no lease.
     is_new: bool,
+    /// The lease has a key that must stay, or a write of this call may still attach one.
+    may_have_key: bool,
 }
 
 impl QueueLease {
@@ -47,18 +70,56 @@ impl QueueLease {
         id: LeaseId,
     ) -> Result<Self, Status> {
         if id != LeaseId(0) {
-            return Ok(Self { id, is_new: false });
+            return Ok(Self { id, is_new: false, may_have_key: false });
         }
         let request = LeaseGrantRequest { ttl: LEASE_TTL, id: 0 };
         let granted: LeaseGrantResponse = agent.call(Method::LeaseGrant, &request).await?;
-        Ok(Self { id: LeaseId(granted.id), is_new: true })
+        Ok(Self { id: LeaseId(granted.id), is_new: true, may_have_key: false })
     }
 
-    /// Revoking the lease also removes its keys.
-    pub(super) async fn revoke_if_new<N: ApiNode>(self, agent: &QueueAgent<N>) {
-        if self.is_new {
-            agent.remove_leftover(Method::LeaseRevoke, &LeaseRevokeRequest { id: self.id.0 }).await;
-        }
+    /// Runs a transaction that attaches a key to this lease if it succeeds.
+    pub(super) async fn attach<N: ApiNode>(
+        &mut self,
+        agent: &QueueAgent<N>,
+        request: &TxnRequest,
+    ) -> Result<TxnResponse, Status> {
+        let outcome = agent.txn(request).await;
+        self.may_have_key |= match &outcome {
+            Ok(response) => response.succeeded,
+            Err(failure) => failure.may_be_applied,
+        };
+        outcome.map_err(|failure| failure.status)
+    }
+
+    /// Cleans up after a failed call. `deletion` removes the call's key, or else reads it.
+    ///
+    /// A lease that was granted for the call is revoked instead, which also removes the key. A
+    /// revocation compares nothing, so the lease is left to expire, as in etcd, if it may have a
+    /// key that `deletion` would not remove.
+    pub(super) async fn clean_up<N: ApiNode>(
+        mut self,
+        agent: &Rc<QueueAgent<N>>,
+        deletion: Option<TxnRequest>,
+    ) {
+        let (done, is_done) = oneshot::channel::<()>();
+        let cleaner = Rc::clone(agent);
+        agent.node.spawn(async move {
+            if let Some(mut deletion) = deletion {
+                if self.is_new {
+                    deletion.success.clear();
+                }
+                let response: Option<TxnResponse> =
+                    cleaner.remove_leftover(Method::Txn, &deletion).await;
+                self.may_have_key = response.is_none_or(|it| key_read_by(&it, 0).is_some());
+            }
+            if self.is_new && !self.may_have_key {
+                let revoke = LeaseRevokeRequest { id: self.id.0 };
+                cleaner.remove_leftover::<()>(Method::LeaseRevoke, &revoke).await;
+            }
+            drop(done);
+        });
+        // A member that stops waits for its calls, but not for other tasks.
+        with_timeout(&*agent.node, CLEANUP_WAIT, async { drop(is_done.await) }, || ()).await;
     }
 }
 
@@ -74,106 +135,118 @@ pub(super) struct QueueKey {
     pub(super) entry_header: Option<ResponseHeader>,
     /// The header of the last response that showed the key to exist. `Lock` responds with it.
     pub(super) latest_header: Option<ResponseHeader>,
-    /// `None` if this call has created the key.
-    pub(super) previous_value: Option<Bytes>,
-    was_first_on_joining: bool,
+    /// The revision of this call's latest write, unless the key was first then. The call may delete
+    /// the key while this is its mod revision.
+    removable_at: Option<Revision>,
 }
 
 impl QueueKey {
-    /// Queues the caller for the lock or election `name`. All calls with the same lease share one
-    /// key.
-    pub(super) async fn create<N: ApiNode>(
-        agent: &QueueAgent<N>,
+    /// Queues the caller for the lock or election `name`, and waits until its key is first. All
+    /// calls with the same lease share one key, which gets `value` if there is one. Returns `None`
+    /// if the key was deleted during the wait.
+    pub(super) async fn acquire<N: ApiNode>(
+        agent: &Rc<QueueAgent<N>>,
+        reply: &dyn Reply,
         name: &[u8],
         lease: LeaseId,
-        value: Bytes,
-    ) -> Result<Self, Status> {
-        let lease = QueueLease::use_or_grant(agent, lease).await?;
-        let queue_key = Self::enter(agent, name, lease, value).await;
-        if queue_key.is_err() {
-            lease.revoke_if_new(agent).await;
-        }
-        queue_key
-    }
-
-    /// Returns `None` if the key was deleted during the wait.
-    pub(super) async fn wait_until_first<N: ApiNode>(
-        mut self,
-        agent: &QueueAgent<N>,
-        reply: &dyn Reply,
+        value: Option<Bytes>,
     ) -> Result<Option<Self>, Status> {
-        if !self.was_first_on_joining {
-            match agent.unless_cancelled_or_stopped(reply, self.wait_for_predecessors(agent)).await
-            {
-                Ok(Some(header)) => self.latest_header = Some(header),
-                deleted_or_failed => {
-                    self.leave(agent).await;
-                    return deleted_or_failed.map(|_| None);
-                }
-            }
-        }
-        if !reply.cancelled() {
-            return Ok(Some(self));
-        }
-        // The call was cancelled: remove its key, unless that existed before the call
-        // (`previous_value`) and was first already.
-        if !self.was_first_on_joining || self.previous_value.is_none() {
-            self.leave(agent).await;
-        }
-        Err(CANCELLED)
-    }
-
-    /// Creates the caller's key, or finds the key that `lease` already has in the queue.
-    async fn enter<N: ApiNode>(
-        agent: &QueueAgent<N>,
-        name: &[u8],
-        lease: QueueLease,
-        value: Bytes,
-    ) -> Result<Self, Status> {
+        let lease = QueueLease::use_or_grant(agent, lease).await?;
         let prefix = prefix_of(name);
         let key: Bytes = [&prefix[..], format!("{:x}", lease.id.0).as_bytes()].concat().into();
-        let put =
-            PutRequest { key: key.clone(), value, lease: lease.id.0, ..PutRequest::default() };
-        let get = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-        let read_oldest = || operation(Request::RequestRange(oldest_key_request(&prefix)));
-        let request = TxnRequest {
-            compare: vec![is_created_at(&key, Revision(0))],
-            success: vec![operation(Request::RequestPut(put)), read_oldest()],
-            failure: vec![operation(Request::RequestRange(get)), read_oldest()],
-        };
-        let txn_response: TxnResponse = agent.call(Method::Txn, &request).await?;
-        let mut range_results =
-            txn_response.responses.into_iter().map(|response| match response.response {
-                Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
-                _ => None,
-            });
-        // Both branches have two operations: the put or the read of the caller's key, then the read
-        // of the oldest key.
-        let existing_key: Option<KeyValue> = range_results.next().flatten();
-        let oldest_key = range_results.next().flatten();
-        let new_revision = txn_response.header.as_ref().map_or(0, |header| header.revision);
-        let create_revision = Revision(
-            existing_key.as_ref().map_or(new_revision, |existing_key| existing_key.create_revision),
-        );
-        Ok(Self {
+        // A member without a quorum would hold the write, and create the key after the client has
+        // given up. Like a grant, a read waits for the quorum instead, and leaves nothing behind.
+        if !lease.is_new {
+            agent.read_revisions(&key).await?;
+        }
+        let mut this = Self {
             prefix,
             key,
             lease,
-            create_revision,
-            entry_header: txn_response.header,
-            latest_header: txn_response.header,
-            previous_value: existing_key.map(|existing_key| existing_key.value),
-            was_first_on_joining: oldest_key
-                .is_none_or(|oldest_key| oldest_key.create_revision == create_revision.0),
-        })
+            create_revision: Revision(0),
+            entry_header: None,
+            latest_header: None,
+            removable_at: None,
+        };
+        let outcome = async {
+            this.enter(agent, reply, value).await?;
+            let is_granted = this.removable_at.is_none() || this.wait(agent, reply).await?;
+            fail_if_cancelled(reply).map(|()| is_granted)
+        }
+        .await;
+        if outcome == Ok(true) {
+            return Ok(Some(this));
+        }
+        let deletion = this.removable_at.map(|revision| TxnRequest {
+            failure: vec![read_key(&this.key)],
+            ..delete_if(is_modified_at(&this.key, revision))
+        });
+        this.lease.clean_up(agent, deletion).await;
+        outcome.map(|_| None)
     }
 
-    /// Waits until no older key is left, by watching the next older one. Returns the header of a
-    /// later read that found our key, or `None` if it was deleted.
-    async fn wait_for_predecessors<N: ApiNode>(
-        &self,
+    /// Creates the key, or takes it over from an earlier call. Afterwards, `removable_at` is set
+    /// if and only if the key has to wait.
+    async fn enter<N: ApiNode>(
+        &mut self,
         agent: &QueueAgent<N>,
-    ) -> Result<Option<ResponseHeader>, Status> {
+        reply: &dyn Reply,
+        value: Option<Bytes>,
+    ) -> Result<(), Status> {
+        let create = self.put(value.clone().unwrap_or_default());
+        let request = TxnRequest {
+            compare: vec![is_created_at(&self.key, Revision(0))],
+            success: vec![operation(Request::RequestPut(create)), self.read_oldest()],
+            failure: vec![read_key(&self.key), self.read_oldest()],
+        };
+        loop {
+            fail_if_cancelled(reply)?;
+            let response = self.lease.attach(agent, &request).await?;
+            self.entry_header = response.header;
+            self.latest_header = response.header;
+            let Some(found) = key_read_by(&response, 0) else {
+                self.create_revision = revision_of(response.header);
+                self.record_write(&response);
+                return Ok(());
+            };
+            self.create_revision = Revision(found.create_revision);
+            // As in etcd, a repeated campaign updates the candidate's value at once, even before it
+            // is elected.
+            let new_value = value.clone().filter(|value| *value != found.value);
+            let needs_write = new_value.is_some()
+                || !self.is_first(key_read_by(&response, 1))
+                || self.is_removable(agent, found).await;
+            if !needs_write || self.rewrite(agent, reply, found, new_value).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Waits until the key is first, and no other call can delete it. Returns false if it was
+    /// deleted.
+    async fn wait<N: ApiNode>(
+        &mut self,
+        agent: &QueueAgent<N>,
+        reply: &dyn Reply,
+    ) -> Result<bool, Status> {
+        agent.unless_cancelled_or_stopped(reply, self.wait_for_predecessors(agent)).await?;
+        loop {
+            let response = agent.read_revisions(&self.key).await?;
+            self.latest_header = response.header;
+            let own =
+                response.kvs.first().filter(|kv| kv.create_revision == self.create_revision.0);
+            let Some(own) = own else { return Ok(false) };
+            if self.removable_at == Some(Revision(own.mod_revision))
+                || !self.is_removable(agent, own).await
+                || self.rewrite(agent, reply, own, None).await?
+            {
+                return Ok(true);
+            }
+        }
+    }
+
+    /// Waits until no older key is left, by watching the next older one.
+    async fn wait_for_predecessors<N: ApiNode>(&self, agent: &QueueAgent<N>) -> Result<(), Status> {
         let get_predecessor = RangeRequest {
             sort_order: SortOrder::Descend.into(),
             max_create_revision: self.create_revision.0 - 1,
@@ -182,28 +255,79 @@ impl QueueKey {
         };
         loop {
             let response: RangeResponse = agent.call(Method::Range, &get_predecessor).await?;
-            let Some(predecessor) = response.kvs.into_iter().next() else { break };
-            let revision = Revision(response.header.map_or(0, |header| header.revision));
-            wait_for_deletion(agent, predecessor.key, revision.next()).await?;
+            let Some(predecessor) = response.kvs.into_iter().next() else { return Ok(()) };
+            wait_for_deletion(agent, predecessor.key, revision_of(response.header).next()).await?;
         }
-        let get_own_key = RangeRequest { key: self.key.clone(), ..RangeRequest::default() };
-        let response: RangeResponse = agent.call(Method::Range, &get_own_key).await?;
-        let still_exists =
-            response.kvs.first().is_some_and(|kv| kv.create_revision == self.create_revision.0);
-        if still_exists { Ok(response.header) } else { Ok(None) }
     }
 
-    pub(super) async fn leave<N: ApiNode>(&self, agent: &QueueAgent<N>) {
-        if self.lease.is_new {
-            self.lease.revoke_if_new(agent).await;
-        } else {
-            agent
-                .remove_leftover(
-                    Method::Txn,
-                    &delete_if_created_at(&self.key, self.create_revision),
-                )
-                .await;
+    /// Whether the call that wrote `version` of the key may delete it, because the key was not
+    /// first then. Also true if that cannot be read, as after a compaction.
+    async fn is_removable<N: ApiNode>(&self, agent: &QueueAgent<N>, version: &KeyValue) -> bool {
+        let request = RangeRequest {
+            revision: version.mod_revision,
+            keys_only: true,
+            ..oldest_key_request(&self.prefix)
+        };
+        let oldest: Result<RangeResponse, Status> = agent.call(Method::Range, &request).await;
+        !oldest.is_ok_and(|oldest| self.is_first(oldest.kvs.first()))
+    }
+
+    /// Writes the key again, with its present value unless there is a `new_value`. Returns false if
+    /// `version` is no longer its latest. So if this write is applied after the call has ended, it
+    /// neither undoes a later one nor takes the key from a later call.
+    async fn rewrite<N: ApiNode>(
+        &mut self,
+        agent: &QueueAgent<N>,
+        reply: &dyn Reply,
+        version: &KeyValue,
+        new_value: Option<Bytes>,
+    ) -> Result<bool, Status> {
+        fail_if_cancelled(reply)?;
+        let put = match new_value {
+            Some(value) => self.put(value),
+            None => PutRequest { ignore_value: true, ..self.put(Bytes::new()) },
+        };
+        let request = TxnRequest {
+            compare: vec![is_modified_at(&self.key, Revision(version.mod_revision))],
+            success: vec![operation(Request::RequestPut(put)), self.read_oldest()],
+            failure: Vec::new(),
+        };
+        let response = self.lease.attach(agent, &request).await?;
+        if response.succeeded {
+            self.record_write(&response);
         }
+        Ok(response.succeeded)
+    }
+
+    /// `response` is that of a put of the key, followed by [`Self::read_oldest`].
+    fn record_write(&mut self, response: &TxnResponse) {
+        self.latest_header = response.header;
+        let has_to_wait = !self.is_first(key_read_by(response, 1));
+        self.removable_at = has_to_wait.then_some(revision_of(response.header));
+    }
+
+    fn is_first(&self, oldest: Option<&KeyValue>) -> bool {
+        oldest.is_none_or(|oldest| oldest.create_revision == self.create_revision.0)
+    }
+
+    fn put(&self, value: Bytes) -> PutRequest {
+        PutRequest { key: self.key.clone(), value, lease: self.lease.id.0, ..PutRequest::default() }
+    }
+
+    fn read_oldest(&self) -> RequestOp {
+        operation(Request::RequestRange(oldest_key_request(&self.prefix)))
+    }
+}
+
+fn revision_of(header: Option<ResponseHeader>) -> Revision {
+    Revision(header.map_or(0, |header| header.revision))
+}
+
+/// The first key that the `nth` operation of a transaction has read, if that is a range.
+pub(super) fn key_read_by(response: &TxnResponse, nth: usize) -> Option<&KeyValue> {
+    match &response.responses.get(nth)?.response {
+        Some(Response::ResponseRange(range)) => range.kvs.first(),
+        _ => None,
     }
 }
 
@@ -247,10 +371,15 @@ pub(super) fn oldest_key_request(prefix: &Bytes) -> RangeRequest {
     }
 }
 
-pub(super) fn delete_if_created_at(key: &Bytes, revision: Revision) -> TxnRequest {
-    let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
+pub(super) fn read_key(key: &Bytes) -> RequestOp {
+    operation(Request::RequestRange(RangeRequest { key: key.clone(), ..RangeRequest::default() }))
+}
+
+/// Deletes the key of `compare` if that holds.
+pub(super) fn delete_if(compare: Compare) -> TxnRequest {
+    let delete = DeleteRangeRequest { key: compare.key.clone(), ..DeleteRangeRequest::default() };
     TxnRequest {
-        compare: vec![is_created_at(key, revision)],
+        compare: vec![compare],
         success: vec![operation(Request::RequestDeleteRange(delete))],
         failure: Vec::new(),
     }
@@ -259,12 +388,21 @@ pub(super) fn delete_if_created_at(key: &Bytes, revision: Revision) -> TxnReques
 /// A compare that holds if a key was created at `revision`, or with revision 0 if the key does not
 /// exist.
 pub(super) fn is_created_at(key: &Bytes, revision: Revision) -> Compare {
+    equals(key, CompareTarget::Create, TargetUnion::CreateRevision(revision.0))
+}
+
+/// Like [`is_created_at`], for the key's latest write.
+pub(super) fn is_modified_at(key: &Bytes, revision: Revision) -> Compare {
+    equals(key, CompareTarget::Mod, TargetUnion::ModRevision(revision.0))
+}
+
+fn equals(key: &Bytes, target: CompareTarget, value: TargetUnion) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),
-        target: CompareTarget::Create.into(),
+        target: target.into(),
         key: key.clone(),
         range_end: Bytes::new(),
-        target_union: Some(TargetUnion::CreateRevision(revision.0)),
+        target_union: Some(value),
     }
 }
 

@@ -9,7 +9,7 @@
 //!
 //! A client may close its sending side after a request, as `nc` does, and still gets the response.
 //! TCP does not tell that from a client that has left. So the end of input cancels the requests that
-//! [may wait for ever](waits_for_others), and no others.
+//! [may wait for ever, or change a lock](ends_with_input), and no others.
 //!
 //! The gateway also works over a [`websocket`]. gRPC needs HTTP/2.
 
@@ -32,7 +32,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use urd_rpc::fair::charge_until_dropped;
 use urd_rpc::gateway::{
-    ConnectionBacklog, SingleRequestBacklog, body_bytes_max, route_waits_for_others,
+    ConnectionBacklog, SingleRequestBacklog, body_bytes_max, route_ends_with_input,
     streams_requests,
 };
 use urd_rpc::{Body, BodyPieces, Service};
@@ -99,10 +99,11 @@ fn hyper_builder() -> http1::Builder {
     builder
 }
 
-/// Whether the request waits for an event, a lock or an election, in the gateway or in the v2 API.
-fn waits_for_others(uri: &Uri) -> bool {
+/// Whether the request waits for an event, in the gateway or in the v2 API, or changes a lock or an
+/// election.
+fn ends_with_input(uri: &Uri) -> bool {
     let mut parameters = uri.query().unwrap_or_default().split('&');
-    route_waits_for_others(uri.path()) || parameters.any(|it| it.starts_with("wait="))
+    route_ends_with_input(uri.path()) || parameters.any(|it| it.starts_with("wait="))
 }
 
 /// Handles the requests that `hyper` reads from one connection.
@@ -122,7 +123,7 @@ struct Handler<'a, S> {
 impl<S: Service> Handler<'_, S> {
     async fn serve(&self, request: Request<Incoming>) -> Response<ResponseBody> {
         self.transport.end_message();
-        self.ends_with_input.set(waits_for_others(request.uri()));
+        self.ends_with_input.set(ends_with_input(request.uri()));
         let response = match self.served.host_refusal(request.uri(), request.headers()) {
             Some(refused) => refused.map(Body::Whole),
             None => self.respond(request).await,

@@ -67,11 +67,13 @@ pub fn streams_requests(path: &str) -> bool {
     find_route(path).is_some_and(|route| route.method.streams_requests())
 }
 
-/// Whether the call at `path` can last for ever, because it waits for what other clients do.
+/// Whether the call at `path` must end when its client may have gone: it can wait for ever for what
+/// other clients do, or its late write could undo the client's next call.
 #[must_use]
-pub fn route_waits_for_others(path: &str) -> bool {
+pub fn route_ends_with_input(path: &str) -> bool {
     find_route(path).is_some_and(|route| {
         matches!(route.method, Method::Watch | Method::Lock | Method::Campaign | Method::Observe)
+            || matches!(route.method, Method::Unlock | Method::Proclaim | Method::Resign)
     })
 }
 

@@ -1,5 +1,7 @@
 //! The services Lock and Election: responses and keys. The values are those of etcd 3.7.1.
 
+mod retries;
+
 use std::time::Duration;
 
 use prost::Message;
