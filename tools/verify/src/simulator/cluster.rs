@@ -6,6 +6,7 @@ mod ending;
 mod event;
 mod failover;
 mod injection;
+mod lock_run;
 mod offline;
 mod operator;
 mod operator_progress;

@@ -202,11 +202,13 @@ impl Reply for ServiceEnd {
     }
 
     fn cancelled(&self) -> bool {
-        self.shard.host().now() > self.deadline
+        self.wire.borrow().is_cancelled || self.shard.host().now() > self.deadline
     }
 
-    fn poll_cancelled(&self, _: &mut Context<'_>) -> Poll<()> {
-        Poll::Pending
+    fn poll_cancelled(&self, context: &mut Context<'_>) -> Poll<()> {
+        let mut wire = self.wire.borrow_mut();
+        wire.service.register(context.waker());
+        if wire.is_cancelled { Poll::Ready(()) } else { Poll::Pending }
     }
 
     fn congested(&self) -> bool {
@@ -223,9 +225,7 @@ impl ReplyStream for ServiceEnd {
     }
 
     fn poll_cancelled(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let mut wire = self.wire.borrow_mut();
-        wire.service.register(context.waker());
-        if wire.is_cancelled { Poll::Ready(()) } else { Poll::Pending }
+        Reply::poll_cancelled(self, context)
     }
 
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {

@@ -43,6 +43,9 @@
 //! release 0.1.0 and back, or a standby cluster that copies the run and takes over. Each copy must
 //! have the changes that the run has published (`contents`).
 //!
+//! One seed in eight ends with a second, small cluster, whose clients compete for a lock
+//! ([`lockers`]).
+//!
 //! This mode leaves out the connections between members, which [`transport`] runs, and the shards'
 //! sockets, which `torture` has. Disks do not write durable data to a wrong place.
 
@@ -62,6 +65,7 @@ pub mod disasters;
 mod faults;
 mod job;
 mod load;
+mod lockers;
 mod member;
 mod network;
 mod operator_calls;

@@ -253,8 +253,10 @@ impl Process {
         {
             self.shards.operate(change);
         }
-        for request in v2::requests(&mut self.requests) {
-            self.shards.request_v2(request);
+        if self.settings.has_v2_clients {
+            for request in v2::requests(&mut self.requests) {
+                self.shards.request_v2(request);
+            }
         }
         if self.settings.scale.is_varied && self.requests.u32(0..4) == 0 {
             self.shards.probe(self.requests.fork());

@@ -29,6 +29,8 @@ pub struct SimulationReport {
     pub v2_changes: u64,
     /// Events that watchers have received.
     pub events_watched: u64,
+    /// How often a client got a lock, or was elected.
+    pub lock_grants: u64,
     pub faults: FaultCounts,
     /// How often each site acted.
     pub sites: sites::SiteCounts,
@@ -65,6 +67,7 @@ impl AddAssign<&SimulationReport> for SimulationReport {
         self.revisions += other.revisions;
         self.v2_changes += other.v2_changes;
         self.events_watched += other.events_watched;
+        self.lock_grants += other.lock_grants;
         for (fault, count) in &other.faults {
             *self.faults.entry(*fault).or_default() += count;
         }

@@ -40,6 +40,7 @@ impl Scenario {
         settings.sites = sites::Odds::new();
         settings.users = false;
         settings.sequel = None;
+        settings.has_lockers = false;
         (self.shape)(&mut settings);
         settings
     }
@@ -282,6 +283,10 @@ pub const ALL: &[Scenario] = &[
         settings.duration = settings.duration.min(SECOND);
         settings.space.padding = 1000;
         settings.sequel = Some(Sequel::Standby);
+    }),
+    Scenario::new("clients-retry-for-a-lock", |settings| {
+        settings.duration = 0;
+        settings.has_lockers = true;
     }),
     Scenario::new("what-is-rare-happens-all-the-time", |settings| {
         busy(settings);

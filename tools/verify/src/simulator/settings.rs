@@ -58,6 +58,8 @@ pub enum Canary {
     /// A member that takes itself for the leader serves linearizable reads without asking a
     /// majority.
     ReadAtDeposedLeader,
+    /// A lock call that has ended deletes its key even if another call has written it since.
+    LateLockCleanup,
 }
 
 impl Canary {
@@ -70,7 +72,7 @@ impl Canary {
     #[must_use]
     pub fn checkers(self) -> &'static [ClusterChecker] {
         use ClusterChecker::{
-            EqualData, Leases, Linearizability, OneLeader, Permissions, Responses, Watches,
+            EqualData, Leases, Linearizability, Locks, OneLeader, Permissions, Responses, Watches,
         };
         match self {
             // A lost entry shows as other data at its index, or as a lost write.
@@ -87,6 +89,7 @@ impl Canary {
             | Self::ReadAtDeposedLeader => &[Linearizability],
             Self::SplitRevision => &[Watches],
             Self::FastClocks => &[Leases],
+            Self::LateLockCleanup => &[Locks],
             Self::ReadWithoutPermission => &[Permissions],
         }
     }
@@ -229,7 +232,11 @@ pub struct Settings {
     pub sites: sites::Odds,
     /// Whether clients are users whose roles change. Then all members run the newest program.
     pub users: bool,
+    /// Whether a client beside each member changes v2's keys.
+    pub has_v2_clients: bool,
     pub sequel: Option<Sequel>,
+    /// Whether a second cluster runs afterwards, whose clients compete for a lock.
+    pub has_lockers: bool,
 }
 
 /// The quota, and the size of the data.
@@ -345,6 +352,8 @@ impl Settings {
             sites: sites::Odds::new(),
             users: canary == Some(Canary::ReadWithoutPermission),
             sequel: if canary.is_none() { Sequel::of(seed) } else { None },
+            has_v2_clients: true,
+            has_lockers: canary.is_none() && Rng::with_seed(seed ^ 0x10c4).u32(0..8) == 0,
         };
         settings.faults.draw_later_kinds(&mut rng);
         // Planted bugs are found sooner without these.
@@ -475,6 +484,11 @@ impl Settings {
                 self.fill_up();
             }
             Canary::SplitRevision => self.shorten(),
+            Canary::LateLockCleanup => {
+                // The lockers' cluster draws its own faults, as in any seed.
+                self.duration = 0;
+                self.has_lockers = true;
+            }
             Canary::FastClocks | Canary::ReadWithoutPermission => {}
         }
     }

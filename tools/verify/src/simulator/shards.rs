@@ -33,6 +33,7 @@ use urd_wal::disk::memory::MemoryDisk;
 use super::access::Judged;
 use super::calls::{self, CallId, ClientCall, ClientReply};
 use super::connection::{CallStatus, ClientEnd};
+use super::lockers;
 use super::operator_calls::OperatorCall;
 use super::probes::{Probe, ProbeResult, ProbeResults};
 use super::restarter::SimulatedRestarter;
@@ -52,7 +53,7 @@ enum Requester {
     Name,
     /// An operator or an administrator, who looks at the members instead of most responses.
     Operator(Method),
-    /// The member itself, which ignores the response.
+    /// The member itself, which ignores the response, or a client that reads it from its own end.
     Nobody,
 }
 
@@ -226,6 +227,15 @@ impl Shards {
         self.shards[0].calls.push((Requester::Operator(call.method), client));
     }
 
+    /// A call arrives at some shard. Its client reads the response from the returned end.
+    pub(super) fn begin_call(&mut self, call: OperatorCall, rng: &mut Rng) -> ClientEnd {
+        let nth = rng.usize(..self.shards.len());
+        let linked = &mut self.shards[nth];
+        let client = ClientEnd::call(&linked.shard, ROOT, call.method, call.message);
+        linked.calls.push((Requester::Nobody, client.clone()));
+        client
+    }
+
     /// A request of v2 arrives, with the certificate of `root`.
     pub(super) fn request_v2(&self, request: http::Request<Bytes>) {
         let shard = Rc::clone(self.first());
@@ -287,6 +297,7 @@ impl Shards {
     pub(super) fn deliver(&mut self, rng: &mut Rng) -> Vec<MemberEvent<MemoryDisk>> {
         self.run();
         let skips_read_index = self.skips_read_index();
+        let loosens_cleanups = self.settings.canary == Some(Canary::LateLockCleanup);
         let mut events = Vec::new();
         for (number, linked) in self.shards.iter_mut().enumerate() {
             let mut requests = linked.shard.host().requests.borrow_mut();
@@ -296,6 +307,11 @@ impl Shards {
                     ShardRequest::ReadIndex { key } if skips_read_index => {
                         let outcome = Ok(());
                         linked.responses.push_back(ShardResponse::Readable { key, outcome });
+                    }
+                    ShardRequest::Propose { key, since, batch } if loosens_cleanups => {
+                        let batch = lockers::with_loose_cleanups(batch);
+                        let request = ShardRequest::Propose { key, since, batch };
+                        events.push(MemberEvent::Request { shard: number, request });
                     }
                     request => events.push(MemberEvent::Request { shard: number, request }),
                 }

@@ -235,6 +235,22 @@ fn users_and_roles_change_and_members_obey_them() {
 }
 
 #[test]
+fn a_lock_has_one_holder_while_clients_retry() {
+    let scenario = scenarios::Scenario::find("clients-retry-for-a-lock").expect("it is there");
+    let grants = |seed| match run(scenario.settings(seed)) {
+        Ok(report) => report.lock_grants,
+        Err(violation) => panic!("seed {seed}: {violation}"),
+    };
+    let grants: u64 = (0..6).map(grants).sum();
+    assert!(grants > 50, "the lock was granted {grants} times only");
+}
+
+#[test]
+fn finds_a_late_cleanup_that_deletes_the_key_of_a_holder() {
+    finds(Canary::LateLockCleanup, 1);
+}
+
+#[test]
 fn finds_a_revision_that_is_split() {
     finds(Canary::SplitRevision, 0);
 }

@@ -14,6 +14,8 @@ pub enum ClusterChecker {
     Watches,
     /// No lease ends before the time that its holder was promised.
     Leases,
+    /// A lock has one holder, who keeps its key.
+    Locks,
     /// Members enforce the users and roles in the log.
     Permissions,
     /// A quota refuses only requests that need space.

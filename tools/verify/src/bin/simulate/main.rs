@@ -274,11 +274,12 @@ fn print(seeds: u64, report: &SimulationReport, took: Duration) {
         simulated.as_secs_f64() / took.as_secs_f64().max(0.001)
     );
     println!(
-        "{} requests, {} revisions, {} changes of v2, {} events watched, {} starts, {} snapshots installed, {} changes of members",
+        "{} requests, {} revisions, {} changes of v2, {} events watched, {} locks granted, {} starts, {} snapshots installed, {} changes of members",
         report.operations,
         report.revisions,
         report.v2_changes,
         report.events_watched,
+        report.lock_grants,
         report.members.starts,
         report.members.snapshots_installed,
         report.members.membership_changes

@@ -44,6 +44,7 @@ impl SimulatedCluster {
         let mut report = self.judge()?;
         report.members.moved = self.move_to_real_disk()?;
         self.run_standby()?;
+        report.lock_grants = self.run_lockers()?;
         Ok(report)
     }
 
@@ -259,6 +260,7 @@ impl SimulatedCluster {
             revisions: self.truth.newest(),
             v2_changes: self.truth.v2_answered.len() as u64,
             events_watched,
+            lock_grants: 0,
             faults: self.fault_counts.clone(),
             sites: self.sites.counts(),
             paths: PathCoverage::take(),
