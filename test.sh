@@ -49,7 +49,7 @@ case ${1:-} in
     ;;
 long)
     run tools/install-test-tools.sh
-    run tools/released.sh first second third last
+    run tools/released.sh first second third fourth last
     cargo_test --tests -- --include-ignored long::
     CUTS=all cargo_test --test suite -- --ignored power_cuts
     ;;

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds the servers of earlier releases from git's history, for tests with two versions in one cluster.
 #
-#   tools/released.sh first second third last    builds target/released/NAME/urd for each name
+#   tools/released.sh first second third fourth last    builds target/released/NAME/urd for each name
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -9,7 +9,8 @@ declare -A commits=(
     [first]=e6bda01b80511815a4979c7396e5f2ea593b81f5
     [second]=09a1923b79bb65015cebaef4c6ec470ab7eabaec
     [third]=a52e3c819acfc48f82bba00ea11a4930d3ec7bca
-    [last]=29d89920e90f294bd64039828403e57c2d40891f
+    [fourth]=29d89920e90f294bd64039828403e57c2d40891f
+    [last]=01b3d6011c07de57e7fa5591e369a9aec51a8132
 )
 released=$(realpath -m "${CARGO_TARGET_DIR:-target}")/released
 [ $# != 0 ] || set -- "${!commits[@]}"

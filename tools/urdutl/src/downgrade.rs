@@ -45,9 +45,10 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         // Only 0.3.0 and later understand this cluster version, and they keep their files where
         // this release does.
         if cluster_version.has(Feature::Histories) {
+            let release = if cluster_version.has(Feature::Callbacks) { "0.4.0" } else { "0.3.0" };
             return Ok(writeln!(
                 out,
-                "{shown_dir} needs no conversion for 0.3.0. Older releases do not understand its cluster version {cluster_version}"
+                "{shown_dir} needs no conversion for {release}. Older releases do not understand its cluster version {cluster_version}"
             )?);
         }
         let store = member.checkpoint_store()?;

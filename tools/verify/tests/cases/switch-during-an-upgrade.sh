@@ -5,10 +5,8 @@
 source=--migrate-from=http://127.0.0.1:$((C + 30))
 start_members 3 --initial-cluster="m3=http://127.0.0.1:$((P + 30))"
 URD=$URD_LAST_RELEASE start_members 012 "$source"
-is_refused() { grep -q 'upgrade all members; etcd was not stopped' <(at 0 migrate finish 2>&1); }
 for n in 0 1 2; do
     eventually are_ready 0 1 2 && eventually at $n put key $n 2>/dev/null || wrong "no write before the upgrade of m$n"
-    [ $n != 2 ] || eventually is_refused || wrong "a switch with mixed releases is not refused"
     end_members TERM $n
     start_members $n "$source"
 done

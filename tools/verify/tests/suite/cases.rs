@@ -80,6 +80,7 @@ cases! {
         move_survives_kills,
         snap_and_wal_are_the_member,
         socket_in_the_data_directory,
+        states_of_an_earlier_release,
     }
     disk {
         checkpoints_that_hang,
@@ -110,6 +111,7 @@ cases! {
     }
     long {
         bucket_during_an_upgrade,
+        switch_with_an_old_member,
     }
     membership {
         arbiter_and_serving_learner,
@@ -286,6 +288,7 @@ fn run(name: &str) {
         .env("URD", Program::Subject.path())
         .env("URD_LAST_RELEASE", Program::LastRelease.path())
         .env("URD_THIRD_RELEASE", Program::ThirdRelease.path())
+        .env("URD_FOURTH_RELEASE", Program::FourthRelease.path())
         .envs(std::env::var_os("URD_TEST_IO").map(|io| ("ETCD_IO", io)))
         .output()
         .expect("run unshare (util-linux)");

@@ -324,9 +324,9 @@ fn status_has_the_cluster_version_before_the_first_checkpoint() {
     assert_eq!(status["cluster_version"], SUPPORTED_VERSIONS.highest.0, "{status}");
 }
 
-/// The tests of upgrades have a downgrade that works.
+/// The tests of upgrades have a downgrade that converts the files.
 #[tokio::test]
-async fn a_downgrade_is_refused_after_the_cluster_version_was_raised() {
+async fn a_downgrade_to_the_previous_release_changes_nothing() {
     if only_urd("its directory is its own") {
         return;
     }
@@ -335,7 +335,9 @@ async fn a_downgrade_is_refused_after_the_cluster_version_was_raised() {
     server.kill();
     let data = server.data_directory();
     let before = files(server.data_directory());
-    complains(&["downgrade"], data, 2, &["which no earlier release understands"]);
+    let printed = urdutl(&["downgrade"], data);
+    assert_eq!(printed.code, Some(0), "{}", printed.stderr);
+    assert!(printed.stdout.contains("needs no conversion for 0.4.0"), "{}", printed.stdout);
     assert!(files(data) == before, "nothing was changed");
 }
 

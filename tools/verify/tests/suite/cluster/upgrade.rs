@@ -28,7 +28,8 @@ const KEYS: usize = 8;
 /// The highest cluster version that the second release understands.
 const SECOND_RELEASE_VERSION: u64 = 9;
 const THIRD_RELEASE_VERSION: u64 = 11;
-const LAST_RELEASE_VERSION: u64 = 12;
+const FOURTH_RELEASE_VERSION: u64 = 12;
+const LAST_RELEASE_VERSION: u64 = 13;
 
 /// Writes that a stopped member misses.
 struct Puts {
@@ -144,11 +145,17 @@ fn lose_disk(cluster: &mut Cluster, name: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the last release (tools/released.sh last)"]
 async fn members_of_the_last_release_are_upgraded_one_by_one() {
-    if only_urd("it upgrades Urd") || !is_built(Program::LastRelease) {
+    upgrade_one_by_one(Program::LastRelease, LAST_RELEASE_VERSION).await;
+}
+
+/// Upgrades a cluster of `release` under load. `version` is the highest that it understands.
+async fn upgrade_one_by_one(release: Program, version: u64) {
+    if only_urd("it upgrades Urd") || !is_built(release) {
         return;
     }
     let flags = [FEW_ENTRIES, STEADY_LEADER, "--auto-rejoin"];
-    let mut cluster = Cluster::start(Program::LastRelease, 3, &flags);
+    let mut cluster = Cluster::start(release, 3, &flags);
+    cluster.wait_for_version(version);
     let load = Load::start(&cluster, WRITERS);
     let [one, two, three] = cluster.names().try_into().expect("three members");
     let original = wait_for("a history", SETTLE_TIMEOUT, || history(&cluster, &one));
@@ -163,10 +170,10 @@ async fn members_of_the_last_release_are_upgraded_one_by_one() {
     write_through_all(&cluster, "newer leader").await;
     lose_disk(&mut cluster, &three);
 
-    // While one member has the last release, the others can go back to it.
+    // While one member has the earlier release, the others can go back to it.
     exchange(&mut cluster, &load, &two, Program::Subject).await;
-    exchange(&mut cluster, &load, &one, Program::LastRelease).await;
-    assert_eq!(cluster.version(&two), Some(LAST_RELEASE_VERSION));
+    exchange(&mut cluster, &load, &one, release).await;
+    assert_eq!(cluster.version(&two), Some(version));
 
     for name in [&one, &three] {
         exchange(&mut cluster, &load, name, Program::Subject).await;
@@ -200,6 +207,6 @@ async fn a_bootstrap_peer_of_the_last_release_may_start_before_or_after_the_clus
         cluster.launch(late);
         cluster.wait_until_healthy(late);
         write_through_all(&cluster, "bootstrapped").await;
-        assert_eq!(cluster.version(&two), Some(LAST_RELEASE_VERSION));
+        cluster.wait_for_version(LAST_RELEASE_VERSION);
     }
 }

@@ -1,11 +1,12 @@
-//! Files of the releases `09a1923` (0.1.0), `a52e3c81` (0.2.0) and `29d89920` (0.3.0).
+//! Files of the releases `09a1923` (0.1.0), `a52e3c81` (0.2.0), `29d89920` (0.3.0) and `01b3d601`
+//! (0.4.0).
 //!
 //! `COMMIT.tar.zst` has the directory of a member that was `stopped` by SIGTERM, its `archive` and
 //! its `snapshot.db`, and the directory of a member that was `killed` around a compaction. They
 //! have users and roles, compressed values, long and binary keys, leases, a compacted history and
-//! v2 keys. The last two also have a member that has `taken` over from etcd 3.4. `29d89920` has a
-//! cluster of three as well. It needs fixed ports, so the case `cluster-of-an-earlier-release.sh`
-//! starts it.
+//! v2 keys. The last three also have a member that has `taken` over from etcd. The last two have a
+//! cluster of three as well, and `01b3d601` has members in special states. These need fixed ports,
+//! so the cases `cluster-of-an-earlier-release.sh` and `states-of-an-earlier-release.sh` start them.
 //!
 //! The files in `COMMIT` have that release's responses. `URD_TEST_RECORD=1` writes them, with that
 //! release in `URD_BIN`. The two restores of `a52e3c81` were recorded with 0.3.0; that of the
@@ -86,6 +87,15 @@ mod of_0_3 {
     #[tokio::test]
     async fn directory_that_was_taken_over_opens_with_all_data() {
         opens_whole("29d89920", "taken", "taken", |_| {}).await;
+    }
+}
+
+mod of_0_4 {
+    tests_of!("01b3d601", 2101);
+
+    #[tokio::test]
+    async fn directory_that_was_taken_over_opens_with_all_data() {
+        opens_whole("01b3d601", "taken", "taken", |_| {}).await;
     }
 }
 

@@ -51,6 +51,8 @@ pub(crate) enum Program {
     /// The third release of Urd (0.2.0), which is the last one without histories. Check
     /// [`is_built`] before use.
     ThirdRelease,
+    /// The fourth release of Urd (0.3.0). Check [`is_built`] before use.
+    FourthRelease,
     /// The newest release of Urd. Check [`is_built`] before use.
     LastRelease,
 }
@@ -65,6 +67,7 @@ impl Program {
             Program::FirstRelease => releases().join("first/urd"),
             Program::SecondRelease => releases().join("second/urd"),
             Program::ThirdRelease => releases().join("third/urd"),
+            Program::FourthRelease => releases().join("fourth/urd"),
             Program::LastRelease => releases().join("last/urd"),
             Program::Subject => std::env::var_os("URD_TEST_SUBJECT")
                 .or_else(|| std::env::var_os("URD_BIN"))

@@ -196,3 +196,9 @@ async fn a_cluster_bootstraps_with_a_member_of_the_third_release() {
     }
     cluster.wait_for_version(THIRD_RELEASE_VERSION);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the fourth release (tools/released.sh fourth)"]
+async fn members_of_the_fourth_release_are_upgraded_one_by_one() {
+    upgrade_one_by_one(Program::FourthRelease, FOURTH_RELEASE_VERSION).await;
+}
