@@ -72,7 +72,7 @@ pub use directory::{
 };
 pub use engine::{Engine, InsertionPoint};
 pub use history::{HistoryChange, HistoryCursor, ReplacedVersions, Replacements};
-pub use index::{CachedLookUps, CountProgress, KeyCursor, TableCursor};
+pub use index::{CachedLookUps, ChangeQuery, CountProgress, FoundChanges, KeyCursor, TableCursor};
 pub use job::{EngineJob, JobKind, JobResult};
 pub use offer::remove_received_files;
 pub use open::{open, read, unlisted_files};

@@ -13,7 +13,8 @@ use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::history::{History, HistoryChange, HistoryCursor, ReplacedVersions, SLOT_BYTES};
 use crate::index::{
-    ALL_COMPACTED, CachedLookUps, CountProgress, Index, KeyCursor, MemoryMerges, TableCursor,
+    ALL_COMPACTED, CachedLookUps, ChangeQuery, CountProgress, FoundChanges, Index, KeyCursor,
+    MemoryMerges, TableCursor,
 };
 use crate::output::FileRole;
 use crate::run::{IndexEntry, Residence, RunQueue, descend};
@@ -162,6 +163,16 @@ impl EngineReader {
         let entries = self.keys.entries(from)?;
         let compacted_before = self.history.compacted_before;
         Ok(VersionCursor { entries, compacted_before, compacted_key: None })
+    }
+
+    /// The oldest changes of some keys in a span of revisions. `None` if the index cannot find them
+    /// in bounded work, because the range has too many keys or the first revision too many changes.
+    pub fn find_changes(&self, query: &ChangeQuery<'_>) -> Checked<Option<FoundChanges<'_>>> {
+        assert!(
+            query.revisions.start >= self.history.compacted_before && !query.revisions.is_empty(),
+            "invariant: the index has all changes of the requested revisions"
+        );
+        self.keys.find_changes(query)
     }
 
     /// Visits the index from the change `until` of the key `from` on: by key, the newest change

@@ -9,6 +9,7 @@ use std::ops::{ControlFlow, Range};
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::encoded_len_varint;
 use urd_base::ids::Revision;
+pub use urd_engine::ChangeQuery;
 use urd_engine::{ChangeId, Checked};
 use urd_proto::mvccpb::event::EventType;
 use urd_proto::mvccpb::{Event, KeyValue};
@@ -24,6 +25,9 @@ use super::walk::find_at;
 /// Reading the history for watchers has a budget in bytes. Each change costs this much of it, plus
 /// the size of its event.
 pub const CHANGE_COST_BYTES: usize = 256;
+
+/// Reading a change verifies its checksum, which is about this many times faster than sending it.
+const CHECKSUM_SPEEDUP: usize = 8;
 
 /// Tags of `WatchResponse.events`, and of the fields of `Event`.
 const EVENTS_TAG: u8 = 11 << 3 | 2;
@@ -46,6 +50,37 @@ impl WatchPosition {
     }
 }
 
+/// Consecutive changes of one revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ChangeSpan {
+    revision: Revision,
+    first_sub: u32,
+    last_sub: u32,
+}
+
+impl ChangeSpan {
+    /// A span of one change.
+    pub fn at(WatchPosition(ChangeId { revision, sub }): WatchPosition) -> Self {
+        Self { revision, first_sub: sub, last_sub: sub }
+    }
+
+    pub fn extend_to(&mut self, WatchPosition(last): WatchPosition) {
+        debug_assert!(
+            last.revision == self.revision && last.sub > self.last_sub,
+            "invariant: a span grows within its revision"
+        );
+        self.last_sub = last.sub;
+    }
+
+    pub fn revision(self) -> Revision {
+        self.revision
+    }
+
+    pub fn start(self) -> WatchPosition {
+        WatchPosition(ChangeId { revision: self.revision, sub: self.first_sub })
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct WatchedChange<'a> {
     pub key: &'a [u8],
@@ -63,6 +98,11 @@ impl WatchedChange<'_> {
 
     pub fn position(&self) -> WatchPosition {
         WatchPosition(self.stored.id)
+    }
+
+    /// The share of a reader's budget that reading this change takes, without encoding it.
+    pub fn cost_bytes(&self) -> usize {
+        CHANGE_COST_BYTES + (self.key.len() + self.stored.value.len()) / CHECKSUM_SPEEDUP
     }
 }
 
@@ -96,16 +136,53 @@ pub fn walk_changes(
     view: &View,
     start: WatchPosition,
     end: Revision,
+    visit: impl FnMut(WatchedChange<'_>) -> Checked<ControlFlow<()>>,
+) -> Checked<Option<WatchPosition>> {
+    walk_while(view, start, |next| next.revision < end, visit)
+}
+
+/// Like [`walk_changes`], for the changes from `start` to the end of `span`.
+pub fn walk_span(
+    view: &View,
+    span: ChangeSpan,
+    start: WatchPosition,
+    visit: impl FnMut(WatchedChange<'_>) -> Checked<ControlFlow<()>>,
+) -> Checked<Option<WatchPosition>> {
+    let last = ChangeId { revision: span.revision, sub: span.last_sub };
+    walk_while(view, start, |next| next <= last, visit)
+}
+
+fn walk_while(
+    view: &View,
+    start: WatchPosition,
+    is_wanted: impl Fn(ChangeId) -> bool,
     mut visit: impl FnMut(WatchedChange<'_>) -> Checked<ControlFlow<()>>,
 ) -> Checked<Option<WatchPosition>> {
     let mut changes = view.snapshot().changes(start.0)?;
-    while changes.peek()?.is_some_and(|next| next.revision < end) {
+    while changes.peek()?.is_some_and(&is_wanted) {
         let stored = changes.try_next()?.expect("invariant: it was peeked");
         if visit(WatchedChange { key: stored.key, stored })?.is_break() {
             return Ok(Some(WatchPosition(stored.id)));
         }
     }
     Ok(None)
+}
+
+/// Asks the index for the oldest changes that match `query`, and calls `visit` for each in order,
+/// with whether it is a deletion. Returns the revision before which these are all. `None` if the
+/// index cannot tell, so that the history has to be read.
+pub fn find_changes(
+    view: &View,
+    query: &ChangeQuery<'_>,
+    mut visit: impl FnMut(WatchPosition, bool),
+) -> Checked<Option<Revision>> {
+    // The history keeps the deletions of the compacted revision itself, but the index may not.
+    if query.revisions.start <= view.compacted().max(view.started_compaction()) {
+        return Ok(None);
+    }
+    let Some(found) = view.snapshot().find_changes(query)? else { return Ok(None) };
+    found.changes.iter().for_each(|entry| visit(WatchPosition(entry.id), !entry.is_live));
+    Ok(Some(found.end))
 }
 
 /// An event as a field of a `WatchResponse`. Its size is known before its values are copied or

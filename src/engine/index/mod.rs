@@ -4,6 +4,7 @@
 //! The runs in files come first. The newest entry of a key hides the older ones.
 
 mod cached;
+mod changes;
 mod count;
 mod keys;
 mod writer;
@@ -14,6 +15,7 @@ use urd_base::ids::Revision;
 
 use self::cached::CachedEntry;
 pub use self::cached::CachedLookUps;
+pub use self::changes::{ChangeQuery, FoundChanges};
 pub use self::count::CountProgress;
 pub use self::keys::{KeyCursor, TableCursor};
 pub(crate) use self::writer::{MemoryMerges, run_count_to_merge};

@@ -1,6 +1,7 @@
 //! Random changes, jobs, restarts and transfers, compared with a map.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Bound, RangeBounds};
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -10,8 +11,8 @@ use urd_wal::disk::Disk;
 use urd_wal::disk::memory::MemoryDisk;
 
 use crate::{
-    AllowedJobs, ChangeId, CountProgress, Engine, EngineExport, EngineImport, EngineJob,
-    EngineReader, EngineSizes, EngineSnapshot, ReplacedVersions, Residence,
+    AllowedJobs, ChangeId, ChangeQuery, CountProgress, Engine, EngineExport, EngineImport,
+    EngineJob, EngineReader, EngineSizes, EngineSnapshot, ReplacedVersions, Residence,
 };
 
 /// `None` for a deletion.
@@ -90,12 +91,47 @@ impl Model {
         live.collect()
     }
 
+    fn compare_found_changes(
+        &self,
+        reader: &EngineReader,
+        start: Revision,
+        random: &mut Rng,
+        keys: usize,
+    ) {
+        let (from, to) = (key(random, keys), key(random, keys));
+        let revisions = start..Revision(start.0 + random.i64(1..300));
+        for last_key in [Bound::Included(&from[..]), Bound::Excluded(&to), Bound::Unbounded] {
+            let changes_max = random.usize(20..100);
+            let query = ChangeQuery {
+                first_key: &from,
+                last_key,
+                revisions: revisions.clone(),
+                changes_max,
+            };
+            let Some(found) = reader.find_changes(&query).unwrap() else {
+                assert_ne!(last_key, Bound::Included(&from[..]), "one key is always found");
+                continue;
+            };
+            assert!(start < found.end && found.end <= revisions.end);
+            let bounds = (Bound::Included(&from[..]), last_key);
+            let in_range = self.keys.iter().filter(|(key, _)| bounds.contains(&&key[..]));
+            let mut expected: Vec<_> = (in_range.flat_map(|(_, versions)| versions))
+                .filter(|(id, _)| (start..found.end).contains(&id.revision))
+                .map(|(id, value)| (*id, value.is_some()))
+                .collect();
+            expected.sort();
+            assert!(expected.len() <= changes_max);
+            assert!(found.changes.iter().map(|entry| (entry.id, entry.is_live)).eq(expected));
+        }
+    }
+
     pub(super) fn compare(&self, reader: &EngineReader, random: &mut Rng, keys: usize) {
         let revision = Revision(random.i64(self.compacted.unwrap_or_default().0..=self.revision.0));
         let within = ChangeId { revision: revision.next(), sub: random.u32(..12) };
         for until in [ChangeId::MAX, ChangeId::last_of(revision), within] {
             self.compare_keys(reader, until, &key(random, keys), &key(random, keys));
         }
+        self.compare_found_changes(reader, revision.next(), &mut random.clone(), keys);
         let mut records = BTreeMap::new();
         for (key, value) in reader.cursor_at(&[]).unwrap() {
             assert_eq!(reader.get(key).unwrap(), Some(value));
