@@ -120,6 +120,10 @@ impl BodyPieces for PiecesWithDeadline {
     fn is_cut_off(&self) -> bool {
         self.is_cut_off
     }
+
+    fn announced_bytes(&self) -> usize {
+        self.pieces.as_ref().map_or(0, |pieces| pieces.announced_bytes())
+    }
 }
 
 /// Accounts for a call in the statistics and the memory budget, as for a gRPC call.

@@ -30,6 +30,13 @@ impl BodyPieces for Body {
     fn is_cut_off(&self) -> bool {
         matches!(self, Self::Pieces(pieces) if pieces.is_cut_off())
     }
+
+    fn announced_bytes(&self) -> usize {
+        match self {
+            Self::Whole(_) => 0,
+            Self::Pieces(pieces) => pieces.announced_bytes(),
+        }
+    }
 }
 
 /// A streamed HTTP body. It is dropped when it has ended, or when its reader has gone.
@@ -40,6 +47,11 @@ pub trait BodyPieces {
     /// so that the client notices.
     fn is_cut_off(&self) -> bool {
         false
+    }
+    /// The bytes that follow the last piece in the same message, if that is known. HTTP/1.1 sends
+    /// such a message as one chunk.
+    fn announced_bytes(&self) -> usize {
+        0
     }
 }
 

@@ -135,6 +135,14 @@ impl<L: Layer> ReplyStream for Wrapped<L, dyn ReplyStream> {
         self.inner.begin_message(bytes);
     }
 
+    fn wants_preview(&self) -> bool {
+        self.inner.wants_preview()
+    }
+
+    fn preview_part(&mut self, part: &[u8]) {
+        self.inner.preview_part(part);
+    }
+
     fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
         self.inner.poll_capacity(context)
     }

@@ -124,6 +124,13 @@ pub trait ReplyStream {
     /// Begins a message of `bytes` bytes, which is sent in parts, so that it is never in memory as
     /// a whole.
     fn begin_message(&mut self, bytes: u32);
+    /// Whether the message that has just begun should pass through [`ReplyStream::preview_part`]
+    /// before its first part is sent. The gateway needs that to announce the length of its JSON.
+    fn wants_preview(&self) -> bool {
+        false
+    }
+    /// Shows the next part of the message, without sending it.
+    fn preview_part(&mut self, _part: &[u8]) {}
     /// Ready with the bytes that can be sent now without waiting: at least one, and fewer under
     /// memory pressure. Between messages, it also implies [`ReplyStream::poll_ready`]. Bytes beyond
     /// the capacity stay in memory until the client reads them.

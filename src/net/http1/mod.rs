@@ -14,6 +14,7 @@
 //! The gateway also works over a [`websocket`]. gRPC needs HTTP/2.
 
 mod body;
+mod long_chunks;
 pub mod probe;
 mod websocket;
 
@@ -26,7 +27,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http::{Request, Response, Uri};
+use http::{Request, Response, Uri, Version};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -38,6 +39,7 @@ use urd_rpc::gateway::{
 use urd_rpc::{Body, BodyPieces, Service};
 
 use self::body::read_whole_body;
+use self::long_chunks::{LongChunkIo, LongChunks};
 use super::connections::Connections;
 use super::control::{ConnectionPhase, Control};
 use super::options::{Options, REQUEST_HEAD_BYTES_MAX};
@@ -56,11 +58,12 @@ pub(super) async fn serve<S: Service>(transport: &ClientTransport, served: &Serv
         backlog: Rc::new(SingleRequestBacklog),
         websocket_request: Cell::default(),
         ends_with_input: Cell::new(false),
+        long_chunks: Rc::default(),
     };
     let service =
         service_fn(|request| async move { Ok::<_, Infallible>(handler.serve(request).await) });
-    let mut connection =
-        pin!(hyper_builder().half_close(true).serve_connection(Http1Io { transport }, service));
+    let io = LongChunkIo { io: Http1Io { transport }, chunks: &handler.long_chunks };
+    let mut connection = pin!(hyper_builder().half_close(true).serve_connection(io, service));
     let mut is_shutting_down = false;
     let serving = transport.drive(|context| {
         if control.must_drain.get() && !is_shutting_down {
@@ -118,12 +121,14 @@ struct Handler<'a, S> {
     websocket_request: Cell<Option<Request<()>>>,
     /// Whether the latest request is cancelled when the client closes its sending side.
     ends_with_input: Cell<bool>,
+    long_chunks: Rc<LongChunks>,
 }
 
 impl<S: Service> Handler<'_, S> {
     async fn serve(&self, request: Request<Incoming>) -> Response<ResponseBody> {
         self.transport.end_message();
         self.ends_with_input.set(ends_with_input(request.uri()));
+        let is_chunked = request.version() != Version::HTTP_10;
         let response = match self.served.host_refusal(request.uri(), request.headers()) {
             Some(refused) => refused.map(Body::Whole),
             None => self.respond(request).await,
@@ -140,9 +145,14 @@ impl<S: Service> Handler<'_, S> {
             // keeps it marked busy.
             Body::Whole(bytes) => ResponseBody {
                 body: Body::Whole(charge_until_dropped(memory, bytes)),
+                long_chunks: None,
                 busy_guard: None,
             },
-            Body::Pieces(_) => ResponseBody { body, busy_guard: Some(busy_guard) },
+            Body::Pieces(_) => ResponseBody {
+                body,
+                long_chunks: is_chunked.then(|| Rc::clone(&self.long_chunks)),
+                busy_guard: Some(busy_guard),
+            },
         })
     }
 
@@ -225,6 +235,7 @@ impl Drop for BusyGuard {
 
 struct ResponseBody {
     body: Body,
+    long_chunks: Option<Rc<LongChunks>>,
     busy_guard: Option<BusyGuard>,
 }
 
@@ -245,7 +256,12 @@ impl hyper::body::Body for ResponseBody {
             guard.is_body_paused.set(true);
             return Poll::Pending;
         }
-        Poll::Ready(match ready!(self.body.poll_piece(context)) {
+        let Self { body, long_chunks, .. } = &mut *self;
+        let piece = match long_chunks {
+            Some(long_chunks) => long_chunks.poll_whole_piece(body, context),
+            None => body.poll_piece(context),
+        };
+        Poll::Ready(match ready!(piece) {
             Some(piece) => Some(Ok(Frame::data(piece))),
             None if self.body.is_cut_off() => Some(Err(io::ErrorKind::UnexpectedEof.into())),
             None => None,

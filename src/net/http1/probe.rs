@@ -72,7 +72,11 @@ pub fn serve<S: Service>(
                 }
                 Err(failure) => failure.plain_response().map(Body::Whole),
             };
-            Ok::<_, Infallible>(response.map(|body| ResponseBody { body, busy_guard: None }))
+            Ok::<_, Infallible>(response.map(|body| ResponseBody {
+                body,
+                long_chunks: None,
+                busy_guard: None,
+            }))
         });
         // Ignore the connection's error: it concerns only the client.
         hyper_builder().serve_connection(server, handler).await.ok();

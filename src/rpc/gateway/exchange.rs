@@ -7,7 +7,8 @@
 //!
 //! A small message is converted at once, and is one piece of the response. A large one stays
 //! protobuf in the queue, and is converted as the client reads. So it is never in memory as JSON,
-//! and the calls that share its bytes keep sharing them.
+//! and the calls that share its bytes keep sharing them. Some clients need each message of a stream
+//! in one HTTP chunk, so a large one is converted twice: first only to learn its length.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -23,7 +24,7 @@ use urd_base::waker::WakerSlot;
 use super::connection::{ConnectionBacklog, GatewayConnection};
 use super::errors;
 use super::json::method_type;
-use super::large::JsonWriter;
+use super::large::{JsonCounter, JsonWriter};
 use super::requests::JsonRequests;
 use super::routes::GatewayRoute;
 use crate::body::{Body, BodyPieces};
@@ -37,12 +38,11 @@ use crate::status::{Code, DROPPED, Status};
 /// Bytes that may be queued for a client before the service has to wait. Also the most protobuf
 /// bytes in one converted part.
 const QUEUED_BYTES_MAX: usize = 64 * 1024;
-/// The largest unary response that is converted to JSON in one step; less under memory pressure.
+/// Replaces that limit under memory pressure.
+const SCARCE_QUEUED_BYTES_MAX: usize = 4 * 1024;
+/// The largest message that is converted to JSON in one step; less under memory pressure.
 /// Larger ones are converted in parts, and their fields may then be in another order than etcd's.
 const WHOLE_BYTES_MAX: usize = 1 << 20;
-/// The largest stream message that is sent as one HTTP chunk. The limit is high: some clients need
-/// whole JSON in each chunk.
-const WHOLE_STREAM_MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// A large response is converted to JSON in parts, not in one step, if it exceeds the memory budget
 /// divided by this number.
 const WHOLE_BUDGET_DIVISOR: usize = 32;
@@ -59,17 +59,21 @@ enum QueuedItem {
     /// A whole message, already converted to JSON.
     Json(Bytes),
     /// Marks the start of a large response message with this many protobuf bytes, which follow in
-    /// parts.
-    BeginLargeMessage(usize),
+    /// parts. `json_bytes` is the length of its JSON without the envelope, if that is known.
+    BeginLargeMessage { message_bytes: usize, json_bytes: Option<usize> },
     /// The next protobuf bytes of a large response message. They are converted to JSON when the
     /// client reads them.
     Part(Bytes),
 }
 
-#[derive(Default)]
 struct State {
     queue: VecDeque<QueuedItem>,
     queued_bytes: usize,
+    /// The short items of the queue. Long ones are charged where they are allocated, because
+    /// several calls may share them.
+    memory_charge: HeldMemory,
+    /// The rest of the JSON of the large message that the client is reading, or 0 if unknown.
+    announced_bytes: usize,
     /// Converts the large message that the client is reading to JSON, part by part.
     large_message_writer: Option<JsonWriter>,
     end_status: Option<Status>,
@@ -78,6 +82,13 @@ struct State {
     client_waker: WakerSlot,
     /// Wakes the service when the client has read enough for more messages, or has gone.
     service_waker: WakerSlot,
+}
+
+impl State {
+    fn set_queued_bytes(&mut self, bytes: usize) {
+        self.queued_bytes = bytes;
+        self.memory_charge.set(bytes.min(2 * QUEUED_BYTES_MAX));
+    }
 }
 
 impl Exchange {
@@ -89,13 +100,25 @@ impl Exchange {
         connection: &GatewayConnection,
     ) -> (GatewayReply, ClientEnd) {
         let memory = Arc::clone(&connection.memory);
-        let exchange = Rc::new(Self { route, memory, state: RefCell::default() });
+        let state = RefCell::new(State {
+            queue: VecDeque::new(),
+            queued_bytes: 0,
+            memory_charge: HeldMemory::new(Arc::clone(&memory)),
+            announced_bytes: 0,
+            large_message_writer: None,
+            end_status: None,
+            has_client_left: false,
+            client_waker: WakerSlot::default(),
+            service_waker: WakerSlot::default(),
+        });
+        let exchange = Rc::new(Self { route, memory, state });
         let reply = GatewayReply {
             exchange: Rc::clone(&exchange),
             requests,
             connection: connection.client.connection,
             backlog: Rc::clone(&connection.backlog),
             collected_response: None,
+            preview: None,
         };
         (reply, ClientEnd { exchange })
     }
@@ -104,11 +127,16 @@ impl Exchange {
     /// Always so if it fits the call's queue of unsent responses. A larger one must take a small
     /// share of the memory budget, without memory pressure.
     fn is_small(&self, bytes: usize) -> bool {
-        let bytes_max =
-            if self.is_stream() { WHOLE_STREAM_MESSAGE_BYTES_MAX } else { WHOLE_BYTES_MAX };
-        let bytes_max = bytes_max.min(self.memory.budget() / WHOLE_BUDGET_DIVISOR);
-        bytes <= QUEUED_BYTES_MAX
-            || (bytes <= bytes_max && self.memory.pressure() == MemoryPressure::Low)
+        let bytes_max = WHOLE_BYTES_MAX.min(self.memory.budget() / WHOLE_BUDGET_DIVISOR);
+        let bytes_min = if self.is_stream() { self.queued_bytes_max() } else { QUEUED_BYTES_MAX };
+        bytes <= bytes_min || (bytes <= bytes_max && self.memory.pressure() == MemoryPressure::Low)
+    }
+
+    fn queued_bytes_max(&self) -> usize {
+        match self.memory.pressure() {
+            MemoryPressure::Low => QUEUED_BYTES_MAX,
+            MemoryPressure::High | MemoryPressure::Severe => SCARCE_QUEUED_BYTES_MAX,
+        }
     }
 
     /// The JSON text before and after each message: a stream wraps its messages in `{"result":...}`
@@ -149,6 +177,12 @@ impl Exchange {
             json.extend_from_slice(json_suffix);
             state.large_message_writer = None;
         }
+        debug_assert!(
+            state.announced_bytes == 0
+                || (state.announced_bytes == json.len()) == state.large_message_writer.is_none(),
+            "invariant: a message has its announced length"
+        );
+        state.announced_bytes = state.announced_bytes.saturating_sub(json.len());
         Ok(charge_until_dropped(&self.memory, json.into()))
     }
 
@@ -173,6 +207,8 @@ pub(super) struct GatewayReply {
     backlog: Rc<dyn ConnectionBacklog>,
     /// The parts so far of a response message that is small enough to be converted to JSON at once.
     collected_response: Option<SmallMessage>,
+    /// A large message of a stream, with its protobuf length, until its first part is sent.
+    preview: Option<(usize, JsonCounter)>,
 }
 
 struct SmallMessage {
@@ -182,12 +218,22 @@ struct SmallMessage {
 }
 
 impl GatewayReply {
-    fn send_message(&self, message: Bytes) {
+    fn send_message(&mut self, message: Bytes) {
         if self.exchange.is_small(message.len()) {
             return self.send_as_json(message);
         }
-        self.queue(QueuedItem::BeginLargeMessage(message.len()));
-        self.queue(QueuedItem::Part(charge_until_dropped(&self.exchange.memory, message)));
+        self.begin_large_message(message.len());
+        self.preview_part(&message);
+        self.send_part(charge_until_dropped(&self.exchange.memory, message));
+    }
+
+    fn begin_large_message(&mut self, message_bytes: usize) {
+        if self.exchange.is_stream() {
+            let counter = JsonCounter::new(self.exchange.new_json_writer(message_bytes));
+            self.preview = Some((message_bytes, counter));
+        } else {
+            self.queue(QueuedItem::BeginLargeMessage { message_bytes, json_bytes: None });
+        }
     }
 
     /// A failed conversion ends the call.
@@ -203,7 +249,8 @@ impl GatewayReply {
         let mut state = self.exchange.state.borrow_mut();
         if state.end_status.is_none() && !state.has_client_left {
             if let QueuedItem::Json(bytes) | QueuedItem::Part(bytes) = &item {
-                state.queued_bytes += bytes.len();
+                let queued_bytes = state.queued_bytes + bytes.len();
+                state.set_queued_bytes(queued_bytes);
             }
             state.queue.push_back(item);
             state.client_waker.wake();
@@ -231,7 +278,7 @@ impl Respond for GatewayReply {
         self.backlog.unanswered_on_connection()
     }
 
-    fn unary(self: Box<Self>, message: Encoded) {
+    fn unary(mut self: Box<Self>, message: Encoded) {
         self.send_message(message.into_payload());
         self.end(Status::OK);
     }
@@ -283,7 +330,7 @@ impl ReplyStream for GatewayReply {
         if state.has_client_left || state.end_status.is_some() {
             return Poll::Ready(Err(Cancelled));
         }
-        if state.queued_bytes < QUEUED_BYTES_MAX {
+        if state.queued_bytes < self.exchange.queued_bytes_max() {
             return Poll::Ready(Ok(()));
         }
         state.service_waker.register(context.waker());
@@ -313,7 +360,7 @@ impl ReplyStream for GatewayReply {
     fn begin_message(&mut self, bytes: u32) {
         let message_bytes = bytes as usize;
         if !self.exchange.is_small(message_bytes) {
-            return self.queue(QueuedItem::BeginLargeMessage(message_bytes));
+            return self.begin_large_message(message_bytes);
         }
         // Collect the parts of a small message, to convert it to JSON at once. A large one is
         // converted part by part.
@@ -326,11 +373,27 @@ impl ReplyStream for GatewayReply {
         });
     }
 
+    fn wants_preview(&self) -> bool {
+        self.preview.is_some()
+    }
+
+    fn preview_part(&mut self, part: &[u8]) {
+        if let Some((_, counter)) = &mut self.preview {
+            counter.count(part);
+        }
+    }
+
     fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
-        self.poll_ready(context).map_ok(|()| QUEUED_BYTES_MAX)
+        self.poll_ready(context).map_ok(|()| self.exchange.queued_bytes_max())
     }
 
     fn send_part(&mut self, part: Bytes) {
+        if let Some((message_bytes, counter)) = self.preview.take() {
+            self.queue(QueuedItem::BeginLargeMessage {
+                message_bytes,
+                json_bytes: counter.total(),
+            });
+        }
         let Some(collected_response) = &mut self.collected_response else {
             return self.queue(QueuedItem::Part(part));
         };
@@ -360,21 +423,25 @@ impl ClientEnd {
         while let Some(item) = state.queue.pop_front() {
             let (dequeued_bytes, piece) = match item {
                 QueuedItem::Json(json) => (json.len(), json),
-                QueuedItem::BeginLargeMessage(message_bytes) => {
+                QueuedItem::BeginLargeMessage { message_bytes, json_bytes } => {
+                    let (prefix, suffix) = self.exchange.envelope();
+                    state.announced_bytes =
+                        json_bytes.map_or(0, |bytes| prefix.len() + bytes + suffix.len());
                     state.large_message_writer = Some(self.exchange.new_json_writer(message_bytes));
                     continue;
                 }
                 QueuedItem::Part(mut rest) => {
                     // Convert only a bounded part at a time, so that a large message is never in
                     // memory as JSON.
-                    let part = rest.split_to(rest.len().min(QUEUED_BYTES_MAX));
+                    let part = rest.split_to(rest.len().min(self.exchange.queued_bytes_max()));
                     if !rest.is_empty() {
                         state.queue.push_front(QueuedItem::Part(rest));
                     }
                     (part.len(), self.exchange.convert_part(&mut state, &part)?)
                 }
             };
-            state.queued_bytes -= dequeued_bytes;
+            let queued_bytes = state.queued_bytes - dequeued_bytes;
+            state.set_queued_bytes(queued_bytes);
             if state.queued_bytes < QUEUED_BYTES_MAX {
                 state.service_waker.wake();
             }
@@ -469,5 +536,9 @@ impl BodyPieces for ResponsePieces {
 
     fn is_cut_off(&self) -> bool {
         self.is_cut_off
+    }
+
+    fn announced_bytes(&self) -> usize {
+        self.client_end.as_ref().map_or(0, |end| end.exchange.state.borrow().announced_bytes)
     }
 }

@@ -14,6 +14,8 @@ use crate::status::{Code, Status};
 
 /// Most bytes of a protobuf field's key and length: two varints.
 const FIELD_HEAD_BYTES_MAX: usize = 20;
+/// Most protobuf bytes that a [`JsonCounter`] converts at once.
+const COUNTED_BYTES_MAX: usize = 16 * 1024;
 
 /// Converts one encoded response to JSON, part by part.
 pub(super) struct JsonWriter {
@@ -163,6 +165,35 @@ impl JsonWriter {
             self.bytes_field_end = None;
         }
         (ends_field || used_bytes > 0).then_some(used_bytes)
+    }
+}
+
+/// Finds the length of a response's JSON, without keeping it.
+pub(super) struct JsonCounter {
+    writer: JsonWriter,
+    json_bytes: usize,
+}
+
+impl JsonCounter {
+    pub(super) fn new(writer: JsonWriter) -> Self {
+        Self { writer, json_bytes: 0 }
+    }
+
+    /// A malformed message has no total. Its real conversion reports the error.
+    pub(super) fn count(&mut self, part: &[u8]) {
+        let mut json = Vec::new();
+        for slice in part.chunks(COUNTED_BYTES_MAX) {
+            if self.writer.write(slice, &mut json).is_err() {
+                return;
+            }
+            self.json_bytes += json.len();
+            json.clear();
+        }
+    }
+
+    /// `None` until the whole message is counted.
+    pub(super) fn total(&self) -> Option<usize> {
+        self.writer.has_ended().then_some(self.json_bytes)
     }
 }
 
