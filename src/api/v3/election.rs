@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use futures_lite::future::or;
+use urd_base::error::Rejected;
 use urd_base::ids::{LeaseId, Revision};
 use urd_base::race::after;
 use urd_proto::etcdserverpb::request_op::Request;
@@ -36,6 +37,14 @@ use super::queue::{
 use super::requests::decode;
 use super::waits::until_leaderless_or_migration_aborted;
 use crate::node::{ApiNode, until_stopped};
+
+/// The errors of a caller without valid credentials or permission.
+const DENIALS: [Rejected; 4] = [
+    Rejected::PermissionDenied,
+    Rejected::UserNameEmpty,
+    Rejected::InvalidAuthToken,
+    Rejected::AuthOldRevision,
+];
 
 /// Serves the methods of locks, and those of elections except [`observe`].
 pub(super) fn call<N: ApiNode>(
@@ -176,10 +185,8 @@ pub(super) fn observe<N: ApiNode>(
             after(poll_fn(|context| stream.borrow_mut().poll_cancelled(context)), None);
         let must_end = until_leaderless_or_migration_aborted(&*node, needs_leader);
         let reporting = async {
-            // As in etcd, a failed inner read or watch ends the `Observe` stream with OK, without
-            // the reason.
             let Err(final_status) = report_leaders(&agent, &prefix_of(&name), &stream).await;
-            final_status.and(Some(Status::OK))
+            final_status
         };
         let final_status =
             or(or(client_gone, must_end), until_stopped(node.until_draining(), reporting)).await;
@@ -189,7 +196,9 @@ pub(super) fn observe<N: ApiNode>(
     });
 }
 
-/// The error is that of an inner call, or `None` if the client has gone.
+/// The error is the stream's final status, or `None` if the client has gone. etcd ends with OK
+/// whenever an inner call fails, which looks like an election without news. Only a caller that may
+/// not read the election at all gets that answer here.
 async fn report_leaders<N: ApiNode>(
     agent: &QueueAgent<N>,
     prefix: &Bytes,
@@ -201,8 +210,18 @@ async fn report_leaders<N: ApiNode>(
         stream.borrow_mut().send(Encoded::new(&leader));
         Ok::<(), Option<Status>>(())
     };
+    let read_oldest = async || agent.call(Method::Range, &oldest_key_request(prefix)).await;
+    let mut first_read = Some(read_oldest().await.map_err(|status| {
+        let is_denied =
+            DENIALS.iter().any(|denial| Status::from(*denial).message == status.message);
+        if is_denied { Status::OK } else { status }
+    })?);
     loop {
-        let Some(leader) = next_leader(agent, prefix).await? else { continue };
+        let oldest = match first_read.take() {
+            Some(oldest) => oldest,
+            None => read_oldest().await?,
+        };
+        let Some(leader) = next_leader(agent, prefix, oldest).await? else { continue };
         let mut leader_watch = agent.watch(WatchCreateRequest {
             key: leader.kv.as_ref().map(|kv| kv.key.clone()).unwrap_or_default(),
             start_revision: leader.header.map_or(0, |header| header.revision) + 1,
@@ -225,8 +244,8 @@ async fn report_leaders<N: ApiNode>(
 async fn next_leader<N: ApiNode>(
     agent: &QueueAgent<N>,
     prefix: &Bytes,
+    oldest: RangeResponse,
 ) -> Result<Option<LeaderResponse>, Status> {
-    let oldest: RangeResponse = agent.call(Method::Range, &oldest_key_request(prefix)).await?;
     if let Some(kv) = oldest.kvs.into_iter().next() {
         return Ok(Some(LeaderResponse { header: oldest.header, kv: Some(kv) }));
     }
