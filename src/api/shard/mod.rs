@@ -91,6 +91,7 @@ impl<H: ShardHost> Shard<H> {
     /// queued in [`ShardState::turns`].
     pub fn start(self: &Rc<Self>) {
         self.spawn_with(Self::run_event_delivery);
+        self.spawn_with(v3::watch::run_sweeps);
         self.spawn_with(Self::run_progress_notifications);
         self.spawn_with(Self::run_request_sending);
         self.spawn_with(Self::run_timeouts);

@@ -33,6 +33,8 @@ pub struct MemoryBudget {
     connection_bytes: AtomicUsize,
     connections: AtomicUsize,
     admission: Mutex<Admission>,
+    /// The sum of all [`WatcherMemory`](super::WatcherMemory) charges.
+    pub(super) watcher_bytes: AtomicUsize,
     waiting_reads: AtomicUsize,
     refused_requests: AtomicU64,
 }
@@ -70,6 +72,7 @@ impl MemoryBudget {
             connection_bytes: AtomicUsize::new(0),
             connections: AtomicUsize::new(0),
             admission: Mutex::default(),
+            watcher_bytes: AtomicUsize::new(0),
             waiting_reads: AtomicUsize::new(0),
             refused_requests: AtomicU64::new(0),
         }
@@ -314,7 +317,8 @@ impl Drop for Decoded {
     }
 }
 
-const CHARGED_BYTES_MIN: usize = 64 * 1024;
+/// [`charge_until_dropped`] ignores shorter bytes.
+pub const CHARGED_BYTES_MIN: usize = 64 * 1024;
 
 /// Charges the bytes of a large response to the memory budget, until the returned `Bytes` and its
 /// clones are dropped.

@@ -15,9 +15,13 @@ mod memory;
 mod rounds;
 mod turns;
 mod upload;
+mod watchers;
 
 pub use self::admission::SMALL_UPLOAD_BYTES_MAX;
-pub use self::memory::{Decoded, HeldMemory, MemoryBudget, MemoryPressure, charge_until_dropped};
+pub use self::memory::{
+    CHARGED_BYTES_MIN, Decoded, HeldMemory, MemoryBudget, MemoryPressure, charge_until_dropped,
+};
 pub use self::rounds::{QueuedCounts, Rounds, Share};
 pub use self::turns::{Credit, Turns};
 pub use self::upload::{Arrival, Stalled, Upload};
+pub use self::watchers::WatcherMemory;

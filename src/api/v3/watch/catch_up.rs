@@ -1,212 +1,237 @@
-//! How watchers that are behind get their events: each reads them from the history.
+//! What a stream reads from the history while its client can take responses: it
+//! [searches](super::search) for the changes that its lagging watchers have missed, and loads the
+//! events of the responses that are next in its outbox.
 
 use std::ops::ControlFlow;
 
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::WatchResponse;
-use urd_store::watch::{CHANGE_COST_BYTES, WatchPosition, walk_changes};
+use urd_store::watch::{CHANGE_COST_BYTES, ChangeSpan, walk_span};
 use urd_store::{Checked, View};
 
-use super::events::Events;
+use super::events::EventBuffer;
 use super::groups::WatcherId;
 use super::hub::WatchHub;
-use super::large::LargeRevision;
-use super::range::{EventOptions, WatchedRange};
-use super::sizes::{STEP_BYTES, WatchSizes};
-use super::stream::{ProgressNotification, Watcher};
+use super::outbox::{Batch, Content};
+use super::range::Selection;
+use super::search::Search;
+use super::sizes::STEP_BYTES;
 
-/// Most lagging watchers of a stream that catch up in one step. The shard does other work between
-/// two steps.
+/// Most lagging watchers that one read serves.
 const STEP_WATCHERS_MAX: usize = 256;
-/// Against `STEP_WATCHERS_MAX`, a watcher that still lags after its read counts as this many.
-const LONG_READ_WEIGHT: usize = 32;
+/// A read loads no further revision once it has this many bytes of events.
+const LOAD_BYTES_MAX: usize = 256 << 10;
 
-/// Reads the events of whole revisions for one watcher. Returns them and the next revision to read.
-/// If the first revision is too large to encode at once, returns no events and `revisions.start`.
-fn read_whole_revisions(
-    view: &View,
-    revisions: std::ops::Range<Revision>,
-    range: &WatchedRange,
-    options: EventOptions,
-    sizes: WatchSizes,
-) -> Checked<(Events, Revision)> {
-    let mut events = Events::default();
-    let mut work_bytes = 0;
-    // `whole_events` counts the events of the revisions before `current_revision`, which is being
-    // read.
-    let mut current_revision = revisions.start;
-    let mut whole_events = 0;
-    let stopped_at =
-        walk_changes(view, WatchPosition::first_of(current_revision), revisions.end, |change| {
-            if change.revision() != current_revision {
-                debug_assert!(
-                    change.revision() > current_revision,
-                    "invariant: a watcher gets revisions in order"
-                );
-                current_revision = change.revision();
-                whole_events = events.end_offsets.len();
-                // The usual end of a read: between two revisions, after `scan_bytes` of work.
-                if work_bytes >= sizes.scan_bytes {
+/// Encodes the events of whole revisions, within limits.
+struct Load<'a> {
+    view: &'a View,
+    /// The load begins no further revision after this many bytes of events.
+    wanted_bytes: usize,
+    /// Most bytes of events in one response.
+    response_bytes_max: usize,
+    loaded_bytes: usize,
+    work_bytes: usize,
+}
+
+impl<'a> Load<'a> {
+    fn new(view: &'a View, wanted_bytes: usize, response_bytes_max: usize) -> Self {
+        Self { view, wanted_bytes, response_bytes_max, loaded_bytes: 0, work_bytes: 0 }
+    }
+
+    fn is_done(&self) -> bool {
+        self.loaded_bytes >= self.wanted_bytes || self.work_bytes >= STEP_BYTES
+    }
+
+    /// Encodes one response with some of `spans`, from the first on. Returns it with the number of
+    /// those spans, which is 0 if the first is too large.
+    fn response(
+        &mut self,
+        selection: &Selection,
+        spans: &[ChangeSpan],
+    ) -> Checked<(EventBuffer, usize)> {
+        let mut events = EventBuffer::default();
+        for (position, span) in spans.iter().enumerate() {
+            if position > 0 && self.is_done() {
+                return Ok((events, position));
+            }
+            let (len, count) = (events.len(), events.count());
+            let work_bytes_max = self.work_bytes + STEP_BYTES;
+            let stopped_at = walk_span(self.view, *span, span.start(), |change| {
+                if self.work_bytes >= work_bytes_max {
                     return Ok(ControlFlow::Break(()));
                 }
+                self.work_bytes += change.cost_bytes();
+                if selection.wants(change) {
+                    let bytes_max = self.response_bytes_max;
+                    match events.push(self.view, change, selection.options, bytes_max)? {
+                        Some(bytes) => self.loaded_bytes += bytes,
+                        None => return Ok(ControlFlow::Break(())),
+                    }
+                }
+                Ok(ControlFlow::Continue(()))
+            })?;
+            if stopped_at.is_some() {
+                events.truncate(len, count);
+                return Ok((events, position));
             }
-            let is_wanted = options.wants(change) && range.contains(change.key);
-            let bytes = if is_wanted {
-                events.push(view, change, options, sizes.lagging_bytes)?
-            } else {
-                Some(0)
-            };
-            // Give up within a revision if the events would exceed their buffer of `lagging_bytes`
-            // (`None`), or the work has reached the hard limit `STEP_BYTES`.
-            match bytes {
-                Some(bytes) if work_bytes < STEP_BYTES => work_bytes += bytes + CHANGE_COST_BYTES,
-                _ => return Ok(ControlFlow::Break(())),
-            }
-            Ok(ControlFlow::Continue(()))
-        })?;
-    // Drop the events of a revision that is only partly read.
-    if stopped_at.is_some() {
-        events.truncate(whole_events);
+        }
+        Ok((events, spans.len()))
     }
-    Ok((
-        events,
-        stopped_at.map_or(view.revision().next().min(revisions.end), WatchPosition::revision),
-    ))
 }
 
 impl WatchHub {
-    /// A job that prefetches events for the stream's next [`WatchHub::catch_up`]. `None` if no
-    /// watcher lags, or the outbox is full.
-    pub fn prefetch_job(&self, stream: usize, view: &View) -> Option<impl FnOnce() + Send + use<>> {
+    /// Whether [`WatchHub::read_history`] has anything to do for a stream.
+    pub fn needs_history(&self, stream: usize) -> bool {
+        self.streams[stream].outbox.needs_load() || self.searches(stream).next().is_some()
+    }
+
+    /// Reads some history for a stream whose client can take `capacity` bytes. Returns the work
+    /// done, in the units of [`STEP_BYTES`].
+    pub fn read_history(&mut self, stream: usize, view: &View, capacity: usize) -> Checked<usize> {
+        self.end_forbidden_watchers(view);
+        Ok(self.search(stream, view)? + self.load(stream, view, capacity)?)
+    }
+
+    /// A job that reads about the same pages as the stream's next [`WatchHub::read_history`]. It
+    /// ignores damage, which the real read will meet.
+    pub fn prefetch_job(&self, stream: usize, view: &View) -> impl FnOnce() + Send + use<> {
         let hub_stream = &self.streams[stream];
-        if hub_stream.lagging_ids.is_empty() || self.is_full(stream) {
-            return None;
-        }
-        let end_revision = self.next_revision;
-        let sizes = self.sizes();
-        let read_of = |id: i64| {
-            let watcher = hub_stream.watchers.get(&id)?;
-            let group = self.groups.get(watcher.group)?;
-            Some((watcher.next_revision, group.options, group.range.clone()))
-        };
-        let reads: Vec<(Revision, EventOptions, WatchedRange)> =
-            hub_stream.lagging_in_turn().take(STEP_WATCHERS_MAX).filter_map(read_of).collect();
+        let searches: Vec<Search> =
+            self.searches(stream).take(STEP_WATCHERS_MAX).map(|(_, search)| search).collect();
+        let loads: Vec<(Selection, Vec<ChangeSpan>)> = (hub_stream.outbox.next_to_load())
+            .take(STEP_BYTES / CHANGE_COST_BYTES)
+            .map(|batch| (self.selection_of(stream, batch).clone(), batch.content.spans().to_vec()))
+            .collect();
         let view = view.clone();
-        Some(move || {
-            for (next_revision, options, range) in
-                reads.iter().filter(|(next_revision, ..)| *next_revision >= view.compacted())
-            {
-                // Only the pages that this loads are of use. Damage is ignored: the real read meets
-                // it.
-                std::hint::black_box(
-                    read_whole_revisions(
-                        &view,
-                        *next_revision..end_revision,
-                        range,
-                        *options,
-                        sizes,
-                    )
-                    .ok(),
-                );
+        move || {
+            let mut load = Load::new(&view, LOAD_BYTES_MAX, 2 * LOAD_BYTES_MAX);
+            let mut prefetch = |selection: &Selection, spans: &[ChangeSpan]| {
+                if !load.is_done() {
+                    load.response(selection, spans).ok();
+                }
+            };
+            loads.iter().for_each(|(selection, spans)| prefetch(selection, spans));
+            let mut work_bytes = 0;
+            for search in searches.iter().filter(|it| it.revisions.start >= view.compacted()) {
+                let Ok(found) = search.run(&view) else { break };
+                prefetch(&search.selection, &found.spans);
+                work_bytes += found.work_bytes;
+                if work_bytes >= STEP_BYTES {
+                    break;
+                }
             }
+        }
+    }
+
+    /// The searches of the stream's lagging watchers, in their turn. None while the outbox has no
+    /// room for what they would find.
+    fn searches(&self, stream: usize) -> impl Iterator<Item = (i64, Search)> {
+        let hub_stream = &self.streams[stream];
+        hub_stream.lagging_in_turn().map_while(move |id| {
+            let watcher = &hub_stream.watchers[&id];
+            let spans_max = hub_stream.outbox.room_for_spans(self.sizes());
+            let selection = self.groups.selection(watcher.group).clone();
+            let revisions = watcher.next_revision..self.next_revision;
+            (spans_max > 0).then_some((id, Search { selection, revisions, spans_max }))
         })
     }
 
-    /// Runs one catch-up step for a stream, or less if its outbox fills up. True if some watchers
-    /// still lag.
-    pub fn catch_up(&mut self, stream: usize, view: &View) -> Checked<bool> {
-        self.end_forbidden_watchers(view);
-        let mut work = 0;
-        while work < STEP_WATCHERS_MAX && !self.is_full(stream) {
+    fn search(&mut self, stream: usize, view: &View) -> Checked<usize> {
+        let mut work_bytes = 0;
+        let mut served_count = 0;
+        while work_bytes < STEP_BYTES && served_count < STEP_WATCHERS_MAX {
+            let Some((first_id, search)) = self.searches(stream).next() else { break };
             let hub_stream = &mut self.streams[stream];
-            let Some(id) = hub_stream.lagging_in_turn().next() else {
-                return Ok(false);
+            // Watchers of one group often fall behind together, and can then share everything.
+            let place_of = |id: &i64| {
+                let watcher = &hub_stream.watchers[id];
+                (watcher.group, watcher.next_revision)
             };
-            hub_stream.next_lagging_id = id.wrapping_add(1);
-            let has_caught_up = self.catch_up_watcher(WatcherId { stream, id }, view)?;
-            work += if has_caught_up { 1 } else { LONG_READ_WEIGHT };
+            let place = place_of(&first_id);
+            let watch_ids: Vec<i64> = (hub_stream.lagging_in_turn().take(STEP_WATCHERS_MAX))
+                .take_while(|id| place_of(id) == place)
+                .collect();
+            hub_stream.next_lagging_id = watch_ids[watch_ids.len() - 1].wrapping_add(1);
+            served_count += watch_ids.len();
+            let watcher_ids = watch_ids.iter().map(|&id| WatcherId { stream, id });
+            if search.revisions.start < view.compacted() {
+                watcher_ids.for_each(|watcher_id| self.end_compacted_watcher(watcher_id, view));
+                continue;
+            }
+            let found = search.run(view)?;
+            work_bytes += found.work_bytes;
+            hub_stream.queue_found(&watch_ids, found.spans, found.end);
+            for watcher_id in watcher_ids {
+                self.skip_watcher_to(watcher_id, found.end);
+                if found.needs_sweep {
+                    self.hand_to_sweep(watcher_id);
+                }
+            }
         }
-        Ok(!self.streams[stream].lagging_ids.is_empty())
+        Ok(work_bytes + served_count * CHANGE_COST_BYTES)
     }
 
-    fn end_compacted_watcher(&mut self, watcher_id: WatcherId, compacted: Revision) {
+    /// Encodes the events of the next responses in the outbox, if it has only their places.
+    fn load(&mut self, stream: usize, view: &View, capacity: usize) -> Checked<usize> {
+        let read_ahead_bytes = self.sizes().read_ahead_bytes;
+        let wanted_bytes = capacity.clamp(read_ahead_bytes, LOAD_BYTES_MAX);
+        let response_bytes_max =
+            (wanted_bytes + read_ahead_bytes).min(self.whole_response_bytes_max());
+        let mut load = Load::new(view, wanted_bytes, response_bytes_max);
+        let mut loaded = Vec::new();
+        while !load.is_done()
+            && let Some(mut batch) = self.streams[stream].outbox.take_to_load()
+        {
+            let spans = batch.content.spans();
+            if spans[0].revision() < view.started_compaction() {
+                self.streams[stream].outbox.put_back([batch]);
+                // The loaded responses may be for the same watchers, which must get them first.
+                if loaded.is_empty() {
+                    self.end_next_recipients(stream, view);
+                }
+                break;
+            }
+            let (events, span_count) = load.response(self.selection_of(stream, &batch), spans)?;
+            let first_span = spans[0];
+            let (revision, rest) = batch.content.split_after(span_count.max(1));
+            batch.content = match span_count {
+                0 => Content::Large(first_span),
+                _ => Content::Encoded(events.share(revision, &self.ledger)),
+            };
+            let rest = rest.map(|rest| Batch::new(batch.watch_ids.clone(), rest));
+            self.streams[stream].outbox.put_back(rest);
+            loaded.push(batch);
+            if span_count == 0 {
+                break;
+            }
+        }
+        self.streams[stream].outbox.put_back(loaded);
+        Ok(load.work_bytes + load.loaded_bytes)
+    }
+
+    fn selection_of(&self, stream: usize, batch: &Batch) -> &Selection {
+        self.groups.selection(self.streams[stream].watchers[&batch.unserved()[0]].group)
+    }
+
+    /// Ends the watchers of the next response in the outbox, because its events were compacted.
+    pub(super) fn end_next_recipients(&mut self, stream: usize, view: &View) {
+        for id in self.streams[stream].outbox.drop_next_batch() {
+            self.end_compacted_watcher(WatcherId { stream, id }, view);
+        }
+    }
+
+    fn end_compacted_watcher(&mut self, watcher_id: WatcherId, view: &View) {
         let response = WatchResponse {
             watch_id: watcher_id.id,
             canceled: true,
-            compact_revision: compacted.0,
+            compact_revision: view.compacted().0,
             ..self.empty_response(Revision(0))
         };
         self.remove(watcher_id);
+        let stream = &mut self.streams[watcher_id.stream];
         // As in etcd, the id stays reserved until the client cancels the watcher.
-        self.streams[watcher_id.stream].reserve_ended_id(watcher_id.id);
-        self.streams[watcher_id.stream].outbox.push(&response);
-    }
-
-    /// Reads some events from the history for one lagging watcher. True if it has caught up, or has
-    /// ended.
-    fn catch_up_watcher(&mut self, watcher_id: WatcherId, view: &View) -> Checked<bool> {
-        let WatcherId { stream, id } = watcher_id;
-        let sizes = self.sizes();
-        let Some(&Watcher { next_revision, accepts_fragments, group, .. }) =
-            self.streams[stream].watchers.get(&id)
-        else {
-            return Ok(true);
-        };
-        debug_assert!(
-            next_revision < self.next_revision,
-            "invariant: a lagging watcher is before the synced ones"
-        );
-        if next_revision < view.compacted() {
-            self.end_compacted_watcher(watcher_id, view.compacted());
-            return Ok(true);
-        }
-        let Some(group) = self.groups.get(group) else { return Ok(true) };
-        let (events, mut resume_revision) = read_whole_revisions(
-            view,
-            next_revision..self.next_revision,
-            &group.range,
-            group.options,
-            sizes,
-        )?;
-        let fragment_bytes = if accepts_fragments { self.fragment_bytes } else { usize::MAX };
-        // The read has made no progress, so revision `next_revision` is too large to be encoded at
-        // once. It is sent in parts.
-        if resume_revision == next_revision
-            && next_revision < self.next_revision.min(view.revision().next())
-        {
-            // Queue a large revision only in an empty outbox: it pins a view of the store while it
-            // waits to be sent.
-            if !self.streams[stream].outbox.is_empty() {
-                return Ok(false);
-            }
-            let head = WatchResponse { watch_id: id, ..self.empty_response(next_revision) };
-            let range = group.range.clone();
-            let large =
-                LargeRevision::new(view, next_revision, range, group.options, head, fragment_bytes);
-            self.streams[stream].outbox.push_large(large);
-            resume_revision = next_revision.next();
-        }
-        if !events.end_offsets.is_empty() {
-            // A watcher that gets events needs no progress notification in this interval.
-            if let Some(watcher) = self.streams[stream].watchers.get_mut(&id)
-                && watcher.progress_notification == ProgressNotification::Quiet
-            {
-                watcher.progress_notification = ProgressNotification::Busy;
-            }
-            let events = events.freeze(&self.memory);
-            for part in events.parts(/* skipped_events */ 0, fragment_bytes) {
-                self.streams[stream].outbox.push_events(
-                    part,
-                    Revision(resume_revision.0 - 1),
-                    vec![id],
-                );
-            }
-        }
-        debug_assert!(
-            resume_revision <= self.next_revision,
-            "invariant: a watcher does not overtake the hub"
-        );
-        self.set_next_revision(watcher_id, resume_revision);
-        Ok(resume_revision >= self.next_revision)
+        self.reserved_id_count += stream.reserve_ended_id(watcher_id.id);
+        stream.outbox.push(&response);
+        self.charge_watchers();
     }
 }

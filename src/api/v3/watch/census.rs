@@ -35,7 +35,7 @@ impl WatchHub {
             // The newest watchers are the ones that a leak adds.
             for watcher in stream.watchers.values().rev().take(counted) {
                 if let Some(group) = self.groups.get(watcher.group) {
-                    census.add_key(&group.range.key, represented as f64 / counted as f64);
+                    census.add_key(&group.selection.range.key, represented as f64 / counted as f64);
                 }
             }
         }

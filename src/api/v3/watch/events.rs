@@ -1,33 +1,39 @@
 //! Encoded events, and the responses with them.
 
-use std::sync::Arc;
+use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
+use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::WatchResponse;
 use urd_rpc::encoded::Encoded;
-use urd_rpc::fair::{MemoryBudget, charge_until_dropped};
+use urd_rpc::fair::{CHARGED_BYTES_MIN, charge_until_dropped};
 use urd_store::watch::{EventField, WatchedChange};
 use urd_store::{Checked, View};
 
+use super::ledger::Ledger;
 use super::range::EventOptions;
 
 /// Encoded events of at least this size are shared between responses. Shorter ones are copied into
 /// each, which is faster.
 pub(super) const SHARED_BYTES_MIN: usize = 16 * 1024;
 
-/// Encoded events, as fields of a `WatchResponse`.
+/// Encodes the events of one `WatchResponse`.
 #[derive(Debug, Default)]
-pub(super) struct Events {
-    pub(super) bytes: BytesMut,
-    /// The offset in `bytes` at which each event ends.
-    pub(super) end_offsets: Vec<usize>,
-    /// The encoded events exceeded their size limit, and were dropped. The watchers read them from
-    /// the history instead.
-    pub(super) has_overflowed: bool,
+pub(super) struct EventBuffer {
+    bytes: BytesMut,
+    count: usize,
 }
 
-impl Events {
+impl EventBuffer {
+    pub(super) fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.count
+    }
+
     /// Appends an event, and returns its size in bytes. `None`, and no change, if all events would
     /// then exceed `bytes_max`.
     pub(super) fn push(
@@ -43,78 +49,43 @@ impl Events {
                 return None;
             }
             event.encode(&mut self.bytes);
-            self.end_offsets.push(self.bytes.len());
+            self.count += 1;
             Some(bytes)
         })
     }
 
-    pub(super) fn truncate(&mut self, count: usize) {
-        if count < self.end_offsets.len() {
-            self.end_offsets.truncate(count);
-            // Copy the kept events to a new buffer, so that the memory of the dropped ones is
-            // freed.
-            self.bytes = self.bytes[..self.end_offsets.last().copied().unwrap_or(0)].into();
-        }
+    /// Returns to an earlier length and count.
+    pub(super) fn truncate(&mut self, len: usize, count: usize) {
+        // Copy the kept events, so that the memory of the dropped ones is freed.
+        self.bytes = self.bytes[..len].into();
+        self.count = count;
     }
 
-    /// Freezes the events for sharing. They count in `memory` until their last response is sent.
-    pub(super) fn freeze(self, memory: &Arc<MemoryBudget>) -> EncodedEvents {
-        let end = self.end_offsets.last().copied().unwrap_or(0);
-        assert_eq!(end, self.bytes.len(), "invariant: the bytes end with the last event");
-        EncodedEvents {
-            bytes: charge_until_dropped(memory, self.bytes.freeze()),
-            ends: self.end_offsets,
-        }
+    /// `revision` goes into the header of the responses.
+    pub(super) fn share(self, revision: Revision, ledger: &Ledger) -> Rc<SharedEvents> {
+        let Self { bytes, count } = self;
+        // Long events can outlive this value in a connection's buffers, so they carry their charge.
+        let own_bytes = if bytes.len() >= CHARGED_BYTES_MIN { bytes.len() } else { 0 };
+        let charged_bytes = size_of::<SharedEvents>() + bytes.capacity() - own_bytes;
+        ledger.add(charged_bytes);
+        let bytes = charge_until_dropped(ledger.memory(), bytes.freeze());
+        Rc::new(SharedEvents { bytes, count, revision, charged_bytes, ledger: ledger.clone() })
     }
 }
 
-/// Encoded events that no longer change, so that the responses to several watchers can share them.
+/// The events of one `WatchResponse`, which are charged once, however many watchers get them.
 #[derive(Debug)]
-pub struct EncodedEvents {
-    pub bytes: Bytes,
-    /// The offset in `bytes` at which each event ends.
-    pub ends: Vec<usize>,
+pub(super) struct SharedEvents {
+    pub(super) bytes: Bytes,
+    pub(super) count: usize,
+    pub(super) revision: Revision,
+    charged_bytes: usize,
+    ledger: Ledger,
 }
 
-/// The encoded events that go into one `WatchResponse`.
-#[derive(Clone, Debug)]
-pub struct ResponseEvents {
-    pub events: Bytes,
-    pub(super) event_count: usize,
-    /// The response is a fragment: more events follow in the next one.
-    pub is_fragment: bool,
-}
-
-impl EncodedEvents {
-    pub(super) fn as_one_response(&self) -> ResponseEvents {
-        ResponseEvents {
-            events: self.bytes.clone(),
-            event_count: self.ends.len(),
-            is_fragment: false,
-        }
-    }
-
-    /// Splits the events after the first `skipped_events` into fragments of less than `bytes_max`
-    /// each, unless a single event is larger.
-    pub fn parts(&self, skipped_events: usize, bytes_max: usize) -> Vec<ResponseEvents> {
-        let mut parts = Vec::new();
-        let mut start_offset = self.ends[..skipped_events].last().copied().unwrap_or(0);
-        let mut end_offsets = &self.ends[skipped_events..];
-        while !end_offsets.is_empty() {
-            let count = end_offsets
-                .partition_point(|end_offset| end_offset - start_offset < bytes_max)
-                .max(1);
-            let end_offset = end_offsets[count - 1];
-            end_offsets = &end_offsets[count..];
-            let events = self.bytes.slice(start_offset..end_offset);
-            parts.push(ResponseEvents {
-                events,
-                event_count: count,
-                is_fragment: !end_offsets.is_empty(),
-            });
-            start_offset = end_offset;
-        }
-        parts
+impl Drop for SharedEvents {
+    fn drop(&mut self) {
+        self.ledger.subtract(self.charged_bytes);
     }
 }
 

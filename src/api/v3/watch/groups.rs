@@ -1,19 +1,15 @@
-//! The groups of watchers with the same range and options, and how an event finds them.
+//! The groups of watchers with the same range and options, and how a change finds them.
 //!
-//! Nearly all watchers have a single key or a prefix. These are found with a few lookups, whatever
-//! their number: a key's prefixes are looked up from the longest to the shortest. Other ranges are
-//! sorted by their first key, and all that begin at or before the key are checked.
+//! Single keys are in a hash table, and ranges in an interval tree, so the cost of a change hardly
+//! depends on the watchers that it does not concern.
 
-use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
-use std::ops::Bound::{Included, Unbounded};
-use std::sync::Arc;
 
 use hashbrown::HashTable;
 use slab::Slab;
 
-use super::events::Events;
-use super::range::{EventOptions, WatchedRange, WatchedRangeEnd};
+use super::range::Selection;
+use super::range_tree::RangeTree;
 use super::small_set::SmallSet;
 
 /// A stream's id in the hub, and a watch id in that stream.
@@ -23,16 +19,21 @@ pub(super) struct WatcherId {
     pub(super) id: i64,
 }
 
+impl WatcherId {
+    pub(super) fn first_of(stream: usize) -> Self {
+        Self { stream, id: i64::MIN }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct WatcherGroup {
-    pub(super) range: WatchedRange,
-    pub(super) options: EventOptions,
-    /// Number of the group's watchers, synced or not.
+    pub(super) selection: Selection,
+    /// Number of the group's watchers, whether they are in `recipients` or not.
     watcher_count: u32,
-    pub(super) synced: SmallSet<WatcherId>,
-    /// The events that the current scan of new revisions has collected for the group's synced
-    /// watchers.
-    pub(super) events: Option<Box<Events>>,
+    /// The watchers that get what a [scan](super::scan) finds for this group.
+    pub(super) recipients: SmallSet<WatcherId>,
+    /// The position of the group's last match in a scan. The scan checks whether it is its own.
+    pub(super) last_match: u32,
 }
 
 /// A hash table entry for a watcher group on a single key. It stores the hash, so that the table
@@ -54,8 +55,8 @@ pub(super) struct WatcherGroups {
     slab: Slab<WatcherGroup>,
     hasher: RandomState,
     by_key: HashTable<KeyEntry>,
-    by_prefix: BTreeMap<Arc<[u8]>, SmallSet<u32>>,
-    by_other_range: BTreeMap<(WatchedRange, EventOptions), u32>,
+    by_range: RangeTree,
+    bytes: usize,
 }
 
 impl WatcherGroups {
@@ -67,6 +68,16 @@ impl WatcherGroups {
         self.slab.get_mut(group as usize)
     }
 
+    /// The selection of a group that has a watcher.
+    pub(super) fn selection(&self, group: u32) -> &Selection {
+        &self.slab[group as usize].selection
+    }
+
+    /// The recipients of a group that has a watcher.
+    pub(super) fn recipients(&mut self, group: u32) -> &mut SmallSet<WatcherId> {
+        &mut self.slab[group as usize].recipients
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.slab.is_empty()
     }
@@ -75,11 +86,22 @@ impl WatcherGroups {
         self.slab.iter().map(|(_, group)| group)
     }
 
-    /// Counts one more watcher in the group for `range` and `options`, which is created if needed.
-    /// Returns the group's id.
-    pub(super) fn add_watcher(&mut self, range: WatchedRange, options: EventOptions) -> u32 {
-        let group_id =
-            self.find(&range, options).unwrap_or_else(|| self.create_group(range, options));
+    /// About the memory of all groups.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// About the memory of a group. The slab and the hash table are half empty after they grow.
+    pub(super) fn group_bytes(Selection { range, .. }: &Selection) -> usize {
+        let entry_bytes =
+            if range.is_one_key() { 2 * size_of::<KeyEntry>() } else { RangeTree::NODE_BYTES };
+        2 * size_of::<WatcherGroup>() + entry_bytes + range.key.len() + range.range_end().len()
+    }
+
+    /// Counts one more watcher in the group for `selection`, which is created if needed. Returns the
+    /// group's id.
+    pub(super) fn add_watcher(&mut self, selection: Selection) -> u32 {
+        let group_id = self.find(&selection).unwrap_or_else(|| self.create_group(selection));
         self.slab[group_id as usize].watcher_count += 1;
         group_id
     }
@@ -91,26 +113,15 @@ impl WatcherGroups {
         if watcher_group.watcher_count > 0 {
             return;
         }
-        assert!(watcher_group.synced.is_empty(), "invariant: a group counts its synced watchers");
-        let WatcherGroup { range, options, .. } = self.slab.remove(group_id as usize);
-        match range.end {
-            WatchedRangeEnd::OneKey => {
-                let hash = self.key_hash(&range.key);
-                let found =
-                    self.by_key.find_entry(table_hash(hash), |other| other.group == group_id);
-                found.expect("invariant: each group is in a table").remove();
-            }
-            WatchedRangeEnd::Prefix => {
-                if let Some(groups) = self.by_prefix.get_mut(&range.key) {
-                    groups.remove(group_id);
-                    if groups.is_empty() {
-                        self.by_prefix.remove(&range.key);
-                    }
-                }
-            }
-            WatchedRangeEnd::Before(_) | WatchedRangeEnd::Unbounded => {
-                self.by_other_range.remove(&(range, options));
-            }
+        assert!(watcher_group.recipients.is_empty(), "invariant: a group counts its recipients");
+        let WatcherGroup { selection, .. } = self.slab.remove(group_id as usize);
+        self.bytes -= Self::group_bytes(&selection);
+        if selection.range.is_one_key() {
+            let hash = self.key_hash(&selection.range.key);
+            let found = self.by_key.find_entry(table_hash(hash), |other| other.group == group_id);
+            found.expect("invariant: each group of a key is in the table").remove();
+        } else {
+            self.by_range.remove(&selection);
         }
         if self.slab.is_empty() {
             // Free the memory: there may have been a million groups.
@@ -123,121 +134,66 @@ impl WatcherGroups {
         self.hasher.hash_one(key) as u32
     }
 
-    fn find(&self, range: &WatchedRange, options: EventOptions) -> Option<u32> {
-        let mut found = Vec::new();
-        match &range.end {
-            WatchedRangeEnd::OneKey => self.find_key(&range.key, &mut found),
-            WatchedRangeEnd::Prefix => found = self.by_prefix.get(&range.key)?.to_vec(),
-            WatchedRangeEnd::Before(_) | WatchedRangeEnd::Unbounded => {
-                return self.by_other_range.get(&(range.clone(), options)).copied();
-            }
+    fn find(&self, selection: &Selection) -> Option<u32> {
+        if !selection.range.is_one_key() {
+            return self.by_range.get(selection);
         }
-        found.into_iter().find(|group| self.slab[*group as usize].options == options)
+        self.groups_of_key(&selection.range.key).find(|group| self.selection(*group) == selection)
     }
 
-    fn create_group(&mut self, range: WatchedRange, options: EventOptions) -> u32 {
-        let group = WatcherGroup {
-            range: range.clone(),
-            options,
+    fn create_group(&mut self, selection: Selection) -> u32 {
+        self.bytes += Self::group_bytes(&selection);
+        let slot = self.slab.insert(WatcherGroup {
+            selection: selection.clone(),
             watcher_count: 0,
-            synced: SmallSet::None,
-            events: None,
-        };
-        let slot = self.slab.insert(group);
-        let group_id = u32::try_from(slot).expect("invariant: memory ends before the numbers");
-        match range.end {
-            WatchedRangeEnd::OneKey => {
-                let hash = self.key_hash(&range.key);
-                self.by_key.insert_unique(
-                    table_hash(hash),
-                    KeyEntry { hash, group: group_id },
-                    |entry| table_hash(entry.hash),
-                );
-            }
-            WatchedRangeEnd::Prefix => {
-                self.by_prefix.entry(range.key).or_default().insert(group_id)
-            }
-            WatchedRangeEnd::Before(_) | WatchedRangeEnd::Unbounded => {
-                self.by_other_range.insert((range, options), group_id);
-            }
+            recipients: SmallSet::None,
+            last_match: u32::MAX,
+        });
+        let group = u32::try_from(slot).expect("invariant: memory ends before the numbers");
+        if selection.range.is_one_key() {
+            let hash = self.key_hash(&selection.range.key);
+            let entry = KeyEntry { hash, group };
+            self.by_key.insert_unique(table_hash(hash), entry, |entry| table_hash(entry.hash));
+        } else {
+            self.by_range.insert(selection, group);
         }
-        group_id
+        group
     }
 
     /// Appends to `found` the ids of the watcher groups whose key range contains `key`.
     pub(super) fn find_all(&self, key: &[u8], found: &mut Vec<u32>) {
         if !self.by_key.is_empty() {
-            self.find_key(key, found);
+            let first_new = found.len();
+            found.extend(self.groups_of_key(key));
+            // Sort the groups, so that the order of responses does not depend on the hash table's
+            // random seed.
+            found[first_new..].sort_unstable();
         }
-        if !self.by_prefix.is_empty() {
-            self.find_prefixes(key, found);
-        }
-        if !self.by_other_range.is_empty() {
-            // Other ranges are sorted by their first key. `upper_bound` sorts after all that begin
-            // at or before `key`.
-            let upper_bound = (
-                WatchedRange { key: key.into(), end: WatchedRangeEnd::Unbounded },
-                EventOptions::MAX,
-            );
-            let candidates = self.by_other_range.range(..=upper_bound);
-            let matching = candidates.filter(|((range, _), _)| range.contains(key));
-            found.extend(matching.map(|(_, group)| *group));
-        }
+        self.by_range.find_all(key, found);
     }
 
-    fn find_key(&self, key: &[u8], found: &mut Vec<u32>) {
+    fn groups_of_key(&self, key: &[u8]) -> impl Iterator<Item = u32> {
         let hash = self.key_hash(key);
-        let same_hash = self.by_key.iter_hash(table_hash(hash)).filter(|entry| entry.hash == hash);
-        let watches_key = |entry: &&KeyEntry| *self.slab[entry.group as usize].range.key == *key;
-        let first_new = found.len();
-        found.extend(same_hash.filter(watches_key).map(|entry| entry.group));
-        // Sort the groups, so that the order of responses does not depend on the hash table's
-        // random seed.
-        found[first_new..].sort_unstable();
-    }
-
-    fn find_prefixes(&self, key: &[u8], found: &mut Vec<u32>) {
-        // The search goes from long prefixes of `key` to short ones. `longest` is the longest one
-        // not ruled out yet.
-        let mut longest = key;
-        while let Some((prefix, groups)) =
-            self.by_prefix.range::<[u8], _>((Unbounded, Included(longest))).next_back()
-        {
-            // `prefix` is the greatest watched prefix left, so no further match for `key` is longer
-            // than their common prefix.
-            let common_len = prefix.iter().zip(key).take_while(|(a, b)| a == b).count();
-            longest = &key[..common_len];
-            if common_len == prefix.len() {
-                groups.append_after(/* last */ None, /* count_max */ usize::MAX, found);
-                let Some((_, shorter)) = longest.split_last() else { return };
-                longest = shorter;
-            }
-        }
+        let same_hash = self.by_key.iter_hash(table_hash(hash)).filter(move |it| it.hash == hash);
+        same_hash.map(|it| it.group).filter(move |it| *self.selection(*it).range.key == *key)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::range::{EventOptions, WatchedRange};
     use super::*;
 
     fn range(rng: &mut fastrand::Rng) -> WatchedRange {
-        let key = key(rng, 1);
         let end = match rng.u8(..6) {
             0 => vec![0],
             1 => vec![],
-            2 => [&key[..], &[0]].concat(),
-            _ => {
-                let mut end = key.clone();
-                let last = end.last_mut().unwrap();
-                *last = last.checked_add(1).unwrap_or(255);
-                end
-            }
+            _ => key(rng, 1),
         };
-        WatchedRange::new(&key, &end)
+        WatchedRange::new(&key(rng, 1), &end)
     }
 
-    /// Short keys with few letters, so that many have common prefixes. The last letter has no
-    /// successor.
+    /// Short keys with few letters, so that many ranges overlap.
     fn key(rng: &mut fastrand::Rng, least: usize) -> Vec<u8> {
         (0..rng.usize(least..5)).map(|_| [b'a', b'b', 255][rng.usize(..3)]).collect()
     }
@@ -247,47 +203,32 @@ mod tests {
         let mut rng = fastrand::Rng::with_seed(4);
         let mut groups = WatcherGroups::default();
         let mut all = Vec::new();
-        let mut most = [0; 3];
-        for _ in 0..6000 {
+        let mut most_found = 0;
+        for _ in 0..4000 {
             let options = EventOptions { prev_kv: rng.bool(), no_put: false, no_delete: false };
             if rng.u8(..5) < 2 && !all.is_empty() {
-                let (_, _, group) = all.swap_remove(rng.usize(..all.len()));
+                let (_, group) = all.swap_remove(rng.usize(..all.len()));
                 groups.remove_watcher(group);
             } else {
-                let range = range(&mut rng);
-                let group = groups.add_watcher(range.clone(), options);
-                let known = all.iter().find(|(other, of, _)| (other, of) == (&range, &options));
-                assert!(known.is_none_or(|(_, _, known)| *known == group));
-                all.push((range, options, group));
+                let selection = Selection { range: range(&mut rng), options };
+                let group = groups.add_watcher(selection.clone());
+                let known = all.iter().find(|(other, _)| *other == selection);
+                assert!(known.is_none_or(|(_, known)| *known == group));
+                all.push((selection, group));
             }
             let key = key(&mut rng, 0);
             let mut found = Vec::new();
             groups.find_all(&key, &mut found);
             found.sort_unstable();
-            let matching = all.iter().filter(|(range, _, _)| range.contains(&key));
-            let mut expected: Vec<u32> = matching.map(|(_, _, group)| *group).collect();
+            let matching = all.iter().filter(|(selection, _)| selection.range.contains(&key));
+            let mut expected: Vec<u32> = matching.map(|(_, group)| *group).collect();
             expected.sort_unstable();
             expected.dedup();
             assert_eq!(found, expected, "{key:?}");
-            let sizes = [groups.by_key.len(), groups.by_prefix.len(), groups.by_other_range.len()];
-            most = [0, 1, 2].map(|table| most[table].max(sizes[table]));
+            most_found = most_found.max(found.len());
         }
-        assert!(most.iter().all(|most| *most > 9), "{most:?}");
-        all.into_iter().for_each(|(_, _, group)| groups.remove_watcher(group));
-        assert!(
-            groups.by_prefix.is_empty()
-                && groups.by_other_range.is_empty()
-                && groups.by_key.is_empty()
-        );
-    }
-
-    #[test]
-    fn a_prefix_is_found_from_its_range_end() {
-        let range = WatchedRange::new(b"ab", b"ac");
-        assert_eq!((&range.end, &*range.range_end()), (&WatchedRangeEnd::Prefix, &b"ac"[..]));
-        assert!(range.contains(b"ab") && range.contains(b"ab\xff") && !range.contains(b"ac"));
-        let range = WatchedRange::new(b"a\xff", b"b");
-        assert_eq!(&*range.range_end(), b"b");
-        assert!(range.contains(b"a\xff\xff") && !range.contains(b"b"));
+        assert!(most_found > 50 && groups.by_key.len() > 9, "{most_found}");
+        all.into_iter().for_each(|(_, group)| groups.remove_watcher(group));
+        assert!(groups.is_empty() && groups.bytes() == 0);
     }
 }

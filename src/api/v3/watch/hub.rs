@@ -1,19 +1,17 @@
 //! The watchers of one shard.
 //!
-//! As in etcd, a watcher is *synced* if it has been sent all events that the hub has read. Synced
-//! watchers with the same range and options form a group, whose events are encoded once. If a
-//! stream's outbox is full, its watchers fall behind: each remembers its next revision, and reads
-//! on from the history when there is space again. So a slow client costs no more memory than its
-//! outbox.
+//! Watchers with the same range and options form a group. As in etcd, a watcher is *synced* if it
+//! gets its events from the scans of new revisions (`deliver`). Its responses wait in its stream's
+//! `outbox`. Once that is full, each watcher that gets another event falls behind: it remembers its
+//! next revision, and catches up when the client reads again (`catch_up`). So a slow client costs
+//! no more memory than its outbox.
 //!
 //! While authentication is enabled, each watcher belongs to a user. When users or roles change, the
 //! hub ends the watchers whose user may no longer read their range, before it reads new events.
 //!
-//! The hub does no I/O and reads no clock. `deliver` reads new events for synced watchers, and
-//! `catch_up` reads older ones for lagging watchers. Neither encodes more than [`WatchSizes`]
-//! allows: `large` sends a larger revision in parts.
+//! The hub does no I/O and reads no clock. It encodes no more at once than [`WatchSizes`] allows:
+//! `large` sends a larger revision in parts.
 
-use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::Waker;
@@ -23,21 +21,45 @@ use slab::Slab;
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
-use urd_rpc::fair::{MemoryBudget, MemoryPressure};
+use urd_rpc::encoded::Frames;
+use urd_rpc::fair::{MemoryBudget, WatcherMemory};
+use urd_rpc::status::Status;
 use urd_store::View;
 use urd_store::auth::Caller;
 
-use super::deliver::Delivery;
-use super::groups::{WatcherGroup, WatcherGroups, WatcherId};
-use super::outbox::{NO_WATCH_ID, WatchOutput};
-use super::range::{EventOptions, WatchedRange};
-use super::sizes::{OUTBOX_BYTES_MAX, WatchSizes};
+use super::events::Outgoing;
+use super::groups::{WatcherGroups, WatcherId};
+use super::large::LargeRevision;
+use super::ledger::Ledger;
+use super::outbox::{NO_WATCH_ID, Next};
+use super::range::{EventOptions, Selection, WatchedRange};
+use super::scan::Scan;
+use super::sizes::WatchSizes;
 pub use super::stream::WatchOwner;
 use super::stream::{HubStream, ProgressNotification, Watcher, WatcherState};
+use super::sweep::Sweep;
 
 /// Watchers that one step of `send_periodic_progress` checks for progress notifications. The shard
 /// does other work between steps.
 const INTERVAL_WATCHERS: usize = 4096;
+
+/// About the memory of a watcher without its group, and of a reserved id.
+const WATCHER_BYTES: usize = 160;
+const RESERVED_ID_BYTES: usize = 24;
+/// The last part of the watchers' memory is kept for streams with fewer watchers than this, and
+/// for groups below this size, so that one greedy client cannot lock out the others.
+const MODEST_WATCHERS: usize = 16;
+const MODEST_GROUP_BYTES: usize = 2048;
+const OUT_OF_MEMORY: &str = "etcdserver: too many watchers for the memory limit of this member; cancel some, watch prefixes instead of single keys, or raise the limit";
+
+/// The next responses to send on a stream.
+#[derive(Debug)]
+pub enum WatchOutput {
+    Short(Frames),
+    Long(Outgoing),
+    /// The events of a large revision, which are read while they are sent.
+    LargeRevision(Box<LargeRevision>),
+}
 
 /// The metrics of one shard's watch streams and watchers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,9 +80,11 @@ pub struct WatchHub {
     pub(super) streams: Slab<HubStream>,
     pub(super) groups: WatcherGroups,
     pub(super) watcher_count: usize,
-    pub(super) watchers_of_future_revisions: BTreeSet<(Revision, WatcherId)>,
-    /// Events that were read and are not queued for all synced watchers yet.
-    pub(super) events_in_delivery: Option<Delivery>,
+    /// The ids that all streams together keep reserved.
+    pub(super) reserved_id_count: usize,
+    /// New revisions whose events are not queued for all synced watchers yet.
+    pub(super) scan: Option<Scan>,
+    pub(super) sweep: Sweep,
     /// Whether all events up to the newest revision that the hub has seen are queued for the synced
     /// watchers.
     pub(super) has_queued_all_events: bool,
@@ -70,11 +94,10 @@ pub struct WatchHub {
     pub(super) progress_requests: BTreeSet<usize>,
     /// Size from which a watch response is split into fragments, if its watcher has set `fragment`.
     pub(super) fragment_bytes: usize,
-    /// Limit of the bytes queued for each stream: [`OUTBOX_BYTES_MAX`], except in tests and the
-    /// simulator.
+    /// Lowers the limits of each outbox, in tests and the simulator.
     outbox_bytes_max: usize,
-    /// The memory budget to which encoded events are charged.
-    pub(super) memory: Arc<MemoryBudget>,
+    pub(super) ledger: Ledger,
+    watcher_memory: WatcherMemory,
     /// The header template for all watch responses. Each response sets the revision itself.
     pub(super) header: ResponseHeader,
     events_sent: u64,
@@ -91,20 +114,23 @@ struct AuthStamp {
 
 impl WatchHub {
     pub fn new(fragment_bytes: usize) -> Self {
+        let memory = Arc::<MemoryBudget>::default();
         Self {
             // A placeholder: creating the first watcher sets it from the store's revision.
             next_revision: Revision(0),
             streams: Slab::new(),
             groups: WatcherGroups::default(),
             watcher_count: 0,
-            watchers_of_future_revisions: BTreeSet::new(),
-            events_in_delivery: None,
+            reserved_id_count: 0,
+            scan: None,
+            sweep: Sweep::default(),
             has_queued_all_events: true,
             has_met_damage: false,
             progress_requests: BTreeSet::new(),
             fragment_bytes,
-            outbox_bytes_max: OUTBOX_BYTES_MAX,
-            memory: Arc::default(),
+            outbox_bytes_max: usize::MAX,
+            ledger: Ledger::new(Arc::clone(&memory)),
+            watcher_memory: WatcherMemory::new(memory),
             header: ResponseHeader::default(),
             events_sent: 0,
             auth_at_last_permission_check: AuthStamp::default(),
@@ -115,18 +141,27 @@ impl WatchHub {
         self.outbox_bytes_max = bytes_max;
     }
 
-    /// Counts encoded events in `memory`. Under memory pressure the hub encodes fewer at once.
+    /// Charges watchers and their responses to `memory`. Call it before the first stream opens.
     pub fn count_in(&mut self, memory: Arc<MemoryBudget>) {
-        self.memory = memory;
+        assert!(self.streams.is_empty(), "invariant: everything is charged to one budget");
+        self.ledger = Ledger::new(Arc::clone(&memory));
+        self.watcher_memory = WatcherMemory::new(memory);
     }
 
     /// The limits for encoding and queuing events, which are lower under memory pressure.
     pub(super) fn sizes(&self) -> WatchSizes {
-        if self.memory.pressure() == MemoryPressure::Low {
-            WatchSizes::NORMAL
-        } else {
-            WatchSizes::UNDER_PRESSURE
-        }
+        WatchSizes::at(self.ledger.memory().pressure()).with_outboxes_up_to(self.outbox_bytes_max)
+    }
+
+    /// Most bytes of events in a response that is encoded at once. Only `large` makes fragments.
+    pub(super) fn whole_response_bytes_max(&self) -> usize {
+        self.fragment_bytes.saturating_sub(1)
+    }
+
+    pub(super) fn charge_watchers(&mut self) {
+        let id_bytes = self.reserved_id_count * RESERVED_ID_BYTES;
+        self.watcher_memory
+            .set(self.watcher_count * WATCHER_BYTES + self.groups.bytes() + id_bytes);
     }
 
     pub fn is_empty(&self) -> bool {
@@ -138,7 +173,8 @@ impl WatchHub {
         WatchCounts {
             streams: self.streams.len(),
             watchers: self.watcher_count,
-            behind: streams.clone().map(|stream| stream.lagging_ids.len()).sum(),
+            behind: self.sweep.watcher_count()
+                + streams.clone().map(|stream| stream.lagging_ids.len()).sum::<usize>(),
             events_pending: streams.map(|stream| stream.outbox.unsent_events()).sum(),
             events_sent: self.events_sent,
         }
@@ -146,16 +182,18 @@ impl WatchHub {
 
     /// Adds a watch stream, and returns the number that the hub's other methods take as `stream`.
     pub fn open(&mut self) -> usize {
-        self.streams.insert(HubStream::default())
+        self.streams.insert(HubStream::new(self.ledger.clone()))
     }
 
     pub fn close(&mut self, stream: usize) {
         let ids: Vec<i64> = self.streams[stream].watchers.keys().copied().collect();
         for id in ids {
-            self.remove(WatcherId { stream, id });
+            self.forget(WatcherId { stream, id });
         }
         self.progress_requests.remove(&stream);
         let closed = self.streams.remove(stream);
+        self.reserved_id_count -= closed.reserved_ids.len();
+        self.charge_watchers();
         assert!(closed.lagging_ids.is_empty(), "invariant: only a stream's own watchers lag in it");
         assert!(
             !self.streams.is_empty() || self.watcher_count == 0,
@@ -177,29 +215,58 @@ impl WatchHub {
         }
     }
 
-    pub fn pop(&mut self, stream: usize) -> Option<WatchOutput> {
-        let (output, event_count) = self.streams[stream].outbox.take(self.header)?;
+    /// The next responses for a client that can take `capacity` bytes. `None` if there are none, or
+    /// if [`WatchHub::read_history`] has to load them first.
+    pub fn pop(&mut self, stream: usize, view: &View, capacity: usize) -> Option<WatchOutput> {
+        self.end_forbidden_watchers(view);
+        let next_revision = self.streams[stream].outbox.next_stored_revision();
+        if next_revision.is_some_and(|revision| revision < view.started_compaction()) {
+            self.end_next_recipients(stream, view);
+            return None;
+        }
+        let hub_stream = &mut self.streams[stream];
+        let (next, event_count) = hub_stream.outbox.take(self.header, capacity)?;
         self.events_sent += event_count as u64;
-        self.streams[stream].sent_bytes += match &output {
-            WatchOutput::Short(messages) => messages.total_bytes(),
-            WatchOutput::Long(message) => message.payload_len(),
+        Some(match next {
+            Next::Short(messages) => {
+                hub_stream.sent_bytes += messages.total_bytes();
+                WatchOutput::Short(messages)
+            }
+            Next::Long(message) => {
+                hub_stream.sent_bytes += message.payload_len();
+                WatchOutput::Long(message)
+            }
             // Its parts are counted as they are sent.
-            WatchOutput::LargeRevision(_) => 0,
-        };
-        Some(output)
+            Next::Large { watch_id, span } => {
+                let Watcher { group, accepts_fragments, .. } = hub_stream.watchers[&watch_id];
+                let selection = self.groups.selection(group).clone();
+                let head = WatchResponse { watch_id, ..self.empty_response(span.revision()) };
+                let fragment_bytes =
+                    if accepts_fragments { self.fragment_bytes } else { usize::MAX };
+                let large = LargeRevision::new(view, span, selection, head, fragment_bytes);
+                WatchOutput::LargeRevision(Box::new(large))
+            }
+        })
     }
 
     pub fn has_output(&self, stream: usize) -> bool {
-        !self.streams[stream].outbox.is_empty()
+        self.streams[stream].outbox.has_output()
     }
 
     /// Whether so many responses are queued that the stream must not take requests.
     pub fn is_full(&self, stream: usize) -> bool {
-        self.streams[stream].outbox.bytes() > self.outbox_bytes_max.min(self.sizes().outbox_bytes)
+        !self.streams[stream].outbox.has_room_for_entries(self.sizes())
     }
 
-    pub(super) fn has_lagging_watchers(&self, stream: usize) -> bool {
-        !self.streams[stream].lagging_ids.is_empty()
+    /// The status with which the stream has to end once it has no output, if any.
+    pub fn end_status(&self, stream: usize) -> Option<&Status> {
+        self.streams[stream].end.as_ref()
+    }
+
+    /// Whether the watcher still exists, and its user may read its range.
+    pub(super) fn may_send(&mut self, watcher_id: WatcherId, view: &View) -> bool {
+        self.end_forbidden_watchers(view);
+        self.streams[watcher_id.stream].watchers.contains_key(&watcher_id.id)
     }
 
     /// Adds to the metric of sent events, for a revision so large that it is sent in parts.
@@ -207,9 +274,19 @@ impl WatchHub {
         self.events_sent += events as u64;
     }
 
-    /// Ends a watcher, and drops the events that it was not sent yet.
-    pub(super) fn end_watcher(&mut self, watcher_id: WatcherId, reason: &str, revision: Revision) {
-        self.remove(watcher_id);
+    /// Ends a watcher, and drops the events that it was not sent yet. Since etcd cancels watchers
+    /// only after a compaction, many clients ignore other cancellations. If the stream has no other
+    /// watcher, it therefore ends with `status`, which every client reports.
+    pub(super) fn end_watcher(
+        &mut self,
+        watcher_id: WatcherId,
+        reason: &str,
+        status: Status,
+        revision: Revision,
+    ) {
+        if !self.remove(watcher_id) {
+            return;
+        }
         let response = WatchResponse {
             watch_id: watcher_id.id,
             canceled: true,
@@ -219,6 +296,9 @@ impl WatchHub {
         let stream = &mut self.streams[watcher_id.stream];
         stream.outbox.drop_events(watcher_id.id);
         stream.outbox.push(&response);
+        if stream.watchers.is_empty() {
+            stream.end = Some(status);
+        }
     }
 
     /// Creates a watcher, and queues the `created` response. That is a cancellation if `user` is an
@@ -234,13 +314,21 @@ impl WatchHub {
         // events that it has read for former watchers.
         if self.watcher_count == 0 {
             self.next_revision = view.revision().next();
-            self.events_in_delivery = None;
+            self.scan = None;
         }
         let range = WatchedRange::new(&request.key, &request.range_end);
+        let selection = Selection { range, options: EventOptions::new(request) };
         let HubStream { watchers, reserved_ids, next_free_id, .. } = &mut self.streams[stream];
         let is_taken = |id| watchers.contains_key(&id) || reserved_ids.contains(&id);
         let forbidden = user.as_ref().err().copied();
-        let id = match check_create(request, &range, forbidden, next_free_id, is_taken) {
+        let group_bytes = WatcherGroups::group_bytes(&selection);
+        let is_modest = watchers.len() < MODEST_WATCHERS && group_bytes < MODEST_GROUP_BYTES;
+        let admit = |id| {
+            let fits = self.watcher_memory.admits(WATCHER_BYTES + group_bytes, is_modest);
+            if fits { Ok(id) } else { Err(OUT_OF_MEMORY) }
+        };
+        let checked = check_create(request, &selection.range, forbidden, next_free_id, is_taken);
+        let id = match checked.and_then(admit) {
             Ok(id) => id,
             Err(reason) => {
                 let refused = WatchResponse {
@@ -259,14 +347,14 @@ impl WatchHub {
         };
         let created =
             WatchResponse { watch_id: id, created: true, ..self.empty_response(view.revision()) };
-        let group_id = self.groups.add_watcher(range, EventOptions::new(request));
+        let group_id = self.groups.add_watcher(selection);
         let hub_stream = &mut self.streams[stream];
         let watcher = Watcher {
             next_revision,
             owner: hub_stream.shared_owner(user.unwrap_or_default()),
             group: group_id,
             // `classify_watcher` below sets the real state.
-            state: WatcherState::Waiting,
+            state: WatcherState::Lagging,
             // `Busy` means no notification at the end of the interval that is running.
             progress_notification: if request.progress_notify {
                 ProgressNotification::Busy
@@ -279,16 +367,19 @@ impl WatchHub {
         let replaced = hub_stream.watchers.insert(id, watcher);
         assert!(replaced.is_none(), "invariant: a watch id is unique in its stream");
         hub_stream.outbox.push(&created);
+        hub_stream.end = None;
         self.watcher_count += 1;
+        self.charge_watchers();
         self.classify_watcher(WatcherId { stream, id });
     }
 
     /// Ends a watcher at the client's request, or frees the id of one that a compaction has ended.
     /// As in etcd, an unknown id gets no response.
     pub fn cancel(&mut self, stream: usize, id: i64, newest_revision: Revision) {
-        let was_known =
-            self.remove(WatcherId { stream, id }) || self.streams[stream].reserved_ids.remove(&id);
-        if was_known {
+        let was_reserved = self.streams[stream].reserved_ids.remove(&id);
+        self.reserved_id_count -= usize::from(was_reserved);
+        if was_reserved || self.remove(WatcherId { stream, id }) {
+            self.charge_watchers();
             let response = WatchResponse {
                 watch_id: id,
                 canceled: true,
@@ -305,10 +396,7 @@ impl WatchHub {
             self.progress_requests.insert(stream);
             return;
         }
-        assert!(
-            self.events_in_delivery.is_none(),
-            "invariant: progress is reported after its events are queued"
-        );
+        assert!(self.scan.is_none(), "invariant: progress is reported after its events are queued");
         let sent_revision = Revision(self.next_revision.0 - 1);
         let mut watchers = self.streams[stream].watchers.values().peekable();
         if watchers.peek().is_some()
@@ -327,10 +415,9 @@ impl WatchHub {
         let (last_stream, _) = self.streams.iter().next_back()?;
         // While new events are still being queued for some watchers, report progress only up to the
         // revision before them.
-        let next_revision = self
-            .events_in_delivery
-            .as_ref()
-            .map_or(self.next_revision, |delivery| delivery.first_revision);
+        let next_revision =
+            self.scan.as_ref().map_or(self.next_revision, |scan| scan.revisions.start);
+        let sizes = self.sizes();
         let mut checked_count = 0;
         for stream_id in first_stream..=last_stream {
             if checked_count >= INTERVAL_WATCHERS {
@@ -339,7 +426,7 @@ impl WatchHub {
             let Some(stream) = self.streams.get_mut(stream_id) else { continue };
             checked_count += 1 + stream.watchers.len();
             // A stream with a full outbox gets its progress notifications in a later interval.
-            if stream.outbox.bytes() > self.outbox_bytes_max {
+            if !stream.outbox.has_room_for_entries(sizes) {
                 continue;
             }
             for (&watch_id, watcher) in &mut stream.watchers {
@@ -377,22 +464,19 @@ impl WatchHub {
         let mut forbidden = Vec::new();
         for (stream, hub_stream) in &self.streams {
             for (id, Watcher { owner, group, .. }) in &hub_stream.watchers {
-                let Some(WatcherGroup { range, .. }) = self.groups.get(*group) else { continue };
+                let range = &self.groups.selection(*group).range;
                 let caller = owner.as_ref().map(|owner| Caller {
                     user: Arc::clone(&owner.user),
                     revision: auth.revision(),
                 });
-                let permitted = match owner {
-                    Some(owner) if owner.is_outdated(auth) => Err(Rejected::InvalidAuthToken),
-                    _ => auth.check_range(caller.as_ref(), &range.key, &range.range_end()),
-                };
+                let permitted = auth.check_range(caller.as_ref(), &range.key, range.range_end());
                 if let Err(rejected) = permitted {
                     forbidden.push((WatcherId { stream, id: *id }, rejected));
                 }
             }
         }
         for (watcher_id, rejected) in forbidden {
-            self.end_watcher(watcher_id, why_forbidden(rejected), view.revision());
+            self.end_watcher(watcher_id, why_forbidden(rejected), rejected.into(), view.revision());
         }
     }
 
@@ -401,74 +485,65 @@ impl WatchHub {
         WatchResponse { header: Some(header), ..WatchResponse::default() }
     }
 
-    /// Registers a watcher as lagging, synced, or waiting for a future revision. It must not be
-    /// registered as any of them yet.
-    pub(super) fn classify_watcher(&mut self, watcher_id: WatcherId) {
+    /// Registers a watcher as lagging or synced. It must not be registered in any state yet.
+    fn classify_watcher(&mut self, watcher_id: WatcherId) {
         let stream = &mut self.streams[watcher_id.stream];
-        let Some(watcher) = stream.watchers.get_mut(&watcher_id.id) else { return };
-        match watcher.next_revision.cmp(&self.next_revision) {
-            Ordering::Less => {
-                watcher.state = WatcherState::Lagging;
-                stream.lagging_ids.insert(watcher_id.id);
-            }
-            Ordering::Equal => {
-                watcher.state = WatcherState::Synced;
-                let group = self.groups.get_mut(watcher.group);
-                group.expect("invariant: its watchers keep a group").synced.insert(watcher_id);
-            }
-            Ordering::Greater => {
-                watcher.state = WatcherState::Waiting;
-                self.watchers_of_future_revisions.insert((watcher.next_revision, watcher_id));
-            }
+        let watcher = stream.watcher_mut(watcher_id.id);
+        if watcher.next_revision < self.next_revision {
+            watcher.state = WatcherState::Lagging;
+            stream.lagging_ids.insert(watcher_id.id);
+            stream.outbox.waker.wake();
+        } else {
+            watcher.state = WatcherState::Synced;
+            self.groups.recipients(watcher.group).insert(watcher_id);
         }
     }
 
-    /// Sets the next revision of a watcher that has started, and registers it anew as lagging or
-    /// synced.
-    pub(super) fn set_next_revision(&mut self, watcher_id: WatcherId, next_revision: Revision) {
+    fn unclassify_watcher(&mut self, watcher_id: WatcherId) {
+        let stream = &mut self.streams[watcher_id.stream];
+        let watcher = &stream.watchers[&watcher_id.id];
+        match watcher.state {
+            WatcherState::Synced => self.groups.recipients(watcher.group).remove(watcher_id),
+            WatcherState::Lagging => drop(stream.lagging_ids.remove(&watcher_id.id)),
+            WatcherState::Swept => self.sweep.remove(watcher_id, watcher.next_revision),
+        }
+    }
+
+    /// Records that all of a watcher's events before `revision` are queued, and registers it anew as
+    /// lagging or synced.
+    pub(super) fn skip_watcher_to(&mut self, watcher_id: WatcherId, revision: Revision) {
         self.unclassify_watcher(watcher_id);
-        if let Some(watcher) = self.streams[watcher_id.stream].watchers.get_mut(&watcher_id.id) {
-            watcher.next_revision = next_revision;
-            // Only watchers whose start revision the hub has reached get here. They may get
-            // progress notifications.
+        let watcher = self.streams[watcher_id.stream].watcher_mut(watcher_id.id);
+        if revision >= watcher.next_revision {
+            watcher.next_revision = revision;
+            // The hub has reached the watcher's start, so it may get progress notifications.
             watcher.starts_in_future = false;
         }
         self.classify_watcher(watcher_id);
     }
 
-    fn unclassify_watcher(&mut self, watcher_id: WatcherId) {
+    /// Removes a watcher, with its events that are not encoded yet. False if there is none.
+    pub(super) fn remove(&mut self, watcher_id: WatcherId) -> bool {
         let stream = &mut self.streams[watcher_id.stream];
-        let Some(watcher) = stream.watchers.get(&watcher_id.id) else { return };
-        match watcher.state {
-            WatcherState::Lagging => {
-                stream.lagging_ids.remove(&watcher_id.id);
-            }
-            WatcherState::Waiting => {
-                self.watchers_of_future_revisions.remove(&(watcher.next_revision, watcher_id));
-            }
-            WatcherState::Synced => {
-                let group = self.groups.get_mut(watcher.group);
-                group.expect("invariant: its watchers keep a group").synced.remove(watcher_id);
-            }
+        if !stream.watchers.contains_key(&watcher_id.id) {
+            return false;
         }
+        stream.outbox.drop_stored_events(watcher_id.id);
+        self.forget(watcher_id);
+        self.charge_watchers();
+        true
     }
 
-    /// Removes a watcher. False if there is none.
-    pub(super) fn remove(&mut self, watcher_id: WatcherId) -> bool {
+    fn forget(&mut self, watcher_id: WatcherId) {
         self.unclassify_watcher(watcher_id);
-        let Some(watcher) = self.streams[watcher_id.stream].watchers.remove(&watcher_id.id) else {
-            return false;
-        };
-        self.groups.remove_watcher(watcher.group);
-        self.watcher_count -= 1;
-        if self.watcher_count == 0 {
-            assert!(self.groups.is_empty(), "invariant: a group ends with its last watcher");
-            assert!(
-                self.watchers_of_future_revisions.is_empty(),
-                "invariant: a removed watcher does not wait"
-            );
+        if let Some(watcher) = self.streams[watcher_id.stream].watchers.remove(&watcher_id.id) {
+            self.groups.remove_watcher(watcher.group);
+            self.watcher_count -= 1;
         }
-        true
+        assert!(
+            self.watcher_count > 0 || (self.groups.is_empty() && self.sweep.watcher_count() == 0),
+            "invariant: nothing is left of removed watchers"
+        );
     }
 }
 

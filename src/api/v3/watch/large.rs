@@ -13,27 +13,21 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
-use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::WatchResponse;
 use urd_rpc::fair::{MemoryBudget, MemoryPressure, charge_until_dropped};
-use urd_store::watch::{CHANGE_COST_BYTES, EventField, WatchPosition, WatchedChange, walk_changes};
+use urd_store::watch::{CHANGE_COST_BYTES, ChangeSpan, EventField, WatchPosition, walk_span};
 use urd_store::{Checked, View};
 
 pub(super) use self::send::send;
-use super::range::{EventOptions, WatchedRange};
+use super::range::Selection;
 use super::sizes::STEP_BYTES;
 
-/// Smallest size requested for a part of a large watch response. Small parts would waste CPU: under
-/// memory pressure, an event that spans several parts is encoded again for each.
-const PART_BYTES_MIN: usize = 64 * 1024;
-
 /// The events of one large revision for one watcher.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct LargeRevision {
     view: View,
-    revision: Revision,
-    range: WatchedRange,
-    options: EventOptions,
+    span: ChangeSpan,
+    selection: Selection,
     /// The template of the responses: header and watch id, without events.
     head: WatchResponse,
     /// Limit of the bytes of events in a fragment, which only a single event may exceed.
@@ -57,18 +51,16 @@ pub struct LargeRevision {
 impl LargeRevision {
     pub(super) fn new(
         view: &View,
-        revision: Revision,
-        range: WatchedRange,
-        options: EventOptions,
+        span: ChangeSpan,
+        selection: Selection,
         head: WatchResponse,
         fragment_bytes: usize,
     ) -> Self {
-        let first_change = WatchPosition::first_of(revision);
+        let first_change = span.start();
         Self {
             view: view.clone(),
-            revision,
-            range,
-            options,
+            span,
+            selection,
             head,
             fragment_bytes,
             next_to_measure: Some(first_change),
@@ -84,8 +76,16 @@ impl LargeRevision {
         self.head.watch_id
     }
 
-    fn wants(&self, change: WatchedChange<'_>) -> bool {
-        self.options.wants(change) && self.range.contains(change.key)
+    /// Continues in a newer view, so that the old one can be freed. False if a compaction has
+    /// removed anything that the events need.
+    fn move_to(&mut self, view: &View) -> bool {
+        let has_same_events = view.compacted() < self.span.revision()
+            || (view.compacted(), view.started_compaction())
+                == (self.view.compacted(), self.view.started_compaction());
+        if has_same_events {
+            self.view = view.clone();
+        }
+        has_same_events
     }
 
     /// Adds the sizes of some more events to `unsent_bytes`, the length of the next response. True
@@ -95,16 +95,18 @@ impl LargeRevision {
         let view = self.view.clone();
         let mut work_bytes = 0;
         let mut is_fragment_full = false;
-        self.next_to_measure = walk_changes(&view, first_change, self.revision.next(), |change| {
+        self.next_to_measure = walk_span(&view, self.span, first_change, |change| {
             if work_bytes >= STEP_BYTES {
                 return Ok(ControlFlow::Break(()));
             }
-            work_bytes += CHANGE_COST_BYTES;
-            if !self.wants(change) {
+            work_bytes += change.cost_bytes();
+            if !self.selection.wants(change) {
                 return Ok(ControlFlow::Continue(()));
             }
             let event_bytes =
-                EventField::with(&view, change, self.options.prev_kv, |event| event.bytes())?;
+                EventField::with(&view, change, self.selection.options.prev_kv, |event| {
+                    event.bytes()
+                })?;
             is_fragment_full =
                 self.unsent_bytes > 0 && self.unsent_bytes + event_bytes >= self.fragment_bytes;
             if is_fragment_full {
@@ -159,41 +161,39 @@ impl LargeRevision {
         let view = self.view.clone();
         let mut part = BytesMut::with_capacity(bytes_max);
         let mut work_bytes = 0;
-        let stopped_at =
-            walk_changes(&view, self.next_to_encode, self.revision.next(), |change| {
-                if part.len() == bytes_max || work_bytes >= STEP_BYTES {
-                    return Ok(ControlFlow::Break(()));
+        let stopped_at = walk_span(&view, self.span, self.next_to_encode, |change| {
+            if part.len() == bytes_max || work_bytes >= STEP_BYTES {
+                return Ok(ControlFlow::Break(()));
+            }
+            work_bytes += change.cost_bytes();
+            if !self.selection.wants(change) {
+                return Ok(ControlFlow::Continue(()));
+            }
+            EventField::with(&view, change, self.selection.options.prev_kv, |event| {
+                let free_bytes = bytes_max - part.len();
+                let skipped_bytes = std::mem::take(&mut self.offset_in_next_event);
+                if skipped_bytes == 0 && event.bytes() <= free_bytes {
+                    event.encode(&mut part);
+                    return ControlFlow::Continue(());
                 }
-                work_bytes += CHANGE_COST_BYTES;
-                if !self.wants(change) {
-                    return Ok(ControlFlow::Continue(()));
+                let mut encoded_event = BytesMut::new();
+                event.encode(&mut encoded_event);
+                let taken_bytes = free_bytes.min(encoded_event.len() - skipped_bytes);
+                part.extend_from_slice(&encoded_event[skipped_bytes..skipped_bytes + taken_bytes]);
+                if skipped_bytes + taken_bytes == encoded_event.len() {
+                    return ControlFlow::Continue(());
                 }
-                EventField::with(&view, change, self.options.prev_kv, |event| {
-                    let free_bytes = bytes_max - part.len();
-                    let skipped_bytes = std::mem::take(&mut self.offset_in_next_event);
-                    if skipped_bytes == 0 && event.bytes() <= free_bytes {
-                        event.encode(&mut part);
-                        return ControlFlow::Continue(());
-                    }
-                    let mut encoded_event = BytesMut::new();
-                    event.encode(&mut encoded_event);
-                    let taken_bytes = free_bytes.min(encoded_event.len() - skipped_bytes);
-                    part.extend_from_slice(
-                        &encoded_event[skipped_bytes..skipped_bytes + taken_bytes],
-                    );
-                    if skipped_bytes + taken_bytes == encoded_event.len() {
-                        return ControlFlow::Continue(());
-                    }
-                    if memory.pressure() > MemoryPressure::Low {
-                        self.offset_in_next_event = skipped_bytes + taken_bytes;
-                        return ControlFlow::Break(());
-                    }
-                    self.event_rest = charge_until_dropped(memory, encoded_event.freeze());
-                    self.event_rest.advance(skipped_bytes + taken_bytes);
-                    ControlFlow::Continue(())
-                })
-            })?;
-        self.next_to_encode = stopped_at.unwrap_or(WatchPosition::first_of(self.revision.next()));
+                if memory.pressure() > MemoryPressure::Low {
+                    self.offset_in_next_event = skipped_bytes + taken_bytes;
+                    return ControlFlow::Break(());
+                }
+                self.event_rest = charge_until_dropped(memory, encoded_event.freeze());
+                self.event_rest.advance(skipped_bytes + taken_bytes);
+                ControlFlow::Continue(())
+            })
+        })?;
+        self.next_to_encode =
+            stopped_at.unwrap_or(WatchPosition::first_of(self.span.revision().next()));
         Ok(charge_until_dropped(memory, part.freeze()))
     }
 }
@@ -217,9 +217,7 @@ mod tests {
                 let mut message = self.head().to_vec();
                 while self.unsent_bytes > 0 {
                     message.extend_from_slice(
-                        &self
-                            .next_part(PART_BYTES_MIN, &memory)
-                            .expect("the files of a test are sound"),
+                        &self.next_part(64 << 10, &memory).expect("the files of a test are sound"),
                     );
                 }
                 messages.push(message.into());

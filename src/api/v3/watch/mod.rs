@@ -1,7 +1,8 @@
 //! `etcdserverpb.Watch`.
 //!
 //! Each stream has a task that takes requests, lets unsynced watchers catch up, and sends
-//! responses. One task of the shard reads new events for all synced watchers ([`deliver_events`]).
+//! responses. One task of the shard reads new events for all synced watchers ([`deliver_events`]),
+//! and another reads old ones for the watchers that share a scan of the history ([`run_sweeps`]).
 
 mod catch_up;
 mod census;
@@ -10,11 +11,16 @@ mod events;
 mod groups;
 pub mod hub;
 mod large;
+mod ledger;
 mod outbox;
 mod range;
+mod range_tree;
+mod scan;
+mod search;
 mod sizes;
 mod small_set;
 mod stream;
+mod sweep;
 #[cfg(test)]
 mod tests;
 
@@ -37,12 +43,13 @@ use urd_rpc::status::{Code, Status};
 use urd_store::View;
 use urd_store::auth::Caller;
 
-pub use self::events::{EncodedEvents, Outgoing, ResponseEvents};
+pub use self::events::Outgoing;
+use self::hub::WatchOutput;
 pub use self::hub::{WatchCounts, WatchHub, WatchOwner, check_create, watched_keys};
 use self::large::LargeRevision;
 pub use self::outbox::NO_WATCH_ID;
-use self::outbox::WatchOutput;
 pub use self::range::{EventOptions, WatchedRange};
+use self::sizes::STEP_BYTES;
 use self::stream::{CLIENT_GONE, WatchStreamEnd};
 use super::access;
 use super::requests::decode;
@@ -54,6 +61,8 @@ const REQUESTS_PER_PASS: usize = 64;
 /// A large watch request counts as several against the limit `REQUESTS_PER_PASS`: one more for each
 /// multiple of this size.
 const BYTES_PER_EXTRA_REQUEST: usize = 16 * 1024;
+/// Among the shard's large reads, the sweep counts as a connection of its own.
+const SWEEP_SHARE: Share = Share { user: None, connection: u64::MAX };
 
 pub fn watch<N: LeaderAccess + WatchAccess>(
     node: &Rc<N>,
@@ -71,6 +80,7 @@ pub fn watch<N: LeaderAccess + WatchAccess>(
         stream: reply.stream(),
         credentials,
         is_input_closed: false,
+        work_bytes: 0,
         pending_turn: None,
         prefetch: None,
     };
@@ -100,11 +110,12 @@ struct StreamTask<N> {
     credentials: Credentials,
     /// The client has closed its sending side.
     is_input_closed: bool,
-    /// The stream's place in the shard's queue of large reads. Lagging watchers wait there between
-    /// two steps of catching up.
+    /// The work of reading the history since the stream's last turn, or since it last had nothing
+    /// to read.
+    work_bytes: usize,
+    /// The stream's place in the shard's queue of large reads.
     pending_turn: Option<BoxedLocal<()>>,
-    /// Reads the history for lagging watchers on another thread, so that the shard does not wait
-    /// for the disk.
+    /// Reads the history on another thread first, so that the shard does not wait for the disk.
     prefetch: Option<BoxedLocal<()>>,
 }
 
@@ -133,15 +144,40 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
         if self.node.is_draining() {
             return Poll::Ready(Err(Some(Unavailable::Stopped.into())));
         }
-        let has_more_requests = self.take_requests(context)?;
+        let was_full = self.take_requests(context)?;
         if self.is_input_closed && self.stream.poll_cancelled(context).is_ready() {
             return Poll::Ready(Err(CLIENT_GONE));
         }
-        let is_lagging = self.catch_up(context)?;
-        let hub = &self.node.state().watchers;
-        while hub.borrow().has_output(self.stream_id) {
+        let node = Rc::clone(&self.node);
+        let hub = &node.state().watchers;
+        if hub.borrow().has_met_damage {
+            return Poll::Ready(Err(Some(DAMAGED)));
+        }
+        hub.borrow_mut().register(self.stream_id, context.waker());
+        loop {
+            if was_full && !hub.borrow().is_full(self.stream_id) {
+                context.waker().wake_by_ref();
+            }
+            let needs_history = hub.borrow().needs_history(self.stream_id);
+            if !needs_history {
+                (self.work_bytes, self.pending_turn, self.prefetch) = (0, None, None);
+                if !hub.borrow().has_output(self.stream_id) {
+                    let end = hub.borrow().end_status(self.stream_id).cloned();
+                    return end.map_or(Poll::Pending, |status| Poll::Ready(Err(Some(status))));
+                }
+            }
+            // Nothing is read or encoded for a client that cannot take it.
             ready!(self.stream.poll_ready(context)).map_err(|_| CLIENT_GONE)?;
-            let output = hub.borrow_mut().pop(self.stream_id);
+            let capacity = ready!(self.stream.poll_capacity(context)).map_err(|_| CLIENT_GONE)?;
+            let has_read = needs_history && self.may_read_history(context);
+            let published = node.published();
+            if has_read {
+                let read = hub.borrow_mut().read_history(self.stream_id, &published.view, capacity);
+                self.work_bytes += fail_if_damaged(&*node, read)?;
+            } else if !hub.borrow().has_output(self.stream_id) {
+                return Poll::Pending;
+            }
+            let output = hub.borrow_mut().pop(self.stream_id, &published.view, capacity);
             match output {
                 Some(WatchOutput::Short(messages)) => self.stream.send_all(messages),
                 Some(WatchOutput::Long(message)) => send(&mut *self.stream, message)?,
@@ -149,24 +185,19 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
                 None => {}
             }
         }
-        if is_lagging {
-            self.request_turn(context);
-        }
-        if has_more_requests {
-            context.waker().wake_by_ref();
-        }
-        Poll::Pending
     }
 
-    /// Handles a bounded number of the stream's requests. Returns true if it stopped at a limit, so
-    /// that more may be waiting.
+    /// Handles a bounded number of the stream's requests. Returns true if it has stopped because the
+    /// outbox is full.
     fn take_requests(&mut self, context: &mut Context<'_>) -> Result<bool, Status> {
         let mut request_weight = 0;
         while !self.is_input_closed {
-            if request_weight >= REQUESTS_PER_PASS
-                || self.node.state().watchers.borrow().is_full(self.stream_id)
-            {
+            if self.node.state().watchers.borrow().is_full(self.stream_id) {
                 return Ok(true);
+            }
+            if request_weight >= REQUESTS_PER_PASS {
+                context.waker().wake_by_ref();
+                break;
             }
             match self.stream.poll_request(context) {
                 Poll::Ready(Some(message)) => {
@@ -181,43 +212,26 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
         Ok(false)
     }
 
-    /// Lets the lagging watchers read some history, once the stream has its turn among the shard's
-    /// large reads. If reads may wait for the disk, another thread prefetches it first. True if
-    /// some still lag after the read, false also while they wait.
-    fn catch_up(&mut self, context: &mut Context<'_>) -> Result<bool, Status> {
-        let published = self.node.published();
-        let mut hub = self.node.state().watchers.borrow_mut();
-        if hub.has_met_damage {
-            return Err(DAMAGED);
+    /// Whether the stream may read the history now. After each step's worth of work, it first waits
+    /// for its turn among the shard's large reads. If reads may wait for the disk, it also waits
+    /// for another thread to prefetch the pages.
+    fn may_read_history(&mut self, context: &mut Context<'_>) -> bool {
+        if self.work_bytes >= STEP_BYTES / 4 {
+            self.work_bytes = 0;
+            let node = Rc::clone(&self.node);
+            let share = self.share.clone();
+            self.pending_turn =
+                Some(Box::pin(async move { node.state().turns.wait_for_turn(&share).await }));
         }
-        hub.register(self.stream_id, context.waker());
-        // Lagging watchers read the history only while the client can take responses.
-        let is_blocked = hub.has_lagging_watchers(self.stream_id)
-            && self.stream.poll_ready(context).is_pending();
-        if is_blocked || !poll_done(&mut self.pending_turn, context) {
-            return Ok(false);
+        if !poll_done(&mut self.pending_turn, context) {
+            return false;
         }
-        if self.prefetch.is_none()
-            && self.node.reads_may_block()
-            && let Some(prefetch) = hub.prefetch_job(self.stream_id, &published.view)
-        {
-            self.prefetch = Some(Box::pin(self.node.run_store_read(prefetch)));
+        if self.prefetch.is_none() && self.node.reads_may_block() {
+            let hub = self.node.state().watchers.borrow();
+            let job = hub.prefetch_job(self.stream_id, &self.node.published().view);
+            self.prefetch = Some(Box::pin(self.node.run_store_read(job)));
         }
-        Ok(poll_done(&mut self.prefetch, context)
-            && fail_if_damaged(&*self.node, hub.catch_up(self.stream_id, &published.view))?)
-    }
-
-    /// Requests a turn in which the lagging watchers can read more history.
-    fn request_turn(&mut self, context: &mut Context<'_>) {
-        let node = Rc::clone(&self.node);
-        let share = self.share.clone();
-        self.pending_turn =
-            Some(Box::pin(async move { node.state().turns.wait_for_turn(&share).await }));
-        if poll_done(&mut self.pending_turn, context) {
-            // A future that is ready at once registers no waker, and the turn is used only in the
-            // task's next poll.
-            context.waker().wake_by_ref();
-        }
+        poll_done(&mut self.prefetch, context)
     }
 }
 
@@ -249,6 +263,25 @@ pub fn deliver_events<N: WatchAccess>(node: &N) -> bool {
     !has_queued_all_events
 }
 
+/// Runs the steps of this shard's sweep, each in its turn among the large reads.
+pub async fn run_sweeps<N: Tasks>(node: Rc<N>) {
+    let hub = &node.state().watchers;
+    loop {
+        poll_fn(|context| hub.borrow_mut().poll_sweep_wanted(context)).await;
+        node.state().turns.wait_for_turn(&SWEEP_SHARE).await;
+        if node.reads_may_block() {
+            let job = hub.borrow().sweep_prefetch_job(&node.published().view);
+            node.run_store_read(job).await;
+        }
+        let step = hub.borrow_mut().sweep(&node.published().view);
+        if let Ok(Some(rest)) = fail_if_damaged(&*node, step)
+            && !rest.is_zero()
+        {
+            node.sleep(rest).await;
+        }
+    }
+}
+
 /// Sends a watch response. Long events follow its head as a separate part, so that watchers share
 /// them without a copy. An error ends the stream.
 pub fn send(stream: &mut dyn ReplyStream, message: Outgoing) -> Result<(), Status> {
@@ -261,6 +294,10 @@ pub fn send(stream: &mut dyn ReplyStream, message: Outgoing) -> Result<(), Statu
         Status::new(Code::ResourceExhausted, text)
     })?;
     stream.begin_message(bytes);
+    if stream.wants_preview() {
+        stream.preview_part(message.head.payload());
+        stream.preview_part(&message.events);
+    }
     stream.send_part(message.head.into_payload());
     stream.send_part(message.events);
     Ok(())
@@ -314,20 +351,14 @@ fn authorize_watcher<N: Tasks>(
         // Record the client certificate's common name as the user, so that the watch can go on if
         // auth is enabled later.
         let common_name = credentials.client.common_name.clone();
-        return Ok(common_name.map(|user| WatchOwner { user, password_hash: None }));
+        return Ok(common_name.map(|user| WatchOwner { user }));
     }
     let caller = access::identify(node, auth, credentials);
     let (key, end) = watched_keys(request);
     let permitted = caller.clone().and_then(|caller| auth.check_range(caller.as_ref(), &key, &end));
     let caller = caller.ok().flatten();
     match permitted {
-        Ok(()) => Ok(caller.map(|Caller { user, .. }| {
-            // Keep the password's hash if a token has proved the user, so that a new password ends
-            // the watch.
-            let has_token = credentials.token.is_some();
-            let token_user = if has_token { auth.user(&user) } else { None };
-            WatchOwner { password_hash: token_user.map(|user| user.password_hash().clone()), user }
-        })),
+        Ok(()) => Ok(caller.map(|Caller { user, .. }| WatchOwner { user })),
         Err(rejected) => {
             access::log_stream_refusal(node, Method::Watch, credentials, caller.as_ref(), rejected);
             Err(rejected)

@@ -1,268 +1,428 @@
 //! The responses that wait to be sent on a stream.
 //!
-//! Events for several watchers of the stream are queued once, with the ids of the watchers. The
-//! responses are encoded when the client can take them.
+//! Events for several watchers of the stream are queued once, with the ids of the watchers. An entry
+//! need not hold its events: it can name their place in the history, from where they are loaded when
+//! the client can take them. A stream therefore keeps its order through a burst of large values,
+//! without holding them.
 
 use std::collections::VecDeque;
+use std::rc::Rc;
 
 use bytes::{BufMut, BytesMut};
 use prost::Message;
-use prost::encoding::int64;
+use prost::encoding::{int64, message};
 use urd_base::ids::Revision;
 use urd_base::waker::WakerSlot;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchResponse};
-use urd_rpc::encoded::{Encoded, Frames};
+use urd_rpc::encoded::Frames;
+use urd_store::watch::ChangeSpan;
 
-use super::events::{Outgoing, ResponseEvents, SHARED_BYTES_MIN};
-use super::large::LargeRevision;
+use super::events::{Outgoing, SHARED_BYTES_MIN, SharedEvents};
+use super::ledger::Ledger;
+use super::sizes::WatchSizes;
 
 /// The watch id of responses about no watcher or about all of them: etcd's `InvalidWatchID`.
 pub const NO_WATCH_ID: i64 = -1;
 /// Short watch responses are gathered into one send until they have this many bytes.
 const FRAMES_BYTES: usize = 32 * 1024;
-/// Protobuf's field number of `WatchResponse.watch_id`.
+/// Protobuf's field numbers in `WatchResponse`.
+const HEADER_FIELD: u32 = 1;
 const WATCH_ID_FIELD: u32 = 2;
 /// Estimated size of a watch response without its events, for reserving buffer space.
 const HEAD_BYTES: usize = 48;
-/// Bytes that a queued large revision counts as: above any queue limit, so that the stream counts
-/// as full.
-const LARGE_COST_BYTES: usize = 1 << 30;
 
+/// The events of a [`Batch`].
 #[derive(Debug)]
-pub enum WatchOutput {
-    Short(Frames),
-    Long(Outgoing),
-    /// The events of a large revision, which are read while they are sent.
-    LargeRevision(Box<LargeRevision>),
+pub(super) enum Content {
+    Encoded(Rc<SharedEvents>),
+    /// One revision, whose events are not loaded yet.
+    Stored(ChangeSpan),
+    /// Revisions that lagging watchers have missed, which may share responses. The watchers have no
+    /// further events before `end`.
+    Found {
+        spans: Vec<ChangeSpan>,
+        end: Revision,
+    },
+    /// One revision that is too large to be loaded, and is sent in parts.
+    Large(ChangeSpan),
+}
+
+impl Content {
+    /// The places of the events that are not encoded.
+    pub(super) fn spans(&self) -> &[ChangeSpan] {
+        match self {
+            Self::Encoded(_) => &[],
+            Self::Stored(span) | Self::Large(span) => std::slice::from_ref(span),
+            Self::Found { spans, .. } => spans,
+        }
+    }
+
+    /// Returns the revision for the header of a response with the first `count` spans, and the
+    /// content that is left after it.
+    pub(super) fn split_after(self, count: usize) -> (Revision, Option<Self>) {
+        let last_revision = self.spans()[count - 1].revision();
+        match self {
+            Self::Found { spans, end } if count == spans.len() => (Revision(end.0 - 1), None),
+            Self::Found { spans, end } => {
+                (last_revision, Some(Self::Found { spans: spans[count..].to_vec(), end }))
+            }
+            _ => (last_revision, None),
+        }
+    }
+}
+
+/// Events that are queued once for several watchers of one group. Each gets its own response.
+#[derive(Debug)]
+pub(super) struct Batch {
+    pub(super) watch_ids: Rc<[i64]>,
+    /// Number of the watchers in `watch_ids` whose responses are already taken.
+    served_watchers: usize,
+    pub(super) content: Content,
+}
+
+impl Batch {
+    pub(super) fn new(watch_ids: Rc<[i64]>, content: Content) -> Self {
+        Self { watch_ids, served_watchers: 0, content }
+    }
+
+    pub(super) fn unserved(&self) -> &[i64] {
+        &self.watch_ids[self.served_watchers..]
+    }
+
+    fn needs_load(&self) -> bool {
+        matches!(self.content, Content::Stored(_) | Content::Found { .. })
+    }
+
+    fn is_stored(&self) -> bool {
+        !self.content.spans().is_empty()
+    }
 }
 
 #[derive(Debug)]
 enum Queued {
     Response {
-        message: Encoded,
-        watch_id: i64,
-        /// The response reports that a watcher, or all of them, have been sent everything up to its
-        /// revision.
-        is_progress: bool,
+        message: Box<[u8]>,
+        /// The watcher that has been sent everything up to the response's revision, if this is a
+        /// progress notification. [`NO_WATCH_ID`] stands for all watchers.
+        progress_of: Option<i64>,
     },
     Events(Batch),
-    Large(Box<LargeRevision>),
 }
 
-/// Events that are queued once for several watchers of a stream. Each watcher gets its own
-/// response.
+/// What the next responses of an outbox consist of.
 #[derive(Debug)]
-struct Batch {
-    encoded: ResponseEvents,
-    /// The revision in the header of each `WatchResponse` that carries these events.
-    revision: Revision,
-    watch_ids: Vec<i64>,
-    /// Number of the watchers in `watch_ids` whose responses are already encoded.
-    served_watchers: usize,
+pub(super) enum Next {
+    Short(Frames),
+    Long(Outgoing),
+    Large { watch_id: i64, span: ChangeSpan },
+}
+
+/// The memory of queued entries, by the limits of [`WatchSizes`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Usage {
+    entry_bytes: usize,
+    found_bytes: usize,
+    event_bytes: usize,
+    stored_batches: usize,
 }
 
 impl Queued {
-    fn response(response: &WatchResponse, is_progress: bool) -> Self {
-        Self::Response { message: Encoded::new(response), watch_id: response.watch_id, is_progress }
-    }
-
-    fn cost_bytes(&self) -> usize {
-        match self {
-            Self::Response { message, .. } => size_of::<Self>() + message.payload_len(),
-            Self::Events(Batch { encoded, watch_ids, .. }) => {
-                size_of::<Self>() + encoded.events.len() + size_of_val(&watch_ids[..])
+    fn usage(&self) -> Usage {
+        // The queue is half empty after it has grown.
+        const ENTRY_BYTES: usize = 2 * size_of::<Queued>();
+        let batch = match self {
+            Self::Response { message, .. } => {
+                return Usage { entry_bytes: ENTRY_BYTES + message.len(), ..Usage::default() };
             }
-            Self::Large(_) => LARGE_COST_BYTES,
+            Self::Events(batch) => batch,
+        };
+        let bytes = ENTRY_BYTES + size_of_val(&*batch.watch_ids);
+        let usage = Usage { stored_batches: batch.is_stored().into(), ..Usage::default() };
+        match &batch.content {
+            Content::Encoded(events) => {
+                Usage { entry_bytes: bytes, event_bytes: events.bytes.len(), ..usage }
+            }
+            Content::Stored(_) | Content::Large(_) => Usage { entry_bytes: bytes, ..usage },
+            Content::Found { spans, .. } => {
+                Usage { found_bytes: bytes + spans.capacity() * size_of::<ChangeSpan>(), ..usage }
+            }
         }
     }
 }
 
-impl Batch {
-    /// Whether each response is sent alone and shares the events' buffer. Short responses are
-    /// copied together instead.
-    fn is_long(&self) -> bool {
-        self.encoded.events.len() >= SHARED_BYTES_MIN
-    }
-
-    fn unserved_watchers(&self) -> usize {
-        self.watch_ids.len() - self.served_watchers
-    }
-
-    /// Advances to the next watcher that gets these shared events, and returns its `WatchResponse`
-    /// without the events.
-    fn next_head(&mut self, header: ResponseHeader) -> WatchResponse {
-        let watch_id = *self
-            .watch_ids
-            .get(self.served_watchers)
-            .expect("invariant: a queued batch has a watcher left");
-        self.served_watchers += 1;
-        WatchResponse {
-            header: Some(ResponseHeader { revision: self.revision.0, ..header }),
-            watch_id,
-            fragment: self.encoded.is_fragment,
-            ..WatchResponse::default()
-        }
-    }
-
-    /// Encodes a response for each watcher until `frames` has `FRAMES_BYTES`. Returns the number of
-    /// events in these responses.
-    fn encode_responses(&mut self, header: ResponseHeader, frames: &mut Frames) -> usize {
-        let free_bytes = FRAMES_BYTES.saturating_sub(frames.bytes());
-        frames.reserve(
-            free_bytes.min(self.unserved_watchers() * (HEAD_BYTES + self.encoded.events.len())),
-        );
-        // The header is the same for all watchers, so encode it only once.
-        let header = Some(ResponseHeader { revision: self.revision.0, ..header });
-        let header_field = WatchResponse { header, ..WatchResponse::default() }.encode_to_vec();
-        let fragment_field =
-            WatchResponse { fragment: self.encoded.is_fragment, ..WatchResponse::default() };
-        let mut event_count = 0;
-        while let Some(watch_id) = self.watch_ids.get(self.served_watchers)
-            && frames.bytes() < FRAMES_BYTES
-        {
-            frames.push(|buffer: &mut BytesMut| {
-                buffer.put_slice(&header_field);
-                int64::encode(WATCH_ID_FIELD, watch_id, buffer);
-                fragment_field.encode_raw(buffer);
-                buffer.put_slice(&self.encoded.events);
-            });
-            self.served_watchers += 1;
-            event_count += self.encoded.event_count;
-        }
-        event_count
-    }
-}
-
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Outbox {
     queue: VecDeque<Queued>,
-    /// Memory that the queued responses use.
-    bytes: usize,
+    usage: Usage,
+    /// The entries are charged here. Encoded events charge themselves.
+    ledger: Ledger,
     /// Wakes the stream's task. Each queued response does that.
     pub(super) waker: WakerSlot,
 }
 
+impl Drop for Outbox {
+    fn drop(&mut self) {
+        self.ledger.subtract(self.usage.entry_bytes + self.usage.found_bytes);
+    }
+}
+
 impl Outbox {
-    pub(super) fn is_empty(&self) -> bool {
-        self.queue.is_empty()
+    pub(super) fn new(ledger: Ledger) -> Self {
+        Self {
+            queue: VecDeque::new(),
+            usage: Usage::default(),
+            ledger,
+            waker: WakerSlot::default(),
+        }
     }
 
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
+    pub(super) fn has_room_for_entries(&self, sizes: WatchSizes) -> bool {
+        self.usage.entry_bytes < sizes.outbox_entry_bytes
     }
 
-    /// The number of unsent events, counted once for each watcher that gets them. Events of large
-    /// revisions are not counted.
+    pub(super) fn has_room_for_events(&self, sizes: WatchSizes) -> bool {
+        self.usage.event_bytes < sizes.outbox_event_bytes
+    }
+
+    /// The number of revisions that may be queued for lagging watchers. Small numbers are rounded
+    /// down to 0, because a search should be worth its cost.
+    pub(super) fn room_for_spans(&self, sizes: WatchSizes) -> usize {
+        if 2 * self.usage.found_bytes > sizes.outbox_found_bytes {
+            return 0;
+        }
+        (sizes.outbox_found_bytes - self.usage.found_bytes).div_ceil(size_of::<ChangeSpan>())
+    }
+
+    /// The number of unsent events, counted once for each watcher that gets them. A revision that
+    /// is not loaded counts as one event.
     pub(super) fn unsent_events(&self) -> usize {
         let unsent_events = |queued: &Queued| match queued {
-            Queued::Response { .. } | Queued::Large(_) => 0,
-            Queued::Events(batch) => batch.unserved_watchers() * batch.encoded.event_count,
+            Queued::Response { .. } => 0,
+            Queued::Events(batch) => match &batch.content {
+                Content::Encoded(events) => batch.unserved().len() * events.count,
+                content => batch.unserved().len() * content.spans().len(),
+            },
         };
         self.queue.iter().map(unsent_events).sum()
     }
 
     pub(super) fn push(&mut self, response: &WatchResponse) {
-        self.add(Queued::response(response, /* is_progress */ false));
+        let message = response.encode_to_vec().into();
+        self.push_back(Queued::Response { message, progress_of: None });
     }
 
     pub(super) fn push_progress(&mut self, response: &WatchResponse) {
-        self.add(Queued::response(response, /* is_progress */ true));
+        let message = response.encode_to_vec().into();
+        self.push_back(Queued::Response { message, progress_of: Some(response.watch_id) });
     }
 
-    pub(super) fn push_events(
-        &mut self,
-        encoded: ResponseEvents,
-        revision: Revision,
-        watch_ids: Vec<i64>,
-    ) {
-        assert!(!watch_ids.is_empty(), "invariant: queued events have a watcher");
-        self.add(Queued::Events(Batch { encoded, revision, watch_ids, served_watchers: 0 }));
+    pub(super) fn push_events(&mut self, watch_ids: Rc<[i64]>, content: Content) {
+        if !watch_ids.is_empty() {
+            self.push_back(Queued::Events(Batch::new(watch_ids, content)));
+        }
     }
 
-    /// `large` pins a view, with its memory and files, so it must not wait behind other responses.
-    pub(super) fn push_large(&mut self, large: LargeRevision) {
-        assert!(self.queue.is_empty(), "invariant: a view is pinned only in an empty outbox");
-        self.add(Queued::Large(Box::new(large)));
-    }
-
-    fn add(&mut self, queued: Queued) {
-        self.bytes += queued.cost_bytes();
+    fn push_back(&mut self, queued: Queued) {
+        self.charge(&queued);
         self.queue.push_back(queued);
         self.waker.wake();
     }
 
-    /// Drops the queued events of watcher `id`, and the queued progress notifications, which would
-    /// imply that they were sent.
-    pub(super) fn drop_events(&mut self, id: i64) {
-        self.queue.retain_mut(|queued| match queued {
-            Queued::Response { is_progress, watch_id, .. } => {
-                !(*is_progress && (*watch_id == id || *watch_id == NO_WATCH_ID))
-            }
-            Queued::Events(batch) => {
-                // Forget the watchers that have their response already, then remove `id` from the
-                // others.
-                batch.watch_ids.drain(..batch.served_watchers);
-                batch.served_watchers = 0;
-                batch.watch_ids.retain(|watch_id| *watch_id != id);
-                !batch.watch_ids.is_empty()
-            }
-            Queued::Large(large) => large.watch_id() != id,
-        });
-        self.bytes = self.queue.iter().map(Queued::cost_bytes).sum();
+    fn charge(&mut self, queued: &Queued) {
+        let Usage { entry_bytes, found_bytes, event_bytes, stored_batches } = queued.usage();
+        self.usage.entry_bytes += entry_bytes;
+        self.usage.found_bytes += found_bytes;
+        self.usage.event_bytes += event_bytes;
+        self.usage.stored_batches += stored_batches;
+        self.ledger.add(entry_bytes + found_bytes);
     }
 
-    /// Dequeues the next responses, with their number of events; `None` if empty. Events get
-    /// `header` with their own revision. A batch of events stays queued until the response of each
-    /// of its watchers is taken.
-    pub(super) fn take(&mut self, header: ResponseHeader) -> Option<(WatchOutput, usize)> {
-        match self.queue.front_mut()? {
-            Queued::Large(_) => {
-                let Some(Queued::Large(large)) = self.queue.pop_front() else { return None };
-                self.bytes -= LARGE_COST_BYTES;
-                // Its events are counted while they are sent.
-                Some((WatchOutput::LargeRevision(large), 0))
-            }
-            Queued::Events(batch) if batch.is_long() => {
-                let message = Outgoing::new(&batch.next_head(header), batch.encoded.events.clone());
-                let event_count = batch.encoded.event_count;
-                self.drop_front_if_all_taken();
-                Some((WatchOutput::Long(message), event_count))
-            }
-            Queued::Events(_) | Queued::Response { .. } => Some(self.take_short(header)),
+    fn pop_front(&mut self) -> Option<Queued> {
+        let queued = self.queue.pop_front()?;
+        let Usage { entry_bytes, found_bytes, event_bytes, stored_batches } = queued.usage();
+        self.usage.entry_bytes -= entry_bytes;
+        self.usage.found_bytes -= found_bytes;
+        self.usage.event_bytes -= event_bytes;
+        self.usage.stored_batches -= stored_batches;
+        self.ledger.subtract(entry_bytes + found_bytes);
+        // Watch streams are long-lived and mostly idle, so they must not keep a burst's allocation.
+        if self.queue.len() <= self.queue.capacity() / 4 {
+            self.queue.shrink_to(2 * self.queue.len());
+        }
+        debug_assert!(
+            !self.queue.is_empty() || self.usage == Usage::default(),
+            "invariant: an empty outbox uses nothing"
+        );
+        Some(queued)
+    }
+
+    /// Whether the next response waits for its events to be loaded.
+    pub(super) fn needs_load(&self) -> bool {
+        self.next_to_load().next().is_some()
+    }
+
+    pub(super) fn has_output(&self) -> bool {
+        !self.queue.is_empty() && !self.needs_load()
+    }
+
+    /// The batches at the front of the queue that wait for their events to be loaded.
+    pub(super) fn next_to_load(&self) -> impl Iterator<Item = &Batch> {
+        self.queue.iter().map_while(|queued| match queued {
+            Queued::Events(batch) if batch.needs_load() => Some(batch),
+            _ => None,
+        })
+    }
+
+    pub(super) fn take_to_load(&mut self) -> Option<Batch> {
+        match self.needs_load().then(|| self.pop_front())? {
+            Some(Queued::Events(batch)) => Some(batch),
+            _ => None,
         }
     }
 
-    /// Dequeues short responses until they have `FRAMES_BYTES`, or a longer one is next. Also
-    /// returns their number of events.
-    fn take_short(&mut self, header: ResponseHeader) -> (WatchOutput, usize) {
+    /// Returns `batches` to the front of the queue, in their order.
+    pub(super) fn put_back(
+        &mut self,
+        batches: impl IntoIterator<Item = Batch, IntoIter: DoubleEndedIterator>,
+    ) {
+        for queued in batches.into_iter().rev().map(Queued::Events) {
+            self.charge(&queued);
+            self.queue.push_front(queued);
+        }
+    }
+
+    /// The revision of the next response, if its events are not encoded.
+    pub(super) fn next_stored_revision(&self) -> Option<Revision> {
+        let Queued::Events(batch) = self.queue.front()? else { return None };
+        Some(batch.content.spans().first()?.revision())
+    }
+
+    /// Drops the next batch, and all later events of the watchers that still wait for it. Returns
+    /// their ids.
+    pub(super) fn drop_next_batch(&mut self) -> Vec<i64> {
+        let Some(Queued::Events(batch)) = self.queue.front() else { return Vec::new() };
+        let mut ids = batch.unserved().to_vec();
+        ids.sort_unstable();
+        self.drop_events_from(0, |id| ids.binary_search(&id).is_ok());
+        ids
+    }
+
+    /// Drops all queued events of watcher `id`.
+    pub(super) fn drop_events(&mut self, id: i64) {
+        self.drop_events_from(0, |other| other == id);
+    }
+
+    /// Drops the events of watcher `id` that cannot be sent once it is removed: the first that are
+    /// not encoded, and all later ones.
+    pub(super) fn drop_stored_events(&mut self, id: i64) {
+        let is_stored_for_id = |queued: &Queued| matches!(queued, Queued::Events(batch) if batch.is_stored() && batch.unserved().contains(&id));
+        if self.usage.stored_batches > 0
+            && let Some(first) = self.queue.iter().position(is_stored_for_id)
+        {
+            self.drop_events_from(first, |other| other == id);
+        }
+    }
+
+    /// Drops the events of some watchers from the entry at `first` on, and the progress
+    /// notifications that would imply that they were sent.
+    fn drop_events_from(&mut self, first: usize, is_dropped: impl Fn(i64) -> bool) {
+        let mut has_dropped = false;
+        let mut position = 0;
+        self.queue.retain_mut(|queued| {
+            position += 1;
+            match queued {
+                Queued::Response { progress_of: Some(id), .. } if has_dropped => {
+                    *id != NO_WATCH_ID && !is_dropped(*id)
+                }
+                Queued::Events(batch)
+                    if position > first && batch.unserved().iter().any(|id| is_dropped(*id)) =>
+                {
+                    has_dropped = true;
+                    let kept = batch.unserved().iter().copied().filter(|id| !is_dropped(*id));
+                    batch.watch_ids = kept.collect();
+                    batch.served_watchers = 0;
+                    !batch.watch_ids.is_empty()
+                }
+                _ => true,
+            }
+        });
+        if has_dropped {
+            self.ledger.subtract(self.usage.entry_bytes + self.usage.found_bytes);
+            self.usage = Usage::default();
+            let queue = std::mem::take(&mut self.queue);
+            queue.iter().for_each(|queued| self.charge(queued));
+            self.queue = queue;
+        }
+    }
+
+    /// Dequeues the next responses, with their number of events. Short ones are gathered up to about
+    /// `capacity` bytes. Events get `header` with their own revision.
+    pub(super) fn take(
+        &mut self,
+        header: ResponseHeader,
+        capacity: usize,
+    ) -> Option<(Next, usize)> {
+        let Queued::Events(batch) = self.queue.front_mut()? else {
+            return Some(self.take_short(header, capacity));
+        };
+        let watch_id = batch.unserved()[0];
+        let taken = match &batch.content {
+            Content::Stored(_) | Content::Found { .. } => return None,
+            // Its events are counted while they are sent.
+            Content::Large(span) => (Next::Large { watch_id, span: *span }, 0),
+            Content::Encoded(events) if events.bytes.len() >= SHARED_BYTES_MIN => {
+                let header = Some(ResponseHeader { revision: events.revision.0, ..header });
+                let head = WatchResponse { header, watch_id, ..WatchResponse::default() };
+                (Next::Long(Outgoing::new(&head, events.bytes.clone())), events.count)
+            }
+            Content::Encoded(_) => return Some(self.take_short(header, capacity)),
+        };
+        batch.served_watchers += 1;
+        if batch.unserved().is_empty() {
+            self.pop_front();
+        }
+        Some(taken)
+    }
+
+    fn take_short(&mut self, header: ResponseHeader, capacity: usize) -> (Next, usize) {
+        let bytes_max = capacity.clamp(1, FRAMES_BYTES);
         let mut frames = Frames::default();
         let mut event_count = 0;
-        while frames.bytes() < FRAMES_BYTES {
+        let mut header_field = Vec::with_capacity(HEAD_BYTES);
+        while frames.bytes() < bytes_max {
             match self.queue.front_mut() {
                 Some(Queued::Response { message, .. }) => {
-                    frames.push(|buffer| buffer.put_slice(message.payload()))
+                    frames.push(|buffer| buffer.put_slice(message));
                 }
-                Some(Queued::Events(batch)) if !batch.is_long() => {
-                    event_count += batch.encode_responses(header, &mut frames)
+                Some(Queued::Events(Batch {
+                    watch_ids,
+                    served_watchers,
+                    content: Content::Encoded(events),
+                })) if events.bytes.len() < SHARED_BYTES_MIN => {
+                    let unserved = &watch_ids[*served_watchers..];
+                    let wanted_bytes = unserved.len() * (HEAD_BYTES + events.bytes.len());
+                    frames.reserve(wanted_bytes.min(bytes_max - frames.bytes()));
+                    // The header is the same for all watchers, so encode it only once.
+                    header_field.clear();
+                    let header = ResponseHeader { revision: events.revision.0, ..header };
+                    message::encode(HEADER_FIELD, &header, &mut header_field);
+                    for watch_id in unserved {
+                        if frames.bytes() >= bytes_max {
+                            return (Next::Short(frames), event_count);
+                        }
+                        frames.push(|buffer: &mut BytesMut| {
+                            buffer.put_slice(&header_field);
+                            int64::encode(WATCH_ID_FIELD, watch_id, buffer);
+                            buffer.put_slice(&events.bytes);
+                        });
+                        *served_watchers += 1;
+                        event_count += events.count;
+                    }
                 }
                 _ => break,
             }
-            self.drop_front_if_all_taken();
+            self.pop_front();
         }
-        (WatchOutput::Short(frames), event_count)
-    }
-
-    fn drop_front_if_all_taken(&mut self) {
-        if let Some(Queued::Events(batch)) = self.queue.front()
-            && batch.unserved_watchers() > 0
-        {
-            return;
-        }
-        self.bytes -= self.queue.pop_front().as_ref().map_or(0, Queued::cost_bytes);
-        if self.queue.is_empty() {
-            assert_eq!(self.bytes, 0, "invariant: an empty outbox counts no bytes");
-            // Free the empty queue's allocation: watch streams are long-lived, and mostly idle.
-            self.queue = VecDeque::new();
-        }
+        (Next::Short(frames), event_count)
     }
 }

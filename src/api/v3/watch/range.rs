@@ -1,12 +1,24 @@
 //! The range of keys and the events that a watcher gets.
 
-use std::borrow::Cow;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use urd_proto::etcdserverpb::WatchCreateRequest;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
-use urd_proto::keys::prefix_end;
 use urd_store::watch::WatchedChange;
+
+/// Everything that decides a watcher's events, apart from its start revision.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Selection {
+    pub(super) range: WatchedRange,
+    pub(super) options: EventOptions,
+}
+
+impl Selection {
+    pub(super) fn wants(&self, change: WatchedChange<'_>) -> bool {
+        self.options.wants(change.is_delete()) && self.range.contains(change.key)
+    }
+}
 
 /// The keys that a watcher watches: a single key, or a range that begins at `key`. Clones share the
 /// bytes.
@@ -16,12 +28,23 @@ pub struct WatchedRange {
     pub(super) end: WatchedRangeEnd,
 }
 
+/// The order of the variants makes a later end the greater one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum WatchedRangeEnd {
     OneKey,
-    Prefix,
     Before(Arc<[u8]>),
     Unbounded,
+}
+
+impl WatchedRangeEnd {
+    /// Whether this is the end of a range, and comes after `key`.
+    pub(super) fn is_after(&self, key: &[u8]) -> bool {
+        match self {
+            Self::OneKey => false,
+            Self::Before(end) => key < &**end,
+            Self::Unbounded => true,
+        }
+    }
 }
 
 impl WatchedRange {
@@ -32,45 +55,43 @@ impl WatchedRange {
         let end = match range_end {
             [] => WatchedRangeEnd::OneKey,
             [0] => WatchedRangeEnd::Unbounded,
-            end if is_prefix_end(key, end) => WatchedRangeEnd::Prefix,
             end => WatchedRangeEnd::Before(end.into()),
         };
         Self { key: key.into(), end }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        matches!(&self.end, WatchedRangeEnd::Before(end) if self.key >= *end)
+        !self.contains(&self.key)
+    }
+
+    pub(super) fn is_one_key(&self) -> bool {
+        matches!(self.end, WatchedRangeEnd::OneKey)
     }
 
     /// The end of the watched range, encoded as etcd's `range_end`: empty for a single key, `\0`
     /// for no end.
-    pub(super) fn range_end(&self) -> Cow<'_, [u8]> {
+    pub(super) fn range_end(&self) -> &[u8] {
         match &self.end {
-            WatchedRangeEnd::OneKey => Cow::Borrowed(&[]),
-            WatchedRangeEnd::Prefix => Cow::Owned(prefix_end(&self.key).into()),
-            WatchedRangeEnd::Before(end) => Cow::Borrowed(end),
-            WatchedRangeEnd::Unbounded => Cow::Borrowed(&[0]),
+            WatchedRangeEnd::OneKey => &[],
+            WatchedRangeEnd::Before(end) => end,
+            WatchedRangeEnd::Unbounded => &[0],
+        }
+    }
+
+    pub(super) fn last_key(&self) -> Bound<&[u8]> {
+        match &self.end {
+            WatchedRangeEnd::OneKey => Bound::Included(&self.key),
+            WatchedRangeEnd::Before(end) => Bound::Excluded(end),
+            WatchedRangeEnd::Unbounded => Bound::Unbounded,
         }
     }
 
     pub(super) fn contains(&self, key: &[u8]) -> bool {
-        match &self.end {
-            WatchedRangeEnd::OneKey => *self.key == *key,
-            WatchedRangeEnd::Prefix => key.starts_with(&self.key),
-            WatchedRangeEnd::Before(end) => *self.key <= *key && *key < **end,
-            WatchedRangeEnd::Unbounded => *self.key <= *key,
+        if self.is_one_key() {
+            *self.key == *key
+        } else {
+            *self.key <= *key && self.end.is_after(key)
         }
-    }
-}
-
-/// Whether `end` is `key` with its last byte incremented, so that the range is a prefix. A prefix
-/// that ends in 0xff is not recognized: it is matched as an ordinary range, which is only slower.
-fn is_prefix_end(key: &[u8], end: &[u8]) -> bool {
-    match (key.split_last(), end.split_last()) {
-        (Some((last, rest)), Some((end_last, end_rest))) => {
-            rest == end_rest && last.checked_add(1) == Some(*end_last)
-        }
-        _ => false,
     }
 }
 
@@ -83,9 +104,6 @@ pub struct EventOptions {
 }
 
 impl EventOptions {
-    pub(super) const MAX: EventOptions =
-        EventOptions { prev_kv: true, no_put: true, no_delete: true };
-
     pub fn new(request: &WatchCreateRequest) -> Self {
         let has_filter = |filter| request.filters.contains(&i32::from(filter));
         Self {
@@ -95,7 +113,7 @@ impl EventOptions {
         }
     }
 
-    pub(super) fn wants(self, change: WatchedChange<'_>) -> bool {
-        !(if change.is_delete() { self.no_delete } else { self.no_put })
+    pub(super) fn wants(self, is_delete: bool) -> bool {
+        !(if is_delete { self.no_delete } else { self.no_put })
     }
 }

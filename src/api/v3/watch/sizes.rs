@@ -1,39 +1,62 @@
 //! How much the hub reads and queues at once.
 
-/// Limit of the bytes of responses queued for one watch stream. Beyond it, the stream's watchers
-/// fall behind.
-pub(super) const OUTBOX_BYTES_MAX: usize = 1 << 20;
+use urd_rpc::fair::MemoryPressure;
 
-/// Limits of the bytes of watch events that a shard reads, encodes and queues at once.
+/// The work after which a read of the history pauses for other tasks, in the units of
+/// [`WatchedChange::cost_bytes`](urd_store::watch::WatchedChange::cost_bytes).
+pub(super) const STEP_BYTES: usize = 1 << 20;
+
+/// Limits that shrink under memory pressure. Each can be exceeded by one item.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WatchSizes {
-    /// Bytes of events after which a scan of the history begins no further revision. Each scanned
-    /// change also counts a few bytes. This limits a watch response, unless a single revision is
-    /// larger.
-    pub(super) scan_bytes: usize,
-    /// Most bytes of events that one scan of new revisions encodes for all synced watchers
-    /// together.
-    pub(super) synced_bytes: usize,
-    /// Most bytes of events that one scan of the history encodes for a lagging watcher.
-    pub(super) lagging_bytes: usize,
-    pub(super) outbox_bytes: usize,
+    /// The events that one scan of new revisions encodes for all synced watchers together.
+    pub(super) scan_event_bytes: usize,
+    /// The encoded events in an outbox. Further responses are queued without their events.
+    pub(super) outbox_event_bytes: usize,
+    /// The entries in an outbox. Beyond it, the stream takes no requests and its watchers fall
+    /// behind.
+    pub(super) outbox_entry_bytes: usize,
+    /// The entries for lagging watchers in an outbox, which are counted separately so that neither
+    /// kind starves the other.
+    pub(super) outbox_found_bytes: usize,
+    /// The events that a stream may read from the history although its client cannot take them yet.
+    pub(super) read_ahead_bytes: usize,
 }
 
 impl WatchSizes {
-    pub(super) const NORMAL: Self = Self {
-        scan_bytes: 256 << 10,
-        synced_bytes: 4 << 20,
-        lagging_bytes: 512 << 10,
-        outbox_bytes: OUTBOX_BYTES_MAX,
-    };
-    pub(super) const UNDER_PRESSURE: Self = Self {
-        scan_bytes: 32 << 10,
-        synced_bytes: 64 << 10,
-        lagging_bytes: 64 << 10,
-        outbox_bytes: 64 << 10,
-    };
-}
+    pub(super) fn at(pressure: MemoryPressure) -> Self {
+        match pressure {
+            MemoryPressure::Low => Self {
+                scan_event_bytes: 4 << 20,
+                outbox_event_bytes: 1 << 20,
+                outbox_entry_bytes: 1 << 20,
+                outbox_found_bytes: 64 << 10,
+                read_ahead_bytes: 256 << 10,
+            },
+            MemoryPressure::High => Self {
+                scan_event_bytes: 256 << 10,
+                outbox_event_bytes: 64 << 10,
+                outbox_entry_bytes: 64 << 10,
+                outbox_found_bytes: 8 << 10,
+                read_ahead_bytes: 16 << 10,
+            },
+            MemoryPressure::Severe => Self {
+                scan_event_bytes: 0,
+                outbox_event_bytes: 0,
+                outbox_entry_bytes: 2 << 10,
+                outbox_found_bytes: 512,
+                read_ahead_bytes: 512,
+            },
+        }
+    }
 
-/// Bytes of events after which the scan of a single revision pauses for other work. Each scanned
-/// change adds a fixed cost.
-pub(super) const STEP_BYTES: usize = 4 * WatchSizes::NORMAL.scan_bytes;
+    /// Lowers the limits of outboxes to `bytes_max`.
+    pub(super) fn with_outboxes_up_to(self, bytes_max: usize) -> Self {
+        Self {
+            outbox_event_bytes: self.outbox_event_bytes.min(bytes_max),
+            outbox_entry_bytes: self.outbox_entry_bytes.min(bytes_max),
+            outbox_found_bytes: self.outbox_found_bytes.min(bytes_max),
+            ..self
+        }
+    }
+}

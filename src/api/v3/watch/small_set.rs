@@ -1,7 +1,6 @@
 //! A set that mostly has one value, for which it needs no allocation.
 
 use std::collections::BTreeSet;
-use std::ops::Bound::{Excluded, Unbounded};
 
 #[derive(Debug, Default)]
 pub(super) enum SmallSet<T> {
@@ -38,28 +37,14 @@ impl<T: Copy + Ord> SmallSet<T> {
         }
     }
 
-    /// Appends up to `count_max` of the set's values to `found`, ascending. Begins after `last`, or
-    /// at the lowest if that is `None`.
-    pub(super) fn append_after(&self, last: Option<T>, count_max: usize, found: &mut Vec<T>) {
-        match self {
-            Self::None => {}
-            Self::One(only) => {
-                if count_max > 0 && Some(*only) > last {
-                    found.push(*only);
-                }
-            }
-            Self::Many(values) => {
-                let begin = last.map_or(Unbounded, Excluded);
-                found.extend(values.range((begin, Unbounded)).take(count_max));
-            }
-        }
-    }
-
-    /// The set's values, ascending.
-    pub(super) fn to_vec(&self) -> Vec<T> {
-        let mut all = Vec::new();
-        self.append_after(/* last */ None, /* count_max */ usize::MAX, &mut all);
-        all
+    /// The set's values from `first` on, ascending.
+    pub(super) fn iter_from(&self, first: T) -> impl Iterator<Item = T> {
+        let (only, many) = match self {
+            Self::None => (None, None),
+            Self::One(only) => ((*only >= first).then_some(*only), None),
+            Self::Many(values) => (None, Some(values.range(first..))),
+        };
+        only.into_iter().chain(many.unwrap_or_default().copied())
     }
 }
 
@@ -81,14 +66,10 @@ mod tests {
                 small.remove(value);
                 all.remove(&value);
             }
-            assert_eq!(
-                (small.to_vec(), small.is_empty()),
-                (all.iter().copied().collect(), all.is_empty())
-            );
-            let mut found = Vec::new();
-            small.append_after(None, 0, &mut found);
-            small.append_after(Some(value), 2, &mut found);
-            assert!(found.iter().eq(all.range(value + 1..).take(2)));
+            assert_eq!(small.is_empty(), all.is_empty());
+            for first in 0..4 {
+                assert!(small.iter_from(first).eq(all.range(first..).copied()));
+            }
         }
     }
 }

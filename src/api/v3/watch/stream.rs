@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use urd_base::ids::Revision;
 use urd_rpc::status::Status;
-use urd_store::auth::Auth;
+use urd_store::watch::ChangeSpan;
 
-use super::outbox::Outbox;
+use super::ledger::Ledger;
+use super::outbox::{Content, Outbox};
 
 const RESERVED_IDS_MAX: usize = 4096;
 
@@ -17,30 +17,17 @@ const RESERVED_IDS_MAX: usize = 4096;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchOwner {
     pub user: Arc<str>,
-    /// The user's password hash when the watch was created, if a token proved the user. A new
-    /// password ends the watch.
-    pub password_hash: Option<Bytes>,
-}
-
-impl WatchOwner {
-    /// Whether the watch's user was deleted or got a new password since the watch was created.
-    /// False unless it used a token.
-    pub(super) fn is_outdated(&self, auth: &Auth) -> bool {
-        let Some(hash) = &self.password_hash else { return false };
-        auth.user(&self.user).is_none_or(|user| user.password_hash() != hash)
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WatcherState {
-    /// The watcher is up to date: it has, or is just being sent, all events that its shard has read
-    /// from the history.
+    /// The watcher gets its events from the hub's scans of new revisions. It may still have to reach
+    /// its start revision.
     Synced,
-    /// The watcher catches up from the history.
+    /// The watcher is behind those scans, and its stream searches for the changes that it has missed.
     Lagging,
-    /// The watcher begins at a future revision, and gets no events until the shard has read up to
-    /// it.
-    Waiting,
+    /// The watcher is behind, and the [sweep](super::sweep) finds its changes.
+    Swept,
 }
 
 /// A watcher's state for periodic progress notifications.
@@ -60,7 +47,7 @@ pub(super) enum ProgressNotification {
 #[derive(Debug)]
 pub(super) struct Watcher {
     /// The next revision whose events the watcher needs. It is not advanced while the watcher is
-    /// synced.
+    /// synced or swept.
     pub(super) next_revision: Revision,
     /// The user that created the watcher; `None` for an anonymous client. Most watchers of a stream
     /// share one allocation.
@@ -76,6 +63,13 @@ pub(super) struct Watcher {
 const _: () = assert!(size_of::<Watcher>() == 24);
 
 impl Watcher {
+    /// A watcher that gets events needs no progress notification in this interval.
+    pub(super) fn record_events(&mut self) {
+        if self.progress_notification == ProgressNotification::Quiet {
+            self.progress_notification = ProgressNotification::Busy;
+        }
+    }
+
     /// Whether the watcher has been sent everything up to `sent_revision`. False if it starts at a
     /// future revision: after a progress notification, its client would resume from
     /// `sent_revision`, which is too early.
@@ -85,7 +79,7 @@ impl Watcher {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct HubStream {
     pub(super) outbox: Outbox,
     pub(super) watchers: BTreeMap<i64, Watcher>,
@@ -102,9 +96,38 @@ pub(super) struct HubStream {
     pub(super) client: Option<IpAddr>,
     /// Since the last census.
     pub(super) sent_bytes: usize,
+    /// The status with which the stream ends once its outbox is sent.
+    pub(super) end: Option<Status>,
 }
 
 impl HubStream {
+    pub(super) fn new(ledger: Ledger) -> Self {
+        Self {
+            outbox: Outbox::new(ledger),
+            watchers: BTreeMap::new(),
+            reserved_ids: BTreeSet::new(),
+            next_free_id: 0,
+            lagging_ids: BTreeSet::new(),
+            next_lagging_id: 0,
+            last_owner: None,
+            client: None,
+            sent_bytes: 0,
+            end: None,
+        }
+    }
+
+    pub(super) fn watcher_mut(&mut self, id: i64) -> &mut Watcher {
+        self.watchers.get_mut(&id).expect("invariant: the hub forgets a watcher everywhere at once")
+    }
+
+    /// Queues the changes that some watchers of one group have missed before revision `end`.
+    pub(super) fn queue_found(&mut self, watch_ids: &[i64], spans: Vec<ChangeSpan>, end: Revision) {
+        if !spans.is_empty() {
+            watch_ids.iter().for_each(|id| self.watcher_mut(*id).record_events());
+            self.outbox.push_events(watch_ids.into(), Content::Found { spans, end });
+        }
+    }
+
     pub(super) fn lagging_in_turn(&self) -> impl Iterator<Item = i64> {
         self.lagging_ids
             .range(self.next_lagging_id..)
@@ -112,11 +135,14 @@ impl HubStream {
             .copied()
     }
 
-    pub(super) fn reserve_ended_id(&mut self, id: i64) {
+    /// Returns the number of ids by which the reserved ones have grown.
+    pub(super) fn reserve_ended_id(&mut self, id: i64) -> usize {
+        let count_before = self.reserved_ids.len();
         self.reserved_ids.insert(id);
         if self.reserved_ids.len() > RESERVED_IDS_MAX {
             self.reserved_ids.pop_first();
         }
+        self.reserved_ids.len() - count_before
     }
 
     pub(super) fn shared_owner(&mut self, owner: Option<WatchOwner>) -> Option<Arc<WatchOwner>> {

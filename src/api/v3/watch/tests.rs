@@ -1,38 +1,49 @@
 //! The hub without streams: the responses, their order, and slow clients.
 
+mod catch_up;
+
 use std::sync::Arc;
+use std::task::{Context, Waker};
 
 use bytes::Bytes;
 use prost::Message;
 use urd_base::error::Rejected;
 use urd_base::ids::{Index, Revision, Term};
 use urd_proto::authpb::{Permission, UserAddOptions};
+use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest,
     AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
-    CompactionRequest, DeleteRangeRequest, PutRequest, WatchCreateRequest, WatchResponse,
+    CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, WatchCreateRequest,
+    WatchResponse,
 };
 use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
 use urd_rpc::Encoded;
-use urd_rpc::fair::MemoryBudget;
+use urd_rpc::fair::{HeldMemory, MemoryBudget};
 use urd_store::auth::{self, Caller};
 use urd_store::command::{Batch, BatchBuilder, Command};
-use urd_store::watch::{event, for_each_change};
+use urd_store::watch::{CHANGE_COST_BYTES, event, for_each_change};
 use urd_store::{Store, View};
 
-use super::hub::{WatchHub, WatchOwner};
-use super::outbox::WatchOutput;
+use super::hub::{WatchHub, WatchOutput, WatchOwner};
+use super::range::{EventOptions, WatchedRange};
+use super::sizes::STEP_BYTES;
+
+/// What a client can take at once.
+const CAPACITY: usize = 64 * 1024;
 
 struct World {
     store: Store,
     hub: WatchHub,
+    /// The work that catching up has cost so far.
+    work_bytes: usize,
 }
 
 impl World {
     fn new() -> Self {
-        Self { store: Store::new(), hub: WatchHub::new(2000) }
+        Self { store: Store::new(), hub: WatchHub::new(2000), work_bytes: 0 }
     }
 
     fn apply(&mut self, commands: &[Command]) -> View {
@@ -115,7 +126,7 @@ impl World {
     fn watch_for(&mut self, stream: usize, user: &str, request: &WatchCreateRequest) {
         let view = self.store.view();
         while !self.hub.step(&view).unwrap() {}
-        let owner = WatchOwner { user: user.into(), password_hash: None };
+        let owner = WatchOwner { user: user.into() };
         self.hub.create(stream, request, &view, Ok(Some(owner)));
     }
 
@@ -126,18 +137,26 @@ impl World {
         }
     }
 
+    fn read(&mut self, stream: usize) {
+        self.work_bytes += self.hub.read_history(stream, &self.store.view(), CAPACITY).unwrap();
+    }
+
     /// All responses of a stream, after its watchers have caught up.
     fn receive(&mut self, stream: usize) -> Vec<WatchResponse> {
         let view = self.store.view();
         while !self.hub.step(&view).unwrap() {}
         let mut received = Vec::new();
+        let context = Context::from_waker(Waker::noop());
         loop {
-            let more = self.hub.catch_up(stream, &view).unwrap();
-            while let Some(output) = self.hub.pop(stream) {
-                received.extend(decoded(output));
-            }
-            if !more {
+            if self.hub.has_output(stream) {
+                received
+                    .extend(self.hub.pop(stream, &view, CAPACITY).into_iter().flat_map(decoded));
+            } else if self.hub.needs_history(stream) {
+                self.read(stream);
+            } else if self.hub.poll_sweep_wanted(&context).is_pending() {
                 return received;
+            } else if self.hub.sweep(&view).unwrap().is_none() {
+                self.work_bytes += STEP_BYTES;
             }
         }
     }
@@ -217,7 +236,8 @@ fn watchers_get_the_events_of_their_range() {
     assert_eq!(of(2), ["+a@3=1<0", "+c@4=2", "+d@5=3", "-a@6<1", "-c@6<2"]);
     assert_eq!(of(3), ["-a@6", "-c@6"]);
     assert_eq!(of(4), ["+a@3=1", "+c@4=2", "+d@5=3"]);
-    assert!(received.iter().all(|response| response.header.unwrap().revision == 6));
+    let revisions = received.iter().map(|response| response.header.unwrap().revision);
+    assert_eq!(revisions.collect::<Vec<_>>(), [3, 3, 3, 4, 4, 4, 5, 5, 6, 6, 6, 6]);
 }
 
 #[test]
@@ -292,6 +312,8 @@ fn checks_ids_and_ranges() {
 #[test]
 fn a_slow_stream_has_a_bounded_outbox_and_gets_all_events() {
     let mut world = World::new();
+    world.hub = WatchHub::new(1 << 20);
+    world.hub.bound_outboxes(100_000);
     let slow = world.hub.open();
     let quick = world.hub.open();
     world.watch(slow, on("k", "l"));
@@ -305,17 +327,9 @@ fn a_slow_stream_has_a_bounded_outbox_and_gets_all_events() {
         seen.extend(short(&world.receive(quick)));
     }
     assert_eq!(seen.len(), 1000);
-    let mut waiting = 0;
-    while let Some(output) = world.hub.pop(slow) {
-        let responses = decoded(output);
-        waiting += responses.iter().map(Message::encoded_len).sum::<usize>();
-        seen.extend(responses.iter().map(|_| String::new()));
-    }
-    assert!(waiting < 1_100_000, "{waiting}");
-    let before = seen.len() - 1000;
-    let rest = short(&world.receive(slow));
-    assert_eq!(before + rest.len(), 1000);
-    assert!(rest[0].starts_with(&format!("+k@{}=", before + 2)));
+    assert!(world.hub.ledger.sum() < 220_000, "{}", world.hub.ledger.sum());
+    assert_eq!(world.hub.watched().behind, 1);
+    assert_eq!(short(&world.receive(slow)), seen);
     // It is up to date again.
     world.put("k", "last");
     assert_eq!(short(&world.receive(slow)), ["+k@1002=last"]);
@@ -350,9 +364,11 @@ fn large_responses_are_fragmented_on_request() {
     let put = |nth: usize| {
         let key = format!("k{nth}").into();
         let value = "v".repeat(900).into();
-        Command::Put(PutRequest { key, value, ..PutRequest::default() })
+        let put = PutRequest { key, value, ..PutRequest::default() };
+        RequestOp { request: Some(Request::RequestPut(put)) }
     };
-    world.apply(&(0..5).map(put).collect::<Vec<_>>());
+    let success = (0..5).map(put).collect();
+    world.apply(&[Command::Txn(TxnRequest { success, ..TxnRequest::default() })]);
     let received = world.receive(stream);
     let in_fragments: Vec<_> =
         received.iter().filter(|response| response.watch_id == 0).cloned().collect();
@@ -381,11 +397,13 @@ fn stored_events(view: &View, start: i64, prefix: &str) -> Vec<Event> {
 #[test]
 fn a_large_deletion_is_not_encoded_at_once() {
     // With plenty of memory, and with none.
-    for limit in [1 << 40, 0] {
+    for used_bytes in [0, 1 << 30] {
         let mut world = World::new();
-        let memory = Arc::new(MemoryBudget::new(limit));
+        let memory = Arc::new(MemoryBudget::new(4 << 30));
         world.hub = WatchHub::new(500_000);
         world.hub.count_in(Arc::clone(&memory));
+        let mut others = HeldMemory::new(Arc::clone(&memory));
+        others.set(used_bytes);
         (0..30).for_each(|nth| world.put(&format!("k{nth}"), &format!("{nth:3}").repeat(70_000)));
         world.put("kz", "small");
         let start = world.store.view().revision().0 + 1;
@@ -400,7 +418,7 @@ fn a_large_deletion_is_not_encoded_at_once() {
         world.delete("k", "l");
         world.put("k", "after");
         world.watch(late, WatchCreateRequest { start_revision: start, ..all });
-        assert_eq!((memory.used(), world.hub.watched().behind), (0, 3));
+        assert_eq!(memory.used(), used_bytes);
 
         let view = world.store.view();
         let expected = stored_events(&view, start, "k");
@@ -476,6 +494,7 @@ fn progress_is_sent_without_events() {
 fn responses_to_unsynced_watchers_are_bounded() {
     const VALUE_BYTES: usize = 100_000;
     let mut world = World::new();
+    world.hub = WatchHub::new(2 << 20);
     let synced = world.hub.open();
     let late = world.hub.open();
     world.watch(synced, on("k", ""));
@@ -632,24 +651,7 @@ fn a_watch_ends_when_its_user_loses_a_permission() {
     assert_eq!(short(&world.receive(root)), ["+a@2=", "+b@3="]);
     put_as_root(&mut world, "a");
     assert_eq!(short(&world.receive(alice)), ["+a@4="]);
-}
-
-#[test]
-fn a_watch_ends_when_the_password_of_its_user_changes() {
-    let mut world = World::with_alice();
-    let stream = world.hub.open();
-    let view = world.store.view();
-    while !world.hub.step(&view).unwrap() {}
-    let hash = view.auth().user("alice").unwrap().password_hash().clone();
-    for password_hash in [hash, "former".into()] {
-        let owner = WatchOwner { user: "alice".into(), password_hash: Some(password_hash) };
-        world.hub.create(stream, &on("a", ""), &view, Ok(Some(owner)));
-    }
-    assert_eq!(world.receive(stream).len(), 2);
-    world.change(auth::AuthRequest::RoleAdd(AuthRoleAddRequest { name: "new".to_owned() }));
-    let received = world.receive(stream);
-    let reason = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
-    assert_eq!((received.len(), received[0].watch_id, &*received[0].cancel_reason), (1, 1, reason));
+    assert_eq!(world.hub.end_status(alice), None);
 }
 
 #[test]
@@ -681,6 +683,7 @@ fn watches_without_a_user_end_when_authentication_is_enabled() {
         (received.len(), received[0].canceled, &*received[0].cancel_reason),
         (1, true, reason)
     );
+    assert_eq!(world.hub.end_status(stream), Some(&Rejected::UserNameEmpty.into()));
 }
 
 #[test]
@@ -739,8 +742,8 @@ fn watchers_that_are_behind_catch_up_while_others_get_new_events() {
         // The first stream is read at once, the others now and then.
         for (place, stream) in streams.iter().enumerate() {
             if nth % (1 + 6 * place) == 0 {
-                world.hub.catch_up(*stream, &view).unwrap();
-                if let Some(output) = world.hub.pop(*stream) {
+                world.read(*stream);
+                if let Some(output) = world.hub.pop(*stream, &view, CAPACITY) {
                     received[place].extend(decoded(output));
                 }
             }

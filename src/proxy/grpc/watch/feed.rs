@@ -5,12 +5,13 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use prost::encoding::message;
-use urd_api::v3::watch::{EncodedEvents, EventOptions, ResponseEvents};
+use urd_api::v3::watch::EventOptions;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::WatchCreateRequest;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::mvccpb::Event;
 
+use super::events::{EncodedEvents, ResponseEvents};
 use crate::grpc::namespace::Namespace;
 
 /// Bytes of recent events that a feed buffers for watchers that lag or begin in the past.

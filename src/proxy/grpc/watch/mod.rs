@@ -1,5 +1,6 @@
 //! `etcdserverpb.Watch`: watchers of the same keys share one watch at the cluster.
 
+mod events;
 mod feed;
 pub(super) mod hub;
 #[cfg(test)]

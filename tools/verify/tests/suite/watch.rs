@@ -363,6 +363,34 @@ async fn a_slow_watcher_does_not_affect_others_and_gets_all_events() {
     assert!(versions.iter().copied().eq(1..=PUTS as i64));
 }
 
+/// Concurrent puts share a log entry, but not a response.
+#[tokio::test]
+async fn a_stream_that_keeps_up_gets_one_response_for_each_revision_in_order() {
+    const PUTS: i64 = 100;
+    let server = Server::start_fresh(Program::Subject);
+    let mut client = Client::connect(&server.endpoint()).await;
+    let creates = ["a", "b"].map(|key| {
+        let create = pb::WatchCreateRequest { key: key.into(), ..Default::default() };
+        request(RequestUnion::CreateRequest(create))
+    });
+    let mut responses: tonic::Streaming<pb::WatchResponse> =
+        client.converse(WATCH, tokio_stream::iter(creates)).await.expect("a stream");
+    for _ in 0..2 {
+        assert!(responses.message().await.expect("a response").expect("one").created);
+    }
+    let mut puts = tokio::task::JoinSet::new();
+    for key in ["a", "b"].into_iter().cycle().take(PUTS as usize) {
+        let mut client = client.clone();
+        puts.spawn(async move { client.put(put_request(key, b"v")).await.expect("put") });
+    }
+    for revision in 2..2 + PUTS {
+        let response = responses.message().await.expect("a response").expect("more");
+        let kvs = response.events.into_iter().filter_map(|event| event.kv);
+        assert_eq!(kvs.map(|kv| kv.mod_revision).collect::<Vec<_>>(), [revision]);
+    }
+    puts.join_all().await;
+}
+
 /// Thousands of requests whose responses are not read at first. All get a response in the end, and
 /// other clients are not delayed.
 #[tokio::test]

@@ -2,18 +2,26 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use urd_base::error::Unavailable;
 use urd_base::limits;
-use urd_rpc::fair::{Credit, Share};
+use urd_rpc::fair::{Credit, MemoryPressure, Share};
 use urd_rpc::reply::{Cancelled, ReplyStream};
 use urd_rpc::status::{Code, Status};
 
-use super::{LargeRevision, PART_BYTES_MIN};
-use crate::node::{Tasks, run_read_step};
-use crate::v3::waits::unless_stalled;
+use super::LargeRevision;
+use crate::node::{Tasks, run_read_step, with_timeout};
 use crate::v3::watch::groups::WatcherId;
 use crate::v3::watch::stream::{CLIENT_GONE, WatchStreamEnd};
+
+/// The smallest part without memory pressure. Each part costs a look-up in the history.
+const PART_BYTES_MIN: usize = 64 * 1024;
+/// The smallest part under memory pressure, when an event is encoded again for each of its parts.
+const SCARCE_PART_BYTES_MIN: usize = 4 * 1024;
+/// While its client takes nothing, a response moves to the newest view this often.
+const VIEW_LIFETIME: Duration = Duration::from_secs(2);
 
 /// Cancels the watcher if a response is larger than clients accept.
 pub(in crate::v3::watch) async fn send<N: Tasks>(
@@ -23,26 +31,30 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
     stream: &mut dyn ReplyStream,
     share: &Share,
 ) -> Result<(), WatchStreamEnd> {
-    let state = node.state();
+    let hub = &node.state().watchers;
     let mut credit = Credit::default();
     // Each round sends one response. A gRPC message begins with its length, so the events are
     // measured first.
     while large.next_to_measure.is_some() {
         let mut is_measured = false;
         while !is_measured && large.unsent_bytes <= limits::RESPONSE_BYTES_MAX {
-            wait_for_capacity(node, stream).await?;
-            state.turns.wait_for_turn(share).await;
+            wait_for_capacity(node, stream, &mut large).await?;
+            node.state().turns.wait_for_turn(share).await;
             (large, is_measured) = run_read_step(node, large, |large| large.measure()).await?;
         }
+        let watcher_id = WatcherId { stream: stream_id, id: large.watch_id() };
+        if !hub.borrow_mut().may_send(watcher_id, &node.published().view) {
+            break;
+        }
         if large.unsent_bytes > limits::RESPONSE_BYTES_MAX {
-            let revision = large.revision;
+            let revision = large.span.revision();
             let reason = format!(
                 "etcdserver: the events of revision {} have more than {} bytes; watch with fragment",
                 revision.0,
                 limits::RESPONSE_BYTES_MAX
             );
-            let watcher_id = WatcherId { stream: stream_id, id: large.watch_id() };
-            state.watchers.borrow_mut().end_watcher(watcher_id, &reason, revision);
+            let status = Status::new(Code::ResourceExhausted, reason.clone());
+            hub.borrow_mut().end_watcher(watcher_id, &reason, status, revision);
             return Ok(());
         }
         if large.unsent_bytes == 0 {
@@ -51,41 +63,77 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
         let head = large.head();
         let bytes = u32::try_from(head.len() + large.unsent_bytes);
         stream.begin_message(bytes.expect("invariant: the size of the response is limited"));
+        if stream.wants_preview() {
+            stream.preview_part(&head);
+            let mut preview = large.clone();
+            while preview.unsent_bytes > 0 {
+                let capacity = wait_for_capacity(node, stream, &mut preview).await?;
+                let part;
+                (preview, part) = next_part(node, preview, capacity, share, &mut credit).await?;
+                stream.preview_part(&part);
+            }
+        }
         stream.send_part(head);
         while large.unsent_bytes > 0 {
-            let wanted_bytes =
-                wait_for_capacity(node, stream).await?.min(limits::RANGE_SLICE_BYTES);
-            let bytes =
-                state.turns.next_part(share, &mut credit, wanted_bytes.max(PART_BYTES_MIN)).await;
+            let capacity = wait_for_capacity(node, stream, &mut large).await?;
             let part;
-            let memory = Arc::clone(state.turns.memory());
-            (large, part) =
-                run_read_step(node, large, move |large| large.next_part(bytes, &memory)).await?;
-            if part.is_empty() {
-                // End the turn: the scan used CPU time, although it found no events.
-                credit = Credit::default();
-            } else {
-                state.watchers.borrow_mut().streams[stream_id].sent_bytes += part.len();
+            (large, part) = next_part(node, large, capacity, share, &mut credit).await?;
+            if !part.is_empty() {
+                hub.borrow_mut().streams[stream_id].sent_bytes += part.len();
                 stream.send_part(part);
             }
         }
-        state.watchers.borrow_mut().count_sent(std::mem::take(&mut large.event_count));
+        hub.borrow_mut().count_sent(std::mem::take(&mut large.event_count));
     }
     Ok(())
 }
 
-/// Waits until the client can take more of a watch response, and returns how many bytes. Fails if
-/// the client stalls for too long, because the response's view keeps obsolete store files on disk.
+/// Encodes about `capacity` more bytes of the response, in the stream's turn.
+async fn next_part<N: Tasks>(
+    node: &N,
+    large: Box<LargeRevision>,
+    capacity: usize,
+    share: &Share,
+    credit: &mut Credit,
+) -> Result<(Box<LargeRevision>, Bytes), Status> {
+    let turns = &node.state().turns;
+    let memory = Arc::clone(turns.memory());
+    let bytes_min = match memory.pressure() {
+        MemoryPressure::Low => PART_BYTES_MIN,
+        MemoryPressure::High | MemoryPressure::Severe => SCARCE_PART_BYTES_MIN,
+    };
+    let bytes = capacity.clamp(bytes_min, limits::RANGE_SLICE_BYTES);
+    let bytes = turns.next_part(share, credit, bytes).await;
+    let (large, part) =
+        run_read_step(node, large, move |large| large.next_part(bytes, &memory)).await?;
+    if part.is_empty() {
+        // End the turn: the scan used CPU time, although it found no events.
+        *credit = Credit::default();
+    }
+    Ok((large, part))
+}
+
+/// Waits until the client can take more of a watch response, and returns how many bytes. A view
+/// keeps memory and obsolete files, so this fails if the client stalls for long after a compaction
+/// has left the events only in the old view.
 async fn wait_for_capacity<N: Tasks>(
     node: &N,
     stream: &mut dyn ReplyStream,
+    large: &mut LargeRevision,
 ) -> Result<usize, WatchStreamEnd> {
-    if node.is_draining() {
-        return Err(Some(Unavailable::Stopped.into()));
+    let mut view_age = Duration::ZERO;
+    while view_age < limits::RESPONSE_STALL_MAX {
+        if node.is_draining() {
+            return Err(Some(Unavailable::Stopped.into()));
+        }
+        let capacity = poll_fn(|context| stream.poll_capacity(context).map(Some));
+        if let Some(capacity) = with_timeout(node, VIEW_LIFETIME, capacity, || None).await {
+            return capacity.map_err(|Cancelled| CLIENT_GONE);
+        }
+        if !large.move_to(&node.published().view) {
+            view_age += VIEW_LIFETIME;
+        }
     }
-    let capacity = poll_fn(|context| stream.poll_capacity(context));
-    match unless_stalled(node, "watch", limits::RESPONSE_STALL_MAX, capacity).await {
-        Some(capacity) => capacity.map_err(|Cancelled| CLIENT_GONE),
-        None => Err(Some(Status::new(Code::Unavailable, "etcdserver: the client takes no events"))),
-    }
+    tracing::warn!("ending a watch: its client has stopped reading events that are now compacted");
+    Err(Some(Status::new(Code::Unavailable, "etcdserver: the client takes no events")))
 }

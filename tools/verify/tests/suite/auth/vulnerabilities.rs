@@ -11,6 +11,7 @@ use urd_proto::authpb::permission::Type;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::response_op::Response;
+use urd_proto::v3electionpb::{LeaderRequest, LeaderResponse};
 
 use super::fixture::{self, PASSWORD, add_role, add_user, do_it, give_role, grant};
 use super::watcher::{Seen, Watcher};
@@ -112,14 +113,9 @@ async fn a_watch_ends_when_its_user_loses_the_permission() {
     if only_urd("etcd checks the permission for a watch only when the watch is created") {
         return;
     }
-    for loss in [
-        Loss::RoleOfTheUser,
-        Loss::PermissionOfTheRole,
-        Loss::Role,
-        Loss::User,
-        Loss::Password,
-        Loss::Reading,
-    ] {
+    for loss in
+        [Loss::RoleOfTheUser, Loss::PermissionOfTheRole, Loss::Role, Loss::User, Loss::Reading]
+    {
         let Some((_server, mut root)) = fixture::start().await else { return };
         let reader = log_in(&root, "reader").await;
         let mut others = root.clone();
@@ -137,12 +133,17 @@ async fn a_watch_ends_when_its_user_loses_the_permission() {
         others.put(put_request("a/1", b"secret")).await.expect("put");
         until(&of_root, "root's events", |seen| seen.events.len() == 2).await;
         for watcher in &watchers {
-            until(watcher, &format!("{loss:?}, the end"), |seen| seen.canceled.is_some()).await;
+            until(watcher, &format!("{loss:?}, the end"), |seen| seen.ended.is_some()).await;
         }
         tokio::time::sleep(SILENCE).await;
         for watcher in &watchers {
             let seen = watcher.seen();
-            assert_eq!((seen.events.len(), seen.ended), (1, None), "{loss:?}");
+            assert_eq!(
+                (seen.events.len(), seen.canceled.as_deref()),
+                (1, Some(DENIED)),
+                "{loss:?}"
+            );
+            assert!(seen.ended.is_some_and(|status| status.contains("permission denied")));
         }
         assert_eq!(of_root.seen().canceled, None);
     }
@@ -215,6 +216,43 @@ async fn a_watch_continues_when_others_lose_permissions() {
     root.put(put_request("a/1", b"after")).await.expect("put");
     until(&watcher, "the event after", |seen| seen.events.len() == 1).await;
     assert_eq!(watcher.seen().canceled, None);
+}
+
+#[tokio::test]
+async fn a_new_password_ends_neither_a_watch_nor_an_observer() {
+    let Some((_server, mut root)) = fixture::start().await else { return };
+    let mut reader = log_in(&root, "reader").await;
+    let watcher = Watcher::create(&reader, watch("a/e/", "a/e0")).await;
+    root.put(put_request("a/e/1", b"before")).await.expect("put");
+    let mut leaders = observe(&mut reader, "a/e").await;
+    lose(&mut root, Loss::Password).await;
+    root.put(put_request("a/e/1", b"after")).await.expect("put");
+    until(&watcher, "the event after", |seen| seen.events.len() == 2).await;
+    let leader = leaders.message().await.expect("no error").expect("no end");
+    assert_eq!(leader.kv.expect("a leader").value, "after");
+}
+
+#[tokio::test]
+async fn an_observer_that_loses_its_permission_gets_an_error() {
+    if only_urd("etcd checks the permission for a watch only when the watch is created") {
+        return;
+    }
+    let Some((_server, mut root)) = fixture::start().await else { return };
+    let mut reader = log_in(&root, "reader").await;
+    root.put(put_request("a/e/1", b"before")).await.expect("put");
+    let mut leaders = observe(&mut reader, "a/e").await;
+    lose(&mut root, Loss::RoleOfTheUser).await;
+    let error = leaders.message().await.expect_err("an error");
+    assert!(error.message().contains("permission denied"), "{error}");
+}
+
+/// Observes an election until its present leader is reported.
+async fn observe(client: &mut Client, name: &'static str) -> tonic::Streaming<LeaderResponse> {
+    let request = tokio_stream::once(LeaderRequest { name: name.into() });
+    let opened = client.converse("/v3electionpb.Election/Observe", request).await;
+    let mut leaders = opened.expect("a stream");
+    leaders.message().await.expect("no error").expect("a leader");
+    leaders
 }
 
 fn refused<T: std::fmt::Debug>(answer: Result<T, Status>) {

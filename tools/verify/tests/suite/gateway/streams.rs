@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
 use super::{ANSWER_TIMEOUT, mask, post};
-use crate::harness::{Program, Server, only_urd, test_both_servers, wait_until};
+use crate::harness::{Launch, Program, Server, only_urd, test_both_servers, wait_until};
 
 /// A request with a chunked body that stays open.
 struct Conversation {
@@ -108,6 +108,34 @@ fn a_watch_accepts_requests_during_its_response() {
     assert_eq!(watch.next(), line(&format!(r#"{},"watch_id":"7","created":true"#, header(2))));
     watch.send(r#"{"cancel_request":{"watch_id":"7"}}"#);
     assert_eq!(watch.next(), line(&format!(r#"{},"watch_id":"7","canceled":true"#, header(2))));
+}
+
+/// etcd3gw parses each chunk as one message.
+#[test]
+fn each_message_is_one_chunk_whatever_its_size_and_the_memory_limit() {
+    if only_urd("etcd has no memory limit") {
+        return;
+    }
+    let server = Launch::new(Program::Subject).argument("--memory-limit=64MiB").start();
+    let endpoint = server.endpoint();
+    let create = r#"{"create_request":{"key":"YQ==","range_end":"Yg==","prev_kv":true}}"#;
+    let mut watch = Conversation::open(&endpoint, "/v3/watch");
+    watch.send(create);
+    watch.head();
+    watch.next();
+    let mut event_counts = || {
+        let message: serde_json::Value = serde_json::from_str(&watch.next()).expect("whole JSON");
+        message["result"]["events"].as_array().expect("events").len()
+    };
+    // Each put is encoded at once, whereas the deletion is read in parts.
+    let value = "QUJD".repeat(250_000);
+    for key in ["YTE=", "YTI=", "YTM=", "YTQ="] {
+        post(&endpoint, "/v3/kv/put", &format!(r#"{{"key":"{key}","value":"{value}"}}"#));
+        assert_eq!(event_counts(), 1);
+    }
+    post(&endpoint, "/v3/kv/deleterange", r#"{"key":"YQ==","range_end":"Yg=="}"#);
+    post(&endpoint, "/v3/kv/put", r#"{"key":"YQ=="}"#);
+    assert_eq!([event_counts(), event_counts()], [4, 1]);
 }
 
 fn an_observer_gets_the_leader(program: Program) {
