@@ -11,6 +11,7 @@ use urd_store::{Checked, View};
 
 use super::events::EventBuffer;
 use super::groups::WatcherId;
+use super::horizon::Horizon;
 use super::hub::WatchHub;
 use super::outbox::{Batch, Content};
 use super::range::Selection;
@@ -112,7 +113,9 @@ impl WatchHub {
             };
             loads.iter().for_each(|(selection, spans)| prefetch(selection, spans));
             let mut work_bytes = 0;
-            for search in searches.iter().filter(|it| it.revisions.start >= view.compacted()) {
+            for search in
+                searches.iter().filter(|it| it.revisions.start >= Horizon::of(&view).compacted)
+            {
                 let Ok(found) = search.run(&view) else { break };
                 prefetch(&search.selection, &found.spans);
                 work_bytes += found.work_bytes;
@@ -154,7 +157,7 @@ impl WatchHub {
             hub_stream.next_lagging_id = watch_ids[watch_ids.len() - 1].wrapping_add(1);
             served_count += watch_ids.len();
             let watcher_ids = watch_ids.iter().map(|&id| WatcherId { stream, id });
-            if search.revisions.start < view.compacted() {
+            if search.revisions.start < Horizon::of(view).compacted {
                 watcher_ids.for_each(|watcher_id| self.end_compacted_watcher(watcher_id, view));
                 continue;
             }
@@ -183,7 +186,7 @@ impl WatchHub {
             && let Some(mut batch) = self.streams[stream].outbox.take_to_load()
         {
             let spans = batch.content.spans();
-            if spans[0].revision() < view.started_compaction() {
+            if spans[0].revision() < Horizon::of(view).kept {
                 self.streams[stream].outbox.put_back([batch]);
                 // The loaded responses may be for the same watchers, which must get them first.
                 if loaded.is_empty() {
@@ -224,7 +227,7 @@ impl WatchHub {
         let response = WatchResponse {
             watch_id: watcher_id.id,
             canceled: true,
-            compact_revision: view.compacted().0,
+            compact_revision: Horizon::of(view).compacted.0,
             ..self.empty_response(Revision(0))
         };
         self.remove(watcher_id);

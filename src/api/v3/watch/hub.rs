@@ -29,6 +29,7 @@ use urd_store::auth::Caller;
 
 use super::events::Outgoing;
 use super::groups::{WatcherGroups, WatcherId};
+use super::horizon::Horizon;
 use super::large::LargeRevision;
 use super::ledger::Ledger;
 use super::outbox::{NO_WATCH_ID, Next};
@@ -220,7 +221,7 @@ impl WatchHub {
     pub fn pop(&mut self, stream: usize, view: &View, capacity: usize) -> Option<WatchOutput> {
         self.end_forbidden_watchers(view);
         let next_revision = self.streams[stream].outbox.next_stored_revision();
-        if next_revision.is_some_and(|revision| revision < view.started_compaction()) {
+        if next_revision.is_some_and(|revision| revision < Horizon::of(view).kept) {
             self.end_next_recipients(stream, view);
             return None;
         }

@@ -19,6 +19,7 @@ use urd_store::watch::{CHANGE_COST_BYTES, ChangeSpan, EventField, WatchPosition,
 use urd_store::{Checked, View};
 
 pub(super) use self::send::send;
+use super::horizon::Horizon;
 use super::range::Selection;
 use super::sizes::STEP_BYTES;
 
@@ -79,9 +80,9 @@ impl LargeRevision {
     /// Continues in a newer view, so that the old one can be freed. False if a compaction has
     /// removed anything that the events need.
     fn move_to(&mut self, view: &View) -> bool {
-        let has_same_events = view.compacted() < self.span.revision()
-            || (view.compacted(), view.started_compaction())
-                == (self.view.compacted(), self.view.started_compaction());
+        let horizon = Horizon::of(view);
+        let has_same_events =
+            horizon.compacted < self.span.revision() || horizon == Horizon::of(&self.view);
         if has_same_events {
             self.view = view.clone();
         }

@@ -9,6 +9,7 @@ mod census;
 mod deliver;
 mod events;
 mod groups;
+mod horizon;
 pub mod hub;
 mod large;
 mod ledger;

@@ -17,6 +17,7 @@ use urd_store::{Checked, View};
 
 use super::deliver::STEP_DELIVERIES;
 use super::groups::{WatcherGroups, WatcherId};
+use super::horizon::Horizon;
 use super::hub::WatchHub;
 use super::scan::{Audience, Scan, ScanLimits};
 use super::sizes::STEP_BYTES;
@@ -144,7 +145,7 @@ impl WatchHub {
                 let revisions = start..Revision(start.0 + SCAN_REVISIONS).min(self.next_revision);
                 self.sweep.next_revision = start;
                 self.pick_up(revisions.clone());
-                if start < view.compacted() {
+                if start < Horizon::of(view).compacted {
                     // The streams end those whose revision is compacted.
                     self.release_riders();
                     return Ok(true);

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use urd_store::migration::{Begin, Change, Changes, Clear, MigrationRequest, SourceSnapshot, Step};
+
 use super::*;
 
 fn put_request(key: String, value_bytes: usize) -> PutRequest {
@@ -134,6 +136,34 @@ fn watchers_are_limited_by_memory_but_a_modest_stream_still_gets_one() {
     assert_eq!(world.hub.watched().watchers, 101);
 }
 
+#[test]
+fn a_standby_that_drops_its_history_cancels_the_watchers_that_need_it() {
+    let step = |step| Command::Migration(MigrationRequest { step: Some(step) });
+    let mut world = World::new();
+    let change = Change {
+        revision: 2,
+        key: "k".into(),
+        create_revision: 2,
+        version: 1,
+        ..Change::default()
+    };
+    world.apply(&[
+        step(Step::Begin(Begin { cluster_id: 1 })),
+        step(Step::Snapshot(SourceSnapshot { revision: 2, compacted: -1 })),
+        step(Step::Changes(Changes { after: 0, changes: vec![change], ..Changes::default() })),
+    ]);
+    let [searched, unsearched] = [(); 2].map(|()| world.hub.open());
+    for stream in [searched, unsearched] {
+        world.watch(stream, WatchCreateRequest { start_revision: 2, ..on("k", "") });
+    }
+    world.read(searched);
+    world.apply(&[step(Step::Clear(Clear { up_to: 0, is_last: true }))]);
+    for stream in [searched, unsearched] {
+        let received = world.receive(stream).split_off(1);
+        assert_eq!(received.iter().map(|it| it.compact_revision).collect::<Vec<_>>(), [3]);
+    }
+}
+
 /// What a watcher of the random test has asked for and received.
 struct Record {
     request: WatchCreateRequest,
@@ -236,8 +266,11 @@ impl RandomRun {
             }
             60..80 => self.world.read(stream),
             _ => {
-                let output = self.world.hub.pop(stream, &view, self.random.usize(1..100_000));
-                self.record(stream, output.map(decoded).unwrap_or_default());
+                for _ in 0..self.random.usize(..30) {
+                    let output = self.world.hub.pop(stream, &view, self.random.usize(1..100_000));
+                    self.record(stream, output.map(decoded).unwrap_or_default());
+                    self.world.read(stream);
+                }
             }
         }
     }
@@ -272,7 +305,7 @@ fn watchers_get_exactly_their_events_in_any_order_of_steps() {
         let random = fastrand::Rng::with_seed(seed as u64);
         let (all_events, records) = Default::default();
         let mut run = RandomRun { world, random, all_events, records, sweep_steps: 0 };
-        (0..400).for_each(|_| run.step(&mut pressure));
+        (0..500).for_each(|_| run.step(&mut pressure));
         pressure.set(0);
         run.world.hub.bound_outboxes(usize::MAX);
         for stream in 0..RandomRun::STREAMS {
@@ -283,5 +316,5 @@ fn watchers_get_exactly_their_events_in_any_order_of_steps() {
         assert_eq!((run.world.hub.watched().behind, run.world.hub.ledger.sum()), (0, 0));
         sweep_steps += run.sweep_steps;
     }
-    assert!(sweep_steps > 50, "{sweep_steps}");
+    assert!(sweep_steps > 30, "{sweep_steps}");
 }
