@@ -32,6 +32,7 @@ pub mod busiest;
 pub mod conflicts;
 mod console;
 mod diagnosis;
+pub mod fair_queue;
 pub mod http;
 pub mod limits;
 mod member_changes;

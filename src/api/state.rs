@@ -12,7 +12,7 @@ use urd_rpc::slow::SlowCalls;
 use super::busiest::Sampler;
 use super::limits::ServiceLimits;
 use super::scrubs::Scrubs;
-use super::v2::{hub as v2_hub, logins::Logins};
+use super::v2::hub as v2_hub;
 use super::v3::watch::hub::WatchHub;
 use crate::auth::Authenticator;
 use crate::migration::Migration;
@@ -25,7 +25,7 @@ pub struct ShardState {
     pub origins: Origins,
     /// Shared by all shards.
     pub migration: Arc<Migration>,
-    /// v3's tokens and passwords that this shard has verified.
+    /// The tokens and passwords that this shard has verified.
     pub authenticator: Authenticator,
     pub slow_calls: Rc<SlowCalls>,
     pub sampler: Rc<Sampler>,
@@ -36,8 +36,8 @@ pub struct ShardState {
     /// The shard's watchers of the v3 API.
     pub watchers: RefCell<WatchHub>,
     pub v2_watchers: RefCell<v2_hub::V2WatchHub>,
-    /// Passwords of v2's users that this shard has verified.
-    pub v2_logins: Logins,
+    /// The bcrypt cost of new passwords of v2's users.
+    pub v2_bcrypt_cost: u32,
     /// Counters for v2's statistics. All shards share them.
     pub v2_tally: Arc<v2_hub::V2Tally>,
     /// Shared by all shards.

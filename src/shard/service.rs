@@ -6,10 +6,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use urd_api::http;
 use urd_api::node::{StateAccess, Tasks};
 use urd_api::state::ShardState;
 use urd_api::v3::watch::hub::WatchHub;
-use urd_api::{http, v2};
 use urd_base::limits;
 use urd_base::random::SplitMix64;
 use urd_monitoring::audit;
@@ -64,7 +64,7 @@ fn new_shard_state(shard_id: usize, shared: &MemberShared) -> ShardState {
         watchers: RefCell::new(hub),
         v2_watchers: RefCell::default(),
         // As in etcd, `--bcrypt-cost` applies only to v3's users.
-        v2_logins: v2::logins::Logins::with_cost(urd_config::auth::BCRYPT_COST_DEFAULT),
+        v2_bcrypt_cost: urd_config::auth::BCRYPT_COST_DEFAULT,
         v2_tally: Arc::clone(&shared.monitors.v2_tally),
         turns: Turns::new(Arc::clone(&shared.memory)),
     }

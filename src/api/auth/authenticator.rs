@@ -10,6 +10,11 @@ use urd_rpc::line_limit::LineLimit;
 use super::jwt::Verified;
 use super::simple::SimpleTokens;
 use super::{Passwords, SimpleToken, Tokens};
+use crate::fair_queue::FairQueue;
+
+/// Most tokens that are queued for signing at the thread that also runs bcrypt. With only one, each
+/// would wait for a whole comparison.
+const SIGNED_AT_ONCE_MAX: usize = 32;
 
 #[derive(Debug)]
 pub struct Authenticator {
@@ -17,6 +22,8 @@ pub struct Authenticator {
     simple_tokens: RefCell<SimpleTokens>,
     verified_jwts: RefCell<Verified>,
     pub passwords: Passwords,
+    /// The logins that wait for the signature of their JWT.
+    pub signing: FairQueue,
     /// The bcrypt cost of new password hashes, from `--bcrypt-cost`.
     pub bcrypt_cost: u32,
     pub refusal_log_limit: LineLimit,
@@ -57,6 +64,7 @@ impl Authenticator {
             simple_tokens: RefCell::new(SimpleTokens::new(ttl)),
             verified_jwts: RefCell::default(),
             passwords: Passwords::default(),
+            signing: FairQueue::with_places(SIGNED_AT_ONCE_MAX),
             bcrypt_cost,
             refusal_log_limit: LineLimit::default(),
         }

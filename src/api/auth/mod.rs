@@ -23,7 +23,7 @@ use urd_config::auth::TokenOptions;
 pub use self::authenticator::{Authenticator, Now, Proof};
 pub use self::jwt::{Jwt, KeyError};
 pub use self::password_file::{PasswordFileError, read_root_password};
-pub use self::passwords::Passwords;
+pub use self::passwords::{Comparison, Passwords};
 pub use self::simple::{SimpleToken, new_token};
 
 /// The kind of tokens that a member uses.

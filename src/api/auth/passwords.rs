@@ -1,58 +1,43 @@
 //! Passwords and their bcrypt hashes.
 //!
-//! bcrypt is slow on purpose, so callers use another thread, with a permit for its bounded queue. A
-//! correct password is remembered for a while by a keyed hash, until its user's bcrypt hash
-//! changes. If many clients log in as the same user at once, the password is compared once, and all
-//! wait for the result.
+//! bcrypt is slow on purpose, so it runs on another thread, for one password at a time. The others
+//! wait in a [`FairQueue`] for as long as their callers do. The result of a comparison is cached for
+//! a while, so many clients that log in with the same password need only one.
 
-use std::cell::RefCell;
 use std::collections::HashMap;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
-use std::rc::{Rc, Weak};
+use std::sync::Arc;
 
-use bytes::Bytes;
-use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
-use urd_base::error::Unavailable;
+use urd_base::mutex::Mutex;
 
-/// Most passwords that one shard may queue for hashing or comparison on the bcrypt thread.
-const BCRYPT_QUEUE_MAX: usize = 64;
-const CACHED_MAX: usize = 1024;
+use crate::fair_queue::{FairQueue, Place, Requester};
+
+/// Most results of each kind, matches and mismatches, that are cached.
+const CACHED_MAX: usize = 4096;
 const CACHED_SECONDS: u64 = 300;
 
-/// A shard's cache of verified passwords, for either v2's or v3's users.
+/// A shard's queue for bcrypt and its cache of results, for the users of both v2 and v3.
+#[derive(Default)]
 pub struct Passwords {
-    /// Random keys for the two 64-bit halves of a password's digest, so that clients cannot find a
-    /// collision.
+    /// Random keys for the two halves of a [`Digest`], so that clients cannot find a collision.
     digest_keys: [RandomState; 2],
-    cache: RefCell<HashMap<String, CachedPassword>>,
-    /// The bcrypt comparisons in progress. Concurrent logins with the same user and password share
-    /// one.
-    attempts: RefCell<HashMap<Attempt, Weak<OnceCell<bool>>>>,
-    bcrypt_queue_slots: Semaphore,
+    cache: Arc<Mutex<Cache>>,
+    queue: FairQueue,
 }
 
-impl Default for Passwords {
-    fn default() -> Self {
-        Self {
-            digest_keys: Default::default(),
-            cache: RefCell::default(),
-            attempts: RefCell::default(),
-            bcrypt_queue_slots: Semaphore::new(BCRYPT_QUEUE_MAX),
-        }
-    }
+/// A fast keyed hash of a bcrypt hash and a password. The cache stores it instead of the password.
+type Digest = [u64; 2];
+
+/// The times at which cached results expire. Mismatches are apart, so that wrong passwords cannot
+/// evict correct ones.
+#[derive(Default)]
+struct Cache {
+    matches: HashMap<Digest, u64>,
+    mismatches: HashMap<Digest, u64>,
 }
 
-/// A user, its bcrypt hash, and the digest of the password that is compared with it.
-type Attempt = (String, Bytes, [u64; 2]);
-
-struct CachedPassword {
-    hash: Bytes,
-    digest: [u64; 2],
-    expires_at: u64,
-}
-
-/// Keeps the cached password hashes out of debug output.
+/// Keeps the digests out of debug output.
 impl fmt::Debug for Passwords {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Passwords").finish_non_exhaustive()
@@ -63,132 +48,137 @@ impl Passwords {
     /// Longest password. bcrypt ignores further bytes, and etcd rejects longer passwords.
     pub const BYTES_MAX: usize = 72;
 
-    /// A fast hash of `password` with this cache's random keys. The cache stores it instead of the
-    /// password.
-    fn digest(&self, password: &[u8]) -> [u64; 2] {
-        self.digest_keys.each_ref().map(|key| key.hash_one(password))
+    fn digest(&self, hash: &[u8], password: &[u8]) -> Digest {
+        self.digest_keys.each_ref().map(|key| key.hash_one((hash, password)))
     }
 
-    /// Checks a password against a user's bcrypt hash. `compare` runs bcrypt, unless the password
-    /// is cached or already being compared. `now` is in seconds. Fails if the bcrypt queue is full.
+    /// Whether a password matches a bcrypt hash, if that is cached. `now` is in seconds.
+    pub fn cached(&self, hash: &[u8], password: &[u8], now: u64) -> Option<bool> {
+        let digest = self.digest(hash, password);
+        self.cache.lock().get(&digest, now)
+    }
+
+    /// Checks a password against a bcrypt hash. Unless the result is cached by the time of this
+    /// request's turn, `compare` has to run bcrypt and to finish the [`Comparison`].
     pub async fn verify<F: Future<Output = bool>>(
         &self,
-        user: &str,
-        hash: &Bytes,
+        requester: &Requester,
+        hash: &[u8],
         password: &[u8],
-        now: u64,
-        compare: impl FnOnce() -> F,
-    ) -> Result<bool, Unavailable> {
-        if self.is_cached(user, hash, password, now) {
-            return Ok(true);
+        now: impl Fn() -> u64,
+        compare: impl FnOnce(Comparison) -> F,
+    ) -> bool {
+        let digest = self.digest(hash, password);
+        let cached = || self.cache.lock().get(&digest, now());
+        if let Some(is_match) = cached() {
+            return is_match;
         }
-        let shared_result =
-            self.shared_comparison((user.to_owned(), hash.clone(), self.digest(password)));
-        let compared = shared_result.get_or_try_init(|| async {
-            let _permit = self.try_bcrypt_permit().ok_or(Unavailable::TooManyRequests)?;
-            let is_match = compare().await;
-            if is_match {
-                self.cache_verified(user, hash.clone(), password, now);
+        match self.queue.enter_unless(requester, cached).await {
+            Err(is_match) => is_match,
+            Ok(_place) => {
+                let cache = Arc::clone(&self.cache);
+                let expires_at = now() + CACHED_SECONDS;
+                compare(Comparison { digest, expires_at, cache, _place }).await
             }
-            Ok(is_match)
-        });
-        compared.await.copied()
-    }
-
-    fn shared_comparison(&self, attempt: Attempt) -> Rc<OnceCell<bool>> {
-        let mut attempts = self.attempts.borrow_mut();
-        if let Some(running) = attempts.get(&attempt).and_then(Weak::upgrade) {
-            return running;
         }
-        // Forget the comparisons for which no caller waits any more.
-        attempts.retain(|_, cell| cell.strong_count() > 0);
-        let cell = Rc::default();
-        attempts.insert(attempt, Rc::downgrade(&cell));
-        cell
     }
 
-    fn is_cached(&self, user: &str, hash: &[u8], password: &[u8], now: u64) -> bool {
-        self.cache.borrow().get(user).is_some_and(|entry| {
-            entry.hash == hash && entry.digest == self.digest(password) && now < entry.expires_at
-        })
+    /// Waits for the turn to hash a new password. The thread that hashes must keep the result.
+    pub async fn wait_to_hash(&self, requester: &Requester) -> Place {
+        self.queue.enter(requester).await
     }
+}
 
-    fn cache_verified(&self, user: &str, hash: Bytes, password: &[u8], now: u64) {
-        let mut cache = self.cache.borrow_mut();
-        if cache.len() >= CACHED_MAX {
-            cache.clear();
+/// The turn to compare one password. It moves to bcrypt's thread, because the caller may stop
+/// waiting: the next comparison must still wait for this one, and a retry must find its result.
+/// Otherwise no login would succeed once the queue is as long as the clients' deadlines.
+pub struct Comparison {
+    digest: Digest,
+    expires_at: u64,
+    cache: Arc<Mutex<Cache>>,
+    _place: Place,
+}
+
+impl Comparison {
+    /// Caches `is_match`, and returns it.
+    pub fn finish(self, is_match: bool) -> bool {
+        let mut cache = self.cache.lock();
+        let results = if is_match { &mut cache.matches } else { &mut cache.mismatches };
+        if results.len() >= CACHED_MAX {
+            results.clear();
         }
-        let digest = self.digest(password);
-        let expires_at = now + CACHED_SECONDS;
-        cache.insert(user.to_owned(), CachedPassword { hash, digest, expires_at });
+        results.insert(self.digest, self.expires_at);
+        is_match
     }
+}
 
-    /// Reserves a slot in the bcrypt thread's queue, unless it is full.
-    pub fn try_bcrypt_permit(&self) -> Option<SemaphorePermit<'_>> {
-        self.bcrypt_queue_slots.try_acquire().ok()
+impl Cache {
+    fn get(&self, digest: &Digest, now: u64) -> Option<bool> {
+        let is_in = |results: &HashMap<Digest, u64>| {
+            results.get(digest).is_some_and(|expires_at| now < *expires_at)
+        };
+        is_in(&self.matches).then_some(true).or_else(|| is_in(&self.mismatches).then_some(false))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
-    use std::future::poll_fn;
-    use std::task::Poll;
+    use std::cell::RefCell;
+    use std::future::{pending, ready};
+    use std::task::{Context, Poll, Waker};
+
+    use futures_lite::future::block_on;
 
     use super::*;
 
     #[test]
-    fn a_known_password_ends_with_its_hash_and_with_time() {
+    fn a_result_ends_with_its_hash_and_with_time() {
         let passwords = Passwords::default();
-        let knows =
-            |hash: &[u8], password: &[u8], now| passwords.is_cached("a", hash, password, now);
-        assert!(!knows(b"h", b"right", 0));
-        passwords.cache_verified("a", Bytes::from_static(b"h"), b"right", 0);
-        assert!(knows(b"h", b"right", CACHED_SECONDS - 1));
-        assert!(!knows(b"h", b"right", CACHED_SECONDS));
-        assert!(!knows(b"h", b"wrong", 0));
-        assert!(!knows(b"other", b"right", 0));
-        assert!(!passwords.is_cached("b", b"h", b"right", 0));
+        let requester = Requester::default();
+        for (password, is_match) in [(b"right", true), (b"wrong", false)] {
+            assert_eq!(passwords.cached(b"h", password, 0), None);
+            let compare = |it: Comparison| ready(it.finish(is_match));
+            assert_eq!(
+                block_on(passwords.verify(&requester, b"h", password, || 0, compare)),
+                is_match
+            );
+            assert_eq!(passwords.cached(b"h", password, CACHED_SECONDS - 1), Some(is_match));
+            assert_eq!(passwords.cached(b"h", password, CACHED_SECONDS), None);
+            assert_eq!(passwords.cached(b"other", password, 0), None);
+        }
         assert_eq!(format!("{passwords:?}"), "Passwords { .. }");
     }
 
     #[test]
-    fn equal_attempts_are_compared_once() {
+    fn abandoned_and_repeated_logins_are_not_compared() {
         let passwords = Passwords::default();
-        let compared = &Cell::new(0);
-        let hash = Bytes::from_static(b"h");
-        let attempt = |user: &'static str, password: &'static [u8]| {
-            passwords.verify(user, &hash, password, 0, move || async move {
-                futures_lite::future::yield_now().await;
-                compared.set(compared.get() + 1);
-                password == b"right"
-            })
+        let requester = Requester::default();
+        let context = &mut Context::from_waker(Waker::noop());
+        let running = RefCell::new(Vec::new());
+        let log_in = |password: &'static [u8]| {
+            Box::pin(passwords.verify(
+                &requester,
+                b"h",
+                password,
+                || 0,
+                |comparison| {
+                    running.borrow_mut().push(comparison);
+                    pending()
+                },
+            ))
         };
-        futures_lite::future::block_on(async {
-            let mut attempts: Vec<_> =
-                (0..BCRYPT_QUEUE_MAX * 2).map(|_| Box::pin(attempt("a", b"right"))).collect();
-            poll_fn(|context| {
-                attempts.retain_mut(|attempt| {
-                    let answer = attempt.as_mut().poll(context);
-                    assert!(matches!(answer, Poll::Pending | Poll::Ready(Ok(true))));
-                    answer.is_pending()
-                });
-                if attempts.is_empty() { Poll::Ready(()) } else { Poll::Pending }
-            })
-            .await;
-            assert_eq!((attempt("a", b"right").await, compared.get()), (Ok(true), 1));
-            assert_eq!((attempt("a", b"wrong").await, compared.get()), (Ok(false), 2));
-            assert_eq!((attempt("b", b"right").await, compared.get()), (Ok(true), 3));
-        });
-    }
-
-    #[test]
-    fn the_queue_is_bounded() {
-        let passwords = Passwords::default();
-        let places: Vec<_> =
-            (0..BCRYPT_QUEUE_MAX).map(|_| passwords.try_bcrypt_permit().unwrap()).collect();
-        assert!(passwords.try_bcrypt_permit().is_none());
-        drop(places);
-        assert!(passwords.try_bcrypt_permit().is_some());
+        let mut abandoned = [log_in(b"right"), log_in(b"wrong")];
+        let mut repeated: Vec<_> = (0..300).map(|_| log_in(b"right")).collect();
+        let mut all = abandoned.iter_mut().chain(&mut repeated);
+        assert!(all.all(|login| login.as_mut().poll(context).is_pending()));
+        drop(abandoned);
+        // The first comparison goes on without its caller.
+        assert!(repeated[0].as_mut().poll(context).is_pending());
+        assert_eq!(running.borrow().len(), 1);
+        running.borrow_mut().remove(0).finish(true);
+        for login in &mut repeated {
+            assert_eq!(login.as_mut().poll(context), Poll::Ready(true));
+        }
+        assert!(running.borrow().is_empty());
     }
 }

@@ -12,7 +12,6 @@ use urd_base::error::Rejected;
 use urd_rpc::call::ClientInfo;
 use urd_rpc::responses::{self, method_not_allowed};
 use urd_rpc::scope::Scope;
-use urd_rpc::status::Status;
 
 use super::user::{identify, parse_basic_auth};
 use crate::diagnosis::{diagnose, may_lack_users};
@@ -63,12 +62,11 @@ async fn permitted_reports<N: ApiNode>(
     request: &Request<Bytes>,
 ) -> Result<Vec<Reported>, String> {
     const NO_USERS: &str = "it does not have the cluster's users yet";
-    let to_text = |status: Status| status.message.into_owned();
     if v3::migration::awaits_etcd_users(&**node) || required_auth::is_unmet(&**node) {
         return Err(NO_USERS.to_owned());
     }
     let needs_login = node.is_auth_enabled();
-    if needs_login && identify(node, client, request).await.map_err(to_text)?.is_none() {
+    if needs_login && identify(node, client, request).await.is_none() {
         let authorization = request
             .headers()
             .get(header::AUTHORIZATION)

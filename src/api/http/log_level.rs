@@ -10,6 +10,7 @@ use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use serde_json::Value;
 use urd_rpc::Status;
+use urd_rpc::call::ClientInfo;
 use urd_rpc::responses::{method_not_allowed, text, with_status};
 
 use super::user::{CallerRank, rank_by_local_state};
@@ -20,12 +21,13 @@ pub(super) const PATH: &str = "/config/local/log";
 
 pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
+    client: &ClientInfo,
     request: &Request<Bytes>,
 ) -> Response<Bytes> {
     if request.method() != Method::PUT {
         return method_not_allowed("PUT");
     }
-    match is_root(node, request).await {
+    match is_root(node, client, request).await {
         Ok(true) => {}
         Ok(false) => return text(StatusCode::UNAUTHORIZED, "only root may change the log level\n"),
         Err(status) => {
@@ -44,14 +46,18 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     }
 }
 
-async fn is_root<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>) -> Result<bool, Status> {
+async fn is_root<N: LogAccess>(
+    node: &Rc<N>,
+    client: &ClientInfo,
+    request: &Request<Bytes>,
+) -> Result<bool, Status> {
     // Nobody is root while authentication is still to come: from a migration, or from
     // `--initial-root-password-file`.
     if v3::migration::awaits_etcd_users(&**node) || required_auth::is_unmet(&**node) {
         return Ok(false);
     }
     if !node.is_auth_enabled() {
-        return v2::is_root(node, request).await;
+        return v2::is_root(node, client, request).await;
     }
     let is_root = || rank_by_local_state(&**node, request) == CallerRank::Root;
     // A new token may not have reached this shard yet, so catch up and check again.

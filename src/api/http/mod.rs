@@ -101,7 +101,7 @@ async fn serve_clients<N: ApiNode>(
     } else if limits.console && console::is_console_path(path) {
         console::serve(node, &request).await.map(Body::Whole)
     } else if path == log_level::PATH {
-        log_level::serve(node, &request).await.map(Body::Whole)
+        log_level::serve(node, client, &request).await.map(Body::Whole)
     } else {
         pages::serve(node, &request).await.map(Body::Whole)
     };

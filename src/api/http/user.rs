@@ -9,10 +9,11 @@ use bytes::Bytes;
 use http::{Request, header};
 use urd_rpc::Redacted;
 use urd_rpc::call::{ClientInfo, Credentials};
-use urd_rpc::status::Status;
 use urd_store::auth::User;
 
+use crate::fair_queue::Requester;
 use crate::node::{LogAccess, Tasks, linearizable};
+use crate::password_check::verify_password;
 use crate::{required_auth, v3};
 
 /// The v3 user of an HTTP request.
@@ -29,23 +30,26 @@ pub(crate) async fn identify<N: LogAccess>(
     node: &Rc<N>,
     client: &Rc<ClientInfo>,
     request: &Request<Bytes>,
-) -> Result<Option<HttpUser>, Status> {
+) -> Option<HttpUser> {
     let http_user = |user: &User| HttpUser {
         name: Arc::clone(user.name()),
         password_hash: user.password_hash().clone(),
     };
     let authorization = request.headers().get(header::AUTHORIZATION).map(|value| value.as_bytes());
     if let Some((name, password)) = authorization.and_then(parse_basic_auth) {
-        let published = node.published();
-        let user = published.view.auth().user(&name).filter(|user| !user.has_no_password());
-        let Some(user) = user else { return Ok(None) };
-        let is_match = v3::auth::password_matches(node, user, &Redacted(password.into())).await?;
-        return Ok(is_match.then(|| http_user(user)));
+        let find_user = || {
+            let published = node.published();
+            published.view.auth().user(&name).filter(|user| !user.has_no_password()).map(http_user)
+        };
+        let HttpUser { name, password_hash } = find_user()?;
+        let requester = Requester::new(client, Some(name));
+        let is_match = verify_password(&**node, &requester, &password_hash, &password).await;
+        return find_user().filter(|user| is_match && user.password_hash == password_hash);
     }
     // Ignore the client certificate of a request with `Origin`: a browser presents it for the
     // scripts and forms of any site.
     if authorization.is_none() && request.headers().contains_key(header::ORIGIN) {
-        return Ok(None);
+        return None;
     }
     let token = authorization.map(|token| Redacted(Bytes::copy_from_slice(token)));
     let credentials = Credentials { token, client: Rc::clone(client) };
@@ -63,7 +67,7 @@ pub(crate) async fn identify<N: LogAccess>(
     let user_found = find_user();
     // A new token may not have reached this shard yet, so catch up and retry.
     let may_be_new = user_found.is_none() && credentials.token.is_some() && !node.is_leaderless();
-    Ok(if may_be_new && linearizable(node).await.is_ok() { find_user() } else { user_found })
+    if may_be_new && linearizable(node).await.is_ok() { find_user() } else { user_found }
 }
 
 /// How much information about the cluster an HTTP caller may see, from least to most.

@@ -116,7 +116,7 @@ async fn check_locally<N: LogAccess>(
     if !requires_v3_root(limits, &node.published().view) {
         return Ok(Admission::default());
     }
-    let user = identify(node, client, request).await.map_err(Denied::Unavailable)?;
+    let user = identify(node, client, request).await;
     let admission = Admission { user, is_guest: false };
     let user = admission.user.as_ref().map(|user| &*user.name);
     if let Some(user) = user {

@@ -11,6 +11,7 @@ use urd_base::limits;
 use urd_member::published::Published;
 use urd_rpc::Status;
 use urd_rpc::body::Body;
+use urd_rpc::call::ClientInfo;
 use urd_rpc::fair::{HeldMemory, Share};
 use urd_rpc::reply::response_to;
 use urd_rpc::responses::{self, JSON};
@@ -33,11 +34,10 @@ const JSON_ON_SHARD_BYTES_MAX: usize = 256 * 1024;
 const V2_NODES_PER_SLICE: usize = 256;
 const NANOSECONDS: i64 = 1_000_000_000;
 
-/// Permissions are checked against `url_key`, the key as in the URL, with any trailing slash. Long
-/// reads are charged to `connection`.
+/// Permissions are checked against `url_key`, the key as in the URL, with any trailing slash.
 pub(super) async fn serve<N: LogAccess + WatchAccess>(
     node: &Rc<N>,
-    connection: u64,
+    client: &ClientInfo,
     request: &Request<Bytes>,
     url_key: &str,
     admitted: Result<Admission, Denied>,
@@ -46,7 +46,7 @@ pub(super) async fn serve<N: LogAccess + WatchAccess>(
     if !methods.contains(request.method()) {
         return responses::method_not_allowed("HEAD,GET,PUT,POST,DELETE").map(Body::Whole);
     }
-    let outcome = respond(node, connection, request, url_key, admitted).await;
+    let outcome = respond(node, client, request, url_key, admitted).await;
     let mut response = outcome.unwrap_or_else(|error| error_response(&error).map(Body::Whole));
     responses::add_cluster(node.state().identity.cluster, &mut response);
     response
@@ -54,7 +54,7 @@ pub(super) async fn serve<N: LogAccess + WatchAccess>(
 
 async fn respond<N: LogAccess + WatchAccess>(
     node: &Rc<N>,
-    connection: u64,
+    client: &ClientInfo,
     request: &Request<Bytes>,
     url_key: &str,
     admitted: Result<Admission, Denied>,
@@ -65,7 +65,7 @@ async fn respond<N: LogAccess + WatchAccess>(
     if path.is_too_long() {
         return Err(error_of(V2ErrorCode::InvalidField, "the key is too long"));
     }
-    if !access::is_permitted(node, request, url_key, parameters.recursive)
+    if !access::is_permitted(node, client, request, url_key, parameters.recursive)
         .await
         .map_err(internal_error)?
     {
@@ -81,7 +81,7 @@ async fn respond<N: LogAccess + WatchAccess>(
             if parameters.quorum && method == Method::GET {
                 linearizable(node).await.map_err(internal_error)?;
             }
-            let share = Share { user: None, connection };
+            let share = Share { user: None, connection: client.connection };
             read(node, path, parameters.recursive, &share, &admission).await
         }
     }

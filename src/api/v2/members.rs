@@ -11,6 +11,7 @@ use urd_base::url;
 use urd_proto::etcdserverpb::{
     Member, MemberAddResponse, MemberRemoveRequest, MemberUpdateRequest,
 };
+use urd_rpc::call::ClientInfo;
 use urd_rpc::encoded::Encoded;
 use urd_rpc::reply::response_to;
 use urd_rpc::responses;
@@ -27,6 +28,7 @@ use crate::node::{LogAccess, StateAccess};
 /// `rest` is the path after `/v2/members`.
 pub(super) async fn serve<N: LogAccess>(
     node: &Rc<N>,
+    client: &ClientInfo,
     request: &Request<Bytes>,
     rest: &str,
     admission: &Admission,
@@ -36,7 +38,7 @@ pub(super) async fn serve<N: LogAccess>(
         return responses::method_not_allowed("GET,POST,DELETE,PUT");
     }
     if *method != Method::GET
-        && let Err(refusal) = access::require_root(node, request).await
+        && let Err(refusal) = access::require_root(node, client, request).await
     {
         return refusal.into_response();
     }

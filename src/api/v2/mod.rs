@@ -16,7 +16,6 @@ mod guard;
 pub mod hub;
 mod json;
 mod keys;
-pub mod logins;
 mod members;
 mod parameters;
 mod refusal;
@@ -64,7 +63,7 @@ pub async fn serve<N: ApiNode>(
     }
     if let Some(key) = below(&path, "/v2/keys") {
         let admitted = guard::admit(node, client, request, EndpointGroup::Keys).await;
-        return keys::serve(node, client.connection, request, key, admitted).await;
+        return keys::serve(node, client, request, key, admitted).await;
     }
     let auth_path = below(&path, "/v2/auth");
     let endpoint_group = match auth_path {
@@ -76,9 +75,9 @@ pub async fn serve<N: ApiNode>(
         Err(denied) => return V2Refusal::from(denied).into_response().map(Body::Whole),
     };
     let response = if let Some(rest) = below(&path, "/v2/members") {
-        members::serve(node, request, rest, &admission).await
+        members::serve(node, client, request, rest, &admission).await
     } else if let Some(rest) = auth_path {
-        auth::serve(node, request, rest).await
+        auth::serve(node, client, request, rest).await
     } else {
         match path.as_str() {
             "/v2/machines" => members::machines(&**node, request.method()),

@@ -6,6 +6,8 @@
 //! A login compares the password with the user's hash. Then an entry assigns a token, or the member
 //! signs one. The entry names the auth revision of the hash: if users have changed since, the login
 //! starts again.
+//!
+//! Logins and new passwords wait for their turn at bcrypt until the client's deadline.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,7 +15,7 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::{Bytes, BytesMut};
-use urd_base::error::{Rejected, Unavailable};
+use urd_base::error::Rejected;
 use urd_base::version::Feature;
 use urd_proto::etcdserverpb::{
     AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleListResponse, AuthStatusResponse,
@@ -21,12 +23,12 @@ use urd_proto::etcdserverpb::{
     AuthUserListResponse, AuthenticateRequest, AuthenticateResponse, ResponseHeader,
 };
 use urd_rpc::Redacted;
-use urd_rpc::call::Credentials;
+use urd_rpc::call::{ClientInfo, Credentials};
 use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
-use urd_rpc::reply::{Reply, response_to};
+use urd_rpc::reply::{Reply, response_to, unless_cancelled};
 use urd_rpc::status::{Code, REQUEST_TOO_LARGE, Status};
-use urd_store::auth::{Auth, AuthRequest, Authenticate, Caller, User};
+use urd_store::auth::{Auth, AuthRequest, Authenticate, Caller};
 use urd_store::command::CommandKind;
 
 use super::access;
@@ -34,10 +36,9 @@ use super::answers::{CallPlan, plan_in_task};
 use super::requests::decode;
 use super::waits::await_feature;
 use crate::auth::{Passwords, Tokens, new_token};
+use crate::fair_queue::Requester;
 use crate::node::{LogAccess, Tasks, linearizable};
-use crate::password_check::verify_password;
-
-const LOGIN_ATTEMPTS: usize = 16;
+use crate::password_check::{hash_password, verify_password};
 
 pub fn call<N: LogAccess>(
     node: &Rc<N>,
@@ -48,9 +49,10 @@ pub fn call<N: LogAccess>(
 ) {
     plan_in_task(node, reply, async move |node, reply| match method {
         Method::Authenticate => {
-            authenticate(node, &message, &credentials).await.map(CallPlan::Respond)
+            let login = authenticate(node, &message, &credentials.client);
+            unless_cancelled(reply, login).await.map(CallPlan::Respond)
         }
-        _ => read_or_prepare_change(node, method, &message, reply).await,
+        _ => read_or_prepare_change(node, method, &message, &credentials.client, reply).await,
     });
 }
 
@@ -60,17 +62,21 @@ async fn read_or_prepare_change<N: LogAccess>(
     node: &Rc<N>,
     method: Method,
     message: &Bytes,
+    client: &ClientInfo,
     reply: &dyn Reply,
 ) -> Result<CallPlan, Status> {
+    let requester = Requester::new(client, reply.scheduler_share().user);
     let change = match method {
         Method::AuthEnable => AuthRequest::Enable(decode(message)?),
         Method::AuthDisable => AuthRequest::Disable(decode(message)?),
         Method::AuthUserAdd => {
-            AuthRequest::UserAdd(hash_new_user_password(node, decode(message)?).await?)
+            let hashing = hash_new_user_password(node, &requester, decode(message)?);
+            AuthRequest::UserAdd(unless_cancelled(reply, hashing).await?)
         }
         Method::AuthUserDelete => AuthRequest::UserDelete(decode(message)?),
         Method::AuthUserChangePassword => {
-            AuthRequest::UserChangePassword(hash_changed_password(node, decode(message)?).await?)
+            let hashing = hash_changed_password(node, &requester, decode(message)?);
+            AuthRequest::UserChangePassword(unless_cancelled(reply, hashing).await?)
         }
         Method::AuthUserGrantRole => AuthRequest::UserGrantRole(decode(message)?),
         Method::AuthUserRevokeRole => AuthRequest::UserRevokeRole(decode(message)?),
@@ -160,16 +166,17 @@ pub async fn encode<N: Tasks>(node: &Rc<N>, request: &AuthRequest) -> Result<Byt
 }
 
 /// Hashes a password with bcrypt, and encodes the hash in base64, the form that raft entries have.
-pub async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, Status> {
-    let authenticator = &node.state().authenticator;
+pub async fn hash<N: Tasks>(
+    node: &Rc<N>,
+    requester: &Requester,
+    password: String,
+) -> Result<String, Status> {
     if password.len() > Passwords::BYTES_MAX {
         let text = format!("bcrypt: password length exceeds {} bytes", Passwords::BYTES_MAX);
         return Err(Status::new(Code::Unknown, text));
     }
-    let _permit =
-        authenticator.passwords.try_bcrypt_permit().ok_or(Unavailable::TooManyRequests)?;
-    let bcrypt_cost = authenticator.bcrypt_cost;
-    let hashed = node.compute(move || bcrypt::hash(password, bcrypt_cost)).await;
+    let cost = node.state().authenticator.bcrypt_cost;
+    let hashed = hash_password(&**node, requester, password, cost).await;
     let hash = hashed.map_err(|error| Status::new(Code::Internal, error.to_string()))?;
     Ok(BASE64.encode(hash))
 }
@@ -178,11 +185,12 @@ pub async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, St
 /// that the client has sent.
 async fn hash_new_user_password<N: Tasks>(
     node: &Rc<N>,
+    requester: &Requester,
     mut request: AuthUserAddRequest,
 ) -> Result<AuthUserAddRequest, Status> {
     let password = std::mem::take(&mut request.password);
     if !request.options.is_some_and(|options| options.no_password) {
-        request.hashed_password = hash(node, password).await?;
+        request.hashed_password = hash(node, requester, password).await?;
     }
     Ok(request)
 }
@@ -191,11 +199,12 @@ async fn hash_new_user_password<N: Tasks>(
 /// the client sent, as etcd does.
 async fn hash_changed_password<N: Tasks>(
     node: &Rc<N>,
+    requester: &Requester,
     mut request: AuthUserChangePasswordRequest,
 ) -> Result<AuthUserChangePasswordRequest, Status> {
     let password = std::mem::take(&mut request.password);
     if !password.is_empty() {
-        request.hashed_password = hash(node, password).await?;
+        request.hashed_password = hash(node, requester, password).await?;
     }
     Ok(request)
 }
@@ -203,58 +212,74 @@ async fn hash_changed_password<N: Tasks>(
 async fn authenticate<N: LogAccess>(
     node: &Rc<N>,
     message: &Bytes,
-    credentials: &Credentials,
+    client: &ClientInfo,
 ) -> Result<Encoded, Status> {
     let AuthenticateRequest { name, password } = decode(message)?;
     let password = Redacted(Bytes::from(password));
-    for _ in 0..LOGIN_ATTEMPTS {
-        match login(node, &name, &password).await {
+    loop {
+        match login(node, client, &name, &password).await {
             Err(status) if status == Rejected::AuthOldRevision.into() => {}
             Err(status) => {
-                let client = &credentials.client;
                 access::log_refusal(&**node, Method::Authenticate, client, Some(&name), &status);
                 return Err(status);
             }
             Ok(response) => return Ok(response),
         }
     }
-    Err(Rejected::AuthOldRevision.into())
+}
+
+/// The name and the password's hash of a user who may log in.
+fn find_login(auth: &Auth, name: &str) -> Result<(Arc<str>, Bytes), Rejected> {
+    if !auth.is_enabled() {
+        return Err(Rejected::AuthNotEnabled);
+    }
+    let user = auth.user(name).ok_or(Rejected::AuthFailed)?;
+    if user.has_no_password() {
+        return Err(Rejected::NoPasswordUser);
+    }
+    Ok((Arc::clone(user.name()), user.password_hash().clone()))
 }
 
 /// One attempt to log in: checks the password, and issues a token. Fails with `AuthOldRevision` if
 /// users or roles change between these two steps.
 async fn login<N: LogAccess>(
     node: &Rc<N>,
+    client: &ClientInfo,
     name: &str,
-    password: &Redacted<Bytes>,
+    Redacted(password): &Redacted<Bytes>,
 ) -> Result<Encoded, Status> {
     linearizable(node).await?;
-    let published = node.published();
-    let auth = published.view.auth();
-    if !auth.is_enabled() {
-        return Err(Rejected::AuthNotEnabled.into());
-    }
-    let user = auth.user(name).ok_or(Rejected::AuthFailed)?;
-    if user.has_no_password() {
-        return Err(Rejected::NoPasswordUser.into());
-    }
-    if !password_matches(node, user, password).await? {
+    let (user, hash) = find_login(node.published().view.auth(), name)?;
+    let requester = Requester::new(client, Some(user));
+    if !verify_password(&**node, &requester, &hash, password).await {
         return Err(Rejected::AuthFailed.into());
     }
-    let auth_revision = auth.revision();
+    // The wait for bcrypt may have been long, so the token is for the users as they are now.
+    let current_auth_revision = || {
+        let published = node.published();
+        let auth = published.view.auth();
+        let (_, current_hash) = find_login(auth, name)?;
+        if current_hash == hash { Ok(auth.revision()) } else { Err(Rejected::AuthOldRevision) }
+    };
     match &*node.state().authenticator.tokens {
         // As in etcd, logins fail if no tokens are configured.
         Tokens::None => Err(Rejected::AuthFailed.into()),
         Tokens::Jwt(jwt) => {
+            let place = node.state().authenticator.signing.enter(&requester).await;
+            let auth_revision = current_auth_revision()?;
             let jwt = Arc::clone(jwt);
             let user = name.to_owned();
             let now = node.unix_seconds();
-            let signed = node.compute(move || jwt.sign(&user, auth_revision, now)).await;
-            let token = signed.ok_or_else(|| {
+            let signed = node.compute(move || {
+                let _place = place;
+                jwt.sign(&user, auth_revision, now)
+            });
+            let token = signed.await.ok_or_else(|| {
                 let text = "auth: token signing attempted with verify-only key";
                 Status::new(Code::Unknown, text)
             })?;
-            if node.published().view.auth().revision() != auth_revision {
+            let published = node.published();
+            if published.view.auth().revision() != auth_revision {
                 return Err(Rejected::AuthOldRevision.into());
             }
             let header = Some(node.header(&published));
@@ -263,13 +288,13 @@ async fn login<N: LogAccess>(
         // A simple token goes through the log, so that all members know it. As in etcd, it ends in
         // a raft index.
         Tokens::Simple { .. } => {
-            let token = new_token(published.view.applied().0);
+            let token = new_token(node.published().view.applied().0);
             let Redacted(token) =
                 token.map_err(|_| Status::new(Code::Internal, "no random numbers"))?;
             let request = Authenticate {
                 user: name.to_owned(),
                 token: token.clone(),
-                revision: auth_revision,
+                revision: current_auth_revision()?,
             };
             let message = encode(node, &AuthRequest::Authenticate(request)).await?;
             let proposal = response_to(|reply| node.propose(CommandKind::Auth, &message, reply));
@@ -280,13 +305,4 @@ async fn login<N: LogAccess>(
             Ok(response)
         }
     }
-}
-
-pub(crate) async fn password_matches<N: Tasks>(
-    node: &Rc<N>,
-    user: &User,
-    password: &Redacted<Bytes>,
-) -> Result<bool, Status> {
-    let cache = &node.state().authenticator.passwords;
-    Ok(verify_password(&**node, cache, user.name(), user.password_hash(), &password.0).await?)
 }

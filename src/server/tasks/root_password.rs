@@ -16,6 +16,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use urd_api::auth::read_root_password;
+use urd_api::fair_queue::Requester;
 use urd_api::node::{LogAccess, StateAccess};
 use urd_api::v3::auth::{encode, hash};
 use urd_config::Config;
@@ -77,7 +78,7 @@ async fn enable_auth(
     shard: &Rc<ServerShard>,
     Redacted(password): &Redacted<String>,
 ) -> Result<(), Status> {
-    let hashed_password = hash(shard, password.clone()).await?;
+    let hashed_password = hash(shard, &Requester::default(), password.clone()).await?;
     let mut root_user_messages = Vec::new();
     for request in root_user_requests(hashed_password) {
         root_user_messages.push(encode(shard, &request).await?);

@@ -2,35 +2,31 @@
 
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
-use urd_rpc::status::Status;
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, header};
+use urd_rpc::call::ClientInfo;
+use urd_rpc::status::Status;
 
 use super::model::{GUEST, ROOT, V2User};
 use super::records;
+use crate::fair_queue::Requester;
 use crate::http::user::parse_basic_auth;
 use crate::node::{Tasks, fail_if_damaged};
-use crate::password_check::verify_password;
+use crate::password_check::{hash_password, verify_password};
 use crate::v2::refusal::V2Refusal;
 
-/// Hashes a password on another thread. Fails if the bcrypt queue is full.
-pub(super) async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, V2Refusal> {
-    let _permit =
-        node.state().v2_logins.passwords.try_bcrypt_permit().ok_or_else(V2Refusal::internal)?;
-    let bcrypt_cost = node.state().v2_logins.bcrypt_cost;
-    let hashed = node.compute(move || bcrypt::hash(password, bcrypt_cost)).await;
+pub(super) async fn hash<N: Tasks>(
+    node: &Rc<N>,
+    client: &ClientInfo,
+    password: String,
+) -> Result<String, V2Refusal> {
+    let requester = Requester::new(client, None);
+    let hashed = hash_password(&**node, &requester, password, node.state().v2_bcrypt_cost).await;
     hashed.map_err(|error| {
         tracing::warn!(%error, "cannot hash a password");
         V2Refusal::internal()
     })
-}
-
-async fn password_matches<N: Tasks>(node: &Rc<N>, user: &V2User, password: Vec<u8>) -> bool {
-    let cache = &node.state().v2_logins.passwords;
-    let hash = user.password.clone().into();
-    // If the queue for bcrypt is full, the password counts as wrong.
-    verify_password(&**node, cache, &user.name, &hash, &password.into()).await.unwrap_or(false)
 }
 
 /// The user that a request names.
@@ -67,30 +63,41 @@ pub(in crate::v2) fn report_user(request: &Request<Bytes>, name: &str) {
 /// wrong.
 async fn authenticate<N: Tasks>(
     node: &Rc<N>,
+    client: &ClientInfo,
     request: &Request<Bytes>,
     name: String,
     password: Vec<u8>,
 ) -> Result<Option<V2User>, Status> {
-    let view = node.published().view.clone();
-    let found = node.run_store_read(move || records::user(&view, &name)).await;
-    let Some((user, _)) = fail_if_damaged(&**node, found)? else { return Ok(None) };
-    if !password_matches(node, &user, password).await {
-        return Ok(None);
-    }
-    report_user(request, &user.name);
-    Ok(Some(user))
+    let find_user = async || {
+        let (view, name) = (node.published().view.clone(), name.clone());
+        let found = node.run_store_read(move || records::user(&view, &name)).await;
+        fail_if_damaged(&**node, found).map(|found| found.map(|(user, _)| user))
+    };
+    let Some(user) = find_user().await? else { return Ok(None) };
+    let passwords = &node.state().authenticator.passwords;
+    let user = match passwords.cached(user.password.as_bytes(), &password, node.unix_seconds()) {
+        Some(is_match) => is_match.then_some(user),
+        None => {
+            let requester = Requester::new(client, Some(user.name.into()));
+            let hash = Bytes::from(user.password);
+            let is_match = verify_password(&**node, &requester, &hash, &password).await;
+            find_user().await?.filter(|user| is_match && hash == user.password)
+        }
+    };
+    Ok(user.inspect(|user| report_user(request, &user.name)))
 }
 
 /// Whether a request has the rights of root. Always true while v2's authentication is disabled.
 pub(crate) async fn is_root<N: Tasks>(
     node: &Rc<N>,
+    client: &ClientInfo,
     request: &Request<Bytes>,
 ) -> Result<bool, Status> {
     if !node.published().view.v2_auth_enabled() {
         return Ok(true);
     }
     Ok(match claimed_caller(request.headers()) {
-        Caller::Named(name, password) => authenticate(node, request, name, password)
+        Caller::Named(name, password) => authenticate(node, client, request, name, password)
             .await?
             .is_some_and(|user| user.has_role(ROOT)),
         Caller::Guest | Caller::Unknown => false,
@@ -99,9 +106,10 @@ pub(crate) async fn is_root<N: Tasks>(
 
 pub(in crate::v2) async fn require_root<N: Tasks>(
     node: &Rc<N>,
+    client: &ClientInfo,
     request: &Request<Bytes>,
 ) -> Result<(), V2Refusal> {
-    match is_root(node, request).await {
+    match is_root(node, client, request).await {
         Ok(true) => Ok(()),
         Ok(false) => Err(V2Refusal::unauthorized()),
         Err(_) => Err(V2Refusal::internal()),
@@ -112,23 +120,26 @@ pub(in crate::v2) async fn require_root<N: Tasks>(
 /// request without credentials has the role `guest`, for which `recursive` is ignored, as in etcd.
 pub(in crate::v2) async fn is_permitted<N: Tasks>(
     node: &Rc<N>,
+    client: &ClientInfo,
     request: &Request<Bytes>,
     key: &str,
     recursive: bool,
 ) -> Result<bool, Status> {
-    let view = node.published().view.clone();
-    if !view.v2_auth_enabled() {
+    if !node.published().view.v2_auth_enabled() {
         return Ok(true);
     }
     let writes = ![Method::GET, Method::HEAD].contains(request.method());
     let (roles, recursive) = match claimed_caller(request.headers()) {
         Caller::Guest => (vec![GUEST.to_owned()], false),
         Caller::Unknown => return Ok(false),
-        Caller::Named(name, password) => match authenticate(node, request, name, password).await? {
-            Some(user) => (user.roles.unwrap_or_default(), recursive),
-            None => return Ok(false),
-        },
+        Caller::Named(name, password) => {
+            match authenticate(node, client, request, name, password).await? {
+                Some(user) => (user.roles.unwrap_or_default(), recursive),
+                None => return Ok(false),
+            }
+        }
     };
+    let view = node.published().view.clone();
     let key = key.to_owned();
     let is_permitted = move || {
         for name in &roles {

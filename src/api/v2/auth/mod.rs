@@ -12,6 +12,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use model::{GUEST, MalformedAuthJson, ROOT, V2Role, V2User, conflict};
+use urd_rpc::call::ClientInfo;
 use urd_rpc::responses;
 use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, WriteAction};
 use urd_store::{Checked, View};
@@ -34,6 +35,7 @@ enum AuthDirectory {
 /// Answers a request to `/v2/auth`. `rest` is the path after that prefix.
 pub(super) async fn serve<N: LogAccess>(
     node: &Rc<N>,
+    client: &ClientInfo,
     request: &Request<Bytes>,
     rest: &str,
 ) -> Response<Bytes> {
@@ -44,7 +46,7 @@ pub(super) async fn serve<N: LogAccess>(
             return responses::method_not_allowed("GET,PUT,DELETE");
         }
         if *method != Method::GET
-            && let Err(refusal) = access::require_root(node, request).await
+            && let Err(refusal) = access::require_root(node, client, request).await
         {
             return refusal.into_response();
         }
@@ -69,7 +71,7 @@ pub(super) async fn serve<N: LogAccess>(
     if !is_method_allowed {
         return responses::method_not_allowed("GET,PUT,DELETE");
     }
-    if let Err(refusal) = access::require_root(node, request).await {
+    if let Err(refusal) = access::require_root(node, client, request).await {
         return refusal.into_response();
     }
     let outcome = match (directory, name, method) {
@@ -77,7 +79,9 @@ pub(super) async fn serve<N: LogAccess>(
         (AuthDirectory::Roles, "", _) => list_roles(node).await,
         (AuthDirectory::Users, name, &Method::GET) => get_user(node, name).await,
         (AuthDirectory::Roles, name, &Method::GET) => get_role(node, name).await,
-        (AuthDirectory::Users, name, &Method::PUT) => put_user(node, name, request.body()).await,
+        (AuthDirectory::Users, name, &Method::PUT) => {
+            put_user(node, client, name, request.body()).await
+        }
         (AuthDirectory::Roles, name, &Method::PUT) => put_role(node, name, request.body()).await,
         (AuthDirectory::Users, name, _) => delete_user(node, name).await,
         (AuthDirectory::Roles, name, _) => delete_role(node, name).await,
@@ -242,7 +246,12 @@ async fn get_role<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
 /// Answers `PUT /v2/auth/users/NAME`. A body with `grant` or `revoke` updates the user, and one
 /// with `roles` creates it. A body with neither changes the password, or creates the user if it
 /// does not exist.
-async fn put_user<N: LogAccess>(node: &Rc<N>, name: &str, body: &[u8]) -> V2Result {
+async fn put_user<N: LogAccess>(
+    node: &Rc<N>,
+    client: &ClientInfo,
+    name: &str,
+    body: &[u8],
+) -> V2Result {
     let request = V2User::parse(body).map_err(malformed)?;
     if request.name != name {
         return Err(name_mismatch_error("User"));
@@ -254,23 +263,28 @@ async fn put_user<N: LogAccess>(node: &Rc<N>, name: &str, body: &[u8]) -> V2Resu
             let text = "User JSON contains both roles and grant/revoke";
             Err(refusal(StatusCode::BAD_REQUEST, text))
         }
-        (true, false) => update_user(node, request).await,
+        (true, false) => update_user(node, client, request).await,
         // etcd responds with 201 only if the body has no roles.
-        (false, true) => create_user(node, request, StatusCode::OK).await,
+        (false, true) => create_user(node, client, request, StatusCode::OK).await,
         (false, false) => match find(node, records::user, name).await? {
-            Some(_) => update_user(node, request).await,
-            None => create_user(node, request, StatusCode::CREATED).await,
+            Some(_) => update_user(node, client, request).await,
+            None => create_user(node, client, request, StatusCode::CREATED).await,
         },
     }
 }
 
-async fn create_user<N: LogAccess>(node: &Rc<N>, user: V2User, status: StatusCode) -> V2Result {
+async fn create_user<N: LogAccess>(
+    node: &Rc<N>,
+    client: &ClientInfo,
+    user: V2User,
+    status: StatusCode,
+) -> V2Result {
     if user.password.is_empty() {
         let text = format!("auth: Cannot create user {} with an empty password", user.name);
         return Err(refusal(StatusCode::BAD_REQUEST, text));
     }
     let mut user = user.with_root_role_if_root();
-    user.password = access::hash(node, user.password).await?;
+    user.password = access::hash(node, client, user.password).await?;
     if !records::create(node, records::USERS, &user.name, &user.to_record()).await? {
         return Err(conflict(format!("User {} already exists.", user.name)));
     }
@@ -279,7 +293,7 @@ async fn create_user<N: LogAccess>(node: &Rc<N>, user: V2User, status: StatusCod
 
 /// Retries if another request changes the user between the read and the write. The password is
 /// hashed only once, because bcrypt is slow.
-async fn update_user<N: LogAccess>(node: &Rc<N>, request: V2User) -> V2Result {
+async fn update_user<N: LogAccess>(node: &Rc<N>, client: &ClientInfo, request: V2User) -> V2Result {
     let mut password_hash = None;
     for _ in 0..UPDATE_ATTEMPTS_MAX {
         let stored = find(node, records::user, &request.name).await?;
@@ -287,7 +301,7 @@ async fn update_user<N: LogAccess>(node: &Rc<N>, request: V2User) -> V2Result {
             stored.ok_or_else(|| not_found_error("User", &request.name))?;
         let mut changed = stored.with_changes(&request)?;
         if password_hash.is_none() && !request.password.is_empty() {
-            password_hash = Some(access::hash(node, request.password.clone()).await?);
+            password_hash = Some(access::hash(node, client, request.password.clone()).await?);
         }
         if let Some(password_hash) = &password_hash {
             changed.password.clone_from(password_hash);

@@ -18,7 +18,6 @@ use urd_api::node::StateAccess;
 use urd_api::scrubs::Scrubs;
 use urd_api::shard::{HostUpkeep, Publication, Shard, ShardHost, WatcherProgress};
 use urd_api::state::ShardState;
-use urd_api::v2::logins::Logins;
 use urd_api::v3::watch::WatchHub;
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::{ClusterId, MemberId};
@@ -113,7 +112,7 @@ impl HostedShard {
             listings_in_progress: Cell::new(0),
             watchers: RefCell::new(hub),
             v2_watchers: RefCell::default(),
-            v2_logins: Logins::with_cost(PASSWORD_COST),
+            v2_bcrypt_cost: PASSWORD_COST,
             v2_tally: Arc::default(),
             turns: Turns::default(),
         };
