@@ -3,7 +3,8 @@
 //! - [`v3`] has the gRPC services, [`v2`] the older API, and [`http`] the other pages.
 //! - `console` has the web page for people, and `profile` the CPU profiles.
 //! - [`auth`] has passwords and tokens, and [`migration`] replicates a running etcd.
-//! - [`quota`] is the space quota.
+//! - [`quota`] is the space quota. [`memory`] and `workspace` count what the services hold, and
+//!   [`fair_queue`] orders the requests that wait for memory or for bcrypt.
 //! - [`shard`] batches the services' requests to the member, and passes on its responses.
 //!
 //! Requests arrive through [`rpc`](urd_rpc), and [`node`] is the interface to the member. The scope
@@ -37,6 +38,7 @@ pub mod http;
 pub mod limits;
 mod member_changes;
 pub mod member_report;
+pub mod memory;
 pub mod migration;
 pub mod node;
 pub mod operations;
@@ -51,3 +53,4 @@ pub mod shard;
 pub mod state;
 pub mod v2;
 pub mod v3;
+mod workspace;

@@ -111,6 +111,9 @@ pub trait LogAccess: Tasks {
     /// Proposes a validated put, deletion or transaction, whose response may be large. The outcome
     /// goes to [`answer_write`](super::v3::txn::answer_write).
     fn propose_write(&self, kind: CommandKind, message: &Bytes, reply: Box<dyn Reply>);
+    /// Waits while the shard has too many writes for another one of v2. Writes of v3 wait by
+    /// themselves.
+    fn wait_for_write_turn(&self, share: &Share) -> impl Future<Output = Result<(), Unavailable>>;
     /// Proposes a change of v2's keys. The implementor adds the value of `--v2-history` to the
     /// request.
     fn propose_v2(&self, request: v2::V2Request) -> oneshot::Receiver<V2Response>;
@@ -296,17 +299,6 @@ pub fn fail_if_damaged_or_rejected<N: StateAccess, T>(
     read: Checked<Result<T, Rejected>>,
 ) -> Result<T, Status> {
     Ok(fail_if_damaged(node, read)??)
-}
-
-/// Waits for a large read's next turn. Fails after the request timeout, because a read that builds
-/// its whole response holds memory while it waits.
-pub async fn wait_for_turn<N: Tasks>(node: &N, share: &Share) -> Result<(), Unavailable> {
-    let state = node.state();
-    let turn_granted = after(state.turns.wait_for_turn(share), Ok(()));
-    with_timeout(node, state.limits.request_timeout(), turn_granted, || {
-        Err(Unavailable::TooManyRequests)
-    })
-    .await
 }
 
 /// Waits until this member has applied all writes that the cluster acknowledged before this call.

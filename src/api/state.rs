@@ -15,6 +15,7 @@ use super::scrubs::Scrubs;
 use super::v2::hub as v2_hub;
 use super::v3::watch::hub::WatchHub;
 use crate::auth::Authenticator;
+use crate::memory::ServiceMemory;
 use crate::migration::Migration;
 
 pub struct ShardState {
@@ -31,8 +32,7 @@ pub struct ShardState {
     pub sampler: Rc<Sampler>,
     /// Number of running calls of `Diagnostics.Usage`.
     pub usage_scans: Cell<usize>,
-    /// Number of long lease listings that the shard is encoding.
-    pub listings_in_progress: Cell<usize>,
+    pub memory: ServiceMemory,
     /// The shard's watchers of the v3 API.
     pub watchers: RefCell<WatchHub>,
     pub v2_watchers: RefCell<v2_hub::V2WatchHub>,

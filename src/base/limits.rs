@@ -51,14 +51,10 @@ pub const STREAMS_PER_CONNECTION_MAX: u32 = 256 * 1024;
 /// itself.
 pub const BATCH_BYTES: usize = MIB;
 pub const BATCH_REQUESTS_MAX: usize = 4096;
-/// Most pending proposals of one shard. Further ones are refused with "too many requests"; etcd
-/// does so at 5,000.
-pub const PROPOSALS_PER_SHARD_MAX: usize = 65_536;
-/// Most bytes of one shard's pending proposals, from all connections of the shard.
-pub const PROPOSAL_BYTES_PER_SHARD_MAX: usize = 256 * MIB;
-/// During a migration, a member forwards no more requests to etcd while this many bytes of them
-/// wait for a response.
-pub const FORWARDED_BYTES_MAX: usize = 256 * MIB;
+/// Most writes in one shard's batches. Further ones wait for their turn.
+pub const PROPOSALS_PER_SHARD_MAX: usize = 32_768;
+/// Bytes in one shard's batches at which further writes wait for their turn.
+pub const PROPOSAL_BYTES_PER_SHARD_MAX: usize = 32 * MIB;
 /// Most concurrent writes to the write-ahead log.
 pub const LOG_WRITES_IN_FLIGHT: usize = 8;
 
@@ -99,9 +95,6 @@ pub const LEASES_PER_EXPIRY: usize = 512;
 /// keys in total.
 pub const LEASE_KEYS_PER_EXPIRY: usize = 1024;
 pub const LEASE_CHECKPOINTS_PER_ENTRY: usize = 512;
-/// Most keep-alive and time-to-live requests of one shard that wait for a response from the log
-/// shard.
-pub const LEASE_REQUESTS_PER_SHARD_MAX: usize = 65_536;
 /// Most unanswered lease keep-alives of one stream. At this limit, the next one is not read until a
 /// response was sent.
 pub const KEEP_ALIVES_PER_STREAM: usize = 64;
@@ -125,9 +118,6 @@ pub const RANGE_AT_ONCE_BYTES: usize = 64 * 1024;
 /// Bytes of a range that are encoded before the shard does other work. Also the size of a streamed
 /// range's messages.
 pub const RANGE_SLICE_BYTES: usize = 256 * 1024;
-/// Most large lease listings that one shard encodes concurrently. A listing is large if it is
-/// encoded in several slices.
-pub const LARGE_RESPONSES_PER_SHARD_MAX: usize = 4;
 /// Maximum size of a response. etcd's clients accept messages up to the largest signed 32-bit
 /// number.
 pub const RESPONSE_BYTES_MAX: usize = i32::MAX as usize - MIB;
@@ -176,12 +166,9 @@ pub const fn is_log_shard_dedicated(shards: usize) -> bool {
 /// Size of a log segment.
 pub const SEGMENT_BYTES: u32 = 64 << 20;
 
-/// A large response is cancelled if its client reads nothing for this long: the response keeps old
-/// store files on the disk.
+/// A large response or a snapshot download is cancelled if its client reads nothing for this long,
+/// because it keeps old store files on the disk.
 pub const RESPONSE_STALL_MAX: Duration = Duration::from_secs(5 * 60);
-/// A snapshot download is cancelled if its client reads no chunk for this long: the download keeps
-/// old store files on the disk.
-pub const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// Bytes of the store that one step of `Hash` or `HashKV` reads. A shard does other work between
 /// the steps.

@@ -74,11 +74,6 @@ impl<W, R> Batches<W, R> {
             || self.pending_bytes >= limits::PROPOSAL_BYTES_PER_SHARD_MAX
     }
 
-    pub fn is_busy(&self) -> bool {
-        self.pending_writes >= limits::PROPOSALS_PER_SHARD_MAX / 2
-            || self.pending_bytes >= limits::PROPOSAL_BYTES_PER_SHARD_MAX / 2
-    }
-
     /// Whether the shard has writes that it has not sent to the log shard yet.
     pub fn has_open(&self) -> bool {
         !self.unsent_batches.is_empty()

@@ -3,7 +3,6 @@
 use super::layer::{CallStep, Layer};
 use super::reply::{CallEvent, Reply};
 use super::status::Status;
-use crate::fair::Decoded;
 
 /// How a call has ended.
 #[derive(Clone, Copy, Debug)]
@@ -66,12 +65,6 @@ impl<O: CallObserver> Layer for Observed<O> {
             step => self.observer.iter_mut().for_each(|observer| observer.observe(step)),
         }
     }
-}
-
-/// Lets a request's memory reservation be attached to its call, so that the memory is released when
-/// the call ends.
-impl CallObserver for Decoded {
-    fn ended(self, _: CallEnding<'_>) {}
 }
 
 #[cfg(test)]

@@ -39,6 +39,7 @@ pub fn member_shared(member: &PreparedMember) -> Result<MemberShared, RunError> 
         publication: Arc::clone(&member.publication),
         access: ClientAccess::load(config)?,
         memory: Arc::default(),
+        service_memory: Arc::default(),
         metrics,
         monitors,
         console,

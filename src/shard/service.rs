@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use urd_api::http;
+use urd_api::memory::ServiceMemory;
 use urd_api::node::{StateAccess, Tasks};
 use urd_api::state::ShardState;
 use urd_api::v3::watch::hub::WatchHub;
@@ -60,7 +61,7 @@ fn new_shard_state(shard_id: usize, shared: &MemberShared) -> ShardState {
         sampler: Rc::new(shared.console.busiest.sampler(shard_id)),
         usage_scans: Cell::new(0),
         slow_calls: Rc::new(SlowCalls::new(Arc::clone(&shared.monitors.slow))),
-        listings_in_progress: Cell::new(0),
+        memory: ServiceMemory::new(Arc::clone(&shared.memory), Arc::clone(&shared.service_memory)),
         watchers: RefCell::new(hub),
         v2_watchers: RefCell::default(),
         // As in etcd, `--bcrypt-cost` applies only to v3's users.

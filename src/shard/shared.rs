@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use urd_api::limits::ServiceLimits;
+use urd_api::memory::SharedServiceMemory;
 use urd_api::migration::Migration;
 use urd_api::shard::Publication;
 use urd_base::identity::MemberIdentity;
@@ -29,6 +30,7 @@ pub struct MemberShared {
     pub access: ClientAccess,
     /// The memory budget for requests and responses.
     pub memory: Arc<MemoryBudget>,
+    pub service_memory: Arc<SharedServiceMemory>,
     pub metrics: Arc<Metrics>,
     pub monitors: CallMonitors,
     pub console: ConsoleData,

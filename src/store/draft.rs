@@ -14,6 +14,7 @@ use std::task::{Poll, ready};
 use prost::Message;
 use urd_base::ids::Revision;
 use urd_engine::{ChangeId, Checked};
+use urd_proto::etcdserverpb::range_request::SortTarget;
 use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
@@ -54,6 +55,10 @@ pub(super) struct DeferredRead {
 }
 
 impl DeferredRead {
+    pub(super) fn is_sorted(&self) -> bool {
+        self.request.sort_target() != SortTarget::Key
+    }
+
     pub(super) fn begin_scan(&self, view: &View) -> Checked<Scan> {
         assert!(self.until.revision <= view.revision(), "invariant: the view contains the request");
         let scan = separate_damage(Scan::new(view, &self.request, self.until))?;

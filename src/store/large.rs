@@ -145,6 +145,12 @@ impl LargeRead {
         self.held_bytes + self.current_read.as_ref().map_or(0, |read| read.scan.held_bytes())
     }
 
+    /// Whether a sort may still add to [`LargeRead::held_bytes`].
+    pub fn sorts(&self) -> bool {
+        self.current_read.as_ref().is_some_and(|read| read.scan.is_sorted())
+            || self.unmeasured_reads.as_slice().iter().any(DeferredRead::is_sorted)
+    }
+
     /// Turns the response into a message to encode, with the given `header`. [`LargeRead::measure`]
     /// must have returned true.
     pub fn into_message(mut self, header: ResponseHeader) -> LargeMessage {

@@ -234,6 +234,10 @@ impl Scan {
         }
     }
 
+    pub(super) fn is_sorted(&self) -> bool {
+        matches!(self.order, Order::Sorted(_))
+    }
+
     /// Adds up in `measure` the size of the range's remaining key-values, without consuming them.
     /// `None` if `budget` runs out: call it again, with no call of [`Scan::step`] in between.
     pub(super) fn measure(

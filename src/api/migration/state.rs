@@ -2,18 +2,15 @@
 //! of the store.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use urd_base::ids::Revision;
-use urd_base::limits::FORWARDED_BYTES_MAX;
 use urd_client::Client;
 use urd_store::View;
 use urd_store::migration::{Divergence, Phase};
 
-/// Added to a message's size when it counts against the limit on forwarded bytes.
-const FORWARDED_REQUEST_OVERHEAD_BYTES: usize = 4096;
 /// How long the migration's status shows an error in copying: longer than the pause before a retry
 /// (5 s) plus the retry (7 s).
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(15);
@@ -32,8 +29,6 @@ pub struct Migration {
     source_fault: watch::Sender<Option<SourceFault>>,
     /// Measured by the replicator's thread, because a shard must not wait for the disk.
     free_bytes: watch::Sender<Option<u64>>,
-    /// Bytes of the requests that were forwarded to etcd and wait for its response.
-    forwarded_bytes: AtomicUsize,
     progress: watch::Sender<MigrationProgress>,
     is_aborted: watch::Sender<bool>,
 }
@@ -58,21 +53,6 @@ pub enum SourceFault {
     Diverged = 5,
     /// It has to be copied again, which does not fit on this cluster's disks.
     NoRoomToCopy = 6,
-}
-
-/// A guard that counts a request against the limit on bytes forwarded to etcd, until the guard is
-/// dropped.
-#[derive(Debug)]
-pub struct ForwardedRequest<'a> {
-    forwarded_bytes: &'a AtomicUsize,
-    bytes: usize,
-}
-
-impl Drop for ForwardedRequest<'_> {
-    fn drop(&mut self) {
-        let before = self.forwarded_bytes.fetch_sub(self.bytes, Relaxed);
-        assert!(before >= self.bytes, "invariant: waiting bytes are subtracted once");
-    }
 }
 
 /// Progress of the migration from etcd, as of the newest published view.
@@ -116,16 +96,6 @@ impl Migration {
     /// The connection to etcd. `None` without `--migrate-from`.
     pub fn client(&self) -> Option<&Client> {
         self.client.as_ref()
-    }
-
-    /// Counts a request of `bytes` against the limit on bytes that wait for etcd, until the result
-    /// is dropped. `None` if that limit is reached.
-    pub fn reserve_forwarding(&self, bytes: usize) -> Option<ForwardedRequest<'_>> {
-        let bytes = bytes + FORWARDED_REQUEST_OVERHEAD_BYTES;
-        let bytes_before = self.forwarded_bytes.fetch_add(bytes, Relaxed);
-        let forwarded = ForwardedRequest { forwarded_bytes: &self.forwarded_bytes, bytes };
-        // If the request is refused, dropping `forwarded` takes its bytes back.
-        (bytes_before < FORWARDED_BYTES_MAX).then_some(forwarded)
     }
 
     /// Whether this member has had a complete copy at any time since startup, and so can check key
@@ -274,16 +244,5 @@ mod tests {
         assert!(block_on(poll_once(&mut waiting)).is_none());
         migration.progress.send_modify(|progress| progress.phase = None);
         assert!(block_on(poll_once(&mut waiting)).is_some());
-    }
-
-    #[test]
-    fn requests_that_wait_for_etcd_are_bounded() {
-        let migration = Migration::new(None);
-        let first = migration.reserve_forwarding(FORWARDED_BYTES_MAX);
-        assert!(first.is_some(), "a single request is always accepted");
-        assert!(migration.reserve_forwarding(1).is_none());
-        drop(first);
-        assert!(migration.reserve_forwarding(1).is_some(), "a refused request does not count");
-        assert_eq!(migration.forwarded_bytes.load(Relaxed), 0);
     }
 }

@@ -9,10 +9,13 @@ use urd_base::random::SplitMix64;
 use urd_member::RequestKey;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 
+use crate::memory::Charge;
+
 struct LeaseWaiter {
     requested_at: Instant,
     /// `None` once the caller has a response, such as a timeout.
     sender: Option<oneshot::Sender<LeaseResponse>>,
+    _charge: Charge,
 }
 
 impl LeaseWaiter {
@@ -42,20 +45,18 @@ impl LeaseRequests {
         }
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.waiters.borrow().len()
-    }
-
     pub(super) fn add(
         &self,
         now: Instant,
         request: LeaseRequest,
         waiter: oneshot::Sender<LeaseResponse>,
+        charge: Charge,
     ) {
-        let key = self
-            .waiters
-            .borrow_mut()
-            .insert(LeaseWaiter { requested_at: now, sender: Some(waiter) });
+        let key = self.waiters.borrow_mut().insert(LeaseWaiter {
+            requested_at: now,
+            sender: Some(waiter),
+            _charge: charge,
+        });
         self.unsent.borrow_mut().push((key, request));
     }
 

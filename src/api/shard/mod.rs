@@ -6,6 +6,7 @@
 //!
 //! The server, the simulator and the fuzzers run the same [`Shard`], each with a [`ShardHost`].
 
+mod held_writes;
 mod host;
 mod leader;
 mod lease_requests;
@@ -19,6 +20,7 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
 
+use bytes::Bytes;
 use slab::Slab;
 use tokio::sync::{oneshot, watch};
 use urd_base::error::{Error, Unavailable};
@@ -29,8 +31,9 @@ use urd_member::slow::SlowEntry;
 use urd_member::{self as member, RequestKey, ShardRequest, ShardResponse};
 use urd_rpc::call::Call;
 use urd_rpc::slow::{SlowCallDetails, WriteStages};
-use urd_store::command::BatchBuilder;
+use urd_store::command::{BatchBuilder, CommandKind};
 
+use self::held_writes::{HeldWrite, HeldWrites};
 pub use self::host::ShardHost;
 use self::leader::LeaderWatch;
 use self::lease_requests::LeaseRequests;
@@ -43,16 +46,14 @@ use crate::read::WaitingRead;
 use crate::state::ShardState;
 use crate::{v2, v3};
 
-/// While a shard is at half of its limit of waiting writes, a connection with more requests in
-/// progress than this gets "too many requests", so that other connections find capacity.
-const REQUESTS_OF_A_BUSY_CONNECTION_MAX: usize = 5_000;
-
 /// The state of one executor that serves clients, with the requests that it has sent to the log
 /// shard.
 pub struct Shard<H> {
     host: H,
     state: ShardState,
     batches: RefCell<Batches<WriteWaiter, WaitingRead>>,
+    /// Empty unless `batches` are full.
+    held_writes: RefCell<HeldWrites>,
     /// Reads that must wait until this member has caught up with the etcd that the cluster follows.
     reads_awaiting_etcd: RefCell<Vec<WaitingRead>>,
     lease_requests: LeaseRequests,
@@ -73,6 +74,7 @@ impl<H: ShardHost> Shard<H> {
             host,
             state,
             batches: RefCell::default(),
+            held_writes: RefCell::default(),
             reads_awaiting_etcd: RefCell::default(),
             lease_requests: LeaseRequests::new(seed),
             leadership_transfers: RefCell::default(),
@@ -148,7 +150,13 @@ impl<H: ShardHost> Shard<H> {
     /// Admits a call, and passes it to its service. The response goes to `call.reply`, now or
     /// later.
     pub fn call(self: &Rc<Self>, call: Call) {
-        let Some(call) = v3::cost::admit(&**self, call) else { return };
+        if let Some(call) = v3::cost::admit(self, call, Self::serve_admitted) {
+            self.serve_admitted(call);
+        }
+    }
+
+    #[inline]
+    fn serve_admitted(self: &Rc<Self>, call: Call) {
         v3::dispatch(self, self.host.observe(call));
     }
 
@@ -164,6 +172,7 @@ impl<H: ShardHost> Shard<H> {
     /// it needs this to free it.
     pub fn abandon(&self) {
         self.batches.take();
+        self.held_writes.take();
         self.reads_awaiting_etcd.take();
     }
 
@@ -257,29 +266,58 @@ impl<H: ShardHost> Shard<H> {
         self.events_signal.set();
     }
 
-    /// Adds a write of about `bytes` bytes to the next batch, or fails it if too many are waiting.
+    /// Adds a write of about `bytes` bytes to the next batch.
     fn append_write(
         &self,
         bytes: usize,
         waiter: WriteWaiter,
         encode: impl FnOnce(&mut BatchBuilder),
     ) {
-        let mut batches = self.batches.borrow_mut();
-        // A busy shard accepts requests only from connections that have few in progress.
-        let is_connection_busy =
-            || waiter.connection_requests() > REQUESTS_OF_A_BUSY_CONNECTION_MAX;
-        if batches.is_full() || batches.is_busy() && is_connection_busy() {
-            drop(batches);
-            self.state.turns.memory().count_refused();
-            return waiter.fail(Unavailable::TooManyRequests);
-        }
-        batches.add_write(|| self.host.now(), bytes, waiter, encode);
+        self.batches.borrow_mut().add_write(|| self.host.now(), bytes, waiter, encode);
         self.send_signal.set();
+    }
+
+    /// Adds a v3 request to the next batch, or holds it back while the batches are full. With
+    /// authentication its user goes along, for the store's permission check.
+    fn append_call(&self, kind: CommandKind, message: &Bytes, waiter: WriteWaiter) {
+        if self.batches.borrow().is_full() {
+            return self.hold_call(kind, message, waiter);
+        }
+        let caller = if self.is_auth_enabled() { waiter.caller().cloned() } else { None };
+        self.append_write(message.len(), waiter, |batch| {
+            if let Some(caller) = caller {
+                batch.append_caller(&caller);
+            }
+            batch.append(kind, message);
+        });
+    }
+
+    #[cold]
+    fn hold_call(&self, kind: CommandKind, message: &Bytes, waiter: WriteWaiter) {
+        let share = waiter.scheduler_share();
+        let write = HeldWrite::V3(kind, message.clone(), waiter);
+        self.held_writes.borrow_mut().push(self.host.now(), &share, write);
+    }
+
+    /// Fills the batches with held writes, before a new write can take their place.
+    #[cold]
+    fn release_held_writes(&self) {
+        let now = self.host.now();
+        while !self.batches.borrow().is_full() {
+            let Some(write) = self.held_writes.borrow_mut().pop(now) else { break };
+            match write {
+                HeldWrite::V3(kind, message, waiter) => self.append_call(kind, &message, waiter),
+                HeldWrite::V2(turn) => drop(turn.send(Ok(()))),
+            }
+        }
     }
 
     /// `None` stands for a caller that has timed out.
     fn take_write_waiters(&self, key: RequestKey) -> Vec<Option<WriteWaiter>> {
         let waiters = self.batches.borrow_mut().settle_writes(key);
+        if !self.held_writes.borrow().is_empty() {
+            self.release_held_writes();
+        }
         // Only a few batches may be in flight, so the next one may have waited for this one.
         if self.batches.borrow().has_open() {
             self.send_signal.set();
@@ -296,6 +334,10 @@ impl<H: ShardHost> Shard<H> {
         self.lease_requests.end_overdue(is_overdue, Err(lease_error));
         for waiter in waiters {
             waiter.fail(Unavailable::TimedOut);
+        }
+        let held_writes = self.held_writes.borrow_mut().take_if_stuck(is_overdue);
+        for write in held_writes {
+            write.fail(Unavailable::TimedOut);
         }
         for read in reads {
             v3::resume_read(self, read, Err(Unavailable::TimedOut));

@@ -9,15 +9,16 @@ use prost::Message as _;
 use tokio::sync::{oneshot, watch};
 use urd_base::error::{Error, Rejected, Unavailable};
 use urd_base::ids::{LeaseId, MemberId, Revision, Term};
-use urd_base::limits;
 use urd_member::ShardRequest;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_member::published::Published;
+use urd_rpc::fair::Share;
 use urd_rpc::reply::{Reply, Respond};
 use urd_store::command::{BatchBuilder, CommandKind};
 use urd_store::v2;
 
 use super::Shard;
+use super::held_writes::HeldWrite;
 use super::host::ShardHost;
 use super::waiter::WriteWaiter;
 use crate::node::{
@@ -26,6 +27,11 @@ use crate::node::{
 };
 use crate::read::WaitingRead;
 use crate::state::ShardState;
+
+/// Memory of a task besides its future: the executor's record, a timer, and the entry in a queue.
+const TASK_BYTES: usize = 512;
+/// Memory of a lease request until the log shard responds, which may be after its call has ended.
+const LEASE_REQUEST_BYTES: usize = 256;
 
 impl<H: ShardHost> StateAccess for Shard<H> {
     fn report_damage(&self, damage: &urd_store::Damage) {
@@ -66,8 +72,15 @@ impl<H: ShardHost> StateAccess for Shard<H> {
 }
 
 impl<H: ShardHost> Tasks for Shard<H> {
+    /// A call that waits is a task, so this counts all of them against the memory budget.
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        self.host.spawn(task);
+        let charge = self.state.memory.charge(size_of_val(&task) + TASK_BYTES);
+        // Without the box, the block below would have space for two copies of the future.
+        let task = Box::pin(task);
+        self.host.spawn(async move {
+            task.await;
+            drop(charge);
+        });
     }
 
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static {
@@ -116,18 +129,6 @@ fn wait_until_true(flag: &watch::Sender<bool>) -> impl Future<Output = ()> + use
 }
 
 impl<H: ShardHost> Shard<H> {
-    /// Adds a request to the next batch of writes. With authentication its user goes along, for the
-    /// store's permission check.
-    fn append_call(&self, kind: CommandKind, message: &Bytes, waiter: WriteWaiter) {
-        let caller = if self.is_auth_enabled() { waiter.caller().cloned() } else { None };
-        self.append_write(message.len(), waiter, |batch| {
-            if let Some(caller) = caller {
-                batch.append_caller(&caller);
-            }
-            batch.append(kind, message);
-        });
-    }
-
     /// Proposes an internal command that is appended in `term` with this member as the leader, or
     /// not at all.
     pub fn propose_as_leader(
@@ -137,9 +138,6 @@ impl<H: ShardHost> Shard<H> {
         message: &Bytes,
         reply: Box<dyn Respond>,
     ) {
-        if self.batches.borrow().is_full() {
-            return reply.fail(Unavailable::TooManyRequests.into());
-        }
         let mut batch = BatchBuilder::default();
         batch.append(kind, message);
         let waiter = WriteWaiter::OtherV3(reply);
@@ -158,6 +156,15 @@ impl<H: ShardHost> LogAccess for Shard<H> {
         self.append_call(kind, message, WriteWaiter::KeyWrite(reply));
     }
 
+    async fn wait_for_write_turn(&self, share: &Share) -> Result<(), Unavailable> {
+        if !self.batches.borrow().is_full() {
+            return Ok(());
+        }
+        let (sender, turn) = oneshot::channel();
+        self.held_writes.borrow_mut().push(self.host.now(), share, HeldWrite::V2(sender));
+        turn.await.unwrap_or(Err(Unavailable::Stopped))
+    }
+
     fn propose_v2(&self, request: v2::V2Request) -> oneshot::Receiver<V2Response> {
         let (sender, receiver) = oneshot::channel();
         if self.state.migration.is_on() {
@@ -174,9 +181,6 @@ impl<H: ShardHost> LogAccess for Shard<H> {
 
     /// A membership change goes to the log shard at once, in a batch of its own.
     fn reconfigure(&self, change: Bytes, reply: Box<dyn Respond>) {
-        if self.batches.borrow().is_full() {
-            return reply.fail(Unavailable::TooManyRequests.into());
-        }
         let waiter = WriteWaiter::OtherV3(reply);
         let request = self.batches.borrow_mut().change_members(self.host.now(), change, waiter);
         self.host.post(request);
@@ -202,12 +206,9 @@ impl<H: ShardHost> LogAccess for Shard<H> {
 impl<H: ShardHost> LeaderAccess for Shard<H> {
     fn request_lease(&self, request: LeaseRequest) -> oneshot::Receiver<LeaseResponse> {
         let (sender, receiver) = oneshot::channel();
-        if self.lease_requests.len() >= limits::LEASE_REQUESTS_PER_SHARD_MAX {
-            sender.send(Err(Unavailable::TooManyRequests)).ok();
-        } else {
-            self.lease_requests.add(self.host.now(), request, sender);
-            self.send_signal.set();
-        }
+        let charge = self.state.memory.charge(LEASE_REQUEST_BYTES);
+        self.lease_requests.add(self.host.now(), request, sender, charge);
+        self.send_signal.set();
         receiver
     }
 

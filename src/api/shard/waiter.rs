@@ -7,6 +7,7 @@ use tokio::sync::oneshot;
 use urd_base::error::Unavailable;
 use urd_member::published::Published;
 use urd_rpc::CallEvent;
+use urd_rpc::fair::Share;
 use urd_rpc::reply::{Reply, Respond};
 use urd_rpc::slow::WriteStages;
 use urd_store::auth::Caller;
@@ -66,12 +67,13 @@ impl WriteWaiter {
         }
     }
 
-    /// The number of requests in progress on this waiter's connection. 0 for the v2 API.
-    pub(super) fn connection_requests(&self) -> usize {
+    /// Only writes of v3's keys know their connection. The other writes of a user share one turn.
+    pub(super) fn scheduler_share(&self) -> Share {
         match self {
-            Self::OtherV3(reply) => reply.unanswered_on_connection(),
-            Self::KeyWrite(reply) => reply.unanswered_on_connection(),
-            Self::V2(_) => 0,
+            Self::KeyWrite(reply) => reply.scheduler_share(),
+            Self::OtherV3(_) | Self::V2(_) => {
+                Share { user: self.caller().map(|caller| caller.user.clone()), connection: 0 }
+            }
         }
     }
 

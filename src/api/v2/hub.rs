@@ -4,22 +4,29 @@
 //! ([`V2WatchHub::deliver`]), finds the watches of each event by its path, and gives all of them
 //! the same bytes.
 //!
-//! A watch whose client does not read keeps at most [`EVENTS_PER_WATCH_MAX`] events here. It reads
-//! the others from the history.
+//! A watch whose client does not read keeps at most [`EVENTS_PER_WATCH_MAX`] events here, and fewer if
+//! they are long or memory is short. It reads the others from the history.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
 use std::sync::atomic::AtomicU64;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use slab::Slab;
 use urd_base::waker::WakerSlot;
+use urd_rpc::fair::{MemoryBudget, MemoryPressure};
 use urd_store::v2::{FoundEvent, Interest};
 use urd_store::{Checked, View};
 
 use super::json;
+use crate::memory::{Charge, ServiceMemory};
 
 const EVENTS_PER_WATCH_MAX: usize = 100;
+/// A watch queues no further event once it has this many bytes.
+const QUEUED_BYTES_MAX: usize = 256 * 1024;
+/// Under severe memory pressure, a watch queues only one event, of at most this size.
+const EVENT_BYTES_MAX_UNDER_PRESSURE: usize = 4096;
 /// Most v2 events that a shard delivers to its watches before it lets other tasks run.
 const EVENTS_PER_SLICE: usize = 256;
 
@@ -45,10 +52,18 @@ struct Watch {
     interest: Interest,
     /// Index of the first event that the watch may get.
     first_index: u64,
-    events: VecDeque<(u64, Bytes)>,
+    events: VecDeque<Rc<QueuedEvent>>,
+    queued_bytes: usize,
     events_max: usize,
     missed_since: Option<MissedSince>,
     waker: WakerSlot,
+}
+
+/// An event that all of its watches share.
+struct QueuedEvent {
+    index: u64,
+    json: Bytes,
+    _charge: Charge,
 }
 
 /// A member's counters of v2 reads and watches, for `/v2/stats/store` and the metrics.
@@ -98,6 +113,7 @@ impl V2WatchHub {
             interest,
             first_index: first_index.max(last_read_index + 1),
             events: VecDeque::new(),
+            queued_bytes: 0,
             events_max: if is_stream { EVENTS_PER_WATCH_MAX } else { 1 },
             missed_since: None,
             waker: WakerSlot::default(),
@@ -130,7 +146,8 @@ impl V2WatchHub {
     ) -> Poll<Result<(u64, Bytes), MissedSince>> {
         let watch = &mut self.watches[watch_id];
         if let Some(event) = watch.events.pop_front() {
-            return Poll::Ready(Ok(event));
+            watch.queued_bytes -= event.json.len();
+            return Poll::Ready(Ok((event.index, event.json.clone())));
         }
         if let Some(missed) = watch.missed_since {
             return Poll::Ready(Err(missed));
@@ -148,10 +165,15 @@ impl V2WatchHub {
 
     /// Queues up to [`EVENTS_PER_SLICE`] new events of `view` for their watches. Returns whether
     /// `view` has more events.
-    pub(super) fn deliver(&mut self, view: &View) -> Checked<bool> {
+    pub(super) fn deliver(
+        &mut self,
+        view: &View,
+        budget: &MemoryBudget,
+        memory: &ServiceMemory,
+    ) -> Checked<bool> {
         self.wake_if_auth_changed(view);
         let read = view.v2_for_each_event(self.next_index, EVENTS_PER_SLICE, |event| {
-            self.queue_event(&event);
+            self.queue_event(&event, budget, memory);
             // If damage ends this read, the watches must continue after the events that they
             // already have.
             self.next_index = event.index() + 1;
@@ -188,7 +210,12 @@ impl V2WatchHub {
 
     /// Encodes an event once, and queues it for all its watches. The refresh of a TTL is not
     /// reported.
-    fn queue_event(&mut self, event: &FoundEvent<'_>) {
+    fn queue_event(
+        &mut self,
+        event: &FoundEvent<'_>,
+        budget: &MemoryBudget,
+        memory: &ServiceMemory,
+    ) {
         if event.is_refresh() {
             return;
         }
@@ -196,9 +223,12 @@ impl V2WatchHub {
         if watch_ids.is_empty() {
             return;
         }
-        let event_json = Bytes::from(json::event(&event.event()));
+        let json = json::event(&event.event());
+        let _charge = memory.charge(size_of::<QueuedEvent>() + json.capacity());
+        let event = Rc::new(QueuedEvent { index: event.index(), json: json.into(), _charge });
+        let pressure = budget.pressure();
         for watch_id in watch_ids {
-            self.watches[watch_id].add(event.index(), &event_json);
+            self.watches[watch_id].add(&event, pressure);
         }
     }
 
@@ -235,16 +265,23 @@ impl V2WatchHub {
 
 impl Watch {
     /// Once its queue has overflowed, a watch takes no more events until it has read the history.
-    fn add(&mut self, index: u64, event_json: &Bytes) {
+    fn add(&mut self, event: &Rc<QueuedEvent>, pressure: MemoryPressure) {
+        let index = event.index;
         if index < self.first_index || self.missed_since.is_some() {
             return;
         }
         debug_assert!(
-            self.events.back().is_none_or(|(last, _)| *last < index),
+            self.events.back().is_none_or(|last| last.index < index),
             "invariant: a watch gets each event once, in order"
         );
-        if self.events.len() < self.events_max {
-            self.events.push_back((index, event_json.clone()));
+        let has_room = if pressure == MemoryPressure::Severe {
+            self.events.is_empty() && event.json.len() <= EVENT_BYTES_MAX_UNDER_PRESSURE
+        } else {
+            self.events.len() < self.events_max && self.queued_bytes < QUEUED_BYTES_MAX
+        };
+        if has_room {
+            self.queued_bytes += event.json.len();
+            self.events.push_back(Rc::clone(event));
         } else {
             self.missed_since = Some(MissedSince(index));
         }
@@ -254,6 +291,7 @@ impl Watch {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::task::Waker;
 
     use urd_store::Store;
@@ -266,11 +304,22 @@ mod tests {
     struct Scene {
         store: Store,
         hub: V2WatchHub,
+        budget: Arc<MemoryBudget>,
+        memory: ServiceMemory,
+        value: Bytes,
     }
 
     impl Scene {
         fn new() -> Self {
-            Self { store: Store::new(), hub: V2WatchHub::default() }
+            let budget = Arc::new(MemoryBudget::new(16 << 20));
+            let memory = ServiceMemory::new(Arc::clone(&budget), Arc::default());
+            Self {
+                store: Store::new(),
+                hub: V2WatchHub::default(),
+                budget,
+                memory,
+                value: Bytes::new(),
+            }
         }
 
         fn enter(&mut self, path: &str, recursive: bool, is_stream: bool) -> usize {
@@ -285,6 +334,7 @@ mod tests {
                 action: action.into(),
                 path: path.to_owned(),
                 recursive: action == WriteAction::Delete,
+                value: self.value.clone(),
                 history: 1000,
                 ..V2Request::default()
             });
@@ -296,7 +346,7 @@ mod tests {
         }
 
         fn deliver(&mut self) {
-            while self.hub.deliver(&self.store.view()).unwrap() {}
+            while self.hub.deliver(&self.store.view(), &self.budget, &self.memory).unwrap() {}
         }
 
         /// The paths of the events that a watch has got, and why it has to read the history.
@@ -376,6 +426,24 @@ mod tests {
         }
         scene.deliver();
         assert_eq!(scene.received(second), (Vec::new(), Some(MissedSince(evicted))));
+    }
+
+    #[test]
+    fn the_queues_of_stalled_watches_stay_within_the_budget() {
+        let mut scene = Scene::new();
+        scene.value = vec![b'v'; 100_000].into();
+        let paths: Vec<_> = (0..20).map(|nth| format!("/{nth}")).collect();
+        let watches: Vec<_> = paths.iter().map(|path| scene.enter(path, false, true)).collect();
+        for path in paths.iter().flat_map(|path| [path; 4]) {
+            scene.happens(WriteAction::Set, path);
+            scene.deliver();
+        }
+        assert!(scene.budget.used() < scene.budget.budget());
+        assert_eq!(scene.budget.pressure(), MemoryPressure::Severe);
+        let received: Vec<_> = watches.into_iter().map(|id| scene.received(id)).collect();
+        assert!(received.iter().all(|(_, missed)| missed.is_some()));
+        assert_eq!((received[0].0.len(), received[19].0.len()), (2, 0));
+        assert_eq!(scene.budget.pressure(), MemoryPressure::Low);
     }
 
     #[test]

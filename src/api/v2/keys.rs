@@ -1,7 +1,6 @@
 //! `/v2/keys`.
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
@@ -12,7 +11,7 @@ use urd_member::published::Published;
 use urd_rpc::Status;
 use urd_rpc::body::Body;
 use urd_rpc::call::ClientInfo;
-use urd_rpc::fair::{HeldMemory, Share};
+use urd_rpc::fair::Share;
 use urd_rpc::reply::response_to;
 use urd_rpc::responses::{self, JSON};
 use urd_rpc::status::REQUEST_TOO_LARGE;
@@ -24,8 +23,9 @@ use super::json;
 use super::parameters::{KeyParameters, error_of};
 use super::refusal::{INSUFFICIENT, internal_error, v2_fail_if_damaged};
 use super::watch::V2WatchBody;
-use crate::node::{LogAccess, Tasks, WatchAccess, linearizable, wait_for_turn, with_owned_state};
+use crate::node::{LogAccess, Tasks, WatchAccess, linearizable, with_owned_state};
 use crate::quota;
+use crate::workspace::Workspace;
 
 /// Size above which the JSON of a v2 directory listing is encoded on another thread, so that it
 /// does not block the shard.
@@ -72,8 +72,9 @@ async fn respond<N: LogAccess + WatchAccess>(
         return Err(error_of(V2ErrorCode::Unauthorized, INSUFFICIENT));
     }
     let method = request.method();
+    let share = Share { user: None, connection: client.connection };
     match WriteAction::of_method(method.as_str(), parameters.prev_exist, parameters.compares()) {
-        Some(action) => write(node, action, &path, &parameters, &admission).await,
+        Some(action) => write(node, action, &path, &parameters, &share, &admission).await,
         None if parameters.wait && !parameters.quorum => {
             start_watch(node, path, &parameters, admission)
         }
@@ -81,7 +82,6 @@ async fn respond<N: LogAccess + WatchAccess>(
             if parameters.quorum && method == Method::GET {
                 linearizable(node).await.map_err(internal_error)?;
             }
-            let share = Share { user: None, connection: client.connection };
             read(node, path, parameters.recursive, &share, &admission).await
         }
     }
@@ -95,13 +95,24 @@ async fn read<N: LogAccess>(
     share: &Share,
     admission: &Admission,
 ) -> Result<Response<Body>, V2Error> {
-    let published = node.published();
-    if !admission.permits_access(&node.state().limits, &published.view) {
-        return Err(denial_error(Denied::NotRoot));
-    }
     // The listing counts against the memory budget until this function returns.
-    let mut held_memory = HeldMemory::until_call_end(Arc::clone(node.state().turns.memory()));
-    let read = list(node, &published, path, recursive, share, &mut held_memory).await;
+    let mut workspace = Workspace::new(&**node);
+    let mut has_waited = false;
+    let (published, read) = loop {
+        let published = node.published();
+        if !admission.permits_access(&node.state().limits, &published.view) {
+            return Err(denial_error(Denied::NotRoot));
+        }
+        let may_be_long = has_waited || workspace.may_grow(&**node);
+        let listing = list(node, &published, &path, recursive, may_be_long, share, &mut workspace);
+        if let Some(read) = listing.await.transpose() {
+            break (published, read);
+        }
+        // A long listing starts again once there is memory, and holds none meanwhile.
+        drop(published);
+        workspace.wait_to_grow(&**node, share).await;
+        has_waited = true;
+    };
     let tally = &node.state().v2_tally;
     let counter = if read.is_ok() { &tally.gets } else { &tally.gets_failed };
     counter.fetch_add(1, Relaxed);
@@ -114,15 +125,18 @@ async fn read<N: LogAccess>(
     Ok(with_indexes(Body::Whole(json.into()), &published, index))
 }
 
-/// Reads a key or directory in slices. Returns the result and its size in bytes.
+/// Reads a key or directory in slices. Returns the result and its size in bytes, or `None` if one
+/// slice is not enough and `may_be_long` is false.
 async fn list<N: Tasks>(
     node: &Rc<N>,
     published: &Published,
-    path: V2Path,
+    path: &V2Path,
     recursive: bool,
+    may_be_long: bool,
     share: &Share,
-    held_memory: &mut HeldMemory,
-) -> Result<(V2Event, usize), V2Error> {
+    workspace: &mut Workspace,
+) -> Result<Option<(V2Event, usize)>, V2Error> {
+    let path = path.clone();
     let view = published.view.clone();
     let now = node.unix_nanoseconds();
     let listing = node.run_store_read(move || V2Listing::new(view, &path, recursive, now)).await;
@@ -137,9 +151,13 @@ async fn list<N: Tasks>(
         }
         match v2_fail_if_damaged(&**node, step_result)? {
             // The parameter `sorted` needs no work: a listing's nodes are always sorted.
-            Some(event) => return Ok((event, listing.bytes())),
-            None if !held_memory.try_set(listing.held_bytes()) => return Err(no_memory_error()),
-            None => wait_for_turn(&**node, share).await.map_err(internal_error)?,
+            Some(event) => return Ok(Some((event, listing.bytes()))),
+            None if !may_be_long => return Ok(None),
+            None => {
+                workspace.set(listing.held_bytes()).map_err(|_| no_memory_error())?;
+                node.state().turns.wait_for_turn(share).await;
+                workspace.wait_to_grow(&**node, share).await;
+            }
         }
     }
 }
@@ -161,8 +179,10 @@ async fn write<N: LogAccess>(
     action: WriteAction,
     path: &V2Path,
     parameters: &KeyParameters,
+    share: &Share,
     admission: &Admission,
 ) -> Result<Response<Body>, V2Error> {
+    node.wait_for_write_turn(share).await.map_err(internal_error)?;
     let now = node.unix_nanoseconds();
     let change = V2Request {
         action: action.into(),
@@ -253,7 +273,7 @@ fn too_large_error() -> V2Error {
 }
 
 fn no_memory_error() -> V2Error {
-    let cause = "urd: the listing needs more memory than --memory-limit leaves now; \
+    let cause = "urd: the listing needs more memory than --memory-limit allows; \
                  list a smaller directory";
     error_of(V2ErrorCode::RaftInternal, cause)
 }

@@ -20,16 +20,24 @@ use super::hub::MissedSince;
 use super::json;
 use super::parameters::KeyParameters;
 use super::refusal::v2_fail_if_damaged;
+use crate::memory::Charge;
 use crate::node::{StateAccess, Tasks, WatchAccess, fail_if_damaged};
 
 /// Most events of the v2 history that a watch searches before it yields to other tasks.
 const EVENTS_PER_SLICE: usize = 1024;
+/// Memory of a watch with its entries in the hub, besides the three copies of its path.
+const WATCH_BYTES: usize = 1536;
 
 /// Sends a limited number of new v2 events to this shard's watches. Returns true if events remain
 /// for another call.
 pub fn deliver_events<N: StateAccess>(node: &N) -> bool {
-    let mut hub = node.state().v2_watchers.borrow_mut();
-    !hub.is_empty() && fail_if_damaged(node, hub.deliver(&node.published().view)) == Ok(true)
+    let state = node.state();
+    let mut hub = state.v2_watchers.borrow_mut();
+    if hub.is_empty() {
+        return false;
+    }
+    let has_more = hub.deliver(&node.published().view, state.turns.memory(), &state.memory);
+    fail_if_damaged(node, has_more) == Ok(true)
 }
 
 pub(super) struct V2WatchBody<N: Tasks + WatchAccess> {
@@ -42,6 +50,7 @@ pub(super) struct V2WatchBody<N: Tasks + WatchAccess> {
     hub_id: Option<usize>,
     has_ended: bool,
     admission: Admission,
+    _charge: Charge,
 }
 
 impl<N: Tasks + WatchAccess> V2WatchBody<N> {
@@ -55,6 +64,7 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
     ) -> Result<Self, V2Error> {
         let store_index = node.published().view.v2_index();
         let mut watch = Self {
+            _charge: node.state().memory.charge(WATCH_BYTES + 3 * path.as_str().len()),
             node: Rc::clone(node),
             // As in etcd, hidden nodes (names that begin with `_`) match among past events.
             // `register` excludes them from new ones.

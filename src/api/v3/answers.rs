@@ -115,14 +115,23 @@ pub(super) fn answer_later<N: Tasks>(
     answer: impl FnOnce(&Rc<N>, Box<dyn Reply>) + 'static,
 ) {
     node.spawn_with(|node| async move {
-        let mut pause = CONGESTED_PAUSE_MIN;
-        while reply.congested() {
-            if reply.cancelled() {
-                return reply.fail(CANCELLED);
-            }
-            node.sleep(pause).await;
-            pause = CONGESTED_PAUSE_MAX.min(2 * pause);
+        match until_uncongested(&*node, &*reply).await {
+            Ok(()) => answer(&node, reply),
+            Err(status) => reply.fail(status),
         }
-        answer(&node, reply);
     });
+}
+
+/// Waits while the client's connection is congested with unread responses. Fails if the client has
+/// gone.
+pub(super) async fn until_uncongested<N: Tasks>(node: &N, reply: &dyn Reply) -> Result<(), Status> {
+    let mut pause = CONGESTED_PAUSE_MIN;
+    while reply.congested() {
+        if reply.cancelled() {
+            return Err(CANCELLED);
+        }
+        node.sleep(pause).await;
+        pause = CONGESTED_PAUSE_MAX.min(2 * pause);
+    }
+    Ok(())
 }

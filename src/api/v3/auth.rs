@@ -32,7 +32,7 @@ use urd_store::auth::{Auth, AuthRequest, Authenticate, Caller};
 use urd_store::command::CommandKind;
 
 use super::access;
-use super::answers::{CallPlan, plan_in_task};
+use super::answers::{CallPlan, plan_in_task, until_uncongested};
 use super::requests::decode;
 use super::waits::await_feature;
 use crate::auth::{Passwords, Tokens, new_token};
@@ -96,6 +96,8 @@ async fn serve_read<N: LogAccess>(
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
     linearizable(node).await?;
+    // Lists of users, roles and permissions can be long.
+    until_uncongested(&**node, reply).await?;
     let published = node.published();
     let auth = published.view.auth();
     let header = Some(node.header(&published));

@@ -3,40 +3,50 @@
 //! Most requests share their bytes with their decoded form. Only transactions and lists of URLs can
 //! take many times their size. Such a *heavy* request is refused if it is certain to be invalid.
 //! Otherwise it reserves memory until its call ends, as do lighter transactions with more than a
-//! few items. Heavy ones together may reserve as much as the memory budget has.
+//! few items, and waits if that memory is taken.
+//!
+//! Heavy transactions together may reserve as much as the memory budget has. Light ones may exceed
+//! that by a quarter, so that heavy ones cannot starve them. A further quarter is for one light
+//! transaction of each connection, so that a client that leaves its responses unread cannot either.
 
-use std::sync::Arc;
+use std::future::pending;
+use std::rc::Rc;
 
 use bytes::Bytes;
-use urd_base::error::{Rejected, Unavailable};
+use futures_lite::future::or;
+use urd_base::error::Rejected;
 use urd_base::limits::PROXIED_TXN_ITEMS_MAX;
 use urd_base::version::Feature;
 use urd_proto::etcdserverpb::TxnRequest;
 use urd_proto::txn::{self, Census};
 use urd_rpc::call::Call;
-use urd_rpc::fair::{Decoded, MemoryBudget};
+use urd_rpc::fair::Decoded;
 use urd_rpc::method::Method;
-use urd_rpc::observed::CallObserver;
+use urd_rpc::observed::{CallEnding, CallObserver};
+use urd_rpc::reply::unless_cancelled;
 use urd_rpc::status::{Code, Status};
 use urd_store as store;
 
 use super::requests::{LIGHT_BYTES_MAX, LIGHT_REQUEST_ITEMS_MAX, decode_txn, is_heavy, malformed};
-use crate::node::StateAccess;
+use crate::fair_queue::{FairQueue, Lane, LaneGuard, Requester};
+use crate::node::{Serve, StateAccess, Tasks};
+use crate::workspace::MEMORY_POLL_INTERVAL;
 
 /// Bytes reserved for each operation or compare of a transaction: its decoded form, its response,
 /// and spare list capacity.
 const REQUEST_ITEM_BYTES: usize = 512;
-/// A transaction with at most this many operations and compares reserves nothing from the memory
-/// budget.
-const UNCOUNTED_ITEMS_MAX: usize = 16;
+/// A transaction with at most this many operations and compares is no larger than other calls.
+const UNCOUNTED_ITEMS_MAX: usize = 4;
+/// A transaction with at most this many operations and compares is charged, but never waits.
+const UNRESERVED_ITEMS_MAX: usize = 16;
 
 // Light transactions are admitted without `count_txn` and its depth check, so they must be too
 // small to exceed `DEPTH_MAX`.
 const _: () = assert!(LIGHT_REQUEST_ITEMS_MAX <= txn::DEPTH_MAX);
 
 /// Checks a request before it is decoded, and reserves memory for a transaction. Returns `None` if
-/// it has failed the call.
-pub fn admit<N: StateAccess>(node: &N, mut call: Call) -> Option<Call> {
+/// it has failed the call, or if the call has to wait and then goes to `serve`.
+pub fn admit<N: Tasks>(node: &Rc<N>, mut call: Call, serve: impl Serve<N>) -> Option<Call> {
     let state = node.state();
     let items = match call.method {
         // An item (an operation or a compare) takes two bytes or more, so a shorter transaction
@@ -44,6 +54,11 @@ pub fn admit<N: StateAccess>(node: &N, mut call: Call) -> Option<Call> {
         Method::Txn if call.message.len() > 2 * UNCOUNTED_ITEMS_MAX => {
             match Census::of_request(&call.message).map(|census| census.items) {
                 Some(..=UNCOUNTED_ITEMS_MAX) => return Some(call),
+                Some(items @ ..=UNRESERVED_ITEMS_MAX) => {
+                    let charge = state.memory.charge(items * REQUEST_ITEM_BYTES);
+                    call.reply = UntilCallEnd(charge).attach(call.reply);
+                    return Some(call);
+                }
                 // A small transaction's limits are checked later, by validation, which reports
                 // errors in etcd's order.
                 Some(items @ ..=LIGHT_REQUEST_ITEMS_MAX) => Ok(items),
@@ -56,17 +71,98 @@ pub fn admit<N: StateAccess>(node: &N, mut call: Call) -> Option<Call> {
         method if is_heavy(method, &call.message) => Err(Rejected::MemberBadUrls.into()),
         _ => return Some(call),
     };
-    match items.and_then(|items| reserve_for_decoding(state.turns.memory(), items)) {
-        Ok(reservation) => {
-            // The reply handle keeps the memory reserved until the call ends.
-            call.reply = reservation.attach(call.reply);
-            Some(call)
-        }
-        Err(status) => {
-            call.reply.fail(status);
-            None
-        }
+    let items_max = state.turns.memory().budget() / REQUEST_ITEM_BYTES;
+    let refusal = match items {
+        Ok(items) if items <= items_max => return reserve_or_queue(node, call, items, serve),
+        Ok(items) => too_many_items(items, items_max, "the member's --memory-limit"),
+        Err(status) => status,
+    };
+    call.reply.fail(refusal);
+    None
+}
+
+/// Keeps a value, such as a reservation of memory, until a call ends.
+struct UntilCallEnd<T>(T);
+
+impl<T: 'static> CallObserver for UntilCallEnd<T> {
+    fn ended(self, _: CallEnding<'_>) {}
+}
+
+/// How many quarters of the memory budget all transactions may have reserved, for each kind of
+/// transaction that wants more.
+const HEAVY_QUARTERS: usize = 4;
+const LIGHT_QUARTERS: usize = 5;
+const ONE_PER_CONNECTION_QUARTERS: usize = 6;
+
+fn queue_and_quarters(node: &impl StateAccess, items: usize) -> (&FairQueue, usize) {
+    let memory = &node.state().memory;
+    match items {
+        ..=LIGHT_REQUEST_ITEMS_MAX => (&memory.light_txn_queue, LIGHT_QUARTERS),
+        _ => (&memory.heavy_txn_queue, HEAVY_QUARTERS),
     }
+}
+
+fn try_reserve(node: &impl StateAccess, items: usize, quarters: usize) -> Option<Decoded> {
+    let memory = node.state().turns.memory();
+    let bytes_max = memory.budget().div_ceil(4).saturating_mul(quarters);
+    Decoded::reserve(memory, items * REQUEST_ITEM_BYTES, bytes_max)
+}
+
+fn reserve_or_queue<N: Tasks>(
+    node: &Rc<N>,
+    mut call: Call,
+    items: usize,
+    serve: impl Serve<N>,
+) -> Option<Call> {
+    let (queue, quarters) = queue_and_quarters(&**node, items);
+    if queue.is_free()
+        && let Some(reservation) = try_reserve(&**node, items, quarters)
+    {
+        call.reply = UntilCallEnd(reservation).attach(call.reply);
+        return Some(call);
+    }
+    node.spawn_with(|node| async move {
+        let reserving = async { Ok(wait_for_reservation(&*node, &call, items).await) };
+        match unless_cancelled(&*call.reply, reserving).await {
+            Ok(reservation) => {
+                call.reply = UntilCallEnd(reservation).attach(call.reply);
+                serve(&node, call);
+            }
+            Err(status) => call.reply.fail(status),
+        }
+    });
+    None
+}
+
+/// Also returns a guard if the reservation is the one that is kept for the call's connection.
+async fn wait_for_reservation<N: Tasks>(
+    node: &N,
+    call: &Call,
+    items: usize,
+) -> (Decoded, Option<LaneGuard>) {
+    let reserve = async |quarters| loop {
+        match try_reserve(node, items, quarters) {
+            Some(reservation) => return reservation,
+            None => node.sleep(MEMORY_POLL_INTERVAL).await,
+        }
+    };
+    let client = &call.credentials.client;
+    let in_turn = async {
+        let (queue, quarters) = queue_and_quarters(node, items);
+        let _place = queue.enter(&Requester::new(client, None)).await;
+        (reserve(quarters).await, None)
+    };
+    let one_per_connection = async {
+        if items > LIGHT_REQUEST_ITEMS_MAX {
+            return pending().await;
+        }
+        let lanes = &node.state().memory.reserved_txn_lanes;
+        let guard = lanes.lock(Lane::Connection(client.connection)).await;
+        // Only one of these polls for memory.
+        let _first = lanes.lock(Lane::Address(None)).await;
+        (reserve(ONE_PER_CONNECTION_QUARTERS).await, Some(guard))
+    };
+    or(in_turn, one_per_connection).await
 }
 
 /// Counts all operations and compares of an encoded transaction. Fails if it breaks `--max-txn-ops`
@@ -85,24 +181,6 @@ fn count_txn(message: &[u8], ops_max: usize) -> Result<usize, Status> {
         return Err(Status::new(Code::InvalidArgument, text));
     }
     Ok(census.items)
-}
-
-/// Fails with "too many requests" if the budget is used up for now, and with another error if the
-/// transaction can never fit.
-fn reserve_for_decoding(memory: &Arc<MemoryBudget>, items: usize) -> Result<Decoded, Status> {
-    let items_max = memory.budget() / REQUEST_ITEM_BYTES;
-    if items > items_max {
-        return Err(too_many_items(items, items_max, "the member's --memory-limit"));
-    }
-    // Small transactions may exceed the memory budget by half, so that large ones cannot starve
-    // them.
-    let extra_bytes = if items > LIGHT_REQUEST_ITEMS_MAX { 0 } else { memory.budget() / 2 };
-    Decoded::reserve(
-        memory,
-        items * REQUEST_ITEM_BYTES,
-        memory.budget().saturating_add(extra_bytes),
-    )
-    .ok_or_else(|| Unavailable::TooManyRequests.into())
 }
 
 fn too_many_items(items: usize, items_max: usize, limit_source: &str) -> Status {
@@ -211,20 +289,5 @@ mod tests {
         let message = [&b"\x12\x02\x22\xd0\x0f"[..], &b"\x12\0".repeat(1000)].concat();
         assert!(is_heavy(Method::Txn, &message));
         assert_eq!(count_txn(&message, usize::MAX).unwrap_err().code, Code::Internal);
-    }
-
-    #[test]
-    fn heavy_requests_share_the_budget() {
-        let memory = Arc::new(MemoryBudget::new(4 * 1000 * REQUEST_ITEM_BYTES as u64));
-        let held = reserve_for_decoding(&memory, 600).unwrap();
-        assert_eq!(
-            reserve_for_decoding(&memory, 600).unwrap_err(),
-            Unavailable::TooManyRequests.into()
-        );
-        assert!(reserve_for_decoding(&memory, LIGHT_REQUEST_ITEMS_MAX).is_ok());
-        assert_eq!(memory.used(), 0, "large reads wait for this to fall");
-        drop(held);
-        assert!(reserve_for_decoding(&memory, 600).is_ok());
-        assert!(reserve_for_decoding(&memory, 1001).unwrap_err().message.ends_with("allows 1000"));
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! A stream takes keep-alives while earlier ones wait for the leader, up to
 //! [`limits::KEEP_ALIVES_PER_STREAM`]. The responses have the order of the requests. If a client
-//! does not read them, its requests are not read either.
+//! does not read them, its requests are not read either. Under severe memory pressure a stream takes
+//! one keep-alive at a time, as it always does in etcd.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -20,6 +21,7 @@ use urd_member::lease_request::LeaseResponse;
 use urd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use urd_rpc::call::Credentials;
 use urd_rpc::encoded::Encoded;
+use urd_rpc::fair::MemoryPressure;
 use urd_rpc::method::Method;
 use urd_rpc::reply::{Reply, ReplyStream};
 use urd_rpc::status::Status;
@@ -29,11 +31,14 @@ use super::access;
 use super::migration::renewal;
 use super::requests::decode;
 use super::waits::until_leaderless_or_migration_aborted;
+use crate::memory::Charge;
 use crate::node::{LeaderAccess, fail_if_damaged, until_stopped};
 use crate::required_auth;
 
 /// Keep-alives that a stream handles before other tasks run.
 const KEEP_ALIVES_PER_PASS: usize = 256;
+/// Memory of a [`PendingRenewal`] with its channel.
+const PENDING_RENEWAL_BYTES: usize = size_of::<PendingRenewal>() + 96;
 
 pub fn keep_alive<N: LeaderAccess>(
     node: &Rc<N>,
@@ -46,6 +51,7 @@ pub fn keep_alive<N: LeaderAccess>(
         credentials,
         stream: reply.stream(),
         pending_responses: VecDeque::new(),
+        pending_charge: node.state().memory.charge(0),
         is_input_closed: false,
     };
     node.spawn_with(|node| async move {
@@ -72,6 +78,7 @@ struct KeepAlives<N> {
     stream: Box<dyn ReplyStream>,
     /// In the order of the requests.
     pending_responses: VecDeque<PendingRenewal>,
+    pending_charge: Charge,
     /// The client has closed its sending side.
     is_input_closed: bool,
 }
@@ -115,8 +122,12 @@ impl<N: LeaderAccess> KeepAlives<N> {
 
     /// Reads keep-alive requests until the stream's queue is full. An error ends the stream.
     fn read_requests(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
+        let pending_max = match self.node.state().turns.memory().pressure() {
+            MemoryPressure::Severe => 1,
+            _ => limits::KEEP_ALIVES_PER_STREAM,
+        };
         while !self.is_input_closed
-            && self.pending_responses.len() < limits::KEEP_ALIVES_PER_STREAM
+            && self.pending_responses.len() < pending_max
             && let Poll::Ready(request) = self.stream.poll_request(context)
         {
             match request {
@@ -153,6 +164,7 @@ impl<N: LeaderAccess> KeepAlives<N> {
             sample.count(response.encoded_len(), pending_ttl.is_err());
         }
         self.pending_responses.push_back(PendingRenewal { response, pending_ttl });
+        self.pending_charge.set(self.pending_responses.capacity() * PENDING_RENEWAL_BYTES);
     }
 
     /// Checks that the user may renew a lease. As in etcd, that needs write permission for all keys

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
-use urd_base::error::{Rejected, Unavailable};
+use urd_base::error::Rejected;
 use urd_base::ids::Revision;
 use urd_base::limits;
 use urd_base::version::Feature;
@@ -21,7 +21,7 @@ use urd_rpc::encoded::Encoded;
 use urd_rpc::fair::{Credit, HeldMemory, MemoryPressure};
 use urd_rpc::method::Method;
 use urd_rpc::observed::{CallEnding, CallObserver};
-use urd_rpc::reply::{Reply, callback_for};
+use urd_rpc::reply::{Cancelled, Reply, callback_for};
 use urd_rpc::slow::SlowCallDetails;
 use urd_rpc::status::{Code, REQUEST_TOO_LARGE, Status};
 use urd_store::command::CommandKind;
@@ -33,6 +33,7 @@ use urd_store::{
 use super::answers::answer_later;
 use super::large::{self, ResponseOrigin};
 use super::requests::{decode, decode_txn, decode_valid};
+use super::stalls::StallGuard;
 use crate::node::{
     DAMAGED, LogAccess, MaintenanceAccess, MeasuredRead, StateAccess, Tasks,
     fail_if_damaged_or_rejected, read_then, run_read_step,
@@ -312,9 +313,6 @@ fn continue_range_in_turn<N: Tasks>(
     reply: Box<dyn Reply>,
 ) {
     let share = reply.scheduler_share();
-    if node.state().turns.refuse_if_queue_full(&share) {
-        return reply.fail(Unavailable::TooManyRequests.into());
-    }
     let memory = node.state().turns.memory();
     // Under memory pressure, drop the key-values that are encoded so far, rather than hold them
     // during the wait.
@@ -380,10 +378,8 @@ pub fn answer_range_stream<N: MaintenanceAccess>(
         return reply.fail(rejected.into());
     }
     let share = reply.scheduler_share();
-    if node.state().turns.refuse_if_queue_full(&share) {
-        return reply.fail(Unavailable::TooManyRequests.into());
-    }
     let view = published.view.clone();
+    let mut stall_guard = StallGuard::new(&**node, "response");
     node.spawn_with(|node| async move {
         let scan = node.run_store_read(move || RangeScan::new(view, &request)).await;
         let mut scan = match fail_if_damaged_or_rejected(&*node, scan) {
@@ -392,7 +388,13 @@ pub fn answer_range_stream<N: MaintenanceAccess>(
         };
         let mut stream = reply.stream();
         let mut credit = Credit::default();
-        while let Ok(capacity) = poll_fn(|context| stream.poll_capacity(context)).await {
+        loop {
+            let capacity = poll_fn(|context| stream.poll_capacity(context));
+            let capacity = match stall_guard.wait(&*node, capacity).await {
+                Ok(Ok(capacity)) => capacity,
+                Ok(Err(Cancelled)) => return,
+                Err(stalled) => return stream.finish(stalled),
+            };
             let slice_bytes = limits::RANGE_SLICE_BYTES;
             node.state().turns.next_part(&share, &mut credit, slice_bytes).await;
             // What exceeds the client's window waits in memory.

@@ -2,25 +2,26 @@
 //!
 //! Each part is encoded when the connection has space for it. A slow client costs only a position
 //! and the view that is read, so the number of large responses is not limited. The keys of a sort
-//! and the operations of a long transaction have to stay in memory, and count against the memory
-//! budget.
+//! and the operations of a long transaction have to stay in memory, in a [`Workspace`].
 
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Instant;
 
+use bytes::Bytes;
 use urd_base::ids::Revision;
 use urd_base::limits;
+use urd_base::race::after;
 use urd_proto::etcdserverpb::ResponseHeader;
-use urd_rpc::fair::{Credit, HeldMemory, Share};
-use urd_rpc::reply::{Reply, ReplyStream};
+use urd_rpc::fair::{Credit, Share};
+use urd_rpc::reply::{Reply, ReplyStream, unless_cancelled};
 use urd_rpc::slow::SlowCallDetails;
 use urd_rpc::status::{CANCELLED, Code, Status};
-use urd_store::{LargeMessage, LargeRead};
+use urd_store::{Checked, LargeMessage, LargeRead};
 
-use super::waits::unless_stalled;
+use super::stalls::StallGuard;
 use crate::node::{DAMAGED, Tasks, fail_if_damaged, run_read_step, with_owned_state};
+use crate::workspace::Workspace;
 
 /// Bytes of key-values that one step counts to find a large response's size. Twice an encoding
 /// step, because counting is faster.
@@ -57,7 +58,7 @@ impl Unsent {
             ),
             (Self::NoMemory, ResponseOrigin::Read) => {
                 "urd: the sort or the transaction needs more memory \
-                than --memory-limit leaves now; set a limit, or ask for less at once"
+                than --memory-limit allows; set a limit, or ask for less at once"
                     .to_owned()
             }
             (Self::TooLarge, ResponseOrigin::Write) => format!(
@@ -66,7 +67,7 @@ impl Unsent {
             ),
             (Self::NoMemory, ResponseOrigin::Write) => format!(
                 "urd: the request was applied (revision {revision}), but its response needs more \
-                 memory than --memory-limit leaves now; read the keys in pages"
+                 memory than --memory-limit allows; read the keys in pages"
             ),
         };
         Status::new(Code::ResourceExhausted, text)
@@ -86,25 +87,27 @@ pub(super) fn answer<N: Tasks>(
     let share = reply.scheduler_share();
     let started_at = Instant::now();
     let revision = Revision(header.revision);
-    let mut held_memory = HeldMemory::until_call_end(Arc::clone(node.state().turns.memory()));
-    if !held_memory.try_set(read.held_bytes()) {
+    let mut workspace = Workspace::new(&**node);
+    if workspace.set(read.held_bytes()).is_err() {
         return reply.fail(Unsent::NoMemory.status(origin, revision));
     }
+    let mut stall_guard = StallGuard::new(&**node, "response");
     node.spawn_with(|node| async move {
-        let (read, measured) = measure(&*node, read, &mut held_memory, &*reply, &share).await;
+        let (read, measured) = measure(&*node, read, &mut workspace, &*reply, &share).await;
         let held_bytes = read.held_bytes();
         if let Err(unsent) = measured {
             // Free the failed read's memory before the error is sent: the client may retry with a
             // smaller request at once.
             drop_off_thread_if_large(&*node, read, held_bytes).await;
-            drop(held_memory);
+            drop(workspace);
             return reply.fail(unsent.status(origin, revision));
         }
         // Stop timing the call for the slow-call log now: the time to send the response depends on
         // the client.
         let took = Some(started_at.elapsed());
         let mut stream = reply.stream();
-        let sent = send(&*node, read.into_message(header), &mut *stream, &share).await;
+        let sent =
+            send(&*node, read.into_message(header), &mut *stream, &share, &mut stall_guard).await;
         let message = match sent {
             Ok(message) => message,
             Err(status) => return stream.finish(status),
@@ -133,12 +136,19 @@ async fn drop_off_thread_if_large<N: Tasks>(
 async fn measure<N: Tasks>(
     node: &N,
     mut read: LargeRead,
-    held_memory: &mut HeldMemory,
+    workspace: &mut Workspace,
     reply: &dyn Reply,
     share: &Share,
 ) -> (LargeRead, Result<(), Unsent>) {
+    let sorts = read.sorts();
     loop {
         node.state().turns.wait_for_turn(share).await;
+        if sorts {
+            let room = after(workspace.wait_to_grow(node, share), Ok(()));
+            if unless_cancelled(reply, room).await.is_err() {
+                return (read, Err(Unsent::Cancelled));
+            }
+        }
         let is_measured;
         (read, is_measured) =
             node.run_store_read(with_owned_state(read, |read| read.measure(MEASURE_BYTES))).await;
@@ -149,7 +159,7 @@ async fn measure<N: Tasks>(
             Err(Unsent::Cancelled)
         } else if read.bytes() > limits::RESPONSE_BYTES_MAX as u64 {
             Err(Unsent::TooLarge)
-        } else if !held_memory.try_set(read.held_bytes()) {
+        } else if workspace.set(read.held_bytes()).is_err() {
             Err(Unsent::NoMemory)
         } else if is_measured {
             Ok(())
@@ -160,33 +170,54 @@ async fn measure<N: Tasks>(
     }
 }
 
+/// A measured message that is encoded part by part.
+pub(super) trait Parts: Send + 'static {
+    /// Bytes that are not encoded yet.
+    fn left(&self) -> u64;
+    /// Encodes about `bytes` more.
+    fn part(&mut self, bytes: usize) -> Checked<Bytes>;
+}
+
+impl Parts for LargeMessage {
+    fn left(&self) -> u64 {
+        self.left()
+    }
+
+    fn part(&mut self, bytes: usize) -> Checked<Bytes> {
+        self.part(bytes)
+    }
+}
+
 /// Waits until the client can take a part of the response, and returns the part's best size. `None`
-/// if the client has gone, or has read nothing for [`limits::RESPONSE_STALL_MAX`]: a stalled
-/// response keeps obsolete data files on the disk.
-async fn wait_for_capacity<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Option<usize> {
-    let capacity = poll_fn(|context| stream.poll_capacity(context));
-    unless_stalled(node, "response", limits::RESPONSE_STALL_MAX, capacity).await?.ok()
+/// if the client has gone or stalled.
+async fn wait_for_capacity<N: Tasks>(
+    node: &N,
+    stream: &mut dyn ReplyStream,
+    stall_guard: &mut StallGuard,
+) -> Option<usize> {
+    stall_guard.wait(node, poll_fn(|context| stream.poll_capacity(context))).await.ok()?.ok()
 }
 
 /// Sends `message` in parts, without the final gRPC status. Returns `message`, with unsent bytes if
 /// the client left or stalled.
-async fn send<N: Tasks>(
+pub(super) async fn send<N: Tasks, M: Parts>(
     node: &N,
-    mut message: LargeMessage,
+    mut message: M,
     stream: &mut dyn ReplyStream,
     share: &Share,
-) -> Result<LargeMessage, Status> {
+    stall_guard: &mut StallGuard,
+) -> Result<M, Status> {
     let message_bytes =
         u32::try_from(message.left()).expect("invariant: the size of the response is limited");
     stream.begin_message(message_bytes);
     let mut credit = Credit::default();
     let mut sent_bytes = 0;
     while message.left() > 0 {
-        let Some(wanted_bytes) = wait_for_capacity(node, stream).await else { break };
+        let Some(wanted_bytes) = wait_for_capacity(node, stream, stall_guard).await else { break };
         let granted_bytes = node.state().turns.next_part(share, &mut credit, wanted_bytes).await;
         // Check the capacity again: while this call was queued, other calls may have filled the
         // connection's send buffer.
-        let Some(free_bytes) = wait_for_capacity(node, stream).await else { break };
+        let Some(free_bytes) = wait_for_capacity(node, stream, stall_guard).await else { break };
         let part_bytes = free_bytes.min(granted_bytes);
         let part;
         (message, part) =

@@ -2,7 +2,7 @@
 //!
 //! Another thread encodes the snapshot from one view. It is at most two pieces ahead of the one
 //! that the client reads, so a slow client costs the memory of three pieces and of the view's old
-//! data. The call ends if a client reads nothing for [`SNAPSHOT_STALL_MAX`].
+//! data. The call ends if the client [stalls](super::stalls).
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -13,21 +13,21 @@ use futures_lite::FutureExt;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use urd_base::error::Unavailable;
 use urd_base::io_scheduler::copy_step;
-use urd_base::limits::SNAPSHOT_STALL_MAX;
 use urd_base::progress::{OperationKind, Tracker};
 use urd_base::race::after;
 use urd_formats::etcd::export::{EtcdExport, ExportPlan, STORAGE_VERSION};
 use urd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use urd_rpc::encoded::Encoded;
 use urd_rpc::fair::Share;
-use urd_rpc::reply::{Cancelled, Reply, ReplyStream};
+use urd_rpc::reply::{Cancelled, Reply, ReplyStream, unless_cancelled};
 use urd_rpc::status::{CANCELLED, Code, Status};
 use urd_store::Checked;
 use urd_store::migration::Phase;
 
 use super::requests::decode;
-use super::waits::unless_stalled;
+use super::stalls::StallGuard;
 use crate::node::{MaintenanceAccess, Tasks, fail_if_damaged, with_owned_state};
+use crate::workspace::Workspace;
 
 /// Number of records that the export for `Maintenance.Snapshot` reads in one step. Its thread does
 /// other work between steps.
@@ -36,6 +36,8 @@ const SNAPSHOT_STEP_RECORDS: usize = 20_000;
 const BLOB_FIELD: u32 = 3;
 /// Bytes reserved for the fields of a `SnapshotResponse` besides `blob`.
 const HEAD_BYTES: usize = 64;
+/// Memory of a download: the pieces that are encoded ahead, and the state of the export.
+const DOWNLOAD_BYTES: usize = 3 << 20;
 
 /// `Snapshot`: streams this member's data as a database file of etcd. It measures the file first,
 /// since each response says how many bytes remain.
@@ -43,6 +45,21 @@ pub(super) fn snapshot<N: MaintenanceAccess>(node: &Rc<N>, message: &Bytes, repl
     if let Err(status) = decode::<SnapshotRequest>(message) {
         return reply.fail(status);
     }
+    node.spawn_with(|node| async move {
+        let mut workspace = Workspace::new(&*node);
+        let share = reply.scheduler_share();
+        let room = after(workspace.wait_to_grow(&*node, &share), Ok(()));
+        if let Err(status) = unless_cancelled(&*reply, room).await {
+            return reply.fail(status);
+        }
+        // The smallest budget has room for a download.
+        workspace.set(DOWNLOAD_BYTES).ok();
+        // The box keeps the calls that wait small.
+        Box::pin(download(&node, &share, reply)).await;
+    });
+}
+
+async fn download<N: MaintenanceAccess>(node: &Rc<N>, share: &Share, reply: Box<dyn Reply>) {
     let view = node.published().view.clone();
     // Refuse a snapshot while a migration copies etcd's data. The copy may have restarted since
     // this call was admitted.
@@ -50,27 +67,24 @@ pub(super) fn snapshot<N: MaintenanceAccess>(node: &Rc<N>, message: &Bytes, repl
         let text = "etcdserver: not everything is copied yet from the cluster that is followed";
         return reply.fail(Status::new(Code::Unavailable, text));
     }
-    let plan = ExportPlan::new(view);
     let metrics_guard =
         SnapshotInProgress { node: Rc::clone(node), snapshot_id: node.upkeep().snapshot_begun() };
-    node.spawn(async move {
-        let node = &*metrics_guard.node;
-        let tracker = node.upkeep().operations().begin(OperationKind::Backup);
-        let export = match measure(node, plan, &*reply).await {
-            Ok(export) => export,
-            Err(status) => return reply.fail(status),
-        };
-        let share = reply.scheduler_share();
-        let mut stream = reply.stream();
-        match send(node, export, &mut *stream, &share, &tracker).await {
-            Ok(()) => {
-                node.upkeep().record_backup();
-                stream.finish(Status::OK);
-            }
-            Err(Some(status)) => stream.finish(status),
-            Err(None) => {}
+    let node = &*metrics_guard.node;
+    let mut stall_guard = StallGuard::new(node, "snapshot");
+    let tracker = node.upkeep().operations().begin(OperationKind::Backup);
+    let export = match measure(node, ExportPlan::new(view), &*reply).await {
+        Ok(export) => export,
+        Err(status) => return reply.fail(status),
+    };
+    let mut stream = reply.stream();
+    match send(node, export, &mut *stream, share, &tracker, &mut stall_guard).await {
+        Ok(()) => {
+            node.upkeep().record_backup();
+            stream.finish(Status::OK);
         }
-    });
+        Err(Some(status)) => stream.finish(status),
+        Err(None) => {}
+    }
 }
 
 /// A guard that counts a `Maintenance.Snapshot` call as under way until the guard is dropped.
@@ -116,6 +130,7 @@ async fn send<N: Tasks>(
     stream: &mut dyn ReplyStream,
     share: &Share,
     tracker: &Tracker,
+    stall_guard: &mut StallGuard,
 ) -> Result<(), Option<Status>> {
     let mut blob_bytes = export.next_bytes().unwrap_or(0) as u64;
     tracker.start(blob_bytes + export.remaining_after_next());
@@ -131,7 +146,7 @@ async fn send<N: Tasks>(
         // Another thread encodes the next message while this one waits for the client, and for its
         // turn among the large reads.
         next_encoding = Box::pin(encode_next(export));
-        wait_for_capacity(node, stream).await?;
+        wait_for_capacity(node, stream, stall_guard).await?;
         node.state().turns.wait_for_turn(share).await;
         stream.send(message);
         tracker.advance(blob_bytes);
@@ -148,16 +163,11 @@ async fn wait_for_disk(node: &impl Tasks, wait: Duration) {
 async fn wait_for_capacity<N: Tasks>(
     node: &N,
     stream: &mut dyn ReplyStream,
+    stall_guard: &mut StallGuard,
 ) -> Result<(), Option<Status>> {
     let client_ready = poll_fn(|context| stream.poll_ready(context).map_err(|Cancelled| None));
     let member_stopping = after(node.until_draining(), Err(Some(Unavailable::Stopped.into())));
-    let waited =
-        unless_stalled(node, "snapshot", SNAPSHOT_STALL_MAX, client_ready.or(member_stopping));
-    waited.await.unwrap_or_else(|| {
-        let seconds = SNAPSHOT_STALL_MAX.as_secs();
-        let text = format!("etcdserver: the client has taken no data for {seconds} seconds");
-        Err(Some(Status::new(Code::DeadlineExceeded, text)))
-    })
+    stall_guard.wait(node, client_ready.or(member_stopping)).await?
 }
 
 /// Encodes the snapshot's next chunk as a `SnapshotResponse`, without copying its `blob`. `None`

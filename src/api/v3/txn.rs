@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
-use urd_base::error::{Rejected, Unavailable};
+use urd_base::error::Rejected;
 use urd_base::limits::RANGE_SLICE_BYTES;
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::TxnRequest;
@@ -93,9 +93,7 @@ async fn draft_in_turns<N: Tasks>(
     let turns = &node.state().turns;
     let share = reply.scheduler_share();
     let mut held_memory = HeldMemory::until_call_end(Arc::clone(turns.memory()));
-    if turns.refuse_if_queue_full(&share) || !held_memory.try_set(read.held_bytes()) {
-        return Err(Unavailable::TooManyRequests.into());
-    }
+    held_memory.set(read.held_bytes());
     while !reply.cancelled() {
         turns.wait_for_turn(&share).await;
         let draft;
@@ -159,13 +157,6 @@ fn answer_draft<N: Tasks>(
                 }
             }
             // The key-values are too many to be read at once, so the response becomes a large read.
-            // Only a read may be refused for overload: a write is applied already.
-            Err(_)
-                if origin == ResponseOrigin::Read
-                    && node.state().turns.refuse_if_queue_full(&reply.scheduler_share()) =>
-            {
-                reply.fail(Unavailable::TooManyRequests.into());
-            }
             Err(draft) => {
                 if origin == ResponseOrigin::Write {
                     // Report to the call's observers, such as the audit log, that the write was

@@ -293,7 +293,7 @@ pub struct Decoded {
 }
 
 impl Decoded {
-    /// Reserves `bytes` for the decoded form of a request. Returns `None`, and counts a refusal, if
+    /// Reserves `bytes` for the decoded form of a request. Returns `None` if
     /// all decoded requests would then exceed `reserved_bytes_max`.
     pub fn reserve(
         memory: &Arc<MemoryBudget>,
@@ -303,7 +303,6 @@ impl Decoded {
         let reserved_bytes = memory.decoded_bytes.fetch_add(bytes, Relaxed) + bytes;
         let reservation = Self { memory: Arc::clone(memory), bytes };
         if reserved_bytes > reserved_bytes_max {
-            memory.count_refused();
             // Dropping `reservation` gives the bytes back.
             return None;
         }

@@ -19,7 +19,7 @@ use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
 use urd_rpc::status::{AUTH_NOT_ENABLED, Code, Status};
 
-use super::common::{ASK_TIMEOUT, NO_CLIENT, within_ask_timeout};
+use super::common::{ASK_TIMEOUT, NO_CLIENT, charge_call_to_etcd, within_ask_timeout};
 use super::status;
 use crate::node::{ApiNode, Serve, StateAccess, Tasks};
 
@@ -48,10 +48,7 @@ pub(in crate::v3) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Ser
         _ => return call.reply.fail(Unavailable::Incomplete.into()),
     }
     node.spawn_with(|node| async move {
-        let Some(_reservation) = node.state().migration.reserve_forwarding(call.message.len())
-        else {
-            return call.reply.fail(Unavailable::TooManyRequests.into());
-        };
+        let _charge = charge_call_to_etcd(&*node);
         if call.method == Method::Authenticate {
             let response = ask_etcd_as_caller(&*node, call.method, None, call.message).await;
             let response = response

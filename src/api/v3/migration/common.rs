@@ -10,6 +10,7 @@ use urd_rpc::method::Method;
 use urd_rpc::status::{Code, Status};
 use urd_store::migration::Phase;
 
+use crate::memory::Charge;
 use crate::node::{StateAccess, Tasks, with_timeout};
 
 /// Timeout of the requests that a member sends to the source etcd for `urdctl migrate`: long enough
@@ -73,4 +74,9 @@ pub(super) async fn newest_etcd_revision(
 
 pub(super) fn precondition_error(reason: &str) -> Status {
     Status::new(Code::FailedPrecondition, format!("urd: {reason}"))
+}
+
+/// Counts the memory that the client of etcd holds for one call, besides the call's message.
+pub(super) fn charge_call_to_etcd(node: &impl Tasks) -> Charge {
+    node.state().memory.charge(4096)
 }

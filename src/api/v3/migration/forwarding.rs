@@ -28,7 +28,7 @@ use urd_store::{self as store, View};
 
 use super::super::lease;
 use super::alarms;
-use super::common::{NO_CLIENT, newest_etcd_revision, within_request_timeout};
+use super::common::{NO_CLIENT, charge_call_to_etcd, newest_etcd_revision, within_request_timeout};
 use crate::node::{
     ApiNode, LogAccess, Serve, StateAccess, Tasks, fail_if_damaged_or_rejected, linearizable,
 };
@@ -78,10 +78,7 @@ pub(in crate::v3) fn forward_call<N: ApiNode>(node: &Rc<N>, call: Call, serve: i
         return call.reply.fail(status);
     }
     node.spawn_with(|node| async move {
-        let Some(_reservation) = node.state().migration.reserve_forwarding(call.message.len())
-        else {
-            return call.reply.fail(Unavailable::TooManyRequests.into());
-        };
+        let _charge = charge_call_to_etcd(&*node);
         if call.method == Method::LeaseLeases {
             let view = node.published().view.clone();
             if let Err(status) = lease::check_list_permission(&*node, &view, &*call.reply).await {

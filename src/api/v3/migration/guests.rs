@@ -18,7 +18,7 @@ use urd_rpc::status::Status;
 use urd_store::migration::Phase;
 
 use super::super::access;
-use super::common::within_request_timeout;
+use super::common::{charge_call_to_etcd, within_request_timeout};
 use super::forwarding::is_for_etcd;
 use crate::node::{ApiNode, Serve, with_timeout};
 use crate::v3::requests::decode;
@@ -39,16 +39,11 @@ pub(in crate::v3) fn admit_anonymous<N: ApiNode>(node: &Rc<N>, call: Call, serve
         _ => return serve(node, call),
     };
     node.spawn_with(|node| async move {
-        // The call keeps its message in memory while etcd is asked, so it counts against the same
-        // limit as forwarded calls.
-        let Some(reservation) = node.state().migration.reserve_forwarding(call.message.len())
-        else {
-            return call.reply.fail(Unavailable::TooManyRequests.into());
-        };
+        let charge = charge_call_to_etcd(&*node);
         let is_forwarded = is_for_etcd(call.method, &call.message);
         let outcome =
             within_request_timeout(&*node, wait_for_users(&*node, &client, is_forwarded)).await;
-        drop(reservation);
+        drop(charge);
         match outcome {
             Err(status) => call.reply.fail(status),
             Ok(()) if node.is_auth_enabled() => access::admit(&node, call, serve),

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use futures_lite::future::yield_now;
 use urd_api::auth::{Authenticator, Tokens};
 use urd_api::limits::ServiceLimits;
+use urd_api::memory::ServiceMemory;
 use urd_api::migration::Migration;
 use urd_api::node::StateAccess;
 use urd_api::scrubs::Scrubs;
@@ -109,7 +110,7 @@ impl HostedShard {
             slow_calls: Rc::new(SlowCalls::new(slow)),
             sampler: Rc::default(),
             usage_scans: Cell::new(0),
-            listings_in_progress: Cell::new(0),
+            memory: ServiceMemory::default(),
             watchers: RefCell::new(hub),
             v2_watchers: RefCell::default(),
             v2_bcrypt_cost: PASSWORD_COST,

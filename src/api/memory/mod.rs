@@ -1,0 +1,112 @@
+//! The memory that the services hold for their clients, beyond the requests and responses that the
+//! connections count.
+//!
+//! - A [`Charge`] counts something small, such as a task, against the memory budget.
+//! - A [`Workspace`](crate::workspace::Workspace) is for a call that needs much memory, and may have
+//!   to wait for it.
+//! - [`pins`] limits the old versions of the store that stalled responses keep in memory.
+
+pub mod pins;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use tokio::sync::Semaphore;
+use urd_rpc::fair::{HeldMemory, MemoryBudget};
+
+use self::pins::Pins;
+use crate::fair_queue::{FairQueue, Lanes};
+
+/// The part of [`ServiceMemory`] that all shards share.
+pub struct SharedServiceMemory {
+    /// The right of one workspace to grow under severe pressure.
+    pub(crate) overdraft: Arc<Semaphore>,
+    pub(crate) pins: Pins,
+}
+
+impl Default for SharedServiceMemory {
+    fn default() -> Self {
+        Self { overdraft: Arc::new(Semaphore::new(1)), pins: Pins::default() }
+    }
+}
+
+/// One shard's accounts of memory, and the calls that wait for memory.
+pub struct ServiceMemory {
+    pub(crate) shared: Arc<SharedServiceMemory>,
+    account: Rc<Account>,
+    pub(crate) workspace_queue: FairQueue,
+    /// Transactions that wait for memory to be decoded: see [`cost`](crate::v3::cost).
+    pub(crate) light_txn_queue: FairQueue,
+    pub(crate) heavy_txn_queue: FairQueue,
+    pub(crate) reserved_txn_lanes: Lanes,
+}
+
+/// The sum of a shard's charges. The budget ignores small changes, so it gets only the sum.
+struct Account {
+    bytes: Cell<usize>,
+    held: RefCell<HeldMemory>,
+}
+
+/// Without a limit.
+impl Default for ServiceMemory {
+    fn default() -> Self {
+        Self::new(Arc::default(), Arc::default())
+    }
+}
+
+impl ServiceMemory {
+    pub fn new(budget: Arc<MemoryBudget>, shared: Arc<SharedServiceMemory>) -> Self {
+        let held = RefCell::new(HeldMemory::until_call_end(budget));
+        Self {
+            shared,
+            account: Rc::new(Account { bytes: Cell::new(0), held }),
+            workspace_queue: FairQueue::default(),
+            light_txn_queue: FairQueue::default(),
+            heavy_txn_queue: FairQueue::default(),
+            reserved_txn_lanes: Lanes::default(),
+        }
+    }
+
+    pub fn charge(&self, bytes: usize) -> Charge {
+        let mut charge = Charge { account: Rc::clone(&self.account), bytes: 0 };
+        charge.set(bytes);
+        charge
+    }
+}
+
+/// Counts bytes against the memory budget until it is dropped. It never waits, but it raises the
+/// pressure, under which connections accept less.
+pub struct Charge {
+    account: Rc<Account>,
+    bytes: usize,
+}
+
+impl Charge {
+    pub fn set(&mut self, bytes: usize) {
+        let sum = self.account.bytes.get() - std::mem::replace(&mut self.bytes, bytes) + bytes;
+        self.account.bytes.set(sum);
+        self.account.held.borrow_mut().set(sum);
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_charges_add_up() {
+        let budget = Arc::new(MemoryBudget::default());
+        let memory = ServiceMemory::new(Arc::clone(&budget), Arc::default());
+        let charges: Vec<_> = (0..10_000).map(|_| memory.charge(100)).collect();
+        assert!((990_000..=1_000_000).contains(&budget.used()), "{}", budget.used());
+        drop(charges);
+        assert!(budget.used() < 10_000, "{}", budget.used());
+    }
+}
