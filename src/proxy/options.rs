@@ -2,6 +2,7 @@
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{ArgAction, Args};
@@ -12,6 +13,8 @@ use urd_client::tls::{self, CertificateNames, CipherSuite, TlsVersion};
 use urd_client::{SourceCluster, connect};
 use urd_net as net;
 use urd_rpc::Scope;
+use urd_rpc::fair::MemoryBudget;
+use urd_system::memory_limit;
 
 use super::grpc::{
     GrpcProxy, ProxyListener, ProxySettings, RegistrationSettings, SelfSignedCertificate,
@@ -320,6 +323,7 @@ impl GrpcOptions {
                 keepalive_interval: self.connections.grpc_keepalive_interval,
                 keepalive_timeout: self.connections.grpc_keepalive_timeout,
                 streams_max: self.connections.max_concurrent_streams,
+                memory: Arc::new(MemoryBudget::new(memory_limit::of(None))),
                 ..net::Options::default()
             },
         })

@@ -16,7 +16,7 @@ use urd_shard::{MemberShared, new_shard};
 use urd_start::{PreparedMember, RunError};
 use urd_system::executor::{join, spawn};
 use urd_system::service_manager::ServiceManager;
-use urd_system::{SystemError, cpus, memory_limit};
+use urd_system::{SystemError, cpus};
 
 use crate::log_shard::log_executor::LogExecutor;
 use crate::options;
@@ -41,7 +41,6 @@ pub fn serve(member: PreparedMember, manager: &ServiceManager) -> Result<MemberE
     let _flush_audit_log_and_traces = FlushOnDrop(&shared.monitors);
     let mut log_shard_channels = Vec::new();
     let mut threads = Vec::new();
-    shared.memory.set_limit(memory_limit::of(member.config.memory_limit));
     for id in 1..shared.shards.count() {
         let (to_shard, from_log) = unbounded_channel();
         let (to_log, from_shard) = unbounded_channel();

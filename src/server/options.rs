@@ -19,6 +19,7 @@ use urd_shard::observers::CallMonitors;
 use urd_shard::startup::Startup;
 use urd_shard::table::ShardTable;
 use urd_start::{PreparedMember, RunError};
+use urd_system::memory_limit;
 
 /// Also starts the threads of the audit log and the tracer.
 pub fn member_shared(member: &PreparedMember) -> Result<MemberShared, RunError> {
@@ -28,7 +29,8 @@ pub fn member_shared(member: &PreparedMember) -> Result<MemberShared, RunError> 
     let has_probe_shard = !config.listen_metrics_urls.is_empty();
     let shards = ShardTable::new(cpus, has_probe_shard);
     let metrics = Arc::new(Metrics::new(shards.count(), config.features()));
-    let monitors = CallMonitors::start(config, &metrics, cpus)?;
+    let memory_limit = memory_limit::of(config.memory_limit);
+    let monitors = CallMonitors::start(config, memory_limit, &metrics, cpus)?;
     let startup = Startup::begin(config, identity.member).map_err(RunError::Random)?;
     let console = ConsoleData::new(shards.count());
     Ok(MemberShared {
@@ -37,8 +39,8 @@ pub fn member_shared(member: &PreparedMember) -> Result<MemberShared, RunError> 
         startup,
         shards,
         publication: Arc::clone(&member.publication),
-        access: ClientAccess::load(config)?,
-        memory: Arc::default(),
+        access: ClientAccess::load(config, memory_limit)?,
+        memory: Arc::new(MemoryBudget::new(memory_limit)),
         service_memory: Arc::default(),
         metrics,
         monitors,

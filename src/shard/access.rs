@@ -14,21 +14,23 @@ pub struct ClientAccess {
     pub allowed_hosts: Vec<String>,
     tokens: Arc<Tokens>,
     bcrypt_cost: u32,
+    memory_limit: u64,
 }
 
 impl ClientAccess {
     /// Reads the key files that `--auth-token` names.
-    pub fn load(config: &Config) -> Result<Self, KeyError> {
+    pub fn load(config: &Config, memory_limit: u64) -> Result<Self, KeyError> {
         Ok(Self {
             origins: Origins::new(config.cors.clone()),
             allowed_hosts: config.network.allowed_hosts.clone(),
             tokens: Arc::new(Tokens::load(&config.auth.tokens)?),
             bcrypt_cost: config.auth.bcrypt_cost,
+            memory_limit,
         })
     }
 
     /// A new authenticator for one shard.
     pub fn authenticator(&self) -> Authenticator {
-        Authenticator::new(Arc::clone(&self.tokens), self.bcrypt_cost)
+        Authenticator::new(Arc::clone(&self.tokens), self.bcrypt_cost, self.memory_limit)
     }
 }

@@ -28,7 +28,12 @@ pub struct CallMonitors {
 
 impl CallMonitors {
     /// Starts the threads of the audit log and the tracer on `cpus`, if they are enabled.
-    pub fn start(config: &Config, metrics: &Metrics, cpus: &[usize]) -> Result<Self, RunError> {
+    pub fn start(
+        config: &Config,
+        memory_limit: u64,
+        metrics: &Metrics,
+        cpus: &[usize],
+    ) -> Result<Self, RunError> {
         let thread_setup = || {
             let cpus = cpus.to_vec();
             // If this fails, the thread runs at normal priority.
@@ -37,7 +42,13 @@ impl CallMonitors {
         let monitoring = &config.monitoring;
         let audit = monitoring.audit_log.as_ref().map(|path| {
             let status = Arc::clone(&metrics.observers.audit);
-            AuditLog::start(path, config.log.rotation.as_ref(), status, thread_setup())
+            AuditLog::start(
+                path,
+                config.log.rotation.as_ref(),
+                memory_limit,
+                status,
+                thread_setup(),
+            )
         });
         let audit = audit.transpose()?;
         let start_tracer =

@@ -22,11 +22,11 @@ pub fn created_by(changes: Vec<TokenChange>, auth: &Auth, now: Instant) -> NewTo
         match change {
             TokenChange::Login { user, token } => {
                 // Create no token for a user that was deleted after the login.
-                if let Some(hash) = auth.user(&user).map(|user| user.password_hash().clone()) {
+                if let Some(user) = auth.user(&user) {
                     created.tokens.push(Arc::new(SimpleToken::new(
                         Redacted(token),
-                        user,
-                        hash,
+                        Arc::clone(user.name()),
+                        user.password_hash().clone(),
                         now,
                     )));
                 }

@@ -53,7 +53,8 @@ pub struct Now {
 }
 
 impl Authenticator {
-    pub fn new(tokens: Arc<Tokens>, bcrypt_cost: u32) -> Self {
+    /// `memory_limit` is that of the member. It bounds how many tokens are kept.
+    pub fn new(tokens: Arc<Tokens>, bcrypt_cost: u32, memory_limit: u64) -> Self {
         let ttl = match &*tokens {
             Tokens::Simple { ttl } => *ttl,
             // No simple token is ever stored then, so the TTL is not used.
@@ -61,8 +62,8 @@ impl Authenticator {
         };
         Self {
             tokens,
-            simple_tokens: RefCell::new(SimpleTokens::new(ttl)),
-            verified_jwts: RefCell::default(),
+            simple_tokens: RefCell::new(SimpleTokens::new(ttl, memory_limit)),
+            verified_jwts: RefCell::new(Verified::new(memory_limit)),
             passwords: Passwords::default(),
             signing: FairQueue::with_places(SIGNED_AT_ONCE_MAX),
             bcrypt_cost,
@@ -135,7 +136,7 @@ mod tests {
     #[test]
     fn a_token_has_priority_over_a_certificate() {
         let simple = Tokens::Simple { ttl: Duration::from_secs(9) };
-        let authenticator = Authenticator::new(Arc::new(simple), 4);
+        let authenticator = Authenticator::new(Arc::new(simple), 4, u64::MAX);
         let token = SimpleToken::new(
             Redacted("abcdefghabcdefgh.7".into()),
             "alice".into(),

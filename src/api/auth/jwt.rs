@@ -28,8 +28,8 @@ use urd_config::auth::{Algorithm, JwtOptions};
 
 /// Signed and verified at startup, to detect keys that are not a pair.
 const KEY_PAIR_PROBE: &[u8] = b"urd";
-/// Most verified tokens that a shard caches, to skip the check of their signatures.
-const VERIFIED_MAX: usize = 16 * 1024;
+/// Most memory for the verified tokens that a shard caches, to skip the check of their signatures.
+const VERIFIED_BYTES_MAX: u64 = 16 << 20;
 
 /// Why a member cannot start with its keys for tokens.
 #[derive(Debug, Error)]
@@ -337,30 +337,45 @@ fn parse_private_key(scheme: Scheme, der: &[u8]) -> Option<Signing> {
 }
 
 /// Valid tokens that a shard has verified.
-#[derive(Default)]
-pub struct Verified(HashMap<Bytes, Claims>);
+pub struct Verified {
+    claims: HashMap<Bytes, Claims>,
+    bytes: usize,
+    bytes_max: usize,
+}
 
 impl Verified {
+    /// `memory_limit` is that of the member.
+    pub fn new(memory_limit: u64) -> Self {
+        let bytes_max = (memory_limit / 128).min(VERIFIED_BYTES_MAX) as usize;
+        Self { claims: HashMap::new(), bytes: 0, bytes_max }
+    }
+
     pub fn get(&self, token: &[u8], now: u64) -> Option<&Claims> {
-        self.0.get(token).filter(|claims| now < claims.expires_at)
+        self.claims.get(token).filter(|claims| now < claims.expires_at)
     }
 
     pub fn insert(&mut self, token: &[u8], claims: Claims, now: u64) {
-        if self.0.len() >= VERIFIED_MAX {
-            self.0.retain(|_, claims| now < claims.expires_at);
-            if self.0.len() >= VERIFIED_MAX / 2 {
-                self.0.clear();
+        let entry_bytes = |token: &[u8], claims: &Claims| {
+            2 * size_of::<(Bytes, Claims)>() + token.len() + claims.user.len()
+        };
+        if self.bytes >= self.bytes_max {
+            self.claims.retain(|_, claims| now < claims.expires_at);
+            self.bytes = self.claims.iter().map(|(token, claims)| entry_bytes(token, claims)).sum();
+            if self.bytes >= self.bytes_max / 2 {
+                self.claims.clear();
+                self.bytes = 0;
             }
         }
+        self.bytes += entry_bytes(token, &claims);
         // Copy the token, so that the cache does not keep the request's large buffer alive.
-        self.0.insert(Bytes::copy_from_slice(token), claims);
+        self.claims.insert(Bytes::copy_from_slice(token), claims);
     }
 }
 
 /// Prints only the number of cached tokens, because tokens are secrets.
 impl fmt::Debug for Verified {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} tokens", self.0.len())
+        write!(f, "{} tokens", self.claims.len())
     }
 }
 

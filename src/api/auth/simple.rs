@@ -18,8 +18,10 @@ use bytes::Bytes;
 use urd_rpc::Redacted;
 
 const LETTERS: usize = 16;
-/// Beyond this many tokens, a shard evicts the least recently used ones.
-const TOKENS_MAX: usize = 256 * 1024;
+/// Beyond this many tokens, a shard evicts some.
+const TOKENS_MAX: u64 = 256 * 1024;
+/// A token takes about 256 bytes, and all together may take a sixteenth of the memory limit.
+const LIMIT_BYTES_PER_TOKEN: u64 = 16 * 256;
 /// Expired tokens are removed when the map has twice as many tokens as after the last removal, and
 /// at least this many.
 const SWEEP_LEN_MIN: usize = 1024;
@@ -95,6 +97,7 @@ impl SimpleToken {
 /// The simple tokens that a shard knows.
 pub struct SimpleTokens {
     ttl: Duration,
+    len_max: usize,
     by_text: HashMap<Bytes, Arc<SimpleToken>>,
     next_sweep_len: usize,
 }
@@ -106,26 +109,35 @@ impl fmt::Debug for SimpleTokens {
 }
 
 impl SimpleTokens {
-    pub fn new(ttl: Duration) -> Self {
-        Self { ttl, by_text: HashMap::new(), next_sweep_len: SWEEP_LEN_MIN }
+    pub fn new(ttl: Duration, memory_limit: u64) -> Self {
+        let len_max = (memory_limit / LIMIT_BYTES_PER_TOKEN).min(TOKENS_MAX) as usize;
+        Self { ttl, len_max, by_text: HashMap::new(), next_sweep_len: SWEEP_LEN_MIN }
     }
 
     /// Expired tokens are swept only when the map has doubled, so the amortized cost is constant.
     pub fn insert(&mut self, token: Arc<SimpleToken>, now: Instant) {
         if self.by_text.len() >= self.next_sweep_len {
             self.by_text.retain(|_, token| token.idle_time(now) < self.ttl);
-            self.next_sweep_len = (2 * self.by_text.len()).clamp(SWEEP_LEN_MIN, TOKENS_MAX);
+            self.next_sweep_len = (2 * self.by_text.len()).max(SWEEP_LEN_MIN).min(self.len_max);
         }
-        if self.by_text.len() >= TOKENS_MAX {
+        if self.by_text.len() >= self.len_max {
             self.forget_half(now);
         }
         self.by_text.insert(token.text.clone(), token);
     }
 
-    /// Removes the least recently used half of the tokens.
+    /// Removes the least recently used half of the tokens of those users who have many, so that a
+    /// flood of logins does not end the sessions of other users. Those who have at least half the
+    /// average have at least half of all tokens.
     fn forget_half(&mut self, now: Instant) {
+        let mut counts = HashMap::<&str, usize>::new();
+        for token in self.by_text.values() {
+            *counts.entry(&token.user).or_default() += 1;
+        }
+        let many = self.by_text.len() / (2 * counts.len());
+        let of_many = self.by_text.values().filter(|token| counts.get(&*token.user) >= Some(&many));
         let mut tokens: Vec<_> =
-            self.by_text.iter().map(|(text, token)| (token.idle_time(now), text.clone())).collect();
+            of_many.map(|token| (token.idle_time(now), token.text.clone())).collect();
         let middle = tokens.len() / 2;
         tokens.select_nth_unstable_by_key(middle, |(idle_time, _)| *idle_time);
         for (_, text) in tokens.drain(middle..) {
@@ -134,7 +146,8 @@ impl SimpleTokens {
     }
 
     pub fn clear(&mut self) {
-        *self = Self::new(self.ttl);
+        self.by_text = HashMap::new();
+        self.next_sweep_len = SWEEP_LEN_MIN;
     }
 
     /// Renews a token and returns its user; `None` if unknown or invalid. `password_hash` returns a
@@ -187,7 +200,7 @@ mod tests {
         let ttl = Duration::from_secs(10);
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let mut shards = [SimpleTokens::new(ttl), SimpleTokens::new(ttl)];
+        let mut shards = [SimpleTokens::new(ttl, u64::MAX), SimpleTokens::new(ttl, u64::MAX)];
         let token = token("abc.7", start);
         assert!(!format!("{token:?}").contains("abc"));
         for shard in &mut shards {
@@ -205,7 +218,7 @@ mod tests {
     #[test]
     fn a_token_ends_with_the_user_and_with_its_password() {
         let now = Instant::now();
-        let mut tokens = SimpleTokens::new(Duration::from_secs(10));
+        let mut tokens = SimpleTokens::new(Duration::from_secs(10), u64::MAX);
         tokens.insert(token("abc.7", now), now);
         let other = Bytes::from_static(b"other");
         assert_eq!(tokens.use_token(b"abc.7", now, |_| None), None);
@@ -218,7 +231,7 @@ mod tests {
     #[test]
     fn removes_expired_tokens_and_limits_their_number() {
         let start = Instant::now();
-        let mut tokens = SimpleTokens::new(Duration::from_secs(10));
+        let mut tokens = SimpleTokens::new(Duration::from_secs(10), u64::MAX);
         for number in 0..SWEEP_LEN_MIN {
             tokens.insert(token(&number.to_string(), start), start);
         }
@@ -235,5 +248,19 @@ mod tests {
         tokens.forget_half(latest);
         assert_eq!(tokens.by_text.len(), 2);
         assert!(tokens.by_text.values().any(|token| token.idle_time(latest).is_zero()));
+    }
+
+    #[test]
+    fn a_flood_of_logins_stays_within_the_limit_and_spares_other_users() {
+        let start = Instant::now();
+        let mut tokens = SimpleTokens::new(Duration::from_secs(10), 100 * LIMIT_BYTES_PER_TOKEN);
+        let other = SimpleToken::new(Redacted("bob's".into()), "bob".into(), HASH.clone(), start);
+        tokens.insert(Arc::new(other), start);
+        let later = start + Duration::from_secs(1);
+        for number in 0..1000 {
+            tokens.insert(token(&number.to_string(), later), later);
+            assert!(tokens.by_text.len() <= 100);
+        }
+        assert_eq!(tokens.use_token(b"bob's", later, |_| Some(&HASH)).as_deref(), Some("bob"));
     }
 }

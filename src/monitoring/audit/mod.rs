@@ -34,7 +34,7 @@ use urd_system::logging::Sink;
 
 use self::record::AuditRecord;
 pub use self::writer::AuditCounts;
-use self::writer::{AuditWriter, QUEUED_BYTES_MAX};
+use self::writer::{AuditWriter, queued_bytes_max};
 
 /// How long an exiting process waits for the queued audit records to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -46,17 +46,18 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// Opens the file for appending and starts the writer thread.
+    /// Opens the file for appending and starts the writer thread. `memory_limit` is the member's.
     pub fn start(
         path: &Path,
         rotation: Option<&Rotation>,
+        memory_limit: u64,
         counts: Arc<AuditCounts>,
         on_thread_start: impl FnOnce() + Send + 'static,
     ) -> Result<Arc<Self>, OpenError> {
         let open_error = |error| OpenError { path: path.to_owned(), error };
         let sink = Sink::open(path, rotation).map_err(open_error)?;
         let writer = AuditWriter::new(path.to_owned(), sink, counts);
-        let queue = WriterQueue::start("urd-audit", QUEUED_BYTES_MAX, move |queue| {
+        let queue = WriterQueue::start("urd-audit", queued_bytes_max(memory_limit), move |queue| {
             on_thread_start();
             writer.run(&queue);
         });

@@ -85,6 +85,10 @@ impl AuditRecord {
             AuditedRequest::Call(_, message) => message.len(),
             AuditedRequest::Described(_, text) | AuditedRequest::V2(_, text) => text.len(),
         };
-        size_of::<Self>() + request_bytes
+        let error_bytes = match &self.outcome {
+            AuditOutcome::Failed(Cow::Owned(message)) => message.len(),
+            _ => 0,
+        };
+        size_of::<Self>() + request_bytes + error_bytes
     }
 }

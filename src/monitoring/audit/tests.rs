@@ -15,10 +15,12 @@ use urd_proto::etcdserverpb::request_op::Request as Operation;
 use urd_rpc::Method;
 
 use super::record::{Actor, AuditOutcome, AuditRecord, AuditedRequest};
-use super::writer::QUEUED_BYTES_MAX;
+use super::writer::queued_bytes_max;
 use super::{AuditCounts, AuditLog, line};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+
+const MEMORY_LIMIT: u64 = 128 << 20;
 
 fn header() -> Option<pb::ResponseHeader> {
     let cluster_id = u64::MAX;
@@ -123,7 +125,7 @@ fn a_malformed_request_has_a_line_without_fields() {
 
 fn start(path: &Path) -> (Arc<AuditLog>, Arc<AuditCounts>) {
     let status = Arc::new(AuditCounts::default());
-    (AuditLog::start(path, None, Arc::clone(&status), || ()).unwrap(), status)
+    (AuditLog::start(path, None, MEMORY_LIMIT, Arc::clone(&status), || ()).unwrap(), status)
 }
 
 fn push(log: &AuditLog, bytes: usize) {
@@ -166,5 +168,5 @@ fn a_file_that_is_never_written_costs_bounded_memory() {
     for _ in 0..100 {
         push(&log, 1 << 20);
     }
-    assert!((1 << 20..=QUEUED_BYTES_MAX).contains(&log.queue.size()));
+    assert!((1 << 20..=queued_bytes_max(MEMORY_LIMIT)).contains(&log.queue.size()));
 }

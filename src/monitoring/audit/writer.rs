@@ -13,8 +13,11 @@ use urd_system::logging::Sink;
 use super::line;
 use super::record::AuditRecord;
 
-/// Memory limit for audit records that wait to be written. It is enough for tens of thousands.
-pub(super) const QUEUED_BYTES_MAX: usize = 16 << 20;
+/// Memory for audit records that wait to be written. The most is enough for tens of thousands.
+pub(super) fn queued_bytes_max(memory_limit: u64) -> usize {
+    (memory_limit / 32).min(16 << 20) as usize
+}
+
 /// How long the writer thread lets records accumulate before it writes a batch.
 const GATHER_TIME: Duration = Duration::from_millis(10);
 /// Buffered audit lines are written to the file as soon as they reach this size.

@@ -23,12 +23,12 @@ use super::otlp::{
     ResourceSpans, ScopeSpans, Span,
 };
 
-/// Most traced calls in the export queue. This limit and `BATCH_SPANS_MAX` (spans per request) are
-/// OpenTelemetry's defaults.
-const QUEUED_CALLS_MAX: usize = 2048;
+/// Memory of the spans that are queued or being sent: enough for about 2,000 calls.
+const QUEUED_BYTES_MAX: usize = 4 << 20;
+/// Spans in one request to the collector: OpenTelemetry's default.
 const BATCH_SPANS_MAX: usize = 512;
-/// Number of queued calls at which their spans are sent without waiting for more.
-const GATHERED_CALLS_MAX: usize = 128;
+/// Memory of queued spans at which they are sent without waiting for more.
+const GATHERED_BYTES_MAX: usize = 128 << 10;
 /// Largest response of the collector: gRPC's default.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Longest time for which the exporter waits for more spans before it sends the queued ones to the
@@ -74,7 +74,7 @@ impl Exporter {
             .thread_keep_alive(Duration::MAX)
             .enable_all()
             .build()?;
-        let queue = WriterQueue::start("urd-traces", QUEUED_CALLS_MAX, move |queue| {
+        let queue = WriterQueue::start("urd-traces", QUEUED_BYTES_MAX, move |queue| {
             on_thread_start();
             runtime.block_on(async move {
                 let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);
@@ -93,8 +93,7 @@ impl Exporter {
     /// as lost.
     pub(super) fn export(&self, spans: Vec<Span>) {
         let count = spans.len() as u64;
-        // The queue's capacity is counted in calls, so this item has size 1.
-        if !self.queue.push(1, |calls| calls.push(spans)) {
+        if !self.queue.push(held_bytes(&spans), |calls| calls.push(spans)) {
             self.counts.lost.fetch_add(count, Relaxed);
         }
     }
@@ -104,6 +103,10 @@ impl Exporter {
         self.queue.end();
         self.queue.flush(FLUSH_TIMEOUT);
     }
+}
+
+fn held_bytes(spans: &[Span]) -> usize {
+    spans.iter().map(Span::held_bytes).sum()
 }
 
 fn describe_service(options: &TraceOptions) -> Resource {
@@ -134,22 +137,22 @@ impl Collector {
             // pings meanwhile.
             let gathering = spawn_blocking(move || {
                 shared.wait_for_items();
-                shared.pause_until_size(GATHER_TIME, GATHERED_CALLS_MAX);
+                shared.pause_until_size(GATHER_TIME, GATHERED_BYTES_MAX);
             });
             gathering.await.ok();
             let mut calls = Vec::new();
             queue.take(&mut calls);
             let mut calls = calls.into_iter();
             while calls.len() > 0 {
-                let calls_before = calls.len();
                 let mut spans = Vec::new();
                 while spans.len() < BATCH_SPANS_MAX
                     && let Some(call) = calls.next()
                 {
                     spans.extend(call);
                 }
-                queue.release_capacity(calls_before - calls.len());
+                let bytes = held_bytes(&spans);
                 self.send(connection, spans, !queue.is_ending()).await;
+                queue.release_capacity(bytes);
             }
         }
     }

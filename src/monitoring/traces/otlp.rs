@@ -120,6 +120,21 @@ pub(super) enum AnyValue {
     Number(i64),
 }
 
+/// Longer keys and error messages are truncated: a collector rejects a whole batch above 4 MiB.
+const TEXT_BYTES_MAX: usize = 1024;
+
+pub(super) fn truncated_text(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(bytes.get(..TEXT_BYTES_MAX).unwrap_or(bytes));
+    text.get(..text.floor_char_boundary(TEXT_BYTES_MAX)).unwrap_or_default().to_owned()
+}
+
+impl Span {
+    /// The memory that the span occupies. Its encoded size stands in for its strings and ids.
+    pub(super) fn held_bytes(&self) -> usize {
+        size_of::<Self>() + self.attributes.capacity() * size_of::<Attribute>() + self.encoded_len()
+    }
+}
+
 impl Attribute {
     fn new(key: &str, value: AnyValue) -> Self {
         Self { key: key.to_owned(), value: Some(Value { value: Some(value) }) }
@@ -129,9 +144,9 @@ impl Attribute {
         Self::new(key, AnyValue::Text(value.into()))
     }
 
-    /// Replaces invalid UTF-8, which protobuf strings do not allow.
+    /// Replaces invalid UTF-8, which protobuf strings do not allow, and truncates a long value.
     pub(super) fn bytes(key: &str, value: &[u8]) -> Self {
-        Self::text(key, String::from_utf8_lossy(value))
+        Self::text(key, truncated_text(value))
     }
 
     pub(super) fn number(key: &str, value: i64) -> Self {

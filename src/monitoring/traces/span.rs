@@ -114,8 +114,10 @@ impl CallSpan {
             Attribute::text("rpc.system.name", "grpc"),
             Attribute::text("rpc.response.status_code", code_name(status.code)),
         ];
-        let failure =
-            SpanStatus { code: STATUS_ERROR, message: status.message.clone().into_owned() };
+        let failure = SpanStatus {
+            code: STATUS_ERROR,
+            message: otlp::truncated_text(status.message.as_bytes()),
+        };
         otlp::Span {
             trace_id: self.context.trace.to_vec(),
             span_id: self.id.to_vec(),

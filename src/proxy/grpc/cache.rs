@@ -20,6 +20,8 @@ const RESPONSES_MAX: usize = 2048;
 const BYTES_MAX: usize = 64 << 20;
 const AGE_MAX: Duration = Duration::from_secs(1);
 const WRITES_MAX: usize = 256;
+/// A write of a longer key or range is remembered as a write of all keys.
+const WRITTEN_RANGE_BYTES_MAX: usize = 4096;
 
 /// The key of a cached response: the client's token and the encoded request.
 type CacheKey = (Option<Bytes>, Bytes);
@@ -179,7 +181,8 @@ impl Cache {
             let changed: Vec<CacheKey> = changed.map(|(key, _)| key.clone()).collect();
             changed.iter().for_each(|key| self.remove(key));
             self.write_count += 1;
-            self.recent_writes.push_back(key_range.deep_copy());
+            let is_long = key_range.begin.len() + key_range.end.len() > WRITTEN_RANGE_BYTES_MAX;
+            self.recent_writes.push_back(if is_long { ALL_KEYS } else { key_range.deep_copy() });
             if self.recent_writes.len() > WRITES_MAX {
                 self.recent_writes.pop_front();
             }
@@ -322,5 +325,12 @@ mod tests {
             assert!(request.is_unique(), "{method:?}");
         }
         assert_eq!(cache.recent_writes[1], KeyRange { begin: "a".into(), end: "z".into() });
+    }
+
+    #[test]
+    fn a_write_of_a_long_key_is_remembered_without_the_key() {
+        let mut cache = Cache { misses: 1, ..Cache::default() };
+        cache.invalidate(Method::Put, &put(&"k".repeat(1 << 20)));
+        assert_eq!(cache.recent_writes, [ALL_KEYS]);
     }
 }

@@ -165,14 +165,16 @@ fn a_certificate_has_a_public_key() {
 }
 
 #[test]
-fn limits_the_number_of_verified_tokens() {
-    let mut verified = Verified::default();
+fn limits_the_memory_of_verified_tokens() {
+    let mut verified = Verified::new(128 * 10_000);
     let claims = |until| Claims { user: "a".into(), revision: 1, expires_at: until };
     verified.insert(b"short", claims(5), 0);
     assert!(verified.get(b"short", 4).is_some() && verified.get(b"short", 5).is_none());
-    for number in 1..VERIFIED_MAX {
-        verified.insert(&number.to_le_bytes(), claims(5), 0);
-    }
+    verified.insert(&[0; 10_000], claims(5), 0);
     verified.insert(b"long", claims(9), 5);
-    assert_eq!(verified.0.len(), 1);
+    assert_eq!(verified.claims.len(), 1);
+    for number in 0..100 {
+        verified.insert(&[number; 1000], claims(9), 5);
+        assert!(verified.claims.len() <= 11);
+    }
 }

@@ -106,7 +106,7 @@ impl HostedShard {
             started: BEGIN,
             origins: Origins::default(),
             migration: Arc::new(Migration::new(None)),
-            authenticator: Authenticator::new(Arc::new(tokens), PASSWORD_COST),
+            authenticator: Authenticator::new(Arc::new(tokens), PASSWORD_COST, u64::MAX),
             slow_calls: Rc::new(SlowCalls::new(slow)),
             sampler: Rc::default(),
             usage_scans: Cell::new(0),
