@@ -16,7 +16,6 @@ use crate::profile;
 const ROOT: &str = "/debug/pprof";
 /// Go's default.
 const SECONDS_DEFAULT: u64 = 30;
-const SECONDS_MAX: u64 = 600;
 const INDEX: &str = "/debug/pprof/profile?seconds=30  CPU profile, for `go tool pprof`\n\
                      /debug/pprof/cmdline             command line, its parts separated by zero bytes\n";
 
@@ -39,10 +38,6 @@ pub(super) async fn serve(request: &Request<Bytes>) -> Response<Bytes> {
 
 async fn record(query: &str) -> Response<Bytes> {
     let seconds = requested_seconds(query);
-    if seconds > SECONDS_MAX {
-        let body = format!("a profile takes at most {SECONDS_MAX} seconds\n");
-        return text(StatusCode::BAD_REQUEST, body);
-    }
     match profile::record(Duration::from_secs(seconds)).await {
         Ok(profile) => {
             let mut response = with_type(StatusCode::OK, "application/octet-stream", profile);

@@ -1,7 +1,7 @@
 //! The memory that the services hold for their clients, beyond the requests and responses that the
 //! connections count.
 //!
-//! - A [`Charge`] counts something small, such as a task, against the memory budget.
+//! - A [`Charge`] counts something small, such as a task, against a memory budget.
 //! - A [`Workspace`](crate::workspace::Workspace) is for a call that needs much memory, and may have
 //!   to wait for it.
 //! - [`pins`] limits the old versions of the store that stalled responses keep in memory.
@@ -34,7 +34,8 @@ impl Default for SharedServiceMemory {
 /// One shard's accounts of memory, and the calls that wait for memory.
 pub struct ServiceMemory {
     pub(crate) shared: Arc<SharedServiceMemory>,
-    account: Rc<Account>,
+    requests: Rc<Account>,
+    streams: Rc<Account>,
     pub(crate) workspace_queue: FairQueue,
     /// Transactions that wait for memory to be decoded: see [`cost`](crate::v3::cost).
     pub(crate) light_txn_queue: FairQueue,
@@ -57,10 +58,11 @@ impl Default for ServiceMemory {
 
 impl ServiceMemory {
     pub fn new(budget: Arc<MemoryBudget>, shared: Arc<SharedServiceMemory>) -> Self {
-        let held = RefCell::new(HeldMemory::until_call_end(budget));
+        let account = |held| Rc::new(Account { bytes: Cell::new(0), held: RefCell::new(held) });
         Self {
             shared,
-            account: Rc::new(Account { bytes: Cell::new(0), held }),
+            requests: account(HeldMemory::until_call_end(Arc::clone(&budget))),
+            streams: account(HeldMemory::streams(budget)),
             workspace_queue: FairQueue::default(),
             light_txn_queue: FairQueue::default(),
             heavy_txn_queue: FairQueue::default(),
@@ -68,21 +70,31 @@ impl ServiceMemory {
         }
     }
 
+    /// Charges the budget for requests and responses, under whose pressure connections accept less.
     pub fn charge(&self, bytes: usize) -> Charge {
-        let mut charge = Charge { account: Rc::clone(&self.account), bytes: 0 };
-        charge.set(bytes);
-        charge
+        Charge::new(&self.requests, bytes)
+    }
+
+    /// Charges the budget for connections and streams, with state that lasts as long as a client
+    /// likes.
+    pub fn charge_stream(&self, bytes: usize) -> Charge {
+        Charge::new(&self.streams, bytes)
     }
 }
 
-/// Counts bytes against the memory budget until it is dropped. It never waits, but it raises the
-/// pressure, under which connections accept less.
+/// Counts bytes against a memory budget until it is dropped. It never waits.
 pub struct Charge {
     account: Rc<Account>,
     bytes: usize,
 }
 
 impl Charge {
+    fn new(account: &Rc<Account>, bytes: usize) -> Self {
+        let mut charge = Self { account: Rc::clone(account), bytes: 0 };
+        charge.set(bytes);
+        charge
+    }
+
     pub fn set(&mut self, bytes: usize) {
         let sum = self.account.bytes.get() - std::mem::replace(&mut self.bytes, bytes) + bytes;
         self.account.bytes.set(sum);

@@ -28,8 +28,6 @@ use crate::node::{
 use crate::read::WaitingRead;
 use crate::state::ShardState;
 
-/// Memory of a task besides its future: the executor's record, a timer, and the entry in a queue.
-const TASK_BYTES: usize = 512;
 /// Memory of a lease request until the log shard responds, which may be after its call has ended.
 const LEASE_REQUEST_BYTES: usize = 256;
 
@@ -72,9 +70,9 @@ impl<H: ShardHost> StateAccess for Shard<H> {
 }
 
 impl<H: ShardHost> Tasks for Shard<H> {
-    /// A call that waits is a task, so this counts all of them against the memory budget.
+    /// A call that waits is a task, so this charges the state of all of them.
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        let charge = self.state.memory.charge(size_of_val(&task) + TASK_BYTES);
+        let charge = self.state.memory.charge_stream(size_of_val(&task));
         // Without the box, the block below would have space for two copies of the future.
         let task = Box::pin(task);
         self.host.spawn(async move {

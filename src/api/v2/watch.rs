@@ -64,7 +64,7 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
     ) -> Result<Self, V2Error> {
         let store_index = node.published().view.v2_index();
         let mut watch = Self {
-            _charge: node.state().memory.charge(WATCH_BYTES + 3 * path.as_str().len()),
+            _charge: node.state().memory.charge_stream(WATCH_BYTES + 3 * path.as_str().len()),
             node: Rc::clone(node),
             // As in etcd, hidden nodes (names that begin with `_`) match among past events.
             // `register` excludes them from new ones.

@@ -115,6 +115,7 @@ impl<N: LeaderAccess> KeepAlives<N> {
             }
             self.stream.send(Encoded::new(response));
             self.pending_responses.pop_front();
+            self.charge_pending();
         }
         context.waker().wake_by_ref();
         Poll::Pending
@@ -164,7 +165,15 @@ impl<N: LeaderAccess> KeepAlives<N> {
             sample.count(response.encoded_len(), pending_ttl.is_err());
         }
         self.pending_responses.push_back(PendingRenewal { response, pending_ttl });
-        self.pending_charge.set(self.pending_responses.capacity() * PENDING_RENEWAL_BYTES);
+        self.charge_pending();
+    }
+
+    fn charge_pending(&mut self) {
+        // Free the space of a burst.
+        if self.pending_responses.is_empty() {
+            self.pending_responses.shrink_to(4);
+        }
+        self.pending_charge.set(self.pending_responses.len() * PENDING_RENEWAL_BYTES);
     }
 
     /// Checks that the user may renew a lease. As in etcd, that needs write permission for all keys

@@ -15,7 +15,6 @@ pub(super) fn render(page: &mut MetricsPage, memory: &MemoryBudget) {
         ("urd_memory_connections_limit_bytes", "Part of the memory limit that is available for client connections and streams, in bytes.", &memory.connections_budget()),
         ("urd_memory_uploads_waiting", "Large requests waiting for memory before they may arrive.", &memory.waiting_uploads()),
     ]);
-    let help =
-        "Requests refused under memory pressure, or because their client has too many in flight.";
+    let help = "Requests refused under memory pressure.";
     page.counter("urd_memory_requests_refused_total", help, memory.refused());
 }

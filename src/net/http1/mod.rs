@@ -9,7 +9,8 @@
 //!
 //! A client may close its sending side after a request, as `nc` does, and still gets the response.
 //! TCP does not tell that from a client that has left. So the end of input cancels the requests that
-//! [may wait for ever, or change a lock](ends_with_input), and no others.
+//! [may wait for ever, or change a lock](ends_with_input). It cancels a [login](checks_password)
+//! after [`LOGIN_GRACE`], and no other request.
 //!
 //! The gateway also works over a [`websocket`]. gRPC needs HTTP/2.
 
@@ -25,16 +26,17 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, Response, Uri, Version};
+use http::{Request, Response, Uri, Version, header};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use urd_rpc::fair::charge_until_dropped;
 use urd_rpc::gateway::{
-    ConnectionBacklog, SingleRequestBacklog, body_bytes_max, route_ends_with_input,
-    streams_requests,
+    ConnectionBacklog, SingleRequestBacklog, body_bytes_max, route_checks_password,
+    route_ends_with_input, streams_requests,
 };
 use urd_rpc::{Body, BodyPieces, Service};
 
@@ -45,6 +47,10 @@ use super::control::{ConnectionPhase, Control};
 use super::options::{Options, REQUEST_HEAD_BYTES_MAX};
 use super::served::ServedConnection;
 use super::transport::{ClientTransport, Http1Io};
+
+/// How long a login goes on after the end of input. That is enough unless it waits in a long queue,
+/// where it would delay others for a client that has probably left.
+const LOGIN_GRACE: Duration = Duration::from_secs(1);
 
 /// Serves an HTTP/1.1 connection until it ends. After a websocket handshake, serves the websocket
 /// on the same socket.
@@ -59,12 +65,14 @@ pub(super) async fn serve<S: Service>(transport: &ClientTransport, served: &Serv
         websocket_request: Cell::default(),
         ends_with_input: Cell::new(false),
         long_chunks: Rc::default(),
+        is_logging_in: Cell::new(false),
     };
     let service =
         service_fn(|request| async move { Ok::<_, Infallible>(handler.serve(request).await) });
     let io = LongChunkIo { io: Http1Io { transport }, chunks: &handler.long_chunks };
     let mut connection = pin!(hyper_builder().half_close(true).serve_connection(io, service));
     let mut is_shutting_down = false;
+    let mut login_grace = pin!(async { urd_runtime::sleep(LOGIN_GRACE).await });
     let serving = transport.drive(|context| {
         if control.must_drain.get() && !is_shutting_down {
             is_shutting_down = true;
@@ -78,7 +86,9 @@ pub(super) async fn serve<S: Service>(transport: &ClientTransport, served: &Serv
         if !control.is_blocked() && handler.is_body_paused.take() {
             context.waker().wake_by_ref();
         }
-        let has_left = handler.ends_with_input.get() && !transport.read_ahead(context, 1);
+        let has_left = (handler.ends_with_input.get() || handler.is_logging_in.get())
+            && !transport.read_ahead(context, 1)
+            && (handler.ends_with_input.get() || login_grace.as_mut().poll(context).is_ready());
         if has_left { Poll::Ready(()) } else { Poll::Pending }
     });
     serving.await;
@@ -109,6 +119,14 @@ fn ends_with_input(uri: &Uri) -> bool {
     route_ends_with_input(uri.path()) || parameters.any(|it| it.starts_with("wait="))
 }
 
+/// Whether the request may wait for bcrypt, in the gateway or with Basic authentication.
+fn checks_password(request: &Request<Incoming>) -> bool {
+    let authorization = request.headers().get(header::AUTHORIZATION);
+    let scheme = authorization.and_then(|value| value.as_bytes().get(..6));
+    scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"Basic "))
+        || route_checks_password(request.uri().path())
+}
+
 /// Handles the requests that `hyper` reads from one connection.
 struct Handler<'a, S> {
     served: &'a ServedConnection<S>,
@@ -122,6 +140,8 @@ struct Handler<'a, S> {
     /// Whether the latest request is cancelled when the client closes its sending side.
     ends_with_input: Cell<bool>,
     long_chunks: Rc<LongChunks>,
+    /// Whether a request that [checks a password](checks_password) has no response yet.
+    is_logging_in: Cell<bool>,
 }
 
 impl<S: Service> Handler<'_, S> {
@@ -129,10 +149,12 @@ impl<S: Service> Handler<'_, S> {
         self.transport.end_message();
         self.ends_with_input.set(ends_with_input(request.uri()));
         let is_chunked = request.version() != Version::HTTP_10;
+        self.is_logging_in.set(checks_password(&request));
         let response = match self.served.host_refusal(request.uri(), request.headers()) {
             Some(refused) => refused.map(Body::Whole),
             None => self.respond(request).await,
         };
+        self.is_logging_in.set(false);
         let ServedConnection { connections, control, .. } = self.served;
         let busy_guard = BusyGuard {
             connections: Rc::clone(connections),

@@ -169,8 +169,7 @@ impl MemoryBudget {
         self.waiting_reads.fetch_sub(1, Relaxed);
     }
 
-    /// Requests that were refused because of this budget, or because their client has too many
-    /// large reads.
+    /// Requests that were refused because of this budget.
     pub fn refused(&self) -> u64 {
         self.refused_requests.load(Relaxed)
     }
@@ -258,20 +257,6 @@ impl HeldMemory {
             self.memory.until_call_end_bytes.fetch_add(change, Relaxed);
         }
     }
-
-    /// Like `set`, but returns false, and counts a refusal, for an increase under severe pressure.
-    /// The bytes are charged in either case.
-    #[must_use]
-    pub fn try_set(&mut self, bytes: usize) -> bool {
-        let charged_before = self.charged_bytes;
-        self.set(bytes);
-        let is_refused =
-            self.charged_bytes > charged_before && self.memory.pressure() == MemoryPressure::Severe;
-        if is_refused {
-            self.memory.count_refused();
-        }
-        !is_refused
-    }
 }
 
 impl Drop for HeldMemory {
@@ -353,11 +338,11 @@ mod tests {
     fn calls_that_wait_for_turns_cannot_stop_them() {
         let memory = Arc::new(MemoryBudget::new(16 * MIB as u64));
         let mut call = HeldMemory::until_call_end(Arc::clone(&memory));
-        assert!(call.try_set(2 * MIB) && !call.try_set(5 * MIB));
+        call.set(5 * MIB);
         assert!(!memory.is_exhausted());
         let mut responses = HeldMemory::new(Arc::clone(&memory));
         responses.set(MIB);
-        assert!(memory.is_exhausted() && call.try_set(4 * MIB));
+        assert!(memory.is_exhausted());
         drop((call, responses));
         assert_eq!((memory.used(), memory.until_call_end_bytes.load(Relaxed)), (0, 0));
     }

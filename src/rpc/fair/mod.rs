@@ -21,7 +21,7 @@ pub use self::admission::SMALL_UPLOAD_BYTES_MAX;
 pub use self::memory::{
     CHARGED_BYTES_MIN, Decoded, HeldMemory, MemoryBudget, MemoryPressure, charge_until_dropped,
 };
-pub use self::rounds::{QueuedCounts, Rounds, Share};
+pub use self::rounds::{Rounds, Share};
 pub use self::turns::{Credit, Turns};
 pub use self::upload::{Arrival, Stalled, Upload};
 pub use self::watchers::WatcherMemory;

@@ -22,13 +22,6 @@ pub struct Rounds<T> {
     users: Ring<Option<Arc<str>>, Ring<u64, VecDeque<T>>>,
 }
 
-/// The numbers of queued items of one user, and of one of its connections.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct QueuedCounts {
-    pub user: usize,
-    pub connection: usize,
-}
-
 /// Queues that are served round-robin. An empty queue is removed, and rejoins at the end with its
 /// next item.
 #[derive(Debug)]
@@ -61,14 +54,6 @@ impl<T> Rounds<T> {
 
     pub fn is_empty(&self) -> bool {
         self.users.turn_order.is_empty()
-    }
-
-    pub fn count_queued(&self, share: &Share) -> QueuedCounts {
-        let Some((connections, user_items)) = self.users.queues.get(&share.user) else {
-            return QueuedCounts::default();
-        };
-        let connection_items = connections.queues.get(&share.connection).map_or(0, |(_, len)| *len);
-        QueuedCounts { user: *user_items, connection: connection_items }
     }
 }
 
@@ -131,8 +116,6 @@ mod tests {
             rounds.push(&share("", connection), item);
         }
         assert_eq!(rounds.len(), 6);
-        assert_eq!(rounds.count_queued(&share("", 3)), QueuedCounts { user: 6, connection: 2 });
-        assert_eq!(rounds.count_queued(&share("other", 3)), QueuedCounts::default());
         assert_eq!(drained(&mut rounds), ["1a", "2a", "3a", "1b", "3b", "1c"]);
         assert!(rounds.is_empty());
     }

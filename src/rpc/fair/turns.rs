@@ -9,12 +9,6 @@ use urd_base::signal::Signal;
 use super::memory::MemoryBudget;
 use super::rounds::{Rounds, Share};
 
-/// Most large reads that one connection may have queued. etcd refuses requests if 5,000 wait in the
-/// whole member.
-const WAITING_PER_CONNECTION_MAX: usize = 5_000;
-/// Most large reads that one user may have queued on a shard, summed over the user's connections.
-const WAITING_PER_USER_MAX: usize = 50_000;
-
 /// Bytes that a task may encode in one turn, if no other task waits for one.
 const TURN_BYTES: usize = 1 << 20;
 /// Bytes that a task may encode in one turn while other tasks wait.
@@ -45,18 +39,6 @@ impl Turns {
     /// The memory budget. No large read gets a turn while the budget is exhausted.
     pub fn memory(&self) -> &Arc<MemoryBudget> {
         &self.memory
-    }
-
-    /// Whether the connection or the user that `share` names has too many large reads queued for
-    /// another. Counts the refusal.
-    pub fn refuse_if_queue_full(&self, share: &Share) -> bool {
-        let queued_reads = self.waiting_reads.borrow().count_queued(share);
-        let refuses = queued_reads.user >= WAITING_PER_USER_MAX
-            || queued_reads.connection >= WAITING_PER_CONNECTION_MAX;
-        if refuses {
-            self.memory.count_refused();
-        }
-        refuses
     }
 
     /// Waits until this task may do the next step of its large read.
@@ -197,21 +179,5 @@ mod tests {
         assert!(!turns.grant());
         held.set(0);
         assert!(turns.grant() && waits.as_mut().poll(context).is_ready());
-    }
-
-    #[test]
-    fn a_connection_with_too_many_large_reads_is_refused_and_others_are_not() {
-        let turns = Turns::default();
-        let context = &mut Context::from_waker(Waker::noop());
-        let greedy = share(1);
-        let mut waits = Vec::new();
-        for _ in 0..WAITING_PER_CONNECTION_MAX {
-            assert!(!turns.refuse_if_queue_full(&greedy));
-            waits.push(Box::pin(turns.wait_for_turn(&greedy)));
-            assert!(waits.last_mut().unwrap().as_mut().poll(context).is_pending());
-        }
-        assert!(turns.refuse_if_queue_full(&greedy) && !turns.refuse_if_queue_full(&share(2)));
-        assert_eq!(turns.memory.refused(), 1);
-        assert!(turns.grant() && !turns.refuse_if_queue_full(&greedy));
     }
 }

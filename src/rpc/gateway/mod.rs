@@ -77,6 +77,16 @@ pub fn route_ends_with_input(path: &str) -> bool {
     })
 }
 
+/// Whether the route's call compares or hashes a password.
+pub fn route_checks_password(path: &str) -> bool {
+    use Method::{AuthUserAdd, AuthUserChangePassword, Authenticate};
+    // Most requests need no look-up of their route.
+    path.contains("/auth/")
+        && find_route(path).is_some_and(|route| {
+            matches!(route.method, Authenticate | AuthUserAdd | AuthUserChangePassword)
+        })
+}
+
 /// The path after `/v3/` or an older prefix. `None` without one, or if `path` has `//` or `/.`:
 /// unclean paths are redirected.
 fn strip_version_prefix(path: &str) -> Option<&str> {
