@@ -159,3 +159,52 @@ fn ttl(request: LeaseRequest) -> LeaseResponse {
     let (LeaseRequest::Renew(LeaseId(id)) | LeaseRequest::Remaining(LeaseId(id))) = request;
     Ok((id % 2 == 1).then_some(7))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::pin::pin;
+
+    use futures_lite::future::{block_on, poll_once};
+    use urd_api::node::{LeaderAccess, LogAccess};
+    use urd_rpc::fair::Share;
+    use urd_rpc::reply::callback;
+    use urd_store::command::CommandKind;
+
+    use super::*;
+
+    const MANY: usize = 70_000;
+
+    #[test]
+    fn writes_beyond_the_batches_wait_in_turns() {
+        let member = RaftlessMember::new();
+        let applied = Rc::new(Cell::new(0));
+        for _ in 0..MANY {
+            let applied = Rc::clone(&applied);
+            let reply = callback(move |response| {
+                response.expect("the write is applied");
+                applied.set(applied.get() + 1);
+            });
+            // Disarms an alarm that is not raised.
+            member.shard.propose(CommandKind::Alarm, &Bytes::from_static(b"\x08\x02"), reply);
+        }
+        let other_connection = Share { user: None, connection: 7 };
+        let mut turn = pin!(member.shard.wait_for_write_turn(&other_connection));
+        assert_eq!(block_on(poll_once(&mut turn)), None);
+        member.shard.run();
+        let first_batch = member.shard.host().requests.borrow_mut().pop_front().unwrap();
+        member.shard.receive(member.respond(first_batch).unwrap());
+        assert_eq!(block_on(poll_once(&mut turn)), Some(Ok(())));
+        member.work();
+        assert_eq!(applied.get(), MANY);
+    }
+
+    #[test]
+    fn any_number_of_renewals_may_wait_for_the_leader() {
+        let member = RaftlessMember::new();
+        let renew = |_| member.shard.request_lease(LeaseRequest::Renew(LeaseId(1)));
+        let mut renewals: Vec<_> = (0..MANY).map(renew).collect();
+        member.work();
+        assert!(renewals.iter_mut().all(|renewal| renewal.try_recv() == Ok(Ok(Some(7)))));
+    }
+}

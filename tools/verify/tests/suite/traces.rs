@@ -11,8 +11,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tonic::Request;
 use urd_proto::etcdserverpb as pb;
 
+use crate::harness::grpc::get_request;
 use crate::harness::{
-    Client, Launch, Program, READY_TIMEOUT, Server, assert_logged, http, only_urd, ports,
+    Client, Launch, Program, READY_TIMEOUT, Server, assert_logged, http, only_urd, ports, process,
     put_request, wait_until,
 };
 
@@ -232,4 +233,21 @@ async fn an_absent_collector_costs_nothing_but_spans() {
     assert_eq!(http::metric(&endpoint, "urd_traces_spans_exported_total"), 0.0);
     assert_logged("spans are lost", || server.log());
     assert_eq!(server.log().matches("spans are lost").count(), 1, "{}", server.log());
+}
+
+#[tokio::test]
+async fn spans_with_long_keys_for_a_hanging_collector_take_little_memory() {
+    if only_urd("etcd 3.4 has no traces") {
+        return;
+    }
+    let collector = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let server = launch(&collector.local_addr().expect("its address").to_string()).start();
+    let mut client = Client::connect(&server.endpoint()).await;
+    let before = process::anonymous_bytes(server.pid());
+    let request = get_request(&"k".repeat(1_000_000));
+    for _ in 0..100 {
+        client.range(request.clone()).await.expect("a read");
+    }
+    let growth = process::anonymous_bytes(server.pid()).saturating_sub(before);
+    assert!(growth < 64 << 20, "the member has grown by {:.0} MiB", process::mib(growth));
 }

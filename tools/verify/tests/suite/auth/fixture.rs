@@ -22,7 +22,7 @@ use urd_proto::etcdserverpb as pb;
 use crate::harness::grpc::Raw;
 use crate::harness::{Client, Launch, Program, Server, ignore, put_request};
 
-pub(super) const PASSWORD: &str = "pw";
+pub(crate) const PASSWORD: &str = "pw";
 
 /// TTL of leases that do not expire during a test.
 const TTL: i64 = 100_000;

@@ -17,3 +17,4 @@ mod stalled_disk;
 mod start;
 mod stop;
 mod systemd;
+mod waiting;
