@@ -15,8 +15,11 @@ use crate::node::Tasks;
 /// Other shards free memory too, so the first call in a queue for memory polls.
 pub(crate) const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
+const NOTICEABLE_BYTES: usize = 16 * 1024;
+
 pub(crate) struct Workspace {
     held: HeldMemory,
+    bytes: usize,
     bytes_max: usize,
     overdraft: Option<OwnedSemaphorePermit>,
 }
@@ -28,13 +31,19 @@ impl Workspace {
     pub(crate) fn new(node: &impl Tasks) -> Self {
         let budget = node.state().turns.memory();
         let held = HeldMemory::until_call_end(Arc::clone(budget));
-        Self { held, bytes_max: budget.budget() / 4 * 3, overdraft: None }
+        Self { held, bytes: 0, bytes_max: budget.budget() / 4 * 3, overdraft: None }
     }
 
     /// Records how much memory the call holds now.
     pub(crate) fn set(&mut self, bytes: usize) -> Result<(), NoMemory> {
+        self.bytes = bytes;
         self.held.set(bytes);
         if bytes > self.bytes_max { Err(NoMemory) } else { Ok(()) }
+    }
+
+    /// Whether other calls may have to wait for this one under severe pressure.
+    pub(crate) fn may_delay_others(&self) -> bool {
+        self.overdraft.is_some() || self.bytes >= NOTICEABLE_BYTES
     }
 
     pub(crate) fn may_grow(&self, node: &impl Tasks) -> bool {

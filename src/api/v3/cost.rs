@@ -8,6 +8,7 @@
 //! Heavy transactions together may reserve as much as the memory budget has. Light ones may exceed
 //! that by a quarter, so that heavy ones cannot starve them. A further quarter is for one light
 //! transaction of each connection, so that a client that leaves its responses unread cannot either.
+//! Under severe memory pressure, each connection runs only that one.
 
 use std::future::pending;
 use std::rc::Rc;
@@ -20,7 +21,7 @@ use urd_base::version::Feature;
 use urd_proto::etcdserverpb::TxnRequest;
 use urd_proto::txn::{self, Census};
 use urd_rpc::call::Call;
-use urd_rpc::fair::Decoded;
+use urd_rpc::fair::{Decoded, MemoryPressure};
 use urd_rpc::method::Method;
 use urd_rpc::observed::{CallEnding, CallObserver};
 use urd_rpc::reply::unless_cancelled;
@@ -104,6 +105,9 @@ fn queue_and_quarters(node: &impl StateAccess, items: usize) -> (&FairQueue, usi
 
 fn try_reserve(node: &impl StateAccess, items: usize, quarters: usize) -> Option<Decoded> {
     let memory = node.state().turns.memory();
+    if quarters == LIGHT_QUARTERS && memory.pressure() == MemoryPressure::Severe {
+        return None;
+    }
     let bytes_max = memory.budget().div_ceil(4).saturating_mul(quarters);
     Decoded::reserve(memory, items * REQUEST_ITEM_BYTES, bytes_max)
 }

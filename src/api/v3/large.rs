@@ -106,6 +106,7 @@ pub(super) fn answer<N: Tasks>(
         // the client.
         let took = Some(started_at.elapsed());
         let mut stream = reply.stream();
+        stall_guard.holds(&workspace);
         let sent =
             send(&*node, read.into_message(header), &mut *stream, &share, &mut stall_guard).await;
         let message = match sent {

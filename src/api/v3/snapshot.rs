@@ -55,11 +55,16 @@ pub(super) fn snapshot<N: MaintenanceAccess>(node: &Rc<N>, message: &Bytes, repl
         // The smallest budget has room for a download.
         workspace.set(DOWNLOAD_BYTES).ok();
         // The box keeps the calls that wait small.
-        Box::pin(download(&node, &share, reply)).await;
+        Box::pin(download(&node, &share, &workspace, reply)).await;
     });
 }
 
-async fn download<N: MaintenanceAccess>(node: &Rc<N>, share: &Share, reply: Box<dyn Reply>) {
+async fn download<N: MaintenanceAccess>(
+    node: &Rc<N>,
+    share: &Share,
+    workspace: &Workspace,
+    reply: Box<dyn Reply>,
+) {
     let view = node.published().view.clone();
     // Refuse a snapshot while a migration copies etcd's data. The copy may have restarted since
     // this call was admitted.
@@ -71,6 +76,7 @@ async fn download<N: MaintenanceAccess>(node: &Rc<N>, share: &Share, reply: Box<
         SnapshotInProgress { node: Rc::clone(node), snapshot_id: node.upkeep().snapshot_begun() };
     let node = &*metrics_guard.node;
     let mut stall_guard = StallGuard::new(node, "snapshot");
+    stall_guard.holds(workspace);
     let tracker = node.upkeep().operations().begin(OperationKind::Backup);
     let export = match measure(node, ExportPlan::new(view), &*reply).await {
         Ok(export) => export,

@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tonic::Code;
@@ -149,7 +150,7 @@ async fn transactions_wait_for_memory_and_pass_those_of_a_client_that_does_not_r
 }
 
 #[tokio::test]
-async fn sorts_that_fit_one_by_one_wait_for_each_other() {
+async fn sorts_wait_for_each_other_but_not_for_snapshots_that_are_never_read() {
     let server = launch().start();
     let mut client = Client::connect(&server.endpoint()).await;
     for nth in 0..8 {
@@ -157,6 +158,16 @@ async fn sorts_that_fit_one_by_one_wait_for_each_other() {
             .put(put_request(&format!("key/{nth}"), &vec![9 - nth; 1_000_000]))
             .await
             .expect("put");
+    }
+    // Together they take the whole budget.
+    let (mut stalled, connection) = connect(&server.endpoint(), 0).await;
+    tokio::spawn(connection);
+    let mut unread = Vec::new();
+    for _ in 0..5 {
+        stalled = stalled.ready().await.expect("a stream");
+        let snapshot =
+            call(&mut stalled, &server.endpoint(), "/etcdserverpb.Maintenance/Snapshot", &[]);
+        unread.push(snapshot.await.expect("the head of a response"));
     }
     let sorts = at_once(&client, 6, async |mut client, _| {
         let by_value = pb::RangeRequest {
@@ -167,7 +178,7 @@ async fn sorts_that_fit_one_by_one_wait_for_each_other() {
         let kvs = client.range(by_value).await.expect("a sort").kvs;
         assert_eq!((kvs.len(), &kvs[0].key[..]), (8, &b"key/7"[..]));
     });
-    sorts.join_all().await;
+    tokio::time::timeout(Duration::from_secs(120), sorts.join_all()).await.expect("all sorts end");
 }
 
 #[test]
