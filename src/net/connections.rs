@@ -4,7 +4,7 @@
 //! that have something to do. An idle connection needs no timer and no poll. The same task expires
 //! the deadlines of calls.
 //!
-//! An idle connection stays open, as in etcd, unless new ones wait for its descriptor or memory.
+//! An idle connection stays open, as in etcd, unless descriptors or memory are short.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
@@ -32,7 +32,7 @@ use super::statistics::{Statistics, increase};
 const YIELD_PAUSE: Duration = Duration::from_micros(1);
 /// The interval at which a connection looks whether other connections have freed memory.
 const MEMORY_RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// Most idle connections that a shard closes in one tick.
+/// Most idle connections that a shard closes in one tick for their descriptors.
 const EVICTIONS_PER_TICK: usize = 64;
 
 /// The connections of one shard. Created on the shard's executor, and given to each
@@ -316,15 +316,15 @@ impl Connections {
         self.paused_for_memory.add(control);
     }
 
-    /// Closes some of the longest idle connections, to make room for new ones.
-    fn evict_idle(&self, tick: u64) {
+    /// Closes up to `count_max` idle connections: first those that have never sent a request, then
+    /// the longest idle. It takes at most a quarter of them, since the other shards close some too.
+    fn evict_idle(&self, count_max: usize, tick: u64) {
         let open_connections = self.open_connections.borrow();
         let mut idle: Vec<_> = (open_connections.iter())
-            .filter_map(|(_, control)| Some((control.idle_since()?, control)))
-            .filter(|(since, _)| self.options.has_passed(self.options.idle_time_min, *since, tick))
+            .filter_map(|(_, control)| Some((control.eviction_rank(&self.options, tick)?, control)))
             .collect();
-        idle.sort_unstable_by_key(|(since, _)| *since);
-        for (_, control) in idle.iter().take(idle.len().div_ceil(4).min(EVICTIONS_PER_TICK)) {
+        idle.sort_unstable_by_key(|(rank, _)| *rank);
+        for (_, control) in idle.iter().take(idle.len().div_ceil(4).min(count_max)) {
             increase(&self.statistics.timeouts, u64::from(!control.must_drain.get()));
             control.evict();
         }
@@ -348,8 +348,10 @@ impl Connections {
                 control.wake();
             }
         }
-        if descriptors::are_awaited() || memory.connections_used() >= memory.connections_budget() {
-            self.evict_idle(tick);
+        let for_descriptors = if descriptors::are_awaited() { EVICTIONS_PER_TICK } else { 0 };
+        let evictions = memory.connections_excess().div_ceil(CONNECTION_BYTES).max(for_descriptors);
+        if evictions > 0 {
+            self.evict_idle(evictions, tick);
         }
     }
 

@@ -47,6 +47,10 @@ const LINGER_WHILE_SENDING_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bounds the descriptors that abandoned probes take during a long startup.
 const HELD_AFTER_EOF_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Replaces [`Options::idle_time_min`] while memory is short, for a connection that has not begun to
+/// speak HTTP. Clients do so at once.
+const UNUSED_TIME_MIN: Duration = Duration::from_secs(1);
+
 #[derive(Default)]
 pub(super) struct Control {
     waker: RefCell<Option<Waker>>,
@@ -122,7 +126,7 @@ impl Control {
 
     /// The tick since which the server has had nothing to do for the connection. `None` if it has a
     /// call in progress. Pings do not count as use.
-    pub(super) fn idle_since(&self) -> Option<u64> {
+    fn idle_since(&self) -> Option<u64> {
         match self.phase.get() {
             _ if self.must_close.get() => None,
             ConnectionPhase::Http2 if !self.has_streams.get() => Some(self.last_used_tick.get()),
@@ -131,6 +135,18 @@ impl Control {
             }
             _ => None,
         }
+    }
+
+    /// `None` if the connection may not be closed to make room. Otherwise the lowest goes first.
+    pub(super) fn eviction_rank(&self, options: &Options, tick: u64) -> Option<(bool, u64)> {
+        let since = self.idle_since()?;
+        let was_used = self.phase.get() != ConnectionPhase::New;
+        let time_min = if !was_used && options.memory.connections_excess() > 0 {
+            options.idle_time_min.min(UNUSED_TIME_MIN)
+        } else {
+            options.idle_time_min
+        };
+        options.has_passed(time_min, since, tick).then_some((was_used, since))
     }
 
     /// Closes an idle connection gracefully, or at once if that has been tried before.
@@ -235,6 +251,10 @@ impl Control {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use urd_rpc::fair::HeldMemory;
+
     use super::*;
 
     #[test]
@@ -249,6 +269,19 @@ mod tests {
             let year = options.ticks(Duration::from_hours(24 * 365));
             assert!(!control.close_if_timed_out(&options, year), "{phase:?}");
         }
+    }
+
+    #[test]
+    fn a_connection_that_was_never_used_is_evicted_sooner_and_first() {
+        let options = Options::default();
+        options.memory.set_limit(0);
+        let _charge = HeldMemory::connection(Arc::clone(&options.memory), 1);
+        let (unused, used) = (Control::new(10), Control::new(0));
+        used.enter_phase(ConnectionPhase::Http2, 0);
+        let ranks = |tick| [&unused, &used].map(|it| it.eviction_rank(&options, tick));
+        assert_eq!(ranks(11), [None, None]);
+        assert!(matches!(ranks(12), [Some(_), None]));
+        assert!(matches!(ranks(16), [Some(first), Some(second)] if first < second));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
-use urd_rpc::fair::Stalled;
+use urd_rpc::fair::{MemoryPressure, Stalled};
 use urd_rpc::gateway::{ConnectionBacklog, GatewaySettings, is_gateway_request, refusal};
 use urd_rpc::responses::plain;
 use urd_rpc::status::too_large;
@@ -23,6 +23,7 @@ pub(super) enum BodyFailure {
     /// The body has at least this many bytes.
     TooLarge(usize),
     Unreadable,
+    /// The body has stalled, or there is no memory to keep it.
     Stalled,
 }
 
@@ -47,6 +48,12 @@ impl BodyFailure {
             Self::Stalled => Stalled.into(),
         }
     }
+}
+
+/// Whether `path` is the gateway's route of Lock or Campaign, which wait for other clients. See
+/// [`ServedConnection::admit_long_wait`].
+pub(super) fn is_long_wait(path: &str) -> bool {
+    path.ends_with("/lock/lock") || path.ends_with("/election/campaign")
 }
 
 /// The state that all requests of a connection share.
@@ -82,6 +89,18 @@ impl<S: Service> ServedConnection<S> {
         } else {
             None
         }
+    }
+
+    /// Decides on a Lock or Campaign that has arrived with a reservation. It may wait for ever, so it
+    /// must give that up, and only the budget limits its memory from then on. Returns false, and
+    /// counts a refusal, if the budget is short.
+    pub(super) fn admit_long_wait(&self) -> bool {
+        let memory = &self.connections.options().memory;
+        let is_short = memory.pressure() == MemoryPressure::Severe;
+        if is_short {
+            memory.count_refused();
+        }
+        !is_short
     }
 
     /// The response to a request whose body has failed.

@@ -36,10 +36,10 @@ use super::statistics::increase;
 /// A client's connection, encrypted or not.
 pub type ClientStream = urd_client::tls::MaybeTlsStream<TcpStream>;
 
-const RECEIVE_BUFFER_BYTES: usize = 32 * 1024;
+pub(super) const RECEIVE_BUFFER_BYTES: usize = 32 * 1024;
 /// `hyper` doubles its buffer of 8 KiB whenever a read fills it, and never frees it. Reads of this
 /// size keep it small.
-const SHORT_READ_BYTES: usize = 8000;
+pub(super) const SHORT_READ_BYTES: usize = 8000;
 
 thread_local! {
     static RECEIVE_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; RECEIVE_BUFFER_BYTES]);
@@ -151,7 +151,11 @@ impl ClientTransport {
         }
     }
 
-    /// Frees the reservation of a connection whose library has dropped its buffers.
+    pub(super) fn has_upload(&self) -> bool {
+        self.arrival.borrow().upload().is_some()
+    }
+
+    /// Frees the reservation, once the library's buffers are dropped or charged elsewhere.
     pub(super) fn end_all_messages(&self) {
         self.keeps_upload.set(false);
         self.arrival.borrow_mut().finish();
@@ -239,7 +243,7 @@ impl ClientTransport {
     }
 
     #[inline]
-    fn poll_receive_up_to(
+    pub(super) fn poll_receive_up_to(
         &self,
         context: &mut Context<'_>,
         bytes_max: usize,

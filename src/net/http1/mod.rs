@@ -45,7 +45,7 @@ use self::long_chunks::{LongChunkIo, LongChunks};
 use super::connections::Connections;
 use super::control::{ConnectionPhase, Control};
 use super::options::{Options, REQUEST_HEAD_BYTES_MAX};
-use super::served::ServedConnection;
+use super::served::{BodyFailure, ServedConnection, is_long_wait};
 use super::transport::{ClientTransport, Http1Io};
 
 /// How long a login goes on after the end of input. That is enough unless it waits in a long queue,
@@ -213,6 +213,15 @@ impl<S: Service> Handler<'_, S> {
             let read = read_whole_body(body, bytes_max, memory, set_awaits_client).await;
             set_awaits_client(false);
             match read {
+                Ok((bytes, Some(_))) if is_long_wait(head.uri.path()) => {
+                    if !self.served.admit_long_wait() {
+                        return self
+                            .served
+                            .refuse_body(&head, BodyFailure::Stalled)
+                            .map(Body::Whole);
+                    }
+                    (Body::Whole(bytes), None)
+                }
                 Ok((bytes, upload)) => (Body::Whole(bytes), upload),
                 Err(failure) => return self.served.refuse_body(&head, failure).map(Body::Whole),
             }

@@ -14,6 +14,7 @@ use std::future::{Future, poll_fn};
 use std::io::{self, ErrorKind};
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use base64::Engine as _;
@@ -28,6 +29,7 @@ use tungstenite::protocol::frame::coding::{Data, OpCode};
 use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
 use tungstenite::{Error, Message};
 use urd_base::waker::WakerSlot;
+use urd_rpc::fair::HeldMemory;
 use urd_rpc::gateway::{
     SingleRequestBacklog, body_bytes_max, error_line, refuse, streams_requests,
 };
@@ -35,7 +37,7 @@ use urd_rpc::responses::with_status;
 use urd_rpc::{Body, BodyPieces, Service};
 
 use crate::control::Control;
-use crate::served::{BodyFailure, ServedConnection};
+use crate::served::{BodyFailure, ServedConnection, is_long_wait};
 use crate::transport::{ClientTransport, Http1Io};
 
 /// Hashed with the client's key for the response to its handshake (RFC 6455, section 1.3).
@@ -121,8 +123,12 @@ pub(super) async fn serve<S: Service>(
         .max_message_size(Some(message_bytes_max))
         .max_frame_size(Some(message_bytes_max));
     let streams_requests = streams_requests(request.uri().path());
+    let admit_long_wait = || served.admit_long_wait();
     let mut socket = Socket {
         transport,
+        admit_long_wait: is_long_wait(request.uri().path()).then_some(&admit_long_wait),
+        buffer_charge: HeldMemory::until_call_end(Arc::clone(&served.connections.options().memory)),
+        awaits_only_request: !streams_requests,
         protocol: WebSocketContext::new(Role::Server, Some(config)),
         requests: requests.clone(),
         response: ResponseProgress::Awaited(Box::pin(respond(served, request, requests))),
@@ -224,6 +230,12 @@ impl ResponseProgress<'_> {
 
 struct Socket<'a> {
     transport: &'a ClientTransport,
+    /// [`ServedConnection::admit_long_wait`], if the call is a Lock or Campaign.
+    admit_long_wait: Option<&'a dyn Fn() -> bool>,
+    /// The read buffer, after such a call has given up its reservation.
+    buffer_charge: HeldMemory,
+    /// The method takes one message, which has not arrived yet.
+    awaits_only_request: bool,
     protocol: WebSocketContext,
     requests: Requests,
     response: ResponseProgress<'a>,
@@ -273,7 +285,7 @@ impl Socket<'_> {
     fn receive(&mut self, context: &mut Context<'_>) -> Result<(), ConnectionEnded> {
         let stream = &mut Stream::new(self.transport, context);
         while self.is_receiving && self.requests.has_space() {
-            let request = match self.protocol.read(stream) {
+            let request: Bytes = match self.protocol.read(stream) {
                 Ok(Message::Text(text)) => text.into(),
                 Ok(Message::Binary(bytes)) => bytes,
                 // A control frame, such as a ping, may come between a message's frames.
@@ -291,8 +303,18 @@ impl Socket<'_> {
                 Err(_) => return Err(ConnectionEnded),
             };
             self.transport.end_message();
-            if !self.streams_requests && matches!(self.response, ResponseProgress::Awaited(_)) {
-                self.transport.set_message_in_service(true);
+            if std::mem::take(&mut self.awaits_only_request) && self.transport.has_upload() {
+                match self.admit_long_wait.map(|admit| admit()) {
+                    None => self.transport.set_message_in_service(true),
+                    Some(true) => {
+                        self.buffer_charge.set(request.len());
+                        self.transport.end_all_messages();
+                    }
+                    Some(false) => {
+                        self.refuse(BodyFailure::Stalled);
+                        break;
+                    }
+                }
             }
             self.requests.push(request);
         }
@@ -416,6 +438,9 @@ mod tests {
             // These bytes exceed the kernel's buffers.
             transport.leave_unsent(vec![0; 16 << 20], 0);
             let mut socket = Socket {
+                admit_long_wait: None,
+                buffer_charge: HeldMemory::new(Arc::default()),
+                awaits_only_request: false,
                 transport: &transport,
                 protocol: WebSocketContext::new(Role::Server, None),
                 requests: Requests { queue: Rc::default(), control },

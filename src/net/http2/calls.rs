@@ -27,7 +27,7 @@ use urd_rpc::{
     Proven, Reply, ReplyStream, Respond, Status,
 };
 
-use super::head::CallMetadata;
+use super::head::{CallMetadata, RequestTarget};
 use super::session::Session;
 use super::stream::{CallState, ResponseEnd, StreamHandle};
 use super::uploads::LOWERED_WINDOW_BYTES;
@@ -37,6 +37,16 @@ use crate::options::UNANSWERED_CALLS_MAX;
 
 /// A smaller response is charged by the connection's task, together with others.
 const CHARGED_AT_ONCE_BYTES: usize = 8 * 1024;
+/// The most that the response to a lease renewal takes of a flow-control window.
+const RENEWAL_RESPONSE_BYTES: usize = 64;
+/// The service may have this many unanswered renewals of a stream, whatever its window.
+const UNANSWERED_RENEWALS_MIN: usize = 4;
+
+/// Whether the method's responses are always tiny, and a lease depends on them. Such a call goes on
+/// whenever the connection can send, however much its other streams have left unread.
+fn is_urgent(method: Method) -> bool {
+    matches!(method, Method::LeaseKeepAlive | Method::LeaseGrant | Method::LeaseRevoke)
+}
 
 pub(crate) struct Calls {
     connections: Rc<Connections>,
@@ -117,10 +127,23 @@ impl Calls {
     #[inline]
     pub(super) fn has_capacity(&self) -> bool {
         let session = self.session.borrow();
+        self.service_has_capacity(&session) && session.has_capacity()
+    }
+
+    /// Whether the request in `slot` is [urgent](is_urgent), and may start ahead of those that wait.
+    pub(super) fn may_overtake(&self, slot: usize) -> bool {
+        let session = self.session.borrow();
+        let target = session.streams.get(slot).and_then(|stream| stream.request.target.as_ref());
+        matches!(target, Some(RequestTarget::Call(method, _)) if is_urgent(*method))
+            && self.service_has_capacity(&session)
+            && session.sender.can_write_data()
+    }
+
+    #[inline]
+    fn service_has_capacity(&self, session: &Session) -> bool {
         let calls_max = self.connections.options().streams_max.min(UNANSWERED_CALLS_MAX);
         self.requests_in_service.get() - self.streams_in_service.get() < calls_max as usize
             && self.limited_bytes.get() <= session.bounds.allowance.in_service_bytes_max
-            && session.has_capacity()
     }
 
     /// A request in service counts twice, since most are also copied into a batch for raft.
@@ -162,6 +185,7 @@ impl Calls {
             method,
             start,
             last_response_bytes: 0,
+            unanswered_messages: 0,
             code: None,
         });
         // A gateway calls on behalf of others, so its certificate must not name the user.
@@ -367,6 +391,8 @@ struct CallResponder {
     /// When the service got the call.
     start: Instant,
     last_response_bytes: usize,
+    /// Messages that the service has taken from a request stream, minus those that it has sent.
+    unanswered_messages: u16,
     /// The gRPC status code under which the metrics count this call. `None` until the service
     /// responds.
     code: Option<Code>,
@@ -375,6 +401,16 @@ struct CallResponder {
 impl CallResponder {
     fn code_unless_cancelled(&self, code: Code) -> Code {
         if self.calls.state().awaits_response(self.slot) { code } else { Code::Cancelled }
+    }
+
+    /// Whether the service has more lease renewals than the client has room for responses. Further ones
+    /// stay in the stream's buffer, where they take less memory. The service asks again after its next
+    /// response.
+    fn has_enough_renewals(&self) -> bool {
+        let unanswered = usize::from(self.unanswered_messages);
+        self.method == Method::LeaseKeepAlive
+            && unanswered >= UNANSWERED_RENEWALS_MIN
+            && unanswered * RENEWAL_RESPONSE_BYTES > self.calls.state().dependable_window(self.slot)
     }
 
     fn count_sent(&mut self, bytes: usize) {
@@ -462,7 +498,11 @@ impl Reply for CallResponder {
 
 impl ReplyStream for CallResponder {
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cancelled>> {
-        self.calls.poll_ready(self.slot, context)
+        let ready = self.calls.poll_ready(self.slot, context);
+        if ready.is_pending() && is_urgent(self.method) {
+            return self.calls.state().poll_window(self.slot, context).map_ok(drop);
+        }
+        ready
     }
 
     fn poll_cancelled(&mut self, context: &mut Context<'_>) -> Poll<()> {
@@ -470,14 +510,19 @@ impl ReplyStream for CallResponder {
     }
 
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
+        if self.has_enough_renewals() {
+            return Poll::Pending;
+        }
         let request = self.calls.poll_request(self.slot, context);
         if let Poll::Ready(Some(Ok(message))) = &request {
+            self.unanswered_messages = self.unanswered_messages.saturating_add(1);
             self.calls.connections.statistics().count_request_message(self.method, message.len());
         }
         request
     }
 
     fn send(&mut self, message: Encoded) {
+        self.unanswered_messages = self.unanswered_messages.saturating_sub(1);
         let sent_bytes = self.calls.session().send(self.slot, message);
         if let Some(bytes) = sent_bytes {
             self.count_sent(bytes);

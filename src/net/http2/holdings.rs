@@ -108,7 +108,8 @@ impl Session {
         let ticks_max = if is_over_share { OVER_SHARE_STALL_TICKS } else { STALL_TICKS };
         // On a slow connection, a stream may wait long for its turn.
         let has_sent_data = self.sender.take_has_written_data();
-        let is_paused = self.must_pause_for_uploads();
+        // A client cannot complete a request while the connection waits for an admission.
+        let is_paused = self.uploads.has_waiting() && self.must_pause_for_uploads();
         let mut stalled = Vec::new();
         for (slot, stream) in self.streams.iter_mut().filter(|(_, stream)| !stream.is_closed()) {
             let Http2Stream { request, response, .. } = stream;
@@ -118,7 +119,9 @@ impl Session {
                 && !is_paused
                 && !matches!(request.admission, Admission::Waiting(_))
                 && (request.target.is_some() || request.buffered_bytes() > 0);
-            let is_holding = is_severe && is_unread || is_short && is_incomplete;
+            // The service takes no messages while the client leaves its responses unread.
+            let is_backed_up = request.has_unread_message(self.bounds.message_bytes_max);
+            let is_holding = is_severe && (is_unread || is_backed_up) || is_short && is_incomplete;
             stream.idle_ticks = if is_holding { stream.idle_ticks.saturating_add(1) } else { 0 };
             if stream.idle_ticks >= ticks_max
                 || stream.request.upload.as_ref().is_some_and(Upload::has_stalled)

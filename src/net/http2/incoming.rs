@@ -4,7 +4,7 @@
 
 use std::cell::Cell;
 
-use urd_proto::http2::frame::{ErrorCode, FrameHeader, HEAD_BYTES, PAYLOAD_BYTES_MAX, flag};
+use urd_proto::http2::frame::{ErrorCode, FrameHeader, HEAD_BYTES, PAYLOAD_BYTES_MAX, flag, kind};
 use urd_proto::http2::hpack::{HeaderDecoder, HeaderFields, TABLE_BYTES_DEFAULT};
 
 use super::failure::{Http2Failure, frame_size_error, protocol_error};
@@ -77,6 +77,25 @@ impl Incoming {
             return Ok(None);
         }
         Ok(Some((head, std::mem::take(&mut self.partial_frame))))
+    }
+
+    /// Splits a partly received DATA frame in two, and returns the first, which has what has arrived.
+    /// Its payload follows [`HEAD_BYTES`] bytes.
+    pub(super) fn split_partial_data(&mut self) -> Option<(FrameHeader, Vec<u8>)> {
+        let head = FrameHeader::parse(&self.partial_frame)?;
+        let length = self.partial_frame.len() - HEAD_BYTES;
+        if head.kind != kind::DATA || head.has(flag::PADDED) || length == 0 {
+            return None;
+        }
+        let frame = std::mem::take(&mut self.partial_frame);
+        FrameHeader { length: head.length - length, ..head }.put(&mut self.partial_frame);
+        Some((FrameHeader { length, flags: flag::NONE, ..head }, frame))
+    }
+
+    /// Whether a partly received frame takes more memory than an idle connection may keep.
+    #[inline]
+    pub(super) fn has_long_partial_frame(&self) -> bool {
+        self.partial_frame.capacity() > REUSED_FRAME_BYTES_MAX
     }
 
     fn fill_frame_up_to(&mut self, bytes: usize, input: &mut &[u8]) {

@@ -64,9 +64,9 @@ use super::options::{
     BYTES_PER_EXTRA_REQUEST, IDLE_FRAMES_PER_SECOND, REQUESTS_PER_POLL, RESETS_PER_SECOND,
     UNANSWERED_CALLS_MAX, header_list_bytes,
 };
-use super::served::{BodyFailure, ServedConnection};
+use super::served::{BodyFailure, ServedConnection, is_long_wait};
 use super::statistics::increase;
-use super::transport::ClientTransport;
+use super::transport::{ClientTransport, RECEIVE_BUFFER_BYTES, SHORT_READ_BYTES};
 
 /// A refusal counts as this many requests against `REQUESTS_PER_POLL`. Its text may repeat a header
 /// that took a single byte on the wire.
@@ -349,9 +349,18 @@ impl<S: Service> Connection<'_, S> {
     /// Reads and handles frames from the socket.
     fn receive(&mut self, context: &mut Context<'_>) -> Result<Received, ConnectionEnd> {
         let transport = self.transport;
+        // A connection exceeds its share by at most one read before it pauses.
+        let is_short = self.calls.state().bounds.allowance.pressure == MemoryPressure::Severe;
+        let read_bytes = if is_short { SHORT_READ_BYTES } else { RECEIVE_BUFFER_BYTES };
         loop {
             if !self.calls.state().sender.can_reply() {
                 return Ok(Received::Blocked);
+            }
+            if is_short {
+                let event = self.calls.session().receive_partial_data();
+                if let Some(event) = event.map_err(ConnectionEnd::Failed)? {
+                    self.on_event(event);
+                }
             }
             if !self.has_memory_to_receive(context)? {
                 return Ok(Received::Paused);
@@ -359,7 +368,7 @@ impl<S: Service> Connection<'_, S> {
             if self.unread.is_empty() {
                 let mut handled = Ok(());
                 let handle = |bytes: &[u8]| handled = self.handle_frames(bytes);
-                match transport.poll_receive(context, handle) {
+                match transport.poll_receive_up_to(context, read_bytes, handle) {
                     Poll::Pending if transport.must_wake_itself() => return Ok(Received::Enough),
                     Poll::Pending => return Ok(Received::All),
                     Poll::Ready(Err(_) | Ok(0)) => return Err(ConnectionEnd::Closed),
@@ -380,6 +389,8 @@ impl<S: Service> Connection<'_, S> {
         let session = self.calls.state();
         let block_bytes = session.incoming.partial_block_bytes();
         if block_bytes == 0 && self.header_block.bytes() == 0 {
+            let awaits_rest = session.incoming.has_long_partial_frame();
+            self.control.set_awaits_rest(awaits_rest, self.connections.current_tick());
             return Ok(!session.must_pause_for_uploads());
         }
         // If the next block is already longer, it inherits the reservation.
@@ -505,7 +516,9 @@ impl<S: Service> Connection<'_, S> {
     }
 
     fn start_or_queue(&mut self, slot: usize) {
-        if self.waiting_requests.is_empty() && self.calls.has_capacity() {
+        if self.waiting_requests.is_empty() && self.calls.has_capacity()
+            || self.calls.may_overtake(slot)
+        {
             self.start_request(slot);
         } else {
             self.waiting_requests.push(End::Back, slot, &self.calls.state().streams);
@@ -536,6 +549,10 @@ impl<S: Service> Connection<'_, S> {
         };
         // Use the decompressed size: on the wire a large request may be tiny.
         self.requests_in_poll += body.as_ref().map_or(0, Bytes::len) / BYTES_PER_EXTRA_REQUEST;
+        let ends_upload = self.is_admitted_long_wait(slot, &target);
+        if ends_upload && !self.served.admit_long_wait() {
+            return self.refuse_body(slot, &target, &Stalled.into());
+        }
         match (target, body) {
             (RequestTarget::Call(..), Ok(message))
                 if message.len() > SMALL_UPLOAD_BYTES_MAX
@@ -554,6 +571,19 @@ impl<S: Service> Connection<'_, S> {
             // `on_request_head` has already answered these requests.
             (RequestTarget::Refused(..) | RequestTarget::Unsupported, Ok(_)) => {}
         }
+        if ends_upload {
+            self.calls.state().end_upload(slot);
+        }
+    }
+
+    /// Whether the request is a Lock or Campaign with a reservation.
+    fn is_admitted_long_wait(&self, slot: usize, target: &RequestTarget) -> bool {
+        let waits = match target {
+            RequestTarget::Call(method, _) => matches!(method, Method::Lock | Method::Campaign),
+            RequestTarget::Http(parts) => is_long_wait(parts.uri.path()),
+            RequestTarget::Refused(..) | RequestTarget::Unsupported => false,
+        };
+        waits && self.calls.state().streams.get(slot).is_some_and(|it| it.request.is_admitted())
     }
 
     /// Whether a compressed message has understated its size, while there is no memory to spare.

@@ -24,6 +24,11 @@ impl StreamQueue {
         self.handles.is_empty()
     }
 
+    #[cfg(test)]
+    pub(super) fn len(&self) -> usize {
+        self.handles.len()
+    }
+
     pub(super) fn push(&mut self, end: End, slot: usize, streams: &Slab<Http2Stream>) {
         let Some(stream) = streams.get(slot) else { return };
         // A client could otherwise grow a queue that does not advance, by resetting its streams.

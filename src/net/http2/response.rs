@@ -19,6 +19,7 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use slab::Slab;
 use urd_proto::http2::frame::{ErrorCode, flag};
+use urd_rpc::fair::MemoryPressure;
 use urd_rpc::status::DROPPED;
 use urd_rpc::{Cancelled, Code, Encoded, Status};
 
@@ -165,6 +166,15 @@ impl Session {
         } else {
             self.update_allowance();
         }
+        self.poll_window(slot, context)
+    }
+
+    /// Like `poll_capacity`, but regardless of what the other streams have queued.
+    pub(super) fn poll_window(
+        &mut self,
+        slot: usize,
+        context: &Context<'_>,
+    ) -> Poll<Result<usize, Cancelled>> {
         let connection_capacity = self.sender.capacity();
         let Some(stream) = unanswered_stream(&mut self.streams, slot) else {
             return Poll::Ready(Err(Cancelled));
@@ -179,6 +189,16 @@ impl Session {
             self.wait_for_connection(slot);
         }
         Poll::Pending
+    }
+
+    /// The stream's send window. Under memory pressure, the connection's window limits it too, although
+    /// other streams often use that up for just a moment.
+    pub(super) fn dependable_window(&self, slot: usize) -> usize {
+        let mut window = self.streams.get(slot).map_or(0, |stream| stream.response.send_window);
+        if self.bounds.allowance.pressure > MemoryPressure::Low {
+            window = window.min(self.sender.window());
+        }
+        usize::try_from(window).unwrap_or(0)
     }
 
     /// Queues a stream, so that it is woken when the connection can send again.

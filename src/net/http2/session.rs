@@ -101,6 +101,8 @@ pub(super) struct Session {
     last_stream_id: u32,
     receive_window: ReceiveWindow,
     pub(super) guard: FloodGuard,
+    /// The server's SETTINGS frames that the client has yet to acknowledge.
+    pub(super) unacknowledged_settings: usize,
     pub(super) shutdown: Shutdown,
     pub(super) has_client_sent_goaway: bool,
 
@@ -164,6 +166,7 @@ impl Session {
             last_stream_id: 0,
             receive_window: ReceiveWindow::new(window_bytes),
             guard,
+            unacknowledged_settings: 1,
             shutdown: Shutdown::No,
             has_client_sent_goaway: false,
             streams: Slab::new(),
@@ -208,6 +211,14 @@ impl Session {
         }
         self.incoming.keep_partial_frame(std::mem::take(input));
         Ok(None)
+    }
+
+    /// Passes the received part of a DATA frame to its stream. Before the connection pauses, the
+    /// stream must know the size of its message, so that it can ask for admission.
+    #[cold]
+    pub(super) fn receive_partial_data(&mut self) -> Result<Option<SessionEvent>, Http2Failure> {
+        let Some((head, frame)) = self.incoming.split_partial_data() else { return Ok(None) };
+        self.handle_frame(head, frame.get(HEAD_BYTES..).unwrap_or_default())
     }
 
     fn handle_frame(
@@ -267,6 +278,7 @@ impl Session {
         if chunk.is_empty() && !ends_stream {
             self.guard.count_idle_frame()?;
         }
+        self.record_received(chunk.len());
         Ok(open_slot.and_then(|slot| self.receive_body(slot, chunk, frame_bytes, ends_stream)))
     }
 
@@ -302,9 +314,6 @@ impl Session {
         } else {
             request.body.push(chunk)
         };
-        if let Some(upload) = &mut request.upload {
-            upload.record_received(chunk.len());
-        }
         let (is_admitted, buffered_bytes) = (request.is_admitted(), request.buffered_bytes());
         if request.streamed_body.is_some() {
             stream.wake();
@@ -334,7 +343,7 @@ impl Session {
             return None;
         }
         match request.admission {
-            Admission::Admitted(_) => {}
+            Admission::Admitted(_) => request.complete_upload(),
             // The request is complete when it is admitted.
             Admission::Waiting(_) => return None,
             // A compressed request may be tiny on the wire.
@@ -501,7 +510,11 @@ impl Session {
         if head.stream != WHOLE_CONNECTION {
             return Err(protocol_error("settings of a stream"));
         }
-        self.guard.count_idle_frame()?;
+        if head.has(flag::ACK) && self.unacknowledged_settings > 0 {
+            self.unacknowledged_settings -= 1;
+        } else {
+            self.guard.count_idle_frame()?;
+        }
         if head.has(flag::ACK) {
             return if payload.is_empty() { Ok(()) } else { Err(frame_size_error()) };
         }
@@ -642,9 +655,6 @@ impl Session {
     ) -> Option<(RequestTarget, Result<Bytes, Status>)> {
         let request = &mut self.streams.get_mut(slot)?.request;
         let target = request.target.take()?;
-        if let Some(upload) = &request.upload {
-            upload.set_complete(true);
-        }
         let (is_admitted, bytes) = (request.is_admitted(), request.body.len());
         let body = request.body.finish();
         self.count_body(is_admitted, bytes, 0);

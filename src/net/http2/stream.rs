@@ -79,6 +79,8 @@ pub(super) struct IncomingRequest {
     /// change, this gives the receive window.
     pub(super) window_beyond_initial: i64,
     pub(super) admission: Admission,
+    /// Whether the stream is in the connection's queue for small uploads, and in that for large ones.
+    pub(super) is_queued: [bool; 2],
     /// The reservation lasts until the response begins, or until a streamed message is taken.
     pub(super) upload: Option<Upload>,
     /// Bytes of the body that `content-length` has announced and that have not arrived. `None`
@@ -117,6 +119,7 @@ impl IncomingRequest {
             body,
             window_beyond_initial: 0,
             admission: Admission::NotNeeded,
+            is_queued: [false; 2],
             upload: None,
             missing_content_bytes: head.content_length,
             streamed_body,
@@ -127,6 +130,30 @@ impl IncomingRequest {
     #[inline]
     pub(super) fn is_admitted(&self) -> bool {
         matches!(self.admission, Admission::Admitted(_))
+    }
+
+    /// The size of the reservation, while the service can neither take nor has taken its message.
+    pub(super) fn undelivered_reservation(&self) -> Option<usize> {
+        let Admission::Admitted(bytes) = self.admission else { return None };
+        let is_undelivered = match &self.streamed_body {
+            Some(streamed_body) => !self.ended && streamed_body.len() < bytes,
+            None => self.target.is_some(),
+        };
+        is_undelivered.then_some(bytes)
+    }
+
+    /// Whether a request stream has a whole message that the service has not taken.
+    pub(super) fn has_unread_message(&self, message_bytes_max: usize) -> bool {
+        self.streamed_body.as_ref().is_some_and(|body| {
+            body.len() > 0 && body.incomplete_frame_bytes(message_bytes_max).is_none()
+        })
+    }
+
+    /// Records that a whole request waits only for the server, so that it cannot stall.
+    pub(super) fn complete_upload(&self) {
+        if let Some(upload) = &self.upload {
+            upload.set_complete(true);
+        }
     }
 
     /// The bytes to reserve, if the message that is arriving does not fit into `window_bytes`.

@@ -6,23 +6,30 @@
 //! The connection's window always opens again. Holding it back would deadlock, because the client
 //! chooses on which streams to spend it. So the initial windows of many streams can add up, and the
 //! server then lowers the initial window until only tiny requests arrive without a reservation.
+//!
+//! The streams of a connection share one link, so its progress counts for all of them. In return,
+//! the requests that are arriving on one connection may take only a part of their lane.
 
 #![deny(clippy::indexing_slicing)]
 
 use std::task::{Context, Poll};
 
+use slab::Slab;
 use urd_proto::http2::frame::{ErrorCode, WHOLE_CONNECTION, WINDOW_DEFAULT, flag, kind, setting};
 use urd_rpc::fair::{MemoryPressure, SMALL_UPLOAD_BYTES_MAX, Upload};
 
 use super::failure::Http2Failure;
 use super::queue::{End, StreamQueue};
 use super::session::Session;
-use super::stream::{Admission, StreamHandle};
+use super::stream::{Admission, Http2Stream, StreamHandle};
 
 /// The initial window of a stream, which is HTTP/2's default.
 pub(super) const STREAM_WINDOW_BYTES: usize = WINDOW_DEFAULT as usize;
 /// The lowered initial window. Most reads, lease renewals and small writes fit into it.
 pub(super) const LOWERED_WINDOW_BYTES: usize = 1024;
+/// A connection asks for no further reservation while its undelivered requests have a quarter of the
+/// lane, or are this many.
+const UNDELIVERED_MAX: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct Uploads {
@@ -34,6 +41,8 @@ pub(super) struct Uploads {
     lanes: [Lane; 2],
     /// Whether any lane may have a stream.
     has_waiting: bool,
+    /// Bytes of all bodies that have arrived since the last report of progress.
+    unreported_bytes: usize,
 }
 
 /// Only one stream of a lane asks for admission at a time, so that connections take turns.
@@ -44,6 +53,45 @@ struct Lane {
     /// The oldest and the newest stream ask in turn, so that a crowd of stalled streams does not delay
     /// a new one for long.
     takes_newest: bool,
+    /// Includes all streams whose admitted message has not reached the service.
+    admitted: Vec<StreamHandle>,
+}
+
+impl Lane {
+    /// Whether the connection has its part of a lane of `lane_bytes`. The requests that take it up
+    /// are then told that another one waits.
+    fn is_full(&mut self, streams: &mut Slab<Http2Stream>, lane_bytes: usize) -> bool {
+        let mut bytes = 0;
+        self.admitted.retain(|handle| {
+            let reserved = undelivered_reservation(*handle, streams);
+            bytes += reserved.unwrap_or(0);
+            reserved.is_some()
+        });
+        let is_full = bytes > lane_bytes / 4 || self.admitted.len() >= UNDELIVERED_MAX;
+        if is_full {
+            for handle in &self.admitted {
+                let stream = streams.get_mut(handle.slot);
+                if let Some(upload) = stream.and_then(|it| it.request.upload.as_mut()) {
+                    upload.set_awaited();
+                }
+            }
+        }
+        is_full
+    }
+}
+
+fn undelivered_reservation(handle: StreamHandle, streams: &Slab<Http2Stream>) -> Option<usize> {
+    streams.get(handle.slot).filter(|it| it.id == handle.id)?.request.undelivered_reservation()
+}
+
+/// Whether the stream has a reservation for which bytes are still to come.
+fn is_arriving(handle: StreamHandle, streams: &Slab<Http2Stream>) -> bool {
+    undelivered_reservation(handle, streams).is_some()
+        && streams.get(handle.slot).is_some_and(|it| !it.request.ended)
+}
+
+fn lane_of(bytes: usize) -> usize {
+    usize::from(bytes > SMALL_UPLOAD_BYTES_MAX)
 }
 
 impl Uploads {
@@ -53,12 +101,22 @@ impl Uploads {
             admitted_bytes: 0,
             lanes: Default::default(),
             has_waiting: false,
+            unreported_bytes: 0,
         }
     }
 
     #[inline]
     pub(super) fn has_waiting(&self) -> bool {
         self.has_waiting
+    }
+
+    #[cfg(test)]
+    pub(super) fn queued(&self) -> usize {
+        self.lanes.iter().map(|lane| lane.queue.len()).sum()
+    }
+
+    fn admitted(&self) -> impl Iterator<Item = StreamHandle> {
+        self.lanes.iter().flat_map(|lane| &lane.admitted).copied()
     }
 }
 
@@ -69,6 +127,29 @@ impl Session {
         self.bodies_bytes = self.bodies_bytes + bytes - bytes_before;
         if is_admitted {
             self.uploads.admitted_bytes = self.uploads.admitted_bytes + bytes - bytes_before;
+        }
+    }
+
+    /// Counts received bytes of any body as progress of all requests that are arriving.
+    #[inline]
+    pub(super) fn record_received(&mut self, bytes: usize) {
+        self.uploads.unreported_bytes += bytes;
+        if self.uploads.unreported_bytes >= Upload::PROGRESS_BYTES {
+            self.report_progress();
+        }
+    }
+
+    #[cold]
+    fn report_progress(&mut self) {
+        self.uploads.unreported_bytes = 0;
+        for handle in self.uploads.admitted() {
+            if is_arriving(handle, &self.streams)
+                && let Some(stream) = self.streams.get_mut(handle.slot)
+                && let Some(upload) = &stream.request.upload
+            {
+                upload.set_complete(false);
+                stream.idle_ticks = 0;
+            }
         }
     }
 
@@ -114,6 +195,7 @@ impl Session {
         let value = u32::try_from(bytes).unwrap_or_default().to_be_bytes();
         let payload = [&setting::INITIAL_WINDOW_SIZE.to_be_bytes()[..], &value].concat();
         self.sender.write_frame(kind::SETTINGS, flag::NONE, WHOLE_CONNECTION, &payload);
+        self.unacknowledged_settings += 1;
         let slots: Vec<usize> = self.open_streams.values().copied().collect();
         for slot in slots {
             self.update_receive_window(slot);
@@ -153,9 +235,13 @@ impl Session {
     pub(super) fn queue_upload(&mut self, slot: usize, bytes: usize) {
         let Some(stream) = self.streams.get_mut(slot) else { return };
         stream.request.admission = Admission::Waiting(bytes);
-        let [small, large] = &mut self.uploads.lanes;
-        let lane = if bytes > SMALL_UPLOAD_BYTES_MAX { large } else { small };
-        lane.queue.push(End::Back, slot, &self.streams);
+        // A request stream may still be queued for an earlier message, which arrived without waiting.
+        if let Some(is_queued) = stream.request.is_queued.get_mut(lane_of(bytes))
+            && !std::mem::replace(is_queued, true)
+            && let Some(lane) = self.uploads.lanes.get_mut(lane_of(bytes))
+        {
+            lane.queue.push(End::Back, slot, &self.streams);
+        }
         self.uploads.has_waiting = true;
     }
 
@@ -167,6 +253,7 @@ impl Session {
                 let request = &mut self.streams.get_mut(slot)?.request;
                 self.uploads.admitted_bytes += request.buffered_bytes();
                 if request.ended && request.streamed_body.is_none() {
+                    request.complete_upload();
                     return Some(slot);
                 }
                 self.update_receive_window(slot);
@@ -177,8 +264,9 @@ impl Session {
     }
 
     /// Admits the lane's next stream, if its turn has come.
-    fn poll_lane(&mut self, lane: usize, context: &Context<'_>) -> Option<usize> {
-        let lane = self.uploads.lanes.get_mut(lane)?;
+    fn poll_lane(&mut self, index: usize, context: &Context<'_>) -> Option<usize> {
+        let lane = self.uploads.lanes.get_mut(index)?;
+        let lane_bytes = *self.memory.upload_lane_bytes().get(index)?;
         loop {
             let slot = match lane.asking.take().filter(|it| it.is_current(&self.streams)) {
                 Some(handle) => handle.slot,
@@ -186,19 +274,30 @@ impl Session {
                     let end = if lane.takes_newest { End::Back } else { End::Front };
                     let slot = lane.queue.pop(end, &self.streams)?;
                     lane.takes_newest = !lane.takes_newest;
+                    *self.streams.get_mut(slot)?.request.is_queued.get_mut(index)? = false;
                     slot
                 }
             };
+            let stream = self.streams.get(slot)?;
+            let handle = StreamHandle { slot, id: stream.id };
+            let bytes = match stream.request.admission {
+                Admission::Waiting(bytes) if lane_of(bytes) == index => bytes,
+                // The stream has ended or got its message meanwhile.
+                _ => continue,
+            };
+            if lane.is_full(&mut self.streams, lane_bytes) {
+                lane.asking = Some(handle);
+                return None;
+            }
             let stream = self.streams.get_mut(slot)?;
-            // The stream may have ended or got its message meanwhile.
-            let Admission::Waiting(bytes) = stream.request.admission else { continue };
             let upload =
                 stream.request.upload.get_or_insert_with(|| Upload::reserve(&self.memory, bytes));
             if upload.poll_admitted(context) == Poll::Pending {
-                lane.asking = Some(StreamHandle { slot, id: stream.id });
+                lane.asking = Some(handle);
                 return None;
             }
             stream.request.admission = Admission::Admitted(bytes);
+            lane.admitted.push(handle);
             return Some(slot);
         }
     }
@@ -215,13 +314,12 @@ impl Session {
     }
 
     /// Whether the connection must leave its socket unread, because even the bytes that flow control
-    /// allows are too many. It reads on when one of its requests is admitted.
+    /// allows are too many. It reads on when one of its requests is admitted, when the service has
+    /// taken enough of them, or when the pressure falls.
+    #[inline]
     pub(super) fn must_pause_for_uploads(&self) -> bool {
-        let is_arriving = |slot: &usize| {
-            self.streams.get(*slot).is_some_and(|it| it.request.is_admitted() && !it.request.ended)
-        };
-        self.uploads.has_waiting
-            && self.unreserved_bytes() > self.bounds.allowance.share_bytes
-            && !self.open_streams.values().any(is_arriving)
+        self.unreserved_bytes() + self.incoming.partial_frame_bytes()
+            > self.bounds.allowance.share_bytes
+            && !self.uploads.admitted().any(|handle| is_arriving(handle, &self.streams))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use urd_rpc::fair::{HeldMemory, MemoryBudget};
+use urd_rpc::fair::{HeldMemory, MemoryBudget, Upload};
 
 use super::hostile::{call, headers, preface, raw_frame};
 use super::*;
@@ -300,4 +300,89 @@ fn idle_connections_are_closed_only_when_memory_is_short() {
                 .is_pending()
         );
     });
+}
+
+#[test]
+fn idle_connections_are_closed_before_streams_are_refused() {
+    with_server(Options { idle_time_min: Duration::ZERO, ..impatient() }, async |server| {
+        let _others = HeldMemory::connection(Arc::clone(server.memory()), BUDGET / 6 * 5);
+        read_all(&mut server.raw().await).await;
+        assert!(!server.memory().is_short_of_streams());
+    });
+}
+
+#[test]
+fn leases_go_on_while_a_connection_exceeds_its_share() {
+    with_server(patient(), async |server| {
+        let client = server.grpc_client().await;
+        let mut unread = Vec::new();
+        for _ in 0..3 {
+            unread.push(client.begin(TXN, b"1000000").await.await.unwrap());
+        }
+        let _pressure = server.press();
+        let _renewals = client.begin("/etcdserverpb.Lease/LeaseKeepAlive", b"").await.await;
+        let mut stream = server.toy.watches.borrow_mut().pop().unwrap();
+        let context = &mut Context::from_waker(std::task::Waker::noop());
+        assert_eq!(stream.poll_ready(context), Poll::Ready(Ok(())));
+        let granted = client.call("/etcdserverpb.Lease/LeaseGrant", b"lease").await;
+        assert_eq!(granted.messages(), [b"lease"]);
+    });
+}
+
+#[test]
+fn waiting_campaigns_keep_no_reservation() {
+    const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
+    const ROUTE: &str = "/v3/election/campaign";
+    const BYTES: usize = 200_000;
+    with_server(patient(), async |server| {
+        server.toy.has_gateway.set(true);
+        let client = server.grpc_client().await;
+        let _grpc = client.begin(CAMPAIGN, &vec![7; BYTES]).await;
+        let mut http1 = server.raw().await;
+        let head = format!("POST {ROUTE} HTTP/1.1\r\ncontent-length: {BYTES}\r\n\r\n");
+        write(&mut http1, format!("{head}{{}}{}", " ".repeat(BYTES - 2)).as_bytes()).await;
+        let mut websocket = super::gateway::websocket(&server, ROUTE).await;
+        write(&mut websocket, &super::gateway::padded_message(BYTES)).await;
+        until(|| server.toy.held.borrow().len() == 3).await;
+
+        let whole_lane = Upload::reserve(server.memory(), BUDGET / 4);
+        assert_eq!(server.memory().waiting_uploads(), 0);
+        drop(whole_lane);
+
+        let _pressure = server.press();
+        let refused = client.call(CAMPAIGN, &vec![7; BYTES]).await;
+        assert_eq!(refused.status(), (8, "etcdserver: too many requests"));
+    });
+}
+
+#[test]
+fn a_request_that_was_sent_ahead_of_the_settings_passes_an_exhausted_budget() {
+    with_server(patient(), async |server| {
+        let memory = || Arc::clone(server.memory());
+        let _others: Vec<_> = (0..500).map(|_| HeldMemory::connection(memory(), 0)).collect();
+        let _pressure = [server.press(), server.press()];
+        let mut raw = server.raw().await;
+        write(&mut raw, &[preface(), call(1, RANGE, &[7; 16_000])].concat()).await;
+        server.answer_held(1).await;
+    });
+}
+
+#[test]
+fn renewals_that_cannot_be_answered_stay_in_their_stream() {
+    for (window, expected) in [(0, 4), (65_535, 20)] {
+        with_server(patient(), async |server| {
+            let client =
+                server.client_with(h2::client::Builder::new().initial_window_size(window)).await;
+            let head = request("/etcdserverpb.Lease/LeaseKeepAlive").body(()).unwrap();
+            let mut send = client.send.clone().ready().await.unwrap();
+            let (_response, mut body) = send.send_request(head, false).unwrap();
+            body.send_data(frame(b"lease").repeat(20).into(), false).unwrap();
+            until(|| server.calls_open() == 1).await;
+            let mut stream = server.toy.watches.borrow_mut().pop().unwrap();
+            std::future::poll_fn(|context| stream.poll_request(context)).await.unwrap().unwrap();
+            let context = &mut Context::from_waker(std::task::Waker::noop());
+            let rest = (1..20).take_while(|_| stream.poll_request(context).is_ready());
+            assert_eq!(1 + rest.count(), expected);
+        });
+    }
 }

@@ -38,9 +38,9 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// A service whose response to a call depends on the method.
 #[derive(Default)]
 struct Toy {
-    /// `Range` calls, until the test answers them.
+    /// `Range` and `Campaign` calls, until the test answers them.
     held: RefCell<VecDeque<Box<dyn Reply>>>,
-    /// `HealthWatch` streams.
+    /// `HealthWatch` and `LeaseKeepAlive` streams.
     watches: RefCell<Vec<Box<dyn ReplyStream>>>,
     /// Calls received, of any method.
     taken: Cell<usize>,
@@ -70,10 +70,10 @@ impl Service for Toy {
         self.taken.set(self.taken.get() + 1);
         match call.method {
             // Echoes.
-            Method::Put => call.reply.unary(encoded(&call.message)),
+            Method::Put | Method::LeaseGrant => call.reply.unary(encoded(&call.message)),
             // The request has the size of the response.
             Method::Txn => call.reply.unary(encoded(&vec![7; number(&call.message)])),
-            Method::Range => self.held.borrow_mut().push_back(call.reply),
+            Method::Range | Method::Campaign => self.held.borrow_mut().push_back(call.reply),
             Method::Compact => {
                 call.reply.fail(Status::new(Code::OutOfRange, "100% comp\u{e4}cted"));
             }
@@ -88,7 +88,9 @@ impl Service for Toy {
                 let stream = call.reply.stream();
                 runtime::spawn_local(echo(stream)).detach();
             }
-            Method::HealthWatch => self.watches.borrow_mut().push(call.reply.stream()),
+            Method::HealthWatch | Method::LeaseKeepAlive => {
+                self.watches.borrow_mut().push(call.reply.stream())
+            }
             method => call.reply.fail(Status::new(Code::Unknown, format!("{method:?}"))),
         }
     }

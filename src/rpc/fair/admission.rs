@@ -40,6 +40,8 @@ struct Request {
     bytes: usize,
     stage: Stage,
     idle_checks: u8,
+    /// Other requests of its connection wait for it, even if the lane has room.
+    is_awaited: bool,
     waker: WakerSlot,
 }
 
@@ -64,11 +66,18 @@ fn lane_of(bytes: usize) -> usize {
     usize::from(bytes > SMALL_UPLOAD_BYTES_MAX)
 }
 
+/// The size of the lane for small requests, and of that for large ones. A request in service takes
+/// twice its size, so the large ones use up to half of the budget.
+pub(super) fn lane_bytes(budget: usize) -> [usize; 2] {
+    [budget / 16, budget / 4]
+}
+
 impl Admission {
     pub(super) fn enter(&mut self, bytes: usize, budget: usize) -> Ticket {
         self.last_ticket += 1;
         let waker = WakerSlot::default();
-        let request = Request { bytes, stage: Stage::Waiting, idle_checks: 0, waker };
+        let request =
+            Request { bytes, stage: Stage::Waiting, idle_checks: 0, is_awaited: false, waker };
         self.requests.insert(self.last_ticket, request);
         self.lanes[lane_of(bytes)].waiting.insert(self.last_ticket);
         self.admit(budget);
@@ -103,6 +112,12 @@ impl Admission {
         }
     }
 
+    pub(super) fn set_awaited(&mut self, ticket: Ticket) {
+        if let Some(request) = self.requests.get_mut(&ticket) {
+            request.is_awaited = true;
+        }
+    }
+
     pub(super) fn waiting(&self) -> usize {
         self.lanes.iter().map(|lane| lane.waiting.len()).sum()
     }
@@ -120,10 +135,9 @@ impl Admission {
         self.requests.values().any(|it| matches!(it.stage, Stage::Stalled | Stage::Revoked))
     }
 
-    /// A request in service takes twice its size, so the large ones use up to half of the budget.
-    /// One that exceeds its lane is admitted alone.
+    /// A request that exceeds its lane is admitted alone.
     fn admit(&mut self, budget: usize) {
-        for (lane, bytes_max) in self.lanes.iter_mut().zip([budget / 16, budget / 4]) {
+        for (lane, bytes_max) in self.lanes.iter_mut().zip(lane_bytes(budget)) {
             while let Some(&ticket) =
                 if lane.admits_newest { lane.waiting.last() } else { lane.waiting.first() }
                 && let Some(request) = self.requests.get_mut(&ticket)
@@ -148,7 +162,8 @@ impl Request {
         if self.stage == Stage::Stalled && self.idle_checks >= REVOKE_CHECKS {
             self.stage = Stage::Revoked;
             lane.reserved_bytes -= self.bytes;
-        } else if self.idle_checks >= STALL_CHECKS && !lane.waiting.is_empty() {
+        } else if self.idle_checks >= STALL_CHECKS && (self.is_awaited || !lane.waiting.is_empty())
+        {
             self.stage = Stage::Stalled;
             self.idle_checks = 0;
             self.waker.wake();

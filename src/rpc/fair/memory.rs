@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::admission::Admission;
+use super::admission::{Admission, lane_bytes};
 
 /// A connection updates the shared memory budget only when its usage has changed by this much, so
 /// small requests cost nothing.
@@ -133,6 +133,17 @@ impl MemoryBudget {
     /// for new connections and for those with few streams.
     pub fn is_short_of_streams(&self) -> bool {
         self.connections_used() >= self.connections_budget() / 8 * 7
+    }
+
+    /// The bytes that closing idle connections should free. That begins well before memory
+    /// [is short](MemoryBudget::is_short_of_streams), so that they cost no active client a stream.
+    pub fn connections_excess(&self) -> usize {
+        self.connections_used().saturating_sub(self.connections_budget() / 5 * 4)
+    }
+
+    /// The bytes that all small uploads may reserve together, and those for large ones.
+    pub fn upload_lane_bytes(&self) -> [usize; 2] {
+        lane_bytes(self.budget())
     }
 
     /// Divides `bytes` evenly among the open connections.

@@ -9,8 +9,6 @@ use super::admission::{SMALL_UPLOAD_BYTES_MAX, Stage, Ticket};
 use super::memory::{HeldMemory, MemoryBudget, MemoryPressure};
 use crate::status::Status;
 
-/// Fewer bytes do not count as progress, so that a trickle cannot hold a reservation.
-const PROGRESS_BYTES: usize = 32 * 1024;
 /// Bytes of a message that may arrive without a reservation under memory pressure.
 const UNRESERVED_BYTES_UNDER_PRESSURE: usize = 8 * 1024;
 
@@ -31,12 +29,16 @@ pub struct Upload {
     memory: Arc<MemoryBudget>,
     ticket: Ticket,
     unreported_bytes: usize,
+    is_awaited: bool,
 }
 
 impl Upload {
+    /// Fewer bytes do not count as progress, so that a trickle cannot hold a reservation.
+    pub const PROGRESS_BYTES: usize = 32 * 1024;
+
     pub fn reserve(memory: &Arc<MemoryBudget>, bytes: usize) -> Self {
         let ticket = memory.admission().enter(bytes, memory.budget());
-        Self { memory: Arc::clone(memory), ticket, unreported_bytes: 0 }
+        Self { memory: Arc::clone(memory), ticket, unreported_bytes: 0, is_awaited: false }
     }
 
     /// Ready once the client may send the request. The task is also woken if it stalls later.
@@ -54,13 +56,21 @@ impl Upload {
 
     pub fn record_received(&mut self, bytes: usize) {
         self.unreported_bytes += bytes;
-        if self.unreported_bytes >= PROGRESS_BYTES {
+        if self.unreported_bytes >= Self::PROGRESS_BYTES {
             self.unreported_bytes = 0;
             self.set_complete(false);
         }
     }
 
-    /// A complete request is with the service, and cannot stall.
+    /// Lets the request stall even while its lane has room, because it holds back others of its
+    /// connection.
+    pub fn set_awaited(&mut self) {
+        if !std::mem::replace(&mut self.is_awaited, true) {
+            self.memory.admission().set_awaited(self.ticket);
+        }
+    }
+
+    /// A complete request waits for the server, and cannot stall.
     pub fn set_complete(&self, is_complete: bool) {
         let stage = if is_complete { Stage::Complete } else { Stage::Arriving };
         self.memory.admission().advance(self.ticket, stage);

@@ -1,5 +1,7 @@
 //! A session without sockets, frame by frame.
 
+mod uploads;
+
 use urd_proto::http2::hpack::{NEW_NAME, Prefix, put_literal};
 use urd_rpc::{Code, Encoded};
 
