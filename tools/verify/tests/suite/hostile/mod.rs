@@ -11,11 +11,13 @@
 //! | [`floods`] | sends too many resets, pings, settings, empty frames or headers |
 //! | [`calls`] | makes invalid gRPC calls, or requests that must be refused |
 //! | [`many_connections`] | opens thousands of connections, or does not read |
+//! | [`mix`] | is many stalled and greedy clients at once, under a small memory limit |
 
 pub(crate) mod calls;
 mod floods;
 mod framing;
 mod many_connections;
+mod mix;
 pub(crate) mod wire;
 
 use std::sync::Arc;
