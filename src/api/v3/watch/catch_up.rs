@@ -4,8 +4,6 @@
 
 use std::ops::ControlFlow;
 
-use urd_base::ids::Revision;
-use urd_proto::etcdserverpb::WatchResponse;
 use urd_store::watch::{CHANGE_COST_BYTES, ChangeSpan, walk_span};
 use urd_store::{Checked, View};
 
@@ -90,6 +88,7 @@ impl WatchHub {
     /// done, in the units of [`STEP_BYTES`].
     pub fn read_history(&mut self, stream: usize, view: &View, capacity: usize) -> Checked<usize> {
         self.end_forbidden_watchers(view);
+        self.end_watchers_if_next_is_compacted(stream, view);
         Ok(self.search(stream, view)? + self.load(stream, view, capacity)?)
     }
 
@@ -132,7 +131,7 @@ impl WatchHub {
         let hub_stream = &self.streams[stream];
         hub_stream.lagging_in_turn().map_while(move |id| {
             let watcher = &hub_stream.watchers[&id];
-            let spans_max = hub_stream.outbox.room_for_spans(self.sizes());
+            let spans_max = hub_stream.room_for_spans(self.sizes());
             let selection = self.groups.selection(watcher.group).clone();
             let revisions = watcher.next_revision..self.next_revision;
             (spans_max > 0).then_some((id, Search { selection, revisions, spans_max }))
@@ -144,6 +143,10 @@ impl WatchHub {
         let mut served_count = 0;
         while work_bytes < STEP_BYTES && served_count < STEP_WATCHERS_MAX {
             let Some((first_id, search)) = self.searches(stream).next() else { break };
+            if search.revisions.start < Horizon::of(view).compacted {
+                self.end_compacted_watchers(stream, view);
+                continue;
+            }
             let hub_stream = &mut self.streams[stream];
             // Watchers of one group often fall behind together, and can then share everything.
             let place_of = |id: &i64| {
@@ -156,15 +159,10 @@ impl WatchHub {
                 .collect();
             hub_stream.next_lagging_id = watch_ids[watch_ids.len() - 1].wrapping_add(1);
             served_count += watch_ids.len();
-            let watcher_ids = watch_ids.iter().map(|&id| WatcherId { stream, id });
-            if search.revisions.start < Horizon::of(view).compacted {
-                watcher_ids.for_each(|watcher_id| self.end_compacted_watcher(watcher_id, view));
-                continue;
-            }
             let found = search.run(view)?;
             work_bytes += found.work_bytes;
             hub_stream.queue_found(&watch_ids, found.spans, found.end);
-            for watcher_id in watcher_ids {
+            for watcher_id in watch_ids.into_iter().map(|id| WatcherId { stream, id }) {
                 self.skip_watcher_to(watcher_id, found.end);
                 if found.needs_sweep {
                     self.hand_to_sweep(watcher_id);
@@ -188,10 +186,6 @@ impl WatchHub {
             let spans = batch.content.spans();
             if spans[0].revision() < Horizon::of(view).kept {
                 self.streams[stream].outbox.put_back([batch]);
-                // The loaded responses may be for the same watchers, which must get them first.
-                if loaded.is_empty() {
-                    self.end_next_recipients(stream, view);
-                }
                 break;
             }
             let (events, span_count) = load.response(self.selection_of(stream, &batch), spans)?;
@@ -214,27 +208,5 @@ impl WatchHub {
 
     fn selection_of(&self, stream: usize, batch: &Batch) -> &Selection {
         self.groups.selection(self.streams[stream].watchers[&batch.unserved()[0]].group)
-    }
-
-    /// Ends the watchers of the next response in the outbox, because its events were compacted.
-    pub(super) fn end_next_recipients(&mut self, stream: usize, view: &View) {
-        for id in self.streams[stream].outbox.drop_next_batch() {
-            self.end_compacted_watcher(WatcherId { stream, id }, view);
-        }
-    }
-
-    fn end_compacted_watcher(&mut self, watcher_id: WatcherId, view: &View) {
-        let response = WatchResponse {
-            watch_id: watcher_id.id,
-            canceled: true,
-            compact_revision: Horizon::of(view).compacted.0,
-            ..self.empty_response(Revision(0))
-        };
-        self.remove(watcher_id);
-        let stream = &mut self.streams[watcher_id.stream];
-        // As in etcd, the id stays reserved until the client cancels the watcher.
-        self.reserved_id_count += stream.reserve_ended_id(watcher_id.id);
-        stream.outbox.push(&response);
-        self.charge_watchers();
     }
 }

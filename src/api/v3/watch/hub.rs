@@ -6,9 +6,6 @@
 //! next revision, and catches up when the client reads again (`catch_up`). So a slow client costs
 //! no more memory than its outbox.
 //!
-//! While authentication is enabled, each watcher belongs to a user. When users or roles change, the
-//! hub ends the watchers whose user may no longer read their range, before it reads new events.
-//!
 //! The hub does no I/O and reads no clock. It encodes no more at once than [`WatchSizes`] allows:
 //! `large` sends a larger revision in parts.
 
@@ -25,11 +22,10 @@ use urd_rpc::encoded::Frames;
 use urd_rpc::fair::{MemoryBudget, WatcherMemory};
 use urd_rpc::status::Status;
 use urd_store::View;
-use urd_store::auth::Caller;
 
+use super::ending::AuthStamp;
 use super::events::Outgoing;
 use super::groups::{WatcherGroups, WatcherId};
-use super::horizon::Horizon;
 use super::large::LargeRevision;
 use super::ledger::Ledger;
 use super::outbox::{NO_WATCH_ID, Next};
@@ -104,13 +100,7 @@ pub struct WatchHub {
     events_sent: u64,
     /// The state of authentication at the last check of the watchers' permissions. A change
     /// triggers another check.
-    auth_at_last_permission_check: AuthStamp,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct AuthStamp {
-    is_enabled: bool,
-    revision: u64,
+    pub(super) auth_at_last_permission_check: AuthStamp,
 }
 
 impl WatchHub {
@@ -151,7 +141,7 @@ impl WatchHub {
 
     /// The limits for encoding and queuing events, which are lower under memory pressure.
     pub(super) fn sizes(&self) -> WatchSizes {
-        WatchSizes::at(self.ledger.memory().pressure()).with_outboxes_up_to(self.outbox_bytes_max)
+        WatchSizes::within(self.ledger.memory()).with_outboxes_up_to(self.outbox_bytes_max)
     }
 
     /// Most bytes of events in a response that is encoded at once. Only `large` makes fragments.
@@ -161,8 +151,12 @@ impl WatchHub {
 
     pub(super) fn charge_watchers(&mut self) {
         let id_bytes = self.reserved_id_count * RESERVED_ID_BYTES;
-        self.watcher_memory
-            .set(self.watcher_count * WATCHER_BYTES + self.groups.bytes() + id_bytes);
+        self.watcher_memory.set(
+            self.watcher_count * WATCHER_BYTES
+                + self.groups.bytes()
+                + self.sweep.bytes()
+                + id_bytes,
+        );
     }
 
     pub fn is_empty(&self) -> bool {
@@ -220,11 +214,7 @@ impl WatchHub {
     /// if [`WatchHub::read_history`] has to load them first.
     pub fn pop(&mut self, stream: usize, view: &View, capacity: usize) -> Option<WatchOutput> {
         self.end_forbidden_watchers(view);
-        let next_revision = self.streams[stream].outbox.next_stored_revision();
-        if next_revision.is_some_and(|revision| revision < Horizon::of(view).kept) {
-            self.end_next_recipients(stream, view);
-            return None;
-        }
+        self.end_watchers_if_next_is_compacted(stream, view);
         let hub_stream = &mut self.streams[stream];
         let (next, event_count) = hub_stream.outbox.take(self.header, capacity)?;
         self.events_sent += event_count as u64;
@@ -264,42 +254,9 @@ impl WatchHub {
         self.streams[stream].end.as_ref()
     }
 
-    /// Whether the watcher still exists, and its user may read its range.
-    pub(super) fn may_send(&mut self, watcher_id: WatcherId, view: &View) -> bool {
-        self.end_forbidden_watchers(view);
-        self.streams[watcher_id.stream].watchers.contains_key(&watcher_id.id)
-    }
-
     /// Adds to the metric of sent events, for a revision so large that it is sent in parts.
     pub(super) fn count_sent(&mut self, events: usize) {
         self.events_sent += events as u64;
-    }
-
-    /// Ends a watcher, and drops the events that it was not sent yet. Since etcd cancels watchers
-    /// only after a compaction, many clients ignore other cancellations. If the stream has no other
-    /// watcher, it therefore ends with `status`, which every client reports.
-    pub(super) fn end_watcher(
-        &mut self,
-        watcher_id: WatcherId,
-        reason: &str,
-        status: Status,
-        revision: Revision,
-    ) {
-        if !self.remove(watcher_id) {
-            return;
-        }
-        let response = WatchResponse {
-            watch_id: watcher_id.id,
-            canceled: true,
-            cancel_reason: reason.to_owned(),
-            ..self.empty_response(revision)
-        };
-        let stream = &mut self.streams[watcher_id.stream];
-        stream.outbox.drop_events(watcher_id.id);
-        stream.outbox.push(&response);
-        if stream.watchers.is_empty() {
-            stream.end = Some(status);
-        }
     }
 
     /// Creates a watcher, and queues the `created` response. That is a cancellation if `user` is an
@@ -374,22 +331,6 @@ impl WatchHub {
         self.classify_watcher(WatcherId { stream, id });
     }
 
-    /// Ends a watcher at the client's request, or frees the id of one that a compaction has ended.
-    /// As in etcd, an unknown id gets no response.
-    pub fn cancel(&mut self, stream: usize, id: i64, newest_revision: Revision) {
-        let was_reserved = self.streams[stream].reserved_ids.remove(&id);
-        self.reserved_id_count -= usize::from(was_reserved);
-        if was_reserved || self.remove(WatcherId { stream, id }) {
-            self.charge_watchers();
-            let response = WatchResponse {
-                watch_id: id,
-                canceled: true,
-                ..self.empty_response(newest_revision)
-            };
-            self.streams[stream].outbox.push(&response);
-        }
-    }
-
     /// Answers a progress request, if the stream has watchers and none of them lags or starts at a
     /// future revision. If some events are not queued yet, the response is sent after them.
     pub fn request_progress(&mut self, stream: usize) {
@@ -453,34 +394,6 @@ impl WatchHub {
         None
     }
 
-    /// If users or roles have changed, ends the watchers whose user may no longer read their range.
-    pub(super) fn end_forbidden_watchers(&mut self, view: &View) {
-        let auth = view.auth();
-        let stamp = AuthStamp { is_enabled: auth.is_enabled(), revision: auth.revision() };
-        let has_changed = stamp != self.auth_at_last_permission_check;
-        self.auth_at_last_permission_check = stamp;
-        if !has_changed || !stamp.is_enabled {
-            return;
-        }
-        let mut forbidden = Vec::new();
-        for (stream, hub_stream) in &self.streams {
-            for (id, Watcher { owner, group, .. }) in &hub_stream.watchers {
-                let range = &self.groups.selection(*group).range;
-                let caller = owner.as_ref().map(|owner| Caller {
-                    user: Arc::clone(&owner.user),
-                    revision: auth.revision(),
-                });
-                let permitted = auth.check_range(caller.as_ref(), &range.key, range.range_end());
-                if let Err(rejected) = permitted {
-                    forbidden.push((WatcherId { stream, id: *id }, rejected));
-                }
-            }
-        }
-        for (watcher_id, rejected) in forbidden {
-            self.end_watcher(watcher_id, why_forbidden(rejected), rejected.into(), view.revision());
-        }
-    }
-
     pub(super) fn empty_response(&self, revision: Revision) -> WatchResponse {
         let header = ResponseHeader { revision: revision.0, ..self.header };
         WatchResponse { header: Some(header), ..WatchResponse::default() }
@@ -523,19 +436,8 @@ impl WatchHub {
         self.classify_watcher(watcher_id);
     }
 
-    /// Removes a watcher, with its events that are not encoded yet. False if there is none.
-    pub(super) fn remove(&mut self, watcher_id: WatcherId) -> bool {
-        let stream = &mut self.streams[watcher_id.stream];
-        if !stream.watchers.contains_key(&watcher_id.id) {
-            return false;
-        }
-        stream.outbox.drop_stored_events(watcher_id.id);
-        self.forget(watcher_id);
-        self.charge_watchers();
-        true
-    }
-
-    fn forget(&mut self, watcher_id: WatcherId) {
+    /// Removes a watcher, which must have no stored events in the outbox, unless that is dropped too.
+    pub(super) fn forget(&mut self, watcher_id: WatcherId) {
         self.unclassify_watcher(watcher_id);
         if let Some(watcher) = self.streams[watcher_id.stream].watchers.remove(&watcher_id.id) {
             self.groups.remove_watcher(watcher.group);
@@ -581,7 +483,7 @@ pub fn check_create(
 }
 
 /// The reason why a user may not watch. As in etcd, its text has the gRPC code.
-fn why_forbidden(rejected: Rejected) -> &'static str {
+pub(super) fn why_forbidden(rejected: Rejected) -> &'static str {
     match rejected {
         Rejected::InvalidAuthToken => {
             "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token"

@@ -7,6 +7,7 @@
 mod catch_up;
 mod census;
 mod deliver;
+mod ending;
 mod events;
 mod groups;
 mod horizon;
@@ -81,6 +82,7 @@ pub fn watch<N: LeaderAccess + WatchAccess>(
         stream: reply.stream(),
         credentials,
         is_input_closed: false,
+        unsent_events: Bytes::new(),
         work_bytes: 0,
         pending_turn: None,
         prefetch: None,
@@ -111,8 +113,11 @@ struct StreamTask<N> {
     credentials: Credentials,
     /// The client has closed its sending side.
     is_input_closed: bool,
+    /// The rest of a long response. It stays here, where streams share it, until the client can take
+    /// it: in the connection, each stream's copy would count toward the memory budget.
+    unsent_events: Bytes,
     /// The work of reading the history since the stream's last turn, or since it last had nothing
-    /// to read.
+    /// to do.
     work_bytes: usize,
     /// The stream's place in the shard's queue of large reads.
     pending_turn: Option<BoxedLocal<()>>,
@@ -159,10 +164,21 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
             if was_full && !hub.borrow().is_full(self.stream_id) {
                 context.waker().wake_by_ref();
             }
+            while !self.unsent_events.is_empty() {
+                let capacity =
+                    ready!(self.stream.poll_capacity(context)).map_err(|_| CLIENT_GONE)?;
+                let bytes = capacity.min(self.unsent_events.len());
+                self.stream.send_part(self.unsent_events.split_to(bytes));
+                if self.unsent_events.is_empty() {
+                    // An empty slice would still keep the buffer.
+                    self.unsent_events = Bytes::new();
+                }
+            }
             let needs_history = hub.borrow().needs_history(self.stream_id);
             if !needs_history {
-                (self.work_bytes, self.pending_turn, self.prefetch) = (0, None, None);
+                self.prefetch = None;
                 if !hub.borrow().has_output(self.stream_id) {
+                    (self.work_bytes, self.pending_turn) = (0, None);
                     let end = hub.borrow().end_status(self.stream_id).cloned();
                     return end.map_or(Poll::Pending, |status| Poll::Ready(Err(Some(status))));
                 }
@@ -181,7 +197,9 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
             let output = hub.borrow_mut().pop(self.stream_id, &published.view, capacity);
             match output {
                 Some(WatchOutput::Short(messages)) => self.stream.send_all(messages),
-                Some(WatchOutput::Long(message)) => send(&mut *self.stream, message)?,
+                Some(WatchOutput::Long(message)) => {
+                    self.unsent_events = send_head(&mut *self.stream, message)?;
+                }
                 Some(WatchOutput::LargeRevision(large)) => return Poll::Ready(Ok(large)),
                 None => {}
             }
@@ -286,9 +304,18 @@ pub async fn run_sweeps<N: Tasks>(node: Rc<N>) {
 /// Sends a watch response. Long events follow its head as a separate part, so that watchers share
 /// them without a copy. An error ends the stream.
 pub fn send(stream: &mut dyn ReplyStream, message: Outgoing) -> Result<(), Status> {
+    let events = send_head(stream, message)?;
+    if !events.is_empty() {
+        stream.send_part(events);
+    }
+    Ok(())
+}
+
+/// Sends a watch response without its long events, and returns those.
+fn send_head(stream: &mut dyn ReplyStream, message: Outgoing) -> Result<Bytes, Status> {
     if message.events.is_empty() {
         stream.send(message.head);
-        return Ok(());
+        return Ok(Bytes::new());
     }
     let bytes = u32::try_from(message.payload_len()).map_err(|_| {
         let text = "etcdserver: the events of one revision are larger than a message";
@@ -300,8 +327,7 @@ pub fn send(stream: &mut dyn ReplyStream, message: Outgoing) -> Result<(), Statu
         stream.preview_part(&message.events);
     }
     stream.send_part(message.head.into_payload());
-    stream.send_part(message.events);
-    Ok(())
+    Ok(message.events)
 }
 
 fn handle_request<N: Tasks + WatchAccess>(

@@ -5,7 +5,7 @@
 //! the client can take them. A stream therefore keeps its order through a burst of large values,
 //! without holding them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use bytes::{BufMut, BytesMut};
@@ -25,6 +25,8 @@ use super::sizes::WatchSizes;
 pub const NO_WATCH_ID: i64 = -1;
 /// Short watch responses are gathered into one send until they have this many bytes.
 const FRAMES_BYTES: usize = 32 * 1024;
+/// The number of responses that etcd keeps in memory for a stream, whatever their size.
+const SHORT_OUTBOX_ENTRIES: usize = 128;
 /// Protobuf's field numbers in `WatchResponse`.
 const HEADER_FIELD: u32 = 1;
 const WATCH_ID_FIELD: u32 = 2;
@@ -93,7 +95,8 @@ impl Batch {
         matches!(self.content, Content::Stored(_) | Content::Found { .. })
     }
 
-    fn is_stored(&self) -> bool {
+    /// Whether the events are not encoded, so that they need the watchers and the history.
+    pub(super) fn is_stored(&self) -> bool {
         !self.content.spans().is_empty()
     }
 }
@@ -115,6 +118,13 @@ pub(super) enum Next {
     Short(Frames),
     Long(Outgoing),
     Large { watch_id: i64, span: ChangeSpan },
+}
+
+/// What [`Outbox::drop_events`] has dropped.
+#[derive(Debug, Default)]
+pub(super) struct Dropped {
+    pub(super) watch_ids: BTreeSet<i64>,
+    pub(super) has_progress_response: bool,
 }
 
 /// The memory of queued entries, by the limits of [`WatchSizes`].
@@ -182,15 +192,17 @@ impl Outbox {
 
     pub(super) fn has_room_for_events(&self, sizes: WatchSizes) -> bool {
         self.usage.event_bytes < sizes.outbox_event_bytes
+            || (self.queue.len() < SHORT_OUTBOX_ENTRIES
+                && self.usage.event_bytes < sizes.short_outbox_event_bytes)
     }
 
     /// The number of revisions that may be queued for lagging watchers. Small numbers are rounded
     /// down to 0, because a search should be worth its cost.
-    pub(super) fn room_for_spans(&self, sizes: WatchSizes) -> usize {
-        if 2 * self.usage.found_bytes > sizes.outbox_found_bytes {
+    pub(super) fn room_for_spans(&self, bytes_max: usize) -> usize {
+        if 2 * self.usage.found_bytes > bytes_max {
             return 0;
         }
-        (sizes.outbox_found_bytes - self.usage.found_bytes).div_ceil(size_of::<ChangeSpan>())
+        (bytes_max - self.usage.found_bytes).div_ceil(size_of::<ChangeSpan>())
     }
 
     /// The number of unsent events, counted once for each watcher that gets them. A revision that
@@ -297,62 +309,41 @@ impl Outbox {
         Some(batch.content.spans().first()?.revision())
     }
 
-    /// Drops the next batch, and all later events of the watchers that still wait for it. Returns
-    /// their ids.
-    pub(super) fn drop_next_batch(&mut self) -> Vec<i64> {
-        let Some(Queued::Events(batch)) = self.queue.front() else { return Vec::new() };
-        let mut ids = batch.unserved().to_vec();
-        ids.sort_unstable();
-        self.drop_events_from(0, |id| ids.binary_search(&id).is_ok());
-        ids
+    pub(super) fn has_stored_events(&self) -> bool {
+        self.usage.stored_batches > 0
     }
 
-    /// Drops all queued events of watcher `id`.
-    pub(super) fn drop_events(&mut self, id: i64) {
-        self.drop_events_from(0, |other| other == id);
-    }
-
-    /// Drops the events of watcher `id` that cannot be sent once it is removed: the first that are
-    /// not encoded, and all later ones.
-    pub(super) fn drop_stored_events(&mut self, id: i64) {
-        let is_stored_for_id = |queued: &Queued| matches!(queued, Queued::Events(batch) if batch.is_stored() && batch.unserved().contains(&id));
-        if self.usage.stored_batches > 0
-            && let Some(first) = self.queue.iter().position(is_stored_for_id)
-        {
-            self.drop_events_from(first, |other| other == id);
-        }
-    }
-
-    /// Drops the events of some watchers from the entry at `first` on, and the progress
-    /// notifications that would imply that they were sent.
-    fn drop_events_from(&mut self, first: usize, is_dropped: impl Fn(i64) -> bool) {
-        let mut has_dropped = false;
-        let mut position = 0;
-        self.queue.retain_mut(|queued| {
-            position += 1;
-            match queued {
-                Queued::Response { progress_of: Some(id), .. } if has_dropped => {
-                    *id != NO_WATCH_ID && !is_dropped(*id)
-                }
-                Queued::Events(batch)
-                    if position > first && batch.unserved().iter().any(|id| is_dropped(*id)) =>
-                {
-                    has_dropped = true;
-                    let kept = batch.unserved().iter().copied().filter(|id| !is_dropped(*id));
-                    batch.watch_ids = kept.collect();
+    /// Drops each watcher's events from the first batch that `is_lost` for it, and the progress
+    /// notifications that would imply that they were sent. This reads the whole queue, so call it
+    /// once for all watchers.
+    pub(super) fn drop_events(&mut self, is_lost: impl Fn(&Batch, i64) -> bool) -> Dropped {
+        let mut dropped = Dropped::default();
+        self.queue.retain_mut(|queued| match queued {
+            Queued::Response { progress_of: Some(NO_WATCH_ID), .. } => {
+                dropped.has_progress_response |= !dropped.watch_ids.is_empty();
+                dropped.watch_ids.is_empty()
+            }
+            Queued::Response { progress_of, .. } => {
+                progress_of.is_none_or(|id| !dropped.watch_ids.contains(&id))
+            }
+            Queued::Events(batch) => {
+                dropped.watch_ids.extend(batch.unserved().iter().filter(|id| is_lost(batch, **id)));
+                let is_kept = |id: &i64| !dropped.watch_ids.contains(id);
+                if !batch.unserved().iter().all(is_kept) {
+                    batch.watch_ids = batch.unserved().iter().copied().filter(is_kept).collect();
                     batch.served_watchers = 0;
-                    !batch.watch_ids.is_empty()
                 }
-                _ => true,
+                !batch.watch_ids.is_empty()
             }
         });
-        if has_dropped {
+        if !dropped.watch_ids.is_empty() {
             self.ledger.subtract(self.usage.entry_bytes + self.usage.found_bytes);
             self.usage = Usage::default();
             let queue = std::mem::take(&mut self.queue);
             queue.iter().for_each(|queued| self.charge(queued));
             self.queue = queue;
         }
+        dropped
     }
 
     /// Dequeues the next responses, with their number of events. Short ones are gathered up to about

@@ -47,7 +47,9 @@ impl Search {
     pub(super) fn run(&self, view: &View) -> Checked<Found> {
         let start = self.revisions.start;
         let mut found = Found { spans: Vec::new(), end: start, needs_sweep: false, work_bytes: 0 };
-        if self.selection.range.is_one_key() || !self.read_history(view, &mut found)? {
+        // The index is always cheaper for one key, but cannot serve the compacted revision.
+        let skips_history = self.selection.range.is_one_key() && start > view.compacted();
+        if skips_history || !self.read_history(view, &mut found)? {
             self.ask_index(view, &mut found)?;
         }
         debug_assert!(found.needs_sweep || found.end > start, "invariant: a search makes progress");

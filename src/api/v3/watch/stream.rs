@@ -10,6 +10,7 @@ use urd_store::watch::ChangeSpan;
 
 use super::ledger::Ledger;
 use super::outbox::{Content, Outbox};
+use super::sizes::WatchSizes;
 
 const RESERVED_IDS_MAX: usize = 4096;
 
@@ -118,6 +119,12 @@ impl HubStream {
 
     pub(super) fn watcher_mut(&mut self, id: i64) -> &mut Watcher {
         self.watchers.get_mut(&id).expect("invariant: the hub forgets a watcher everywhere at once")
+    }
+
+    /// The number of revisions that may be queued for the stream's lagging watchers.
+    pub(super) fn room_for_spans(&self, sizes: WatchSizes) -> usize {
+        let extra_bytes = self.watchers.len() * sizes.found_bytes_per_watcher;
+        self.outbox.room_for_spans(sizes.outbox_found_bytes + extra_bytes)
     }
 
     /// Queues the changes that some watchers of one group have missed before revision `end`.

@@ -2,7 +2,7 @@
 //!
 //! The sweep moves like an elevator that only goes up. It picks up each waiting watcher at its
 //! revision, and skips the revisions that nobody needs. A *rider* gets off when its outbox is full,
-//! or else at the newest revision, where it is synced. Watchers that the sweep has already passed
+//! or else at the newest revision. Watchers that the sweep has already passed
 //! wait for its next round.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +42,9 @@ pub(super) struct Sweep {
     groups: WatcherGroups,
     waiting: BTreeSet<(Revision, WatcherId)>,
     scan: Option<Scan>,
+    /// All riders get off after `scan`, and their streams can find the rest: it has reached the
+    /// newest revision, or passed the compacted one, for which the index was of no use.
+    is_last_stop: bool,
     steps_in_round: u32,
     waker: WakerSlot,
 }
@@ -49,6 +52,11 @@ pub(super) struct Sweep {
 impl Sweep {
     pub(super) fn watcher_count(&self) -> usize {
         self.riders.len() + self.waiting.len()
+    }
+
+    /// About the memory that the sweep adds to its watchers.
+    pub(super) fn bytes(&self) -> usize {
+        self.groups.bytes() + self.watcher_count() * 4 * size_of::<WatcherId>()
     }
 
     /// `next_revision` is the one with which the watcher was handed to the sweep.
@@ -127,6 +135,7 @@ impl WatchHub {
     pub fn sweep(&mut self, view: &View) -> Checked<Option<Duration>> {
         self.end_forbidden_watchers(view);
         let is_in_round = self.advance_sweep(view).inspect_err(|_| self.stop_after_damage())?;
+        self.charge_watchers();
         if is_in_round {
             self.sweep.steps_in_round = self.sweep.steps_in_round.saturating_add(1);
             return Ok(None);
@@ -150,7 +159,11 @@ impl WatchHub {
                     self.release_riders();
                     return Ok(true);
                 }
-                Scan::begin(&mut self.sweep.groups, view, revisions, LIMITS, &self.ledger)?
+                let groups = &mut self.sweep.groups;
+                let scan = Scan::begin(groups, view, revisions, LIMITS, &self.ledger)?;
+                self.sweep.is_last_stop =
+                    scan.revisions.end == self.next_revision || start == view.compacted();
+                scan
             }
         };
         if scan.finish_reading(&mut self.sweep.groups)? {
@@ -159,7 +172,7 @@ impl WatchHub {
             while deliveries < STEP_DELIVERIES {
                 let Some(stream) = scan.next_stream(&self.sweep.groups, &mut audiences) else {
                     self.sweep.next_revision = scan.revisions.end;
-                    if self.sweep.next_revision >= self.next_revision {
+                    if self.sweep.is_last_stop {
                         self.release_riders();
                     }
                     return Ok(true);
@@ -195,16 +208,23 @@ impl WatchHub {
     fn queue_for_riders(&mut self, stream_id: usize, scan: &Scan, audience: &Audience) -> usize {
         let spans: Vec<ChangeSpan> = scan.matches_of(audience).map(|found| found.span).collect();
         let sizes = self.sizes();
-        for &id in &audience.watch_ids {
+        let watchers = &self.streams[stream_id].watchers;
+        let mut ids_by_first_span = BTreeMap::<usize, Vec<i64>>::new();
+        for id in &audience.watch_ids {
+            let start = watchers[id].next_revision;
+            let first_span = spans.partition_point(|span| span.revision() < start);
+            ids_by_first_span.entry(first_span).or_default().push(*id);
+        }
+        for (first_span, ids) in ids_by_first_span {
             let stream = &mut self.streams[stream_id];
-            let start = stream.watchers[&id].next_revision;
-            let wanted = &spans[spans.partition_point(|span| span.revision() < start)..];
-            let (queued, rest) =
-                wanted.split_at(wanted.len().min(stream.outbox.room_for_spans(sizes)));
+            let wanted = &spans[first_span..];
+            let (queued, rest) = wanted.split_at(wanted.len().min(stream.room_for_spans(sizes)));
             let end = rest.first().map_or(scan.revisions.end, |span| span.revision());
-            stream.queue_found(&[id], queued.to_vec(), end);
+            stream.queue_found(&ids, queued.to_vec(), end);
             if !rest.is_empty() {
-                self.skip_watcher_to(WatcherId { stream: stream_id, id }, end);
+                for id in ids {
+                    self.skip_watcher_to(WatcherId { stream: stream_id, id }, end);
+                }
             }
         }
         audience.watch_ids.len() + spans.len() / 16

@@ -13,6 +13,7 @@ use urd_rpc::status::{Code, Status};
 
 use super::LargeRevision;
 use crate::node::{Tasks, run_read_step, with_timeout};
+use crate::v3::watch::ending::Reason;
 use crate::v3::watch::groups::WatcherId;
 use crate::v3::watch::stream::{CLIENT_GONE, WatchStreamEnd};
 
@@ -54,7 +55,8 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
                 limits::RESPONSE_BYTES_MAX
             );
             let status = Status::new(Code::ResourceExhausted, reason.clone());
-            hub.borrow_mut().end_watcher(watcher_id, &reason, status, revision);
+            let reasons = [(watcher_id.id, Reason { text: &reason, status })];
+            hub.borrow_mut().end_watchers(stream_id, reasons.into(), revision);
             return Ok(());
         }
         if large.unsent_bytes == 0 {

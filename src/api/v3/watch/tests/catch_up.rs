@@ -63,6 +63,73 @@ fn watchers_of_wide_ranges_share_one_scan() {
 }
 
 #[test]
+fn many_wide_watchers_of_one_stream_need_one_round() {
+    let mut world = World::new();
+    world.put_each((0..1000).map(|nth| format!("quiet/{nth}")));
+    let start_revision = world.next_revision();
+    world.put_each((0..12_000).map(|nth| format!("busy/{nth}")).chain(["z".to_owned()]));
+    let stream = world.hub.open();
+    for nth in 0..600 {
+        let range = on(&format!("quiet/{}", nth % 2), &format!("z{}", nth / 4));
+        world.watch(stream, WatchCreateRequest { start_revision, ..range });
+    }
+    while world.hub.needs_history(stream) {
+        world.read(stream);
+    }
+    while world.hub.sweep(&world.store.view()).unwrap().is_none() {}
+    assert_eq!(world.hub.watched().behind, 0);
+    assert_eq!(short(&world.receive(stream)).len(), 600);
+}
+
+#[test]
+fn a_key_that_resumes_at_the_compacted_revision_does_not_read_the_unrelated_history() {
+    let mut world = World::new();
+    world.put("k", "v");
+    world.delete("k", "");
+    world.put_each((0..5000).map(|nth| format!("busy/{nth}")));
+    world.apply(&[Command::Compaction(CompactionRequest { revision: 3, physical: false })]);
+    let stream = world.hub.open();
+    world.watch(stream, WatchCreateRequest { start_revision: 3, ..on("k", "") });
+    assert_eq!(short(&world.receive(stream)), ["-k@3"]);
+    assert!(world.work_bytes < 500 * CHANGE_COST_BYTES, "{}", world.work_bytes);
+}
+
+#[test]
+fn a_compaction_ends_all_watchers_of_a_paused_stream_at_once_and_progress_is_still_answered() {
+    let mut world = World::new();
+    world.hub = WatchHub::new(1);
+    let stream = world.hub.open();
+    (0..=100).for_each(|nth| world.watch(stream, on(&nth.to_string(), "")));
+    world.receive(stream);
+    world.put_each((0..100).map(|nth| nth.to_string()).chain(["other".to_owned()]));
+    while !world.hub.step(&world.store.view()).unwrap() {}
+    world.hub.request_progress(stream);
+    world.apply(&[Command::Compaction(CompactionRequest { revision: 102, physical: false })]);
+    while !world.store.run_compaction() {}
+    world.store.publish();
+    world.read(stream);
+    assert_eq!(world.hub.watched().watchers, 1);
+    let received = world.receive(stream);
+    let (progress, cancellations) = received.split_last().unwrap();
+    assert!(cancellations.iter().map(|it| it.compact_revision).eq([102; 100]));
+    assert_eq!((progress.watch_id, progress.header.unwrap().revision), (-1, 102));
+}
+
+#[test]
+fn a_few_large_events_survive_a_compaction_during_a_pause() {
+    let mut world = World::new();
+    world.hub = WatchHub::new(1 << 20);
+    let stream = world.hub.open();
+    world.watch(stream, on("k", ""));
+    let view = world.apply(&vec![Command::Put(put_request("k".into(), 100_000)); 40]);
+    while !world.hub.step(&view).unwrap() {}
+    world.apply(&[Command::Compaction(CompactionRequest { revision: 41, physical: false })]);
+    while !world.store.run_compaction() {}
+    world.store.publish();
+    assert_eq!(short(&world.receive(stream)).len(), 40);
+}
+
+#[test]
 fn a_burst_for_many_watchers_of_one_stream_costs_the_same_for_each_event() {
     let work_per_event = |keys: usize| {
         let mut world = World::new();
@@ -82,6 +149,7 @@ fn a_burst_for_many_watchers_of_one_stream_costs_the_same_for_each_event() {
 fn a_stream_gets_one_response_for_each_revision_in_order_whatever_their_size() {
     let mut world = World::new();
     world.hub = WatchHub::new(1 << 20);
+    world.hub.bound_outboxes(1 << 20);
     let stream = world.hub.open();
     let future = WatchCreateRequest { start_revision: 5, ..on("c", "") };
     for request in [on("a", ""), on("b", "c"), future] {
