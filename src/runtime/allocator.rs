@@ -16,6 +16,8 @@ const DELAY_MILLISECONDS: c_long = 10_000;
 /// That delay keeps about 100 MB, which the kernel cannot reclaim. Below this limit, it is too much.
 const AMPLE_MEMORY_BYTES: u64 = 1 << 30;
 const SHORT_DELAY_MILLISECONDS: c_long = 100;
+/// Below this limit, even what a burst of large requests frees within that time is too much.
+const SCARCE_MEMORY_BYTES: u64 = 256 << 20;
 
 // SAFETY: the signatures match `mimalloc.h`, and mimalloc checks that `option` is in range, so any
 // argument is safe.
@@ -29,8 +31,11 @@ unsafe extern "C" {
 /// Sets how long mimalloc keeps free memory before it returns it to the kernel.
 /// `MIMALLOC_PURGE_DELAY` overrides this.
 pub fn keep_free_memory(limit_bytes: u64) {
-    let is_ample = limit_bytes >= AMPLE_MEMORY_BYTES;
-    let delay = if is_ample { DELAY_MILLISECONDS } else { SHORT_DELAY_MILLISECONDS };
+    let delay = match limit_bytes {
+        ..SCARCE_MEMORY_BYTES => 0,
+        SCARCE_MEMORY_BYTES..AMPLE_MEMORY_BYTES => SHORT_DELAY_MILLISECONDS,
+        AMPLE_MEMORY_BYTES.. => DELAY_MILLISECONDS,
+    };
     mi_option_set_default(PURGE_DELAY, delay);
 }
 
@@ -44,6 +49,8 @@ mod tests {
     fn the_option_is_the_delay() {
         assert_eq!(mi_option_get(PURGE_DELAY), 1000);
         keep_free_memory(96 << 20);
+        assert_eq!(mi_option_get(PURGE_DELAY), 0);
+        keep_free_memory(512 << 20);
         assert_eq!(mi_option_get(PURGE_DELAY), SHORT_DELAY_MILLISECONDS);
         keep_free_memory(u64::MAX);
         assert_eq!(mi_option_get(PURGE_DELAY), DELAY_MILLISECONDS);
