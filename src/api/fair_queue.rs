@@ -14,6 +14,7 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use urd_rpc::call::ClientInfo;
 use urd_rpc::fair::Share;
@@ -45,6 +46,7 @@ pub enum Lane {
     Connection(u64),
     User(Option<IpAddr>, Option<Arc<str>>),
     Address(Option<IpAddr>),
+    Key(Bytes),
 }
 
 /// One lock for each lane. A lock exists only while a request holds it or waits for it.

@@ -41,6 +41,8 @@ pub struct ServiceMemory {
     pub(crate) light_txn_queue: FairQueue,
     pub(crate) heavy_txn_queue: FairQueue,
     pub(crate) reserved_txn_lanes: Lanes,
+    /// Calls that write the key of a lock or an election.
+    pub(crate) queue_key_lanes: Lanes,
 }
 
 /// The sum of a shard's charges. The budget ignores small changes, so it gets only the sum.
@@ -67,6 +69,7 @@ impl ServiceMemory {
             light_txn_queue: FairQueue::default(),
             heavy_txn_queue: FairQueue::default(),
             reserved_txn_lanes: Lanes::default(),
+            queue_key_lanes: Lanes::default(),
         }
     }
 

@@ -31,6 +31,7 @@ use urd_store::auth::Caller;
 
 use super::access;
 use super::requests::decode;
+use crate::fair_queue::{Lane, LaneGuard};
 use crate::node::ApiNode;
 
 /// The largest part of a large response that is taken at a time.
@@ -161,6 +162,17 @@ impl<N: ApiNode> QueueAgent<N> {
     ) -> Result<T, Status> {
         let stopped = after(self.node.until_draining(), Err(Unavailable::Stopped.into()));
         unless_cancelled(reply, or(stopped, work)).await
+    }
+
+    /// Waits until no other call of this shard is writing `key`. These writes compare the key's mod
+    /// revision, so concurrent ones would all retry until each has won once.
+    pub(super) async fn turn_to_write(
+        &self,
+        key: &Bytes,
+        reply: &dyn Reply,
+    ) -> Result<LaneGuard, Status> {
+        let lanes = &self.node.state().memory.queue_key_lanes;
+        unless_cancelled(reply, async { Ok(lanes.lock(Lane::Key(key.clone())).await) }).await
     }
 
     /// `caller` is a user that is already authenticated.

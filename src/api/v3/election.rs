@@ -119,6 +119,7 @@ async fn replace_value<N: ApiNode>(
 ) -> Result<Option<ResponseHeader>, Status> {
     let key = &leader.key;
     let put = PutRequest { key: key.clone(), value, lease: lease.id.0, ..PutRequest::default() };
+    let _turn = agent.turn_to_write(key, reply).await?;
     let mut modified = agent.read_revisions(key).await?.kvs.first().map_or(0, |kv| kv.mod_revision);
     loop {
         fail_if_cancelled(reply)?;

@@ -199,6 +199,7 @@ impl QueueKey {
             success: vec![operation(Request::RequestPut(create)), self.read_oldest()],
             failure: vec![read_key(&self.key), self.read_oldest()],
         };
+        let _turn = agent.turn_to_write(&self.key, reply).await?;
         loop {
             fail_if_cancelled(reply)?;
             let response = self.lease.attach(agent, &request).await?;

@@ -112,6 +112,37 @@ async fn a_lock_goes_to_the_oldest_key() {
     assert_eq!(queue(&mut client, "a").await, []);
 }
 
+/// The threads of an application often share one lease.
+#[tokio::test]
+async fn concurrent_calls_with_one_lease_do_not_retry_each_other() {
+    const CALLS: i64 = 50;
+    if only_urd("etcd does not rewrite the key") {
+        return;
+    }
+    let (server, mut client) = start().await;
+    end::<LockResponse>(begin(&client, LOCK, lock("l", 0x11))).await.expect("the lock");
+    let calls: Vec<_> = (0..CALLS).map(|_| begin(&client, LOCK, lock("l", 0x22))).collect();
+    let all_have_written = async {
+        while client
+            .range(prefix_request("l/22"))
+            .await
+            .expect("range")
+            .kvs
+            .first()
+            .is_none_or(|kv| kv.version < CALLS)
+        {
+            tokio::time::sleep(PAUSE).await;
+        }
+    };
+    timeout(PATIENCE, all_have_written).await.expect("each call writes the key");
+    unlock(&mut client, "l/11").await;
+    for call in calls {
+        end::<LockResponse>(call).await.expect("the lock");
+    }
+    let transactions = metric(&server.endpoint(), "etcd_mvcc_txn_total") as i64;
+    assert!((CALLS..5 * CALLS).contains(&transactions), "{transactions}");
+}
+
 #[tokio::test]
 async fn a_lock_without_a_lease_gets_one() {
     let (_server, mut client) = start().await;
