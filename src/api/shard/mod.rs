@@ -31,6 +31,7 @@ use urd_member::slow::SlowEntry;
 use urd_member::{self as member, RequestKey, ShardRequest, ShardResponse};
 use urd_rpc::call::Call;
 use urd_rpc::slow::{SlowCallDetails, WriteStages};
+use urd_rpc::status::CANCELLED;
 use urd_store::command::{BatchBuilder, CommandKind};
 
 use self::held_writes::{HeldWrite, HeldWrites};
@@ -306,6 +307,9 @@ impl<H: ShardHost> Shard<H> {
         while !self.batches.borrow().is_full() {
             let Some(write) = self.held_writes.borrow_mut().pop(now) else { break };
             match write {
+                HeldWrite::V3(_, _, WriteWaiter::KeyWrite(reply)) if reply.cancelled() => {
+                    reply.fail(CANCELLED);
+                }
                 HeldWrite::V3(kind, message, waiter) => self.append_call(kind, &message, waiter),
                 HeldWrite::V2(turn) => drop(turn.send(Ok(()))),
             }
