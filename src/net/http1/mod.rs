@@ -112,11 +112,13 @@ fn hyper_builder() -> http1::Builder {
     builder
 }
 
-/// Whether the request waits for an event, in the gateway or in the v2 API, or changes a lock or an
-/// election.
+/// Whether the request waits for an event, in the gateway or in the v2 API, changes a lock or an
+/// election, or records a CPU profile.
 fn ends_with_input(uri: &Uri) -> bool {
     let mut parameters = uri.query().unwrap_or_default().split('&');
-    route_ends_with_input(uri.path()) || parameters.any(|it| it.starts_with("wait="))
+    route_ends_with_input(uri.path())
+        || uri.path() == "/debug/pprof/profile"
+        || parameters.any(|it| it.starts_with("wait="))
 }
 
 /// Whether the request may wait for bcrypt, in the gateway or with Basic authentication.
