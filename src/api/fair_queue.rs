@@ -191,7 +191,8 @@ mod tests {
 
     #[test]
     fn a_flood_delays_another_client_by_a_few_turns() {
-        let floods: [(fn(usize) -> Requester, Requester); 4] = [
+        type Flood = fn(usize) -> Requester;
+        let floods: [(Flood, Requester); 4] = [
             (|_| requester(1, 0, 1), requester(1, 0, 999)),
             (|nth| requester(1, nth, 1), requester(1, 0, 999)),
             (|nth| requester(1, 0, nth as u64), requester(1, 1, 999)),
