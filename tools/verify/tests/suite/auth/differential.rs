@@ -326,7 +326,14 @@ impl Run {
     async fn end_watches(&mut self) {
         for watched in std::mem::take(&mut self.watches) {
             let client = self.etcd.client(watched.user);
-            let anew = Watcher::create(&client, watched.request.clone()).await.seen();
+            let mut anew = Watcher::create(&client, watched.request.clone()).await.seen();
+            // A watch outlives its token, so only a new login shows whether it is still permitted.
+            if anew.canceled.as_ref().is_some_and(|it| it.ends_with("invalid auth token")) {
+                let Ok(client) = client.without_token().log_in(watched.user, PASSWORD).await else {
+                    continue;
+                };
+                anew = Watcher::create(&client, watched.request.clone()).await.seen();
+            }
             if anew.canceled.is_none() {
                 self.watches.push(watched);
                 continue;
@@ -334,12 +341,13 @@ impl Run {
             if subject_is_etcd() {
                 continue;
             }
-            let expected = Seen { canceled: anew.canceled, ..watched.etcd.seen() };
             let begin = Instant::now();
-            while watched.subject.seen() != expected && begin.elapsed() < PATIENCE {
+            while watched.subject.seen().ended.is_none() && begin.elapsed() < PATIENCE {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            self.equal(watched.user, &watched.request, &expected, &watched.subject.seen());
+            let expected = Seen { canceled: anew.canceled, ..watched.etcd.seen() };
+            let found = Seen { ended: None, ..watched.subject.seen() };
+            self.equal(watched.user, &watched.request, &expected, &found);
         }
     }
 
