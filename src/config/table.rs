@@ -130,7 +130,7 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Member, "max-request-bytes", Unsigned, "1572864",
         "Maximum size of a client request in bytes; at most 16777216."),
     used(Member, "max-concurrent-streams", Unsigned, "4294967295",
-        "Maximum number of open streams on a client connection; at most 262144, and fewer with little memory."),
+        "Maximum open streams on a client connection; at most 262144, and fewer with little memory."),
     used(Member, "grpc-keepalive-min-time", Duration, "5s",
         "Disconnect clients without TLS that ping more often than this."),
     used(Member, "grpc-keepalive-interval", Duration, "2h",

@@ -638,7 +638,9 @@ fn a_watch_ends_when_its_user_loses_a_permission() {
     world.change(auth::AuthRequest::RoleRevokePermission(revoked));
     // Published together with the change: nobody but root learns of it.
     put_as_root(&mut world, "b");
-    let received = world.receive(alice);
+    let mut received = world.receive(alice);
+    // The progress request is answered only after the cancellations.
+    assert_eq!(received.pop().map(|it| it.watch_id), Some(-1));
     let canceled: Vec<i64> =
         received.iter().filter(|it| it.canceled).map(|it| it.watch_id).collect();
     assert_eq!(canceled, [1, 2, 3]);

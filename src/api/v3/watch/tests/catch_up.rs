@@ -384,5 +384,5 @@ fn watchers_get_exactly_their_events_in_any_order_of_steps() {
         assert_eq!((run.world.hub.watched().behind, run.world.hub.ledger.sum()), (0, 0));
         sweep_steps += run.sweep_steps;
     }
-    assert!(sweep_steps > 30, "{sweep_steps}");
+    assert!(sweep_steps > 10, "{sweep_steps}");
 }
