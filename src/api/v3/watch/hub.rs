@@ -244,6 +244,10 @@ impl WatchHub {
         self.streams[stream].outbox.has_output()
     }
 
+    pub(super) fn has_long_output(&self, stream: usize) -> bool {
+        self.streams[stream].outbox.has_long_output()
+    }
+
     /// Whether so many responses are queued that the stream must not take requests.
     pub fn is_full(&self, stream: usize) -> bool {
         !self.streams[stream].outbox.has_room_for_entries(self.sizes())

@@ -116,7 +116,7 @@ struct StreamTask<N> {
     /// The rest of a long response. It stays here, where streams share it, until the client can take
     /// it: in the connection, each stream's copy would count toward the memory budget.
     unsent_events: Bytes,
-    /// The work of reading the history since the stream's last turn, or since it last had nothing
+    /// The work of reading and sending since the stream's last turn, or since it last had nothing
     /// to do.
     work_bytes: usize,
     /// The stream's place in the shard's queue of large reads.
@@ -194,10 +194,15 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
             } else if !hub.borrow().has_output(self.stream_id) {
                 return Poll::Pending;
             }
+            // Long responses cost much, above all as JSON, so a backlog of them counts as a large read.
+            if hub.borrow().has_long_output(self.stream_id) && !self.has_turn(context) {
+                return Poll::Pending;
+            }
             let output = hub.borrow_mut().pop(self.stream_id, &published.view, capacity);
             match output {
                 Some(WatchOutput::Short(messages)) => self.stream.send_all(messages),
                 Some(WatchOutput::Long(message)) => {
+                    self.work_bytes += message.payload_len();
                     self.unsent_events = send_head(&mut *self.stream, message)?;
                 }
                 Some(WatchOutput::LargeRevision(large)) => return Poll::Ready(Ok(large)),
@@ -231,10 +236,9 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
         Ok(false)
     }
 
-    /// Whether the stream may read the history now. After each step's worth of work, it first waits
-    /// for its turn among the shard's large reads. If reads may wait for the disk, it also waits
-    /// for another thread to prefetch the pages.
-    fn may_read_history(&mut self, context: &mut Context<'_>) -> bool {
+    /// Whether the stream may do more work now. After each step's worth, it waits for its turn among
+    /// the shard's large reads.
+    fn has_turn(&mut self, context: &mut Context<'_>) -> bool {
         if self.work_bytes >= STEP_BYTES / 4 {
             self.work_bytes = 0;
             let node = Rc::clone(&self.node);
@@ -242,7 +246,13 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
             self.pending_turn =
                 Some(Box::pin(async move { node.state().turns.wait_for_turn(&share).await }));
         }
-        if !poll_done(&mut self.pending_turn, context) {
+        poll_done(&mut self.pending_turn, context)
+    }
+
+    /// If reads may wait for the disk, the stream also waits for another thread to prefetch the
+    /// pages.
+    fn may_read_history(&mut self, context: &mut Context<'_>) -> bool {
+        if !self.has_turn(context) {
             return false;
         }
         if self.prefetch.is_none() && self.node.reads_may_block() {

@@ -277,6 +277,12 @@ impl Outbox {
         !self.queue.is_empty() && !self.needs_load()
     }
 
+    /// Whether the next response is a [`Next::Long`].
+    pub(super) fn has_long_output(&self) -> bool {
+        let Some(Queued::Events(batch)) = self.queue.front() else { return false };
+        matches!(&batch.content, Content::Encoded(events) if events.bytes.len() >= SHARED_BYTES_MIN)
+    }
+
     /// The batches at the front of the queue that wait for their events to be loaded.
     pub(super) fn next_to_load(&self) -> impl Iterator<Item = &Batch> {
         self.queue.iter().map_while(|queued| match queued {
