@@ -70,8 +70,15 @@ const KINDS: [Kind; 15] = [
     Kind::UnreadV2Responses,
 ];
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stalled_and_greedy_clients_stay_within_the_memory_limit() {
+mod long {
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "keeps both cores busy for a minute"]
+    async fn stalled_and_greedy_clients_stay_within_the_memory_limit() {
+        super::run_mix().await;
+    }
+}
+
+async fn run_mix() {
     if only_urd("etcd has no memory limit") {
         return;
     }
