@@ -14,7 +14,7 @@ use urd_base::race::after;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::etcdserverpb::{
-    PutRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest,
+    PutRequest, RangeResponse, ResponseHeader, TxnRequest, WatchCreateRequest,
 };
 use urd_proto::keys::prefix_end;
 use urd_proto::mvccpb::event::EventType;
@@ -31,8 +31,8 @@ use super::agent::{QueueAgent, fail_if_cancelled};
 use super::answers::respond_in_task;
 use super::lock::{lock, unlock};
 use super::queue::{
-    QueueKey, QueueLease, delete_if, is_created_at, is_modified_at, key_read_by,
-    oldest_key_request, operation, prefix_of, read_key,
+    QueueKey, QueueLease, is_created_at, is_modified_at, key_read_by, oldest_key_request,
+    operation, prefix_of, read_key, release,
 };
 use super::requests::decode;
 use super::waits::until_leaderless_or_migration_aborted;
@@ -147,13 +147,8 @@ async fn resign<N: ApiNode>(
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
     let LeaderKey { key, rev, .. } = required_leader_key(request.leader)?;
-    // A member without a quorum would hold the deletion, while the client gives up and is elected
-    // again with the same key. The read waits for the quorum instead.
-    agent.read_revisions(&key).await?;
-    fail_if_cancelled(reply)?;
-    let deletion = delete_if(is_created_at(&key, Revision(rev)));
-    let response: TxnResponse = agent.call(Method::Txn, &deletion).await?;
-    Ok(Encoded::new(&ResignResponse { header: response.header }))
+    let header = release(agent, reply, &key, Some(Revision(rev))).await?;
+    Ok(Encoded::new(&ResignResponse { header }))
 }
 
 async fn leader<N: ApiNode>(

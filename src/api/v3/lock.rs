@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use urd_base::error::Rejected;
-use urd_base::ids::{LeaseId, Revision};
-use urd_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, TxnResponse};
+use urd_base::ids::LeaseId;
+use urd_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
 use urd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
@@ -12,7 +12,7 @@ use urd_rpc::reply::Reply;
 use urd_rpc::status::{Code, Status};
 
 use super::agent::{QueueAgent, fail_if_cancelled};
-use super::queue::{QueueKey, delete_if, is_created_at};
+use super::queue::{QueueKey, release};
 use crate::node::ApiNode;
 
 /// `Lock`. The response comes when the caller has the lock.
@@ -28,25 +28,17 @@ pub(super) async fn lock<N: ApiNode>(
 }
 
 /// `Unlock`. It is no error if the key does not exist.
-///
-/// The request names only the key, which the client's next `Lock` creates again. So the deletion
-/// compares the create revision that the key had while this call was under way.
 pub(super) async fn unlock<N: ApiNode>(
     agent: &QueueAgent<N>,
     request: UnlockRequest,
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
     let UnlockRequest { key } = request;
-    let found = agent.read_revisions(&key).await;
-    fail_if_cancelled(reply)?;
-    let header = match found {
-        Ok(found) => {
-            let created = Revision(found.kvs.first().map_or(0, |kv| kv.create_revision));
-            let deletion = delete_if(is_created_at(&key, created));
-            agent.call::<TxnResponse>(Method::Txn, &deletion).await?.header
-        }
+    let header = match release(agent, reply, &key, None).await {
+        Ok(header) => header,
         // As in etcd, the permission to write is enough. Such a user cannot have taken the lock.
         Err(status) if status.message == Status::from(Rejected::PermissionDenied).message => {
+            fail_if_cancelled(reply)?;
             let deletion = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
             agent.call::<DeleteRangeResponse>(Method::DeleteRange, &deletion).await?.header
         }

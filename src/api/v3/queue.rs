@@ -7,21 +7,19 @@
 //!
 //! # Calls that share a key
 //!
-//! A waiting call that fails or is cancelled deletes its key. That deletion can be applied at any
-//! later time, for example when its member rejoins the cluster. By then the client may have
-//! repeated the call elsewhere, with the same lease and therefore the same key. Three rules keep
-//! the deletion from removing a key that any call was granted:
+//! `Unlock`, `Resign` and a waiting call that fails all delete a key. That deletion can be applied at
+//! any later time, for example when its member rejoins the cluster. By then the client may have
+//! locked again elsewhere, with the same lease and therefore the same key. Three rules keep the
+//! deletion from removing a key that a later call was granted:
 //!
-//! 1. A call may delete the key only if its own write is the key's latest, which the deletion
-//!    compares, and only if the key was not first at that write.
-//! 2. Before a call is granted the key, it rewrites it if rule 1 allows another call to delete it.
-//!    A key that is first stays first, so no call can meet rule 1 again.
-//! 3. A call that finds the key waiting rewrites it at once. It then keeps its place when the
-//!    earlier call ends, and leaves the queue when it is cancelled itself.
+//! 1. Every deletion compares a mod revision that its call has seen while it was under way. A
+//!    waiting call uses that of its own write, and deletes nothing if the key was first then.
+//! 2. A call that finds the key rewrites it at once, which voids the deletions of all earlier calls.
+//! 3. A call that has waited rewrites the key before it is granted, if another call has written it
+//!    meanwhile and may still delete it. A key that is first stays first, so that cannot recur.
 //!
-//! So a call that is not repeated writes what it does in etcd, and so does a repeated call of a
-//! holder that never had to wait. The price is that, as in etcd, a call keeps its key if it is
-//! cancelled without having waited. [`QueueKey::acquire`] makes that rare.
+//! So a call that is not repeated writes what it does in etcd. As in etcd, a call keeps its key if it
+//! is cancelled without having waited. [`QueueKey::acquire`] makes that rare.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -177,10 +175,7 @@ impl QueueKey {
         if outcome == Ok(true) {
             return Ok(Some(this));
         }
-        let deletion = this.removable_at.map(|revision| TxnRequest {
-            failure: vec![read_key(&this.key)],
-            ..delete_if(is_modified_at(&this.key, revision))
-        });
+        let deletion = this.removable_at.map(|revision| delete_version(&this.key, revision));
         this.lease.clean_up(agent, deletion).await;
         outcome.map(|_| None)
     }
@@ -197,7 +192,7 @@ impl QueueKey {
         let request = TxnRequest {
             compare: vec![is_created_at(&self.key, Revision(0))],
             success: vec![operation(Request::RequestPut(create)), self.read_oldest()],
-            failure: vec![read_key(&self.key), self.read_oldest()],
+            failure: vec![read_key(&self.key)],
         };
         let _turn = agent.turn_to_write(&self.key, reply).await?;
         loop {
@@ -214,10 +209,7 @@ impl QueueKey {
             // As in etcd, a repeated campaign updates the candidate's value at once, even before it
             // is elected.
             let new_value = value.clone().filter(|value| *value != found.value);
-            let needs_write = new_value.is_some()
-                || !self.is_first(key_read_by(&response, 1))
-                || self.is_removable(agent, found).await;
-            if !needs_write || self.rewrite(agent, reply, found, new_value).await? {
+            if self.rewrite(agent, reply, found, new_value).await? {
                 return Ok(());
             }
         }
@@ -320,6 +312,33 @@ impl QueueKey {
     }
 }
 
+/// Deletes `key` for `Unlock` or `Resign`, unless it has another create revision than `created`.
+/// Without `created`, that of the first read counts. Returns the header for the response.
+pub(super) async fn release<N: ApiNode>(
+    agent: &QueueAgent<N>,
+    reply: &dyn Reply,
+    key: &Bytes,
+    created: Option<Revision>,
+) -> Result<Option<ResponseHeader>, Status> {
+    let _turn = agent.turn_to_write(key, reply).await?;
+    let found = agent.read_revisions(key).await?;
+    let created = created.or(found.kvs.first().map(|kv| Revision(kv.create_revision)));
+    let own_version = |kv: Option<&KeyValue>| {
+        let own = kv.filter(|kv| Some(Revision(kv.create_revision)) == created);
+        own.map(|kv| Revision(kv.mod_revision))
+    };
+    // Revision 0 deletes nothing, but the caller's permission to write is still checked.
+    let mut modified = own_version(found.kvs.first()).unwrap_or(Revision(0));
+    loop {
+        fail_if_cancelled(reply)?;
+        let response: TxnResponse = agent.call(Method::Txn, &delete_version(key, modified)).await?;
+        match own_version(key_read_by(&response, 0)) {
+            Some(latest) => modified = latest,
+            None => return Ok(response.header),
+        }
+    }
+}
+
 fn revision_of(header: Option<ResponseHeader>) -> Revision {
     Revision(header.map_or(0, |header| header.revision))
 }
@@ -376,13 +395,13 @@ pub(super) fn read_key(key: &Bytes) -> RequestOp {
     operation(Request::RequestRange(RangeRequest { key: key.clone(), ..RangeRequest::default() }))
 }
 
-/// Deletes the key of `compare` if that holds.
-pub(super) fn delete_if(compare: Compare) -> TxnRequest {
-    let delete = DeleteRangeRequest { key: compare.key.clone(), ..DeleteRangeRequest::default() };
+/// Deletes `key` if its mod revision is `modified`, and reads it otherwise.
+fn delete_version(key: &Bytes, modified: Revision) -> TxnRequest {
+    let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
     TxnRequest {
-        compare: vec![compare],
+        compare: vec![is_modified_at(key, modified)],
         success: vec![operation(Request::RequestDeleteRange(delete))],
-        failure: Vec::new(),
+        failure: vec![read_key(key)],
     }
 }
 

@@ -45,7 +45,7 @@ enum Stage {
     NeedsLease,
     Acquiring,
     Holding(Grant),
-    /// The client repeats its `Unlock` or `Resign` until one succeeds.
+    /// After an `Unlock` or `Resign` has failed, the client repeats it or locks again.
     Releasing(Grant),
 }
 
@@ -84,17 +84,23 @@ impl Lockers {
                     OperatorCall::new(Method::Proclaim, &request)
                 }
                 _ => {
-                    self.stages[client] = Stage::Releasing(grant);
-                    self.next_call(client, rng)
+                    self.stages[client] = Stage::Releasing(grant.clone());
+                    self.release(grant, lease)
                 }
             },
-            Stage::Releasing(grant) if self.is_election => {
-                let request = ResignRequest { leader: leader_key(&grant, lease) };
-                OperatorCall::new(Method::Resign, &request)
+            Stage::Releasing(grant) if rng.bool() => self.release(grant, lease),
+            Stage::Releasing(_) => {
+                self.stages[client] = Stage::Acquiring;
+                self.acquisition(lease, rng)
             }
-            Stage::Releasing(Grant { key, .. }) => {
-                OperatorCall::new(Method::Unlock, &UnlockRequest { key })
-            }
+        }
+    }
+
+    fn release(&self, grant: Grant, lease: i64) -> OperatorCall {
+        if self.is_election {
+            OperatorCall::new(Method::Resign, &ResignRequest { leader: leader_key(&grant, lease) })
+        } else {
+            OperatorCall::new(Method::Unlock, &UnlockRequest { key: grant.key })
         }
     }
 

@@ -91,8 +91,6 @@ async fn a_lock_goes_to_the_oldest_key() {
     let first: LockResponse = client.call(LOCK, lock("a", 0x11)).await.expect("lock");
     assert_eq!((&first.key[..], first.header.unwrap().revision), (&b"a/11"[..], 2));
     assert_eq!(queue(&mut client, "a").await, [("a/11".to_owned(), 0x11, String::new())]);
-    let again: LockResponse = client.call(LOCK, lock("a", 0x11)).await.expect("lock");
-    assert_eq!((&again.key[..], again.header.unwrap().revision), (&b"a/11"[..], 2));
 
     let second = begin::<LockResponse>(&client, LOCK, lock("a", 0x22));
     wait_for_queue(&mut client, "a", &["a/11", "a/22"]).await;

@@ -67,7 +67,7 @@ async fn a_repeated_call_keeps_its_place_when_the_first_is_cancelled() {
 }
 
 #[tokio::test]
-async fn a_holder_that_has_waited_rewrites_its_key_only_at_its_first_repeated_call() {
+async fn only_a_repeated_call_rewrites_the_key() {
     if only_urd("etcd never rewrites it") {
         return;
     }
@@ -79,12 +79,12 @@ async fn a_holder_that_has_waited_rewrites_its_key_only_at_its_first_repeated_ca
     unlock(&mut client, "e/11").await;
     let leader = end(waiting).await.expect("campaign").leader;
     assert_eq!(read(&mut client, "e/22").await.expect("the key").version, 1);
-    for _ in 0..2 {
+    for version in [2, 3] {
         let again: election::CampaignResponse =
             client.call(CAMPAIGN, campaign(0x22)).await.expect("campaign");
         assert_eq!(again.leader, leader);
         let kv = read(&mut client, "e/22").await.expect("the key");
-        assert_eq!((kv.version, kv.lease, &kv.value[..]), (2, 0x22, &b"v"[..]));
+        assert_eq!((kv.version, kv.lease, &kv.value[..]), (version, 0x22, &b"v"[..]));
     }
 }
 
@@ -99,6 +99,24 @@ async fn concurrent_proclamations_all_succeed() {
         end(call).await.expect("proclaim");
     }
     assert_eq!(read(&mut client, "e/11").await.expect("the key").version, 9);
+}
+
+#[tokio::test]
+async fn an_unlock_removes_a_key_that_is_written_meanwhile() {
+    let (_server, mut client) = start().await;
+    let _: LockResponse = client.call(LOCK, lock("a", 0x11)).await.expect("lock");
+    let touch = pb::PutRequest { key: "a/11".into(), ignore_lease: true, ..Default::default() };
+    let mut writer = client.clone();
+    let writing = tokio::spawn(async move {
+        for _ in 0..200 {
+            if writer.put(touch.clone()).await.is_err() {
+                return;
+            }
+        }
+    });
+    unlock(&mut client, "a/11").await;
+    assert_eq!(read(&mut client, "a/11").await, None);
+    writing.await.expect("the writer ends");
 }
 
 /// Starts a call, and returns once the member at `endpoint` has received it.
