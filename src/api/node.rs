@@ -111,12 +111,10 @@ pub trait LogAccess: Tasks {
     /// Proposes a validated put, deletion or transaction, whose response may be large. The outcome
     /// goes to [`answer_write`](super::v3::txn::answer_write).
     fn propose_write(&self, kind: CommandKind, message: &Bytes, reply: Box<dyn Reply>);
-    /// Waits while the shard has too many writes for another one of v2. Writes of v3 wait by
-    /// themselves.
-    fn wait_for_write_turn(&self, share: &Share) -> impl Future<Output = Result<(), Unavailable>>;
-    /// Proposes a change of v2's keys. The implementor adds the value of `--v2-history` to the
-    /// request.
-    fn propose_v2(&self, request: v2::V2Request) -> oneshot::Receiver<V2Response>;
+    /// Proposes a change of v2's keys, in the turn of `share` if it has to wait. The implementor adds
+    /// the value of `--v2-history` to the request.
+    fn propose_v2(&self, request: v2::V2Request, share: &Share)
+    -> impl Future<Output = V2Response>;
     /// Proposes a membership change: an encoded batch with one request.
     fn reconfigure(&self, change: Bytes, reply: Box<dyn Respond>);
     /// Passes `read` to [`resume_read`](super::v3::resume_read) once this member has applied all

@@ -3,6 +3,7 @@
 //! They enter the batches in turns by user and connection, so a client with many writes in flight
 //! delays mostly itself. Their connections count their memory, and stop reading when it is too much.
 
+use std::rc::Weak;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -10,20 +11,22 @@ use tokio::sync::oneshot;
 use urd_base::error::Unavailable;
 use urd_rpc::fair::{Rounds, Share};
 use urd_store::command::CommandKind;
+use urd_store::v2::V2Request;
 
 use super::waiter::WriteWaiter;
+use crate::node::V2Response;
 
 pub(super) enum HeldWrite {
     V3(CommandKind, Bytes, WriteWaiter),
-    /// A v2 request keeps its change until its turn, so that a cancelled request frees it.
-    V2(oneshot::Sender<Result<(), Unavailable>>),
+    /// The HTTP request owns the change, so that a cancelled request frees it.
+    V2(Weak<V2Request>, oneshot::Sender<V2Response>),
 }
 
 impl HeldWrite {
     pub(super) fn fail(self, unavailable: Unavailable) {
         match self {
             Self::V3(_, _, waiter) => waiter.fail(unavailable),
-            Self::V2(turn) => drop(turn.send(Err(unavailable))),
+            Self::V2(_, sender) => WriteWaiter::V2(sender).fail(unavailable),
         }
     }
 }
@@ -73,7 +76,11 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut held = HeldWrites::default();
         for seconds in 0..3 {
-            held.push(at(seconds), &Share::default(), HeldWrite::V2(oneshot::channel().0));
+            held.push(
+                at(seconds),
+                &Share::default(),
+                HeldWrite::V2(Weak::new(), oneshot::channel().0),
+            );
         }
         assert!(held.pop(at(10)).is_some());
         assert_eq!(held.take_if_stuck(|moved_at| moved_at < at(10)).len(), 0);

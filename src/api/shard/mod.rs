@@ -311,7 +311,11 @@ impl<H: ShardHost> Shard<H> {
                     reply.fail(CANCELLED);
                 }
                 HeldWrite::V3(kind, message, waiter) => self.append_call(kind, &message, waiter),
-                HeldWrite::V2(turn) => drop(turn.send(Ok(()))),
+                HeldWrite::V2(request, sender) => {
+                    if let Some(request) = request.upgrade() {
+                        self.append_v2(&request, sender);
+                    }
+                }
             }
         }
     }

@@ -1,5 +1,6 @@
 //! The shard as the services see it.
 
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -127,6 +128,16 @@ fn wait_until_true(flag: &watch::Sender<bool>) -> impl Future<Output = ()> + use
 }
 
 impl<H: ShardHost> Shard<H> {
+    pub(super) fn append_v2(&self, request: &v2::V2Request, sender: oneshot::Sender<V2Response>) {
+        if self.state.migration.is_on() {
+            // Reject v2 writes during a migration here: the store rejects them only once the
+            // migration's first entry is applied.
+            return drop(sender.send(Err(Rejected::Migrating.into())));
+        }
+        let waiter = WriteWaiter::V2(sender);
+        self.append_write(request.encoded_len(), waiter, |batch| batch.append_v2(request));
+    }
+
     /// Proposes an internal command that is appended in `term` with this member as the leader, or
     /// not at all.
     pub fn propose_as_leader(
@@ -154,27 +165,18 @@ impl<H: ShardHost> LogAccess for Shard<H> {
         self.append_call(kind, message, WriteWaiter::KeyWrite(reply));
     }
 
-    async fn wait_for_write_turn(&self, share: &Share) -> Result<(), Unavailable> {
-        if !self.batches.borrow().is_full() {
-            return Ok(());
+    async fn propose_v2(&self, request: v2::V2Request, share: &Share) -> V2Response {
+        let (sender, outcome) = oneshot::channel();
+        let request = Rc::new(v2::V2Request { history: self.state.limits.v2_history, ..request });
+        if self.batches.borrow().is_full() {
+            let write = HeldWrite::V2(Rc::downgrade(&request), sender);
+            self.held_writes.borrow_mut().push(self.host.now(), share, write);
+        } else {
+            self.append_v2(&request, sender);
         }
-        let (sender, turn) = oneshot::channel();
-        self.held_writes.borrow_mut().push(self.host.now(), share, HeldWrite::V2(sender));
-        turn.await.unwrap_or(Err(Unavailable::Stopped))
-    }
-
-    fn propose_v2(&self, request: v2::V2Request) -> oneshot::Receiver<V2Response> {
-        let (sender, receiver) = oneshot::channel();
-        if self.state.migration.is_on() {
-            // Reject v2 writes during a migration here: the store rejects them only once the
-            // migration's first entry is applied.
-            sender.send(Err(Rejected::Migrating.into())).ok();
-            return receiver;
-        }
-        let request = v2::V2Request { history: self.state.limits.v2_history, ..request };
-        let bytes = request.encoded_len();
-        self.append_write(bytes, WriteWaiter::V2(sender), |batch| batch.append_v2(&request));
-        receiver
+        // A proposal that was dropped without an outcome may still have been applied. `TimedOut`
+        // leaves that open.
+        outcome.await.unwrap_or(Err(Unavailable::TimedOut.into()))
     }
 
     /// A membership change goes to the log shard at once, in a batch of its own.

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
-use urd_base::error::{Rejected, Unavailable};
+use urd_base::error::Rejected;
 use urd_base::limits;
 use urd_member::published::Published;
 use urd_rpc::Status;
@@ -182,7 +182,6 @@ async fn write<N: LogAccess>(
     share: &Share,
     admission: &Admission,
 ) -> Result<Response<Body>, V2Error> {
-    node.wait_for_write_turn(share).await.map_err(internal_error)?;
     let now = node.unix_nanoseconds();
     let change = V2Request {
         action: action.into(),
@@ -207,10 +206,7 @@ async fn write<N: LogAccess>(
         response_to(|reply| quota::refuse(node, reply)).await.ok();
         return Err(internal_error(quota::refusal(node)));
     }
-    let outcome = node.propose_v2(change).await;
-    // If the proposal was dropped without an outcome, it may still have been applied. `TimedOut`
-    // leaves that open.
-    let outcome = outcome.unwrap_or(Err(Unavailable::TimedOut.into()));
+    let outcome = node.propose_v2(change, share).await;
     let applied_event = outcome.map_err(|error| match Status::from(error) {
         // The store has rejected a guest's write.
         status if status == Rejected::UserNameEmpty.into() => denial_error(Denied::NotRoot),

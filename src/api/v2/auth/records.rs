@@ -5,6 +5,7 @@
 
 use std::rc::Rc;
 
+use urd_rpc::fair::Share;
 use urd_store::v2::{self, V2ErrorCode, V2Path, WriteAction};
 use urd_store::{Checked, View};
 
@@ -119,8 +120,8 @@ pub(super) async fn propose_write<N: LogAccess>(
         auth: true,
         ..v2::V2Request::default()
     };
-    // The outer error is a closed channel, and the inner one a failed proposal.
-    let Ok(Ok(outcome)) = node.propose_v2(request).await else { return Err(V2Refusal::internal()) };
+    let outcome = node.propose_v2(request, &Share::default()).await;
+    let outcome = outcome.map_err(|_| V2Refusal::internal())?;
     match outcome.map_err(|error| error.code) {
         Ok(_) => Ok(true),
         Err(V2ErrorCode::NodeExist | V2ErrorCode::KeyNotFound | V2ErrorCode::TestFailed) => {

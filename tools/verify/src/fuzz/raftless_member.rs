@@ -170,6 +170,7 @@ mod tests {
     use urd_rpc::fair::Share;
     use urd_rpc::reply::callback;
     use urd_store::command::CommandKind;
+    use urd_store::v2::{V2Request, WriteAction};
 
     use super::*;
 
@@ -189,14 +190,29 @@ mod tests {
             member.shard.propose(CommandKind::Alarm, &Bytes::from_static(b"\x08\x02"), reply);
         }
         let other_connection = Share { user: None, connection: 7 };
-        let mut turn = pin!(member.shard.wait_for_write_turn(&other_connection));
-        assert_eq!(block_on(poll_once(&mut turn)), None);
-        member.shard.run();
-        let first_batch = member.shard.host().requests.borrow_mut().pop_front().unwrap();
-        member.shard.receive(member.respond(first_batch).unwrap());
-        assert_eq!(block_on(poll_once(&mut turn)), Some(Ok(())));
+        let set = |path: &str| {
+            let action = WriteAction::Set.into();
+            let request = V2Request { action, path: path.to_owned(), ..V2Request::default() };
+            member.shard.propose_v2(request, &other_connection)
+        };
+        assert!(block_on(poll_once(set("/cancelled"))).is_none());
+        let mut write = pin!(set("/kept"));
+        let event = loop {
+            if let Some(outcome) = block_on(poll_once(&mut write)) {
+                break outcome.unwrap().unwrap();
+            }
+            member.shard.run();
+            let batch = member.shard.host().requests.borrow_mut().pop_front().unwrap();
+            member.shard.receive(member.respond(batch).unwrap());
+        };
+        assert!(applied.get() < MANY, "the other connection has waited for all writes");
+        let mut repeated = pin!(set("/cancelled"));
+        assert!(block_on(poll_once(&mut repeated)).is_none());
         member.work();
         assert_eq!(applied.get(), MANY);
+        assert!(event.is_created());
+        let repeated = block_on(repeated).unwrap().unwrap();
+        assert!(repeated.is_created(), "the cancelled write was applied");
     }
 
     #[test]
