@@ -92,10 +92,39 @@ impl PausedConnections {
     }
 }
 
+/// The time as of the last timeout check.
 struct CoarseClock {
     created_at: Instant,
-    /// The time since then in units of [`Options::tick`], as of the last timeout check.
+    second: Cell<u64>,
+    /// Rises by one after each [`Options::tick`], however late the check comes. Timeouts count ticks,
+    /// so a client is not blamed for a time in which the server did not read its socket.
     tick: Cell<u64>,
+    ticked_at: Cell<Instant>,
+}
+
+impl CoarseClock {
+    fn new(now: Instant) -> Self {
+        Self {
+            created_at: now,
+            second: Cell::new(0),
+            tick: Cell::new(0),
+            ticked_at: Cell::new(now),
+        }
+    }
+
+    /// Returns the tick if a new one begins.
+    fn advance(&self, now: Instant, interval: Duration) -> Option<u64> {
+        self.second.set(now.duration_since(self.created_at).as_secs());
+        self.until_tick(now, interval).is_zero().then(|| {
+            self.ticked_at.set(now);
+            self.tick.set(self.tick.get() + 1);
+            self.tick.get()
+        })
+    }
+
+    fn until_tick(&self, now: Instant, interval: Duration) -> Duration {
+        interval.saturating_sub(now.duration_since(self.ticked_at.get()))
+    }
 }
 
 /// How a shard treats connections to the addresses for clients.
@@ -143,7 +172,7 @@ impl Connections {
             held_acks: Rc::default(),
             slow_calls: RefCell::default(),
             handshakes: Rc::default(),
-            clock: CoarseClock { created_at: Instant::now(), tick: Cell::new(0) },
+            clock: CoarseClock::new(Instant::now()),
             intake: Cell::new(Intake::Open),
             gate: Cell::new(ClientGate::Open),
             connection_closed: Signal::default(),
@@ -249,8 +278,8 @@ impl Connections {
     /// Registers a connection until the returned guard is dropped.
     pub(super) fn register(self: &Rc<Self>, has_tls: bool) -> OpenConnection {
         if self.count() == 0 {
-            // The clock task sleeps while there are no connections, so the tick is stale.
-            self.clock.tick.set(self.tick_at(Instant::now()));
+            // The clock task sleeps while there are no connections, so the clock is stale.
+            self.clock.advance(Instant::now(), self.options.tick);
             self.clock_wakeup.set();
         }
         let control = Rc::new(Control::new(self.clock.tick.get()));
@@ -272,13 +301,7 @@ impl Connections {
 
     /// The coarse clock, in seconds.
     pub(super) fn current_second(&self) -> u64 {
-        let nanos = u128::from(self.clock.tick.get()) * self.options.tick.as_nanos();
-        u64::try_from(nanos / 1_000_000_000).unwrap_or(u64::MAX)
-    }
-
-    fn tick_at(&self, now: Instant) -> u64 {
-        let elapsed = now.duration_since(self.clock.created_at).as_nanos();
-        u64::try_from(elapsed / self.options.tick.as_nanos().max(1)).unwrap_or(u64::MAX)
+        self.clock.second.get()
     }
 
     /// Schedules `calls.expire(slot)` for the time `at`.
@@ -332,9 +355,10 @@ impl Connections {
 
     fn check_connections(&self, now: Instant, tick: u64) {
         let memory = &self.options.memory;
-        // Ticks are not evenly spaced, so a check may come a little early.
-        let has_stalled_uploads = memory.check_uploads(now, self.options.tick * 3 / 4);
-        let may_have_stalled = has_stalled_uploads || memory.pressure() == MemoryPressure::Severe;
+        let has_stalled_uploads = memory.check_uploads(now, self.options.tick);
+        let may_have_stalled = has_stalled_uploads
+            || memory.waiting_uploads() > 0
+            || memory.pressure() == MemoryPressure::Severe;
         let is_short_of_streams = memory.is_short_of_streams();
         for (_, control) in self.open_connections.borrow().iter() {
             control.ping_if_silent(&self.options, tick);
@@ -358,8 +382,7 @@ impl Connections {
     /// Expires connection timeouts and call deadlines. Returns the time until the next check, or
     /// `None` if nothing can time out.
     fn check_timeouts(&self, now: Instant) -> Option<Duration> {
-        let tick = self.tick_at(now);
-        if tick != self.clock.tick.replace(tick) {
+        if let Some(tick) = self.clock.advance(now, self.options.tick) {
             self.check_connections(now, tick);
         }
 
@@ -369,7 +392,8 @@ impl Connections {
             }
         }
 
-        let until_next_tick = (self.count() > 0).then_some(self.options.tick);
+        let until_next_tick =
+            (self.count() > 0).then(|| self.clock.until_tick(now, self.options.tick));
         // Wait at least `GRANULARITY`, since each check for expired deadlines may scan all of them.
         let until_next_deadline = self
             .deadlines

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
 use urd_rpc::fair::{MemoryPressure, Stalled};
-use urd_rpc::gateway::{ConnectionBacklog, GatewaySettings, is_gateway_request, refusal};
+use urd_rpc::gateway::{
+    ConnectionBacklog, GatewaySettings, is_gateway_request, method_at, refusal,
+};
 use urd_rpc::responses::plain;
 use urd_rpc::status::too_large;
 use urd_rpc::{Body, ClientInfo, Code, NOT_READY_TEXT, Scope, Service, Status, hosts};
@@ -53,7 +55,7 @@ impl BodyFailure {
 /// Whether `path` is the gateway's route of Lock or Campaign, which wait for other clients. See
 /// [`ServedConnection::admit_long_wait`].
 pub(super) fn is_long_wait(path: &str) -> bool {
-    path.ends_with("/lock/lock") || path.ends_with("/election/campaign")
+    method_at(path).is_some_and(urd_rpc::Method::waits_for_others)
 }
 
 /// The state that all requests of a connection share.
@@ -91,9 +93,8 @@ impl<S: Service> ServedConnection<S> {
         }
     }
 
-    /// Decides on a Lock or Campaign that has arrived with a reservation. It may wait for ever, so it
-    /// must give that up, and only the budget limits its memory from then on. Returns false, and
-    /// counts a refusal, if the budget is short.
+    /// Decides on a large Lock or Campaign. It may wait for ever, so it keeps no reservation, and only
+    /// the budget limits its memory. Returns false, and counts a refusal, if the budget is short.
     pub(super) fn admit_long_wait(&self) -> bool {
         let memory = &self.connections.options().memory;
         let is_short = memory.pressure() == MemoryPressure::Severe;

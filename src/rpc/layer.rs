@@ -55,10 +55,6 @@ struct Wrapped<L, R: ?Sized> {
 }
 
 impl<L: Layer> Respond for Wrapped<L, dyn Reply> {
-    fn unanswered_on_connection(&self) -> usize {
-        self.inner.unanswered_on_connection()
-    }
-
     fn unary(mut self: Box<Self>, message: Encoded) {
         self.layer.observe(CallStep::Unary(message.payload(), &*self.inner));
         self.inner.unary(message);

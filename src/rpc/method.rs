@@ -122,6 +122,18 @@ impl Method {
         self.streaming() == Streaming::Both
     }
 
+    /// Whether the call's one response comes only after another client has acted.
+    pub fn waits_for_others(self) -> bool {
+        matches!(self, Self::Lock | Self::Campaign)
+    }
+
+    /// Whether the call may stay open for ever, even if its client reads all responses.
+    pub fn is_lasting(self) -> bool {
+        self.streams_requests()
+            || self.waits_for_others()
+            || matches!(self, Self::Observe | Self::HealthWatch)
+    }
+
     pub fn is_reflection(self) -> bool {
         matches!(self, Self::Reflection | Self::ReflectionAlpha)
     }

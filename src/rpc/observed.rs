@@ -74,14 +74,10 @@ mod tests {
     use super::*;
     use crate::{Encoded, Proven, ReplyStream, Respond};
 
-    /// The reply of connection 7, which has three requests.
+    /// The reply of connection 7.
     struct Seventh;
 
     impl Respond for Seventh {
-        fn unanswered_on_connection(&self) -> usize {
-            3
-        }
-
         fn unary(self: Box<Self>, _: Encoded) {}
 
         fn fail(self: Box<Self>, _: Status) {}
@@ -128,7 +124,7 @@ mod tests {
         let ends = std::rc::Rc::default();
         let observed = || Ends(std::rc::Rc::clone(&ends)).attach(Box::new(Seventh));
         let reply = observed();
-        assert_eq!((reply.connection(), reply.unanswered_on_connection()), (7, 3));
+        assert_eq!(reply.connection(), 7);
         assert!(reply.cancelled() && reply.congested());
         reply.unary(Encoded::with_capacity(0));
         assert_eq!(ends.get(), 1);

@@ -44,8 +44,6 @@ pub enum CallEvent<'a> {
 /// Delivers the response to one request. Default methods only call required ones, so a wrapper need
 /// not forward them.
 pub trait Respond {
-    /// Requests of the client's connection that have no response yet.
-    fn unanswered_on_connection(&self) -> usize;
     /// Sends a message with status OK.
     fn unary(self: Box<Self>, message: Encoded);
     fn fail(self: Box<Self>, status: Status);
@@ -146,10 +144,6 @@ pub trait ReplyStream {
 struct Callback<F>(F);
 
 impl<F: FnOnce(Result<Encoded, Status>)> Respond for Callback<F> {
-    fn unanswered_on_connection(&self) -> usize {
-        0
-    }
-
     fn unary(self: Box<Self>, message: Encoded) {
         self.0(Ok(message));
     }
@@ -176,10 +170,6 @@ struct CallbackFor<F> {
 }
 
 impl<F: FnOnce(Box<dyn Reply>, Result<Encoded, Status>)> Respond for CallbackFor<F> {
-    fn unanswered_on_connection(&self) -> usize {
-        self.reply.unanswered_on_connection()
-    }
-
     fn unary(self: Box<Self>, message: Encoded) {
         (self.then)(self.reply, Ok(message));
     }

@@ -303,12 +303,6 @@ impl Drop for ResponseWriter {
 }
 
 impl Respond for ResponseWriter {
-    fn unanswered_on_connection(&self) -> usize {
-        // An agent makes one call at a time. With the connection's real number, the call that
-        // deletes its key could be refused for overload.
-        1
-    }
-
     fn unary(self: Box<Self>, message: Encoded) {
         self.pipe.borrow_mut().push(message.into_payload());
     }

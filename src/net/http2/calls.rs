@@ -61,8 +61,8 @@ pub(crate) struct Calls {
     /// The number of requests that the service is working on. `bytes_in_service` has their bytes.
     requests_in_service: Cell<usize>,
     bytes_in_service: Cell<usize>,
-    /// The part of `requests_in_service` whose response is a stream that has begun.
-    streams_in_service: Cell<usize>,
+    /// The part of `requests_in_service` that is [open-ended](Calls::mark_open_ended).
+    open_ended_calls: Cell<usize>,
     /// The part of `bytes_in_service` that neither a reservation nor the charge for a stream covers.
     limited_bytes: Cell<usize>,
     /// The connection's task has been woken and has not run since.
@@ -90,7 +90,7 @@ impl Calls {
             requests_in_service: Cell::new(0),
             bytes_in_service: Cell::new(0),
             is_connection_woken: Cell::new(false),
-            streams_in_service: Cell::new(0),
+            open_ended_calls: Cell::new(0),
             limited_bytes: Cell::new(0),
             has_waiting_requests: Cell::new(false),
         })
@@ -142,7 +142,7 @@ impl Calls {
     #[inline]
     fn service_has_capacity(&self, session: &Session) -> bool {
         let calls_max = self.connections.options().streams_max.min(UNANSWERED_CALLS_MAX);
-        self.requests_in_service.get() - self.streams_in_service.get() < calls_max as usize
+        self.requests_in_service.get() - self.open_ended_calls.get() < calls_max as usize
             && self.limited_bytes.get() <= session.bounds.allowance.in_service_bytes_max
     }
 
@@ -218,13 +218,15 @@ impl Calls {
         self.requests_in_service.set(self.requests_in_service.get() + 1);
     }
 
-    /// Records that a response has begun which may last as long as its client likes. From now on, the
-    /// call keeps no other request waiting.
-    fn mark_streaming(&self, slot: usize) {
+    /// Records that clients decide when the call ends, because its response is a stream or waits for
+    /// another call. From now on, it keeps no other request waiting.
+    pub(super) fn mark_open_ended(&self, slot: usize) {
         let mut session = self.state();
         let Some(stream) = session.streams.get_mut(slot) else { return };
-        stream.call.is_streaming = true;
-        self.streams_in_service.set(self.streams_in_service.get() + 1);
+        if !stream.call.is_in_service || std::mem::replace(&mut stream.call.is_open_ended, true) {
+            return;
+        }
+        self.open_ended_calls.set(self.open_ended_calls.get() + 1);
         if std::mem::take(&mut stream.call.is_limited) {
             self.limited_bytes.set(self.limited_bytes.get() - stream.call.request_bytes);
         }
@@ -248,7 +250,7 @@ impl Calls {
         mut pieces: Box<dyn BodyPieces>,
     ) {
         self.session().begin_http(slot, head);
-        self.mark_streaming(slot);
+        self.mark_open_ended(slot);
         self.wake_connection();
         while let Some(piece) =
             poll_fn(|context| self.poll_piece(slot, &mut *pieces, context)).await
@@ -326,8 +328,8 @@ impl Calls {
         self.requests_in_service
             .set(self.requests_in_service.get() - usize::from(call.is_in_service));
         self.bytes_in_service.set(self.bytes_in_service.get() - call.request_bytes);
-        if call.is_streaming {
-            self.streams_in_service.set(self.streams_in_service.get() - 1);
+        if call.is_open_ended {
+            self.open_ended_calls.set(self.open_ended_calls.get() - 1);
         }
         if call.is_limited {
             self.limited_bytes.set(self.limited_bytes.get() - call.request_bytes);
@@ -353,10 +355,6 @@ impl Calls {
 }
 
 impl ConnectionBacklog for Calls {
-    fn unanswered_on_connection(&self) -> usize {
-        self.requests_in_service.get()
-    }
-
     fn congested(&self) -> bool {
         self.state().is_congested()
     }
@@ -458,10 +456,6 @@ impl Respond for CallResponder {
         self.calls.session().respond_status(self.slot, StatusCode::OK, &status);
     }
 
-    fn unanswered_on_connection(&self) -> usize {
-        self.calls.unanswered_on_connection()
-    }
-
     /// Always `None`: the connection checks no credentials. The layer that does so wraps this
     /// responder.
     fn authenticated_user(&self) -> Option<&Proven> {
@@ -474,7 +468,7 @@ impl Respond for CallResponder {
 impl Reply for CallResponder {
     fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
         self.calls.session().begin_stream(self.slot);
-        self.calls.mark_streaming(self.slot);
+        self.calls.mark_open_ended(self.slot);
         self.calls.wake_connection();
         self
     }

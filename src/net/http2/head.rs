@@ -32,6 +32,16 @@ pub(super) enum RequestTarget {
 }
 
 impl RequestTarget {
+    /// The gRPC method that is called, directly or through the gateway.
+    #[inline]
+    pub(super) fn method(&self) -> Option<Method> {
+        match self {
+            Self::Call(method, _) => Some(*method),
+            Self::Http(parts) => urd_rpc::gateway::method_at(parts.uri.path()),
+            Self::Refused(..) | Self::Unsupported => None,
+        }
+    }
+
     /// Estimates what the request keeps of its header `fields`, beyond an ordinary gRPC call.
     #[inline]
     pub(super) fn retained_bytes(&self, fields: &HeaderFields) -> usize {

@@ -27,26 +27,33 @@ pub(super) struct Holdings {
     charged_streams: usize,
     /// The sum of [`Http2Stream::head_bytes`].
     head_bytes: usize,
+    /// The part of the charge that is for [lasting](Http2Stream::is_lasting) streams.
+    lasting_bytes: usize,
 }
 
 impl Holdings {
     pub(super) fn new(memory: &Arc<MemoryBudget>) -> Self {
         let charge = HeldMemory::streams(Arc::clone(memory));
-        Self { charge, charged_streams: FREE_STREAMS, head_bytes: 0 }
+        Self { charge, charged_streams: FREE_STREAMS, head_bytes: 0, lasting_bytes: 0 }
     }
 }
 
 impl Session {
     /// Charges a new stream that keeps `head_bytes` of its headers. Returns false if it does not fit.
     #[inline]
-    pub(super) fn charge_stream(&mut self, head_bytes: usize) -> bool {
-        (head_bytes == 0 && self.streams.len() < self.holdings.charged_streams)
-            || self.raise_charge(head_bytes)
+    pub(super) fn charge_stream(&mut self, head_bytes: usize, is_lasting: bool) -> bool {
+        (head_bytes == 0 && !is_lasting && self.streams.len() < self.holdings.charged_streams)
+            || self.raise_charge(head_bytes, is_lasting)
     }
 
-    fn raise_charge(&mut self, head_bytes: usize) -> bool {
+    /// Lasting and short calls each get the connection's share, since it may take a short one, such
+    /// as `Unlock`, to end the others.
+    fn raise_charge(&mut self, head_bytes: usize, is_lasting: bool) -> bool {
         let streams = self.streams.len() + 1;
-        let bytes = streams * STREAM_BYTES + self.holdings.head_bytes + head_bytes;
+        let lasting_bytes =
+            self.holdings.lasting_bytes + if is_lasting { STREAM_BYTES + head_bytes } else { 0 };
+        let all_bytes = streams * STREAM_BYTES + self.holdings.head_bytes + head_bytes;
+        let bytes = if is_lasting { lasting_bytes } else { all_bytes - lasting_bytes };
         if self.memory.is_short_of_streams() {
             let share_bytes = self.memory.share_of(self.memory.connections_budget() / 8);
             if bytes > share_bytes.max(2 * FREE_STREAMS * STREAM_BYTES) {
@@ -56,12 +63,13 @@ impl Session {
         }
         self.holdings.charged_streams = self.holdings.charged_streams.max(streams);
         self.holdings.head_bytes += head_bytes;
+        self.holdings.lasting_bytes = lasting_bytes;
         self.update_stream_charge();
         true
     }
 
     fn update_stream_charge(&mut self) {
-        let Holdings { charge, charged_streams, head_bytes } = &mut self.holdings;
+        let Holdings { charge, charged_streams, head_bytes, .. } = &mut self.holdings;
         let entry_bytes = self.streams.capacity() * size_of::<Http2Stream>();
         charge.set((*charged_streams - FREE_STREAMS) * STREAM_BYTES + entry_bytes + *head_bytes);
     }
@@ -69,7 +77,10 @@ impl Session {
     /// Frees a stream that is closed, and whose call has been dropped.
     #[inline]
     pub(super) fn remove_stream(&mut self, slot: usize) {
-        let head_bytes = self.streams.remove(slot).head_bytes;
+        let Http2Stream { head_bytes, is_lasting, .. } = self.streams.remove(slot);
+        if is_lasting {
+            self.holdings.lasting_bytes -= STREAM_BYTES + head_bytes;
+        }
         if head_bytes > 0 {
             self.holdings.head_bytes -= head_bytes;
             self.update_stream_charge();
@@ -110,6 +121,9 @@ impl Session {
         let has_sent_data = self.sender.take_has_written_data();
         // A client cannot complete a request while the connection waits for an admission.
         let is_paused = self.uploads.has_waiting() && self.must_pause_for_uploads();
+        // A complete request keeps its reservation while it waits behind unread responses.
+        let blocks_uploads =
+            !has_sent_data && !self.has_capacity() && self.memory.waiting_uploads() > 0;
         let mut stalled = Vec::new();
         for (slot, stream) in self.streams.iter_mut().filter(|(_, stream)| !stream.is_closed()) {
             let Http2Stream { request, response, .. } = stream;
@@ -121,7 +135,9 @@ impl Session {
                 && (request.target.is_some() || request.buffered_bytes() > 0);
             // The service takes no messages while the client leaves its responses unread.
             let is_backed_up = request.has_unread_message(self.bounds.message_bytes_max);
-            let is_holding = is_severe && (is_unread || is_backed_up) || is_short && is_incomplete;
+            let is_holding = is_severe && (is_unread || is_backed_up)
+                || is_short && is_incomplete
+                || blocks_uploads && request.is_admitted();
             stream.idle_ticks = if is_holding { stream.idle_ticks.saturating_add(1) } else { 0 };
             if stream.idle_ticks >= ticks_max
                 || stream.request.upload.as_ref().is_some_and(Upload::has_stalled)

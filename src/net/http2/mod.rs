@@ -57,6 +57,7 @@ use self::queue::{End, StreamQueue};
 use self::sender::Sender;
 use self::session::{Session, SessionEvent, Shutdown};
 use self::stream::{Admission, StreamHandle};
+use self::uploads::LOWERED_WINDOW_BYTES;
 use super::acks::AckAge;
 use super::connections::{Connections, Expire};
 use super::control::{ConnectionPhase, Control};
@@ -64,7 +65,7 @@ use super::options::{
     BYTES_PER_EXTRA_REQUEST, IDLE_FRAMES_PER_SECOND, REQUESTS_PER_POLL, RESETS_PER_SECOND,
     UNANSWERED_CALLS_MAX, header_list_bytes,
 };
-use super::served::{BodyFailure, ServedConnection, is_long_wait};
+use super::served::{BodyFailure, ServedConnection};
 use super::statistics::increase;
 use super::transport::{ClientTransport, RECEIVE_BUFFER_BYTES, SHORT_READ_BYTES};
 
@@ -548,9 +549,10 @@ impl<S: Service> Connection<'_, S> {
             return;
         };
         // Use the decompressed size: on the wire a large request may be tiny.
-        self.requests_in_poll += body.as_ref().map_or(0, Bytes::len) / BYTES_PER_EXTRA_REQUEST;
-        let ends_upload = self.is_admitted_long_wait(slot, &target);
-        if ends_upload && !self.served.admit_long_wait() {
+        let body_bytes = body.as_ref().map_or(0, Bytes::len);
+        self.requests_in_poll += body_bytes / BYTES_PER_EXTRA_REQUEST;
+        let is_long_wait = target.method().is_some_and(Method::waits_for_others);
+        if is_long_wait && body_bytes > LOWERED_WINDOW_BYTES && !self.served.admit_long_wait() {
             return self.refuse_body(slot, &target, &Stalled.into());
         }
         match (target, body) {
@@ -571,19 +573,9 @@ impl<S: Service> Connection<'_, S> {
             // `on_request_head` has already answered these requests.
             (RequestTarget::Refused(..) | RequestTarget::Unsupported, Ok(_)) => {}
         }
-        if ends_upload {
-            self.calls.state().end_upload(slot);
+        if is_long_wait {
+            self.calls.mark_open_ended(slot);
         }
-    }
-
-    /// Whether the request is a Lock or Campaign with a reservation.
-    fn is_admitted_long_wait(&self, slot: usize, target: &RequestTarget) -> bool {
-        let waits = match target {
-            RequestTarget::Call(method, _) => matches!(method, Method::Lock | Method::Campaign),
-            RequestTarget::Http(parts) => is_long_wait(parts.uri.path()),
-            RequestTarget::Refused(..) | RequestTarget::Unsupported => false,
-        };
-        waits && self.calls.state().streams.get(slot).is_some_and(|it| it.request.is_admitted())
     }
 
     /// Whether a compressed message has understated its size, while there is no memory to spare.

@@ -456,7 +456,8 @@ impl Session {
             }
         };
         let head_bytes = head.target.retained_bytes(fields);
-        if !self.charge_stream(head_bytes) {
+        let is_lasting = head.target.method().is_some_and(urd_rpc::Method::is_lasting);
+        if !self.charge_stream(head_bytes, is_lasting) {
             self.sender.write_reset(id, ErrorCode::REFUSED_STREAM);
             return None;
         }
@@ -472,6 +473,7 @@ impl Session {
             call: CallState::default(),
             reset: false,
             head_bytes,
+            is_lasting,
             idle_ticks: 0,
         });
         self.open_streams.insert(id, slot);

@@ -58,6 +58,8 @@ pub(super) struct Http2Stream {
     pub(super) reset: bool,
     /// The memory that the call keeps of its headers, beyond that of an ordinary call.
     pub(super) head_bytes: usize,
+    /// See [`urd_rpc::Method::is_lasting`].
+    pub(super) is_lasting: bool,
     /// Ticks under memory pressure in which the stream has held memory without progress.
     pub(super) idle_ticks: u8,
 }
@@ -245,8 +247,8 @@ pub(super) struct CallState {
     pub(super) request_bytes: usize,
     /// The request was passed to the service.
     pub(super) is_in_service: bool,
-    /// The call's response is a stream, and has begun.
-    pub(super) is_streaming: bool,
+    /// The call's response is a stream that has begun, or waits for another call.
+    pub(super) is_open_ended: bool,
     /// The request is so large that it counts against the connection's limit for running calls.
     pub(super) is_limited: bool,
     pub(super) expired: bool,

@@ -12,6 +12,7 @@ const MIB: usize = 1 << 20;
 /// Two requests of a megabyte fit into the quarter that is for large uploads.
 const BUDGET: usize = 8 * MIB;
 const LARGE: usize = 1_000_000;
+const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
 
 /// No tick passes, so no client counts as stalled.
 fn patient() -> Options {
@@ -331,7 +332,6 @@ fn leases_go_on_while_a_connection_exceeds_its_share() {
 
 #[test]
 fn waiting_campaigns_keep_no_reservation() {
-    const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
     const ROUTE: &str = "/v3/election/campaign";
     const BYTES: usize = 200_000;
     with_server(patient(), async |server| {
@@ -385,4 +385,69 @@ fn renewals_that_cannot_be_answered_stay_in_their_stream() {
             assert_eq!(1 + rest.count(), expected);
         });
     }
+}
+
+#[test]
+fn a_pause_of_the_server_does_not_make_a_new_connection_idle() {
+    let tick = Duration::from_millis(5);
+    with_server(Options { idle_time_min: 100 * tick, tick, ..patient() }, async |server| {
+        let _others = HeldMemory::connection(Arc::clone(server.memory()), BUDGET / 6 * 5);
+        let mut raw = server.raw().await;
+        until(|| server.connections.count() == 1).await;
+        let before = server.connections.current_tick();
+        std::thread::sleep(200 * tick);
+        until(|| server.connections.current_tick() > before).await;
+        write(&mut raw, &post("/a", 0)).await;
+        assert!(read_all(&mut raw).await.ends_with(b"POST /a 0\n"));
+    });
+}
+
+#[test]
+fn waiting_campaigns_hold_back_no_other_call_of_their_connection() {
+    with_server(patient(), async |server| {
+        let client = server.grpc_client().await;
+        let mut waiting = Vec::new();
+        for count in 1..=10 {
+            waiting.push(client.begin(CAMPAIGN, &[7; 60_000]).await);
+            until(|| server.toy.held.borrow().len() == count).await;
+        }
+        let _pressure = server.press();
+        assert_eq!(client.call(PUT, b"resign").await.messages(), [b"resign"]);
+    });
+}
+
+#[test]
+fn a_connection_with_too_many_lasting_calls_can_still_make_short_ones() {
+    for path in [CAMPAIGN, WATCH] {
+        with_server(patient(), async |server| {
+            let client = server.grpc_client().await;
+            let mut lasting = Vec::new();
+            for _ in 0..100 {
+                lasting.push(client.begin(path, b"").await);
+            }
+            until(|| server.calls_open() == 100).await;
+            let other = |_| HeldMemory::connection(Arc::clone(server.memory()), BUDGET / 100);
+            let _others: Vec<_> = (0..90).map(other).collect();
+            let refused = client.begin(path, b"").await.await.unwrap_err();
+            assert_eq!(refused.reason(), Some(h2::Reason::REFUSED_STREAM));
+            assert_eq!(client.call(PUT, b"resign").await.messages(), [b"resign"]);
+        });
+    }
+}
+
+#[test]
+fn a_complete_request_behind_unread_responses_makes_room_for_others() {
+    let memory = Arc::new(MemoryBudget::new(16 * BUDGET as u64));
+    with_server(Options { memory, ..impatient() }, async |server| {
+        let client = server.client_with(&mut h2::client::Builder::new()).await;
+        let _unread = client.begin(TXN, b"5000000").await.await.unwrap();
+        let used = server.memory().used();
+        let held_back = client.begin(PUT, &vec![7; 100_000]).await;
+        until(|| server.memory().used() > used + 90_000).await;
+        // The server reads in order, so it has the whole request once it has this one.
+        let _later = client.begin(STREAM, b"").await.await.unwrap();
+        let whole_lane = Upload::reserve(server.memory(), BUDGET);
+        std::future::poll_fn(|context| whole_lane.poll_admitted(context)).await.unwrap();
+        assert_eq!(collect(held_back).await.unwrap().status().0, 8);
+    });
 }

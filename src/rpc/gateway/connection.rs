@@ -39,10 +39,8 @@ pub fn body_bytes_max(message_bytes: usize) -> usize {
     message_bytes / 3 * 4 + JSON_OVERHEAD_BYTES
 }
 
-/// The requests and responses that wait on a connection.
+/// The responses that wait on a connection.
 pub trait ConnectionBacklog {
-    /// Number of requests of the client's connection that have no response yet.
-    fn unanswered_on_connection(&self) -> usize;
     /// Whether so many bytes are queued for the client's connection that a large response has to
     /// wait.
     fn congested(&self) -> bool;
@@ -53,10 +51,6 @@ pub trait ConnectionBacklog {
 pub struct SingleRequestBacklog;
 
 impl ConnectionBacklog for SingleRequestBacklog {
-    fn unanswered_on_connection(&self) -> usize {
-        1
-    }
-
     fn congested(&self) -> bool {
         false
     }

@@ -274,10 +274,6 @@ impl Drop for GatewayReply {
 }
 
 impl Respond for GatewayReply {
-    fn unanswered_on_connection(&self) -> usize {
-        self.backlog.unanswered_on_connection()
-    }
-
     fn unary(mut self: Box<Self>, message: Encoded) {
         self.send_message(message.into_payload());
         self.end(Status::OK);

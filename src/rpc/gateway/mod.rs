@@ -61,6 +61,12 @@ pub fn is_gateway_request(method: &HttpMethod, path: &str) -> bool {
     strip_version_prefix(path).is_some() && method != HttpMethod::OPTIONS
 }
 
+/// The gRPC method that the gateway calls for `path`.
+#[must_use]
+pub fn method_at(path: &str) -> Option<Method> {
+    find_route(path).map(|route| route.method)
+}
+
 /// Whether the body at `path` is a stream of requests, which may go on while the gateway answers.
 #[must_use]
 pub fn streams_requests(path: &str) -> bool {

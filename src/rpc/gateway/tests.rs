@@ -246,10 +246,6 @@ fn a_stream_that_ends_within_a_message_is_cut_off() {
 fn a_reply_has_the_backlog_of_its_connection() {
     struct Busy;
     impl ConnectionBacklog for Busy {
-        fn unanswered_on_connection(&self) -> usize {
-            7000
-        }
-
         fn congested(&self) -> bool {
             true
         }
@@ -261,9 +257,9 @@ fn a_reply_has_the_backlog_of_its_connection() {
     };
     let mut seen = None;
     block_on(serve(&settings, &connection, request("/v3/kv/put", "{}"), |call| {
-        seen = Some((call.reply.unanswered_on_connection(), call.reply.congested()));
+        seen = Some(call.reply.congested());
     }));
-    assert_eq!(seen, Some((7000, true)));
+    assert_eq!(seen, Some(true));
 }
 
 #[test]

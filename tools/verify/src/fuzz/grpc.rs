@@ -228,10 +228,6 @@ struct Caller {
 }
 
 impl Respond for Caller {
-    fn unanswered_on_connection(&self) -> usize {
-        1
-    }
-
     fn unary(self: Box<Self>, mut message: Encoded) {
         assert!(message.frame().is_some(), "a response must fit in a frame");
         let mut received = self.received.borrow_mut();

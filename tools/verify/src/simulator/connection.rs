@@ -172,10 +172,6 @@ impl Drop for ServiceEnd {
 }
 
 impl Respond for ServiceEnd {
-    fn unanswered_on_connection(&self) -> usize {
-        1
-    }
-
     fn unary(mut self: Box<Self>, message: Encoded) {
         self.send(message);
         self.finish(Status::OK);
