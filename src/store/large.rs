@@ -145,6 +145,10 @@ impl LargeRead {
         self.held_bytes + self.current_read.as_ref().map_or(0, |read| read.scan.held_bytes())
     }
 
+    pub fn is_txn(&self) -> bool {
+        matches!(self.response, Operation::ResponseTxn(_))
+    }
+
     /// Whether a sort may still add to [`LargeRead::held_bytes`].
     pub fn sorts(&self) -> bool {
         self.current_read.as_ref().is_some_and(|read| read.scan.is_sorted())

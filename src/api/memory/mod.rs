@@ -6,15 +6,16 @@
 //!   to wait for it.
 //! - [`pins`] limits the old versions of the store that stalled responses keep in memory.
 
+mod ledger;
 pub mod pins;
 
-use std::cell::{Cell, RefCell};
-use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use tokio::sync::Semaphore;
 use urd_rpc::fair::{HeldMemory, MemoryBudget};
 
+pub(crate) use self::ledger::Ledger;
 use self::pins::Pins;
 use crate::fair_queue::{FairQueue, Lanes};
 
@@ -23,19 +24,25 @@ pub struct SharedServiceMemory {
     /// The right of one workspace to grow under severe pressure.
     pub(crate) overdraft: Arc<Semaphore>,
     pub(crate) pins: Pins,
+    /// How often a transaction has found no memory to be decoded. It rises while one waits.
+    pub(crate) failed_reservations: AtomicU64,
 }
 
 impl Default for SharedServiceMemory {
     fn default() -> Self {
-        Self { overdraft: Arc::new(Semaphore::new(1)), pins: Pins::default() }
+        Self {
+            overdraft: Arc::new(Semaphore::new(1)),
+            pins: Pins::default(),
+            failed_reservations: AtomicU64::new(0),
+        }
     }
 }
 
 /// One shard's accounts of memory, and the calls that wait for memory.
 pub struct ServiceMemory {
     pub(crate) shared: Arc<SharedServiceMemory>,
-    requests: Rc<Account>,
-    streams: Rc<Account>,
+    requests: Ledger,
+    streams: Ledger,
     pub(crate) workspace_queue: FairQueue,
     /// Transactions that wait for memory to be decoded: see [`cost`](crate::v3::cost).
     pub(crate) light_txn_queue: FairQueue,
@@ -43,12 +50,6 @@ pub struct ServiceMemory {
     pub(crate) reserved_txn_lanes: Lanes,
     /// Calls that write the key of a lock or an election.
     pub(crate) queue_key_lanes: Lanes,
-}
-
-/// The sum of a shard's charges. The budget ignores small changes, so it gets only the sum.
-struct Account {
-    bytes: Cell<usize>,
-    held: RefCell<HeldMemory>,
 }
 
 /// Without a limit.
@@ -60,11 +61,10 @@ impl Default for ServiceMemory {
 
 impl ServiceMemory {
     pub fn new(budget: Arc<MemoryBudget>, shared: Arc<SharedServiceMemory>) -> Self {
-        let account = |held| Rc::new(Account { bytes: Cell::new(0), held: RefCell::new(held) });
         Self {
             shared,
-            requests: account(HeldMemory::until_call_end(Arc::clone(&budget))),
-            streams: account(HeldMemory::streams(budget)),
+            requests: Ledger::new(HeldMemory::until_call_end, &budget),
+            streams: Ledger::new(HeldMemory::streams, &budget),
             workspace_queue: FairQueue::default(),
             light_txn_queue: FairQueue::default(),
             heavy_txn_queue: FairQueue::default(),
@@ -87,21 +87,19 @@ impl ServiceMemory {
 
 /// Counts bytes against a memory budget until it is dropped. It never waits.
 pub struct Charge {
-    account: Rc<Account>,
+    ledger: Ledger,
     bytes: usize,
 }
 
 impl Charge {
-    fn new(account: &Rc<Account>, bytes: usize) -> Self {
-        let mut charge = Self { account: Rc::clone(account), bytes: 0 };
+    fn new(ledger: &Ledger, bytes: usize) -> Self {
+        let mut charge = Self { ledger: ledger.clone(), bytes: 0 };
         charge.set(bytes);
         charge
     }
 
     pub fn set(&mut self, bytes: usize) {
-        let sum = self.account.bytes.get() - std::mem::replace(&mut self.bytes, bytes) + bytes;
-        self.account.bytes.set(sum);
-        self.account.held.borrow_mut().set(sum);
+        self.ledger.set(self.ledger.sum() - std::mem::replace(&mut self.bytes, bytes) + bytes);
     }
 }
 

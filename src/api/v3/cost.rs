@@ -12,6 +12,7 @@
 
 use std::future::pending;
 use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use futures_lite::future::or;
@@ -19,6 +20,7 @@ use urd_base::error::Rejected;
 use urd_base::limits::PROXIED_TXN_ITEMS_MAX;
 use urd_base::version::Feature;
 use urd_proto::etcdserverpb::TxnRequest;
+use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::txn::{self, Census};
 use urd_rpc::call::Call;
 use urd_rpc::fair::{Decoded, MemoryPressure};
@@ -80,6 +82,16 @@ pub fn admit<N: Tasks>(node: &Rc<N>, mut call: Call, serve: impl Serve<N>) -> Op
     };
     call.reply.fail(refusal);
     None
+}
+
+/// Whether other transactions may have to wait for the memory of this one.
+pub(super) fn may_have_reservation(request: &TxnRequest) -> bool {
+    let TxnRequest { compare, success, failure } = request;
+    compare.len() + success.len() + failure.len() > UNRESERVED_ITEMS_MAX
+        || success
+            .iter()
+            .chain(failure)
+            .any(|op| matches!(op.request, Some(Request::RequestTxn(_))))
 }
 
 /// Keeps a value, such as a reservation of memory, until a call ends.
@@ -145,10 +157,11 @@ async fn wait_for_reservation<N: Tasks>(
     items: usize,
 ) -> (Decoded, Option<LaneGuard>) {
     let reserve = async |quarters| loop {
-        match try_reserve(node, items, quarters) {
-            Some(reservation) => return reservation,
-            None => node.sleep(MEMORY_POLL_INTERVAL).await,
+        if let Some(reservation) = try_reserve(node, items, quarters) {
+            return reservation;
         }
+        node.state().memory.shared.failed_reservations.fetch_add(1, Relaxed);
+        node.sleep(MEMORY_POLL_INTERVAL).await;
     };
     let client = &call.credentials.client;
     let in_turn = async {
@@ -222,7 +235,6 @@ pub(super) fn is_too_deep_for_cluster<N: StateAccess>(node: &N, message: &Bytes)
 #[cfg(test)]
 mod tests {
     use prost::Message;
-    use urd_proto::etcdserverpb::request_op::Request;
     use urd_proto::etcdserverpb::{Compare, PutRequest, RequestOp};
     use urd_proto::txn::Nesting;
 

@@ -107,6 +107,9 @@ pub(super) fn answer<N: Tasks>(
         let took = Some(started_at.elapsed());
         let mut stream = reply.stream();
         stall_guard.holds(&workspace);
+        if read.is_txn() {
+            stall_guard.holds_txn();
+        }
         let sent =
             send(&*node, read.into_message(header), &mut *stream, &share, &mut stall_guard).await;
         let message = match sent {

@@ -2,6 +2,7 @@
 //! the disk and obsolete changes in memory, and others may wait for its [`Workspace`].
 
 use std::future::pending;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_lite::future::or;
@@ -16,7 +17,7 @@ use crate::workspace::Workspace;
 
 /// How long a client may pause once its view is [evicted](crate::memory::pins).
 const EVICTED_STALL_MAX: Duration = Duration::from_secs(1);
-/// How long a client may pause under severe memory pressure, if its response holds a workspace.
+/// How long a client may pause while other calls wait for the memory of its response.
 const PRESSURE_STALL_MAX: Duration = Duration::from_secs(10);
 const PRESSURE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -24,7 +25,8 @@ pub(super) struct StallGuard {
     /// The kind of response, for the log.
     kind: &'static str,
     pin: Pin,
-    may_delay_others: bool,
+    holds_workspace: bool,
+    holds_txn: bool,
 }
 
 impl StallGuard {
@@ -33,12 +35,17 @@ impl StallGuard {
         let state = node.state();
         let memory_limit = state.turns.memory().limit();
         let pin = state.memory.shared.pins.pin(&node.published().sizes, memory_limit);
-        Self { kind, pin, may_delay_others: false }
+        Self { kind, pin, holds_workspace: false, holds_txn: false }
     }
 
     /// Records that the response holds `workspace`, which no longer grows.
     pub(super) fn holds(&mut self, workspace: &Workspace) {
-        self.may_delay_others = workspace.may_delay_others();
+        self.holds_workspace = workspace.may_delay_others();
+    }
+
+    /// Records that the call holds the [memory of a decoded transaction](super::cost).
+    pub(super) fn holds_txn(&mut self) {
+        self.holds_txn = true;
     }
 
     /// Waits until the client can take more data (`ready`). The error ends the call.
@@ -47,7 +54,7 @@ impl StallGuard {
         node: &impl Tasks,
         ready: impl Future<Output = T>,
     ) -> Result<T, Status> {
-        let Self { kind, pin, may_delay_others } = self;
+        let Self { kind, pin, holds_workspace, holds_txn } = self;
         let in_time = async {
             unless_stalled(node, kind, RESPONSE_STALL_MAX, ready).await.ok_or_else(|| {
                 let seconds = RESPONSE_STALL_MAX.as_secs();
@@ -61,12 +68,21 @@ impl StallGuard {
             pin.until_evicted().await;
         };
         let under_pressure = async {
-            if !*may_delay_others {
+            if !(*holds_workspace || *holds_txn) {
                 return pending().await;
             }
-            node.sleep(PRESSURE_STALL_MAX).await;
-            while node.state().turns.memory().pressure() < MemoryPressure::Severe {
-                node.sleep(PRESSURE_POLL_INTERVAL).await;
+            let state = node.state();
+            let failed_reservations = || state.memory.shared.failed_reservations.load(Relaxed);
+            let mut pause = PRESSURE_STALL_MAX;
+            loop {
+                let failed_before = failed_reservations();
+                node.sleep(pause).await;
+                if *holds_workspace && state.turns.memory().pressure() == MemoryPressure::Severe
+                    || *holds_txn && failed_reservations() > failed_before
+                {
+                    return;
+                }
+                pause = PRESSURE_POLL_INTERVAL;
             }
         };
         let memory_is_needed = async {

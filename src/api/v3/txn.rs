@@ -19,6 +19,7 @@ use urd_rpc::status::{CANCELLED, Status};
 use urd_store::{CommandOutcome, CommandResponse, LargeRead, ResponseDraft, TxnRead, View};
 
 use super::answers::{self, answer_later};
+use super::cost::may_have_reservation;
 use super::large::{self, ResponseOrigin};
 use crate::node::{
     DAMAGED, MaintenanceAccess, Tasks, fail_if_damaged, fail_if_damaged_or_rejected, read_then,
@@ -53,7 +54,8 @@ pub fn answer_write<N: Tasks>(
 
 /// Runs a transaction without writes on the newest state.
 pub fn answer_read<N: MaintenanceAccess>(node: &Rc<N>, request: TxnRequest, reply: Box<dyn Reply>) {
-    if reply.congested() {
+    // With a reservation, it waits as a large response instead, which ends if its client stalls.
+    if reply.congested() && !may_have_reservation(&request) {
         return answer_later(node, reply, |node, reply| answer_read(node, request, reply));
     }
     let view = node.published().view.clone();

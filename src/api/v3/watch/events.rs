@@ -11,8 +11,8 @@ use urd_rpc::fair::{CHARGED_BYTES_MIN, charge_until_dropped};
 use urd_store::watch::{EventField, WatchedChange};
 use urd_store::{Checked, View};
 
-use super::ledger::Ledger;
 use super::range::EventOptions;
+use crate::memory::Ledger;
 
 /// Encoded events of at least this size are shared between responses. Shorter ones are copied into
 /// each, which is faster.

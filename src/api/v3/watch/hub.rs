@@ -19,7 +19,7 @@ use urd_base::error::Rejected;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use urd_rpc::encoded::Frames;
-use urd_rpc::fair::{MemoryBudget, WatcherMemory};
+use urd_rpc::fair::{HeldMemory, MemoryBudget, WatcherMemory};
 use urd_rpc::status::Status;
 use urd_store::View;
 
@@ -27,7 +27,6 @@ use super::ending::AuthStamp;
 use super::events::Outgoing;
 use super::groups::{WatcherGroups, WatcherId};
 use super::large::LargeRevision;
-use super::ledger::Ledger;
 use super::outbox::{NO_WATCH_ID, Next};
 use super::range::{EventOptions, Selection, WatchedRange};
 use super::scan::Scan;
@@ -35,6 +34,7 @@ use super::sizes::WatchSizes;
 pub use super::stream::WatchOwner;
 use super::stream::{HubStream, ProgressNotification, Watcher, WatcherState};
 use super::sweep::Sweep;
+use crate::memory::Ledger;
 
 /// Watchers that one step of `send_periodic_progress` checks for progress notifications. The shard
 /// does other work between steps.
@@ -120,7 +120,7 @@ impl WatchHub {
             progress_requests: BTreeSet::new(),
             fragment_bytes,
             outbox_bytes_max: usize::MAX,
-            ledger: Ledger::new(Arc::clone(&memory)),
+            ledger: Ledger::new(HeldMemory::new, &memory),
             watcher_memory: WatcherMemory::new(memory),
             header: ResponseHeader::default(),
             events_sent: 0,
@@ -135,7 +135,7 @@ impl WatchHub {
     /// Charges watchers and their responses to `memory`. Call it before the first stream opens.
     pub fn count_in(&mut self, memory: Arc<MemoryBudget>) {
         assert!(self.streams.is_empty(), "invariant: everything is charged to one budget");
-        self.ledger = Ledger::new(Arc::clone(&memory));
+        self.ledger = Ledger::new(HeldMemory::new, &memory);
         self.watcher_memory = WatcherMemory::new(memory);
     }
 

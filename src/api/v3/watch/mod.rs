@@ -13,7 +13,6 @@ mod groups;
 mod horizon;
 pub mod hub;
 mod large;
-mod ledger;
 mod outbox;
 mod range;
 mod range_tree;

@@ -18,8 +18,8 @@ use urd_rpc::encoded::Frames;
 use urd_store::watch::ChangeSpan;
 
 use super::events::{Outgoing, SHARED_BYTES_MIN, SharedEvents};
-use super::ledger::Ledger;
 use super::sizes::WatchSizes;
+use crate::memory::Ledger;
 
 /// The watch id of responses about no watcher or about all of them: etcd's `InvalidWatchID`.
 pub const NO_WATCH_ID: i64 = -1;

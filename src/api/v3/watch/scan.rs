@@ -16,8 +16,8 @@ use urd_store::{Checked, View};
 
 use super::events::{EventBuffer, SharedEvents};
 use super::groups::{WatcherGroups, WatcherId};
-use super::ledger::Ledger;
 use super::sizes::STEP_BYTES;
+use crate::memory::Ledger;
 
 /// The work of matching a change with one group, without encoding it.
 const MATCH_COST_BYTES: usize = 32;

@@ -8,9 +8,9 @@ use urd_base::ids::Revision;
 use urd_rpc::status::Status;
 use urd_store::watch::ChangeSpan;
 
-use super::ledger::Ledger;
 use super::outbox::{Content, Outbox};
 use super::sizes::WatchSizes;
+use crate::memory::Ledger;
 
 const RESERVED_IDS_MAX: usize = 4096;
 

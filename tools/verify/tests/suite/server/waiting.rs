@@ -150,6 +150,30 @@ async fn transactions_wait_for_memory_and_pass_those_of_a_client_that_does_not_r
 }
 
 #[tokio::test]
+async fn a_heavy_transaction_does_not_wait_long_for_those_that_are_never_read() {
+    // Most of its operations are in the branch that is not taken, so its response needs little memory.
+    let heavy = |key| pb::TxnRequest {
+        failure: vec![reading_txn(key).success.remove(0); 10_000],
+        ..reading_txn(key)
+    };
+    let server = launch().argument("--max-txn-ops=10000").start();
+    let endpoint = server.endpoint();
+    let mut client = Client::connect(&endpoint).await;
+    client.put(put_request("key", &[b'v'; 4000])).await.expect("a put");
+    let (mut stalled, connection) = connect(&endpoint, 0).await;
+    tokio::spawn(connection);
+    let message = prost::Message::encode_to_vec(&heavy("key"));
+    let mut unread = Vec::new();
+    for _ in 0..3 {
+        stalled = stalled.ready().await.expect("a stream");
+        let response = call(&mut stalled, &endpoint, "/etcdserverpb.KV/Txn", &message);
+        unread.push(response.await.expect("the head of a response"));
+    }
+    let served = tokio::time::timeout(Duration::from_secs(60), client.txn(heavy("none"))).await;
+    assert_eq!(served.expect("in time").expect("a txn").responses.len(), 128);
+}
+
+#[tokio::test]
 async fn sorts_wait_for_each_other_but_not_for_snapshots_that_are_never_read() {
     let server = launch().start();
     let mut client = Client::connect(&server.endpoint()).await;
