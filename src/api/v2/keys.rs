@@ -125,8 +125,8 @@ async fn read<N: LogAccess>(
     Ok(with_indexes(Body::Whole(json.into()), &published, index))
 }
 
-/// Reads a key or directory in slices. Returns the result and its size in bytes, or `None` if one
-/// slice is not enough and `may_be_long` is false.
+/// Reads a key or directory in slices. Returns the result and its size in bytes, or `None` if it
+/// cannot be answered at once and `may_be_long` is false.
 async fn list<N: Tasks>(
     node: &Rc<N>,
     published: &Published,
@@ -149,16 +149,18 @@ async fn list<N: Tasks>(
         if listing.bytes() > limits::RESPONSE_BYTES_MAX {
             return Err(too_large_error());
         }
-        match v2_fail_if_damaged(&**node, step_result)? {
-            // The parameter `sorted` needs no work: a listing's nodes are always sorted.
-            Some(event) => return Ok(Some((event, listing.bytes()))),
-            None if !may_be_long => return Ok(None),
-            None => {
-                workspace.set(listing.held_bytes()).map_err(|_| no_memory_error())?;
-                node.state().turns.wait_for_turn(share).await;
-                workspace.wait_to_grow(&**node, share).await;
-            }
+        let event = v2_fail_if_damaged(&**node, step_result)?;
+        let is_long = event.is_none() || listing.bytes() > JSON_ON_SHARD_BYTES_MAX;
+        if is_long && !may_be_long {
+            return Ok(None);
         }
+        workspace.set(listing.held_bytes()).map_err(|_| no_memory_error())?;
+        // The parameter `sorted` needs no work: a listing's nodes are always sorted.
+        if let Some(event) = event {
+            return Ok(Some((event, listing.bytes())));
+        }
+        node.state().turns.wait_for_turn(share).await;
+        workspace.wait_to_grow(&**node, share).await;
     }
 }
 
