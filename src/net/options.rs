@@ -67,7 +67,7 @@ impl Options {
     /// The streams that a client may open on one connection. The limit lets a client wait, where the
     /// budget for connections would have to refuse it.
     pub(super) fn streams_per_connection(&self) -> u32 {
-        let affordable = self.memory.connections_budget() / (2 * STREAM_BYTES);
+        let affordable = self.memory.budget() / (2 * STREAM_BYTES);
         self.streams_max.min(u32::try_from(affordable).unwrap_or(u32::MAX)).max(1)
     }
 
@@ -139,7 +139,7 @@ impl Allowance {
                 MemoryPressure::High => {
                     (limits::MIB, usize::MAX, 4 * limits::MIB, SMALL_SEND_BUFFER_BYTES)
                 }
-                MemoryPressure::Severe if memory.used() < memory.budget() => {
+                MemoryPressure::Severe if memory.used() < memory.requests_budget() => {
                     (64 * KIB, share().max(256 * KIB), 256 * KIB, 32 * KIB)
                 }
                 MemoryPressure::Severe => (16 * KIB, share(), 256 * KIB, 16 * KIB),

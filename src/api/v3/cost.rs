@@ -5,9 +5,8 @@
 //! Otherwise it reserves memory until its call ends, as do lighter transactions with more than a
 //! few items, and waits if that memory is taken.
 //!
-//! Heavy transactions together may reserve as much as the memory budget has. Light ones may exceed
-//! that by a quarter, so that heavy ones cannot starve them. A further quarter is for one light
-//! transaction of each connection, so that a client that leaves its responses unread cannot either.
+//! Heavy and light transactions have separate pools of memory. A third is for one light transaction
+//! of each connection, so that a client that leaves its responses unread cannot starve the others.
 //! Under severe memory pressure, each connection runs only that one.
 
 use std::future::pending;
@@ -23,7 +22,7 @@ use urd_proto::etcdserverpb::TxnRequest;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::txn::{self, Census};
 use urd_rpc::call::Call;
-use urd_rpc::fair::{Decoded, MemoryPressure};
+use urd_rpc::fair::{Decoded, DecodedPool, MemoryPressure};
 use urd_rpc::method::Method;
 use urd_rpc::observed::{CallEnding, CallObserver};
 use urd_rpc::reply::unless_cancelled;
@@ -101,27 +100,20 @@ impl<T: 'static> CallObserver for UntilCallEnd<T> {
     fn ended(self, _: CallEnding<'_>) {}
 }
 
-/// How many quarters of the memory budget all transactions may have reserved, for each kind of
-/// transaction that wants more.
-const HEAVY_QUARTERS: usize = 4;
-const LIGHT_QUARTERS: usize = 5;
-const ONE_PER_CONNECTION_QUARTERS: usize = 6;
-
-fn queue_and_quarters(node: &impl StateAccess, items: usize) -> (&FairQueue, usize) {
+fn queue_and_pool(node: &impl StateAccess, items: usize) -> (&FairQueue, DecodedPool) {
     let memory = &node.state().memory;
     match items {
-        ..=LIGHT_REQUEST_ITEMS_MAX => (&memory.light_txn_queue, LIGHT_QUARTERS),
-        _ => (&memory.heavy_txn_queue, HEAVY_QUARTERS),
+        ..=LIGHT_REQUEST_ITEMS_MAX => (&memory.light_txn_queue, DecodedPool::Light),
+        _ => (&memory.heavy_txn_queue, DecodedPool::Heavy),
     }
 }
 
-fn try_reserve(node: &impl StateAccess, items: usize, quarters: usize) -> Option<Decoded> {
+fn try_reserve(node: &impl StateAccess, items: usize, pool: DecodedPool) -> Option<Decoded> {
     let memory = node.state().turns.memory();
-    if quarters == LIGHT_QUARTERS && memory.pressure() == MemoryPressure::Severe {
+    if pool == DecodedPool::Light && memory.pressure() == MemoryPressure::Severe {
         return None;
     }
-    let bytes_max = memory.budget().div_ceil(4).saturating_mul(quarters);
-    Decoded::reserve(memory, items * REQUEST_ITEM_BYTES, bytes_max)
+    Decoded::reserve(memory, pool, items * REQUEST_ITEM_BYTES)
 }
 
 fn reserve_or_queue<N: Tasks>(
@@ -130,9 +122,9 @@ fn reserve_or_queue<N: Tasks>(
     items: usize,
     serve: impl Serve<N>,
 ) -> Option<Call> {
-    let (queue, quarters) = queue_and_quarters(&**node, items);
+    let (queue, pool) = queue_and_pool(&**node, items);
     if queue.is_free()
-        && let Some(reservation) = try_reserve(&**node, items, quarters)
+        && let Some(reservation) = try_reserve(&**node, items, pool)
     {
         call.reply = UntilCallEnd(reservation).attach(call.reply);
         return Some(call);
@@ -156,8 +148,8 @@ async fn wait_for_reservation<N: Tasks>(
     call: &Call,
     items: usize,
 ) -> (Decoded, Option<LaneGuard>) {
-    let reserve = async |quarters| loop {
-        if let Some(reservation) = try_reserve(node, items, quarters) {
+    let reserve = async |pool| loop {
+        if let Some(reservation) = try_reserve(node, items, pool) {
             return reservation;
         }
         node.state().memory.shared.failed_reservations.fetch_add(1, Relaxed);
@@ -165,9 +157,9 @@ async fn wait_for_reservation<N: Tasks>(
     };
     let client = &call.credentials.client;
     let in_turn = async {
-        let (queue, quarters) = queue_and_quarters(node, items);
+        let (queue, pool) = queue_and_pool(node, items);
         let _place = queue.enter(&Requester::new(client, None)).await;
-        (reserve(quarters).await, None)
+        (reserve(pool).await, None)
     };
     let one_per_connection = async {
         if items > LIGHT_REQUEST_ITEMS_MAX {
@@ -177,7 +169,7 @@ async fn wait_for_reservation<N: Tasks>(
         let guard = lanes.lock(Lane::Connection(client.connection)).await;
         // Only one of these polls for memory.
         let _first = lanes.lock(Lane::Address(None)).await;
-        (reserve(ONE_PER_CONNECTION_QUARTERS).await, Some(guard))
+        (reserve(DecodedPool::OnePerConnection).await, Some(guard))
     };
     or(in_turn, one_per_connection).await
 }

@@ -4,8 +4,9 @@
 //! on ([`MemoryPressure`]), and large reads wait. Large requests wait for their
 //! [admission](super::admission).
 //!
-//! The state of connections and streams has a separate budget. It lasts as long as clients like, so
-//! it would otherwise keep the member under pressure while nothing is in flight.
+//! The state of connections and streams, and that of watchers, are counted separately. They last as
+//! long as clients like, and would otherwise keep the member under pressure while nothing is in
+//! flight. The three [share](super::shares) their memory.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,6 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::admission::{Admission, lane_bytes};
+use super::shares::Shares;
 
 /// A connection updates the shared memory budget only when its usage has changed by this much, so
 /// small requests cost nothing.
@@ -24,8 +26,8 @@ const CHANGE_BYTES_MIN: usize = 8 * 1024;
 pub struct MemoryBudget {
     process_limit_bytes: AtomicU64,
     used_bytes: AtomicUsize,
-    /// Bytes reserved for the decoded form of requests: the sum of all [`Decoded`] reservations.
-    decoded_bytes: AtomicUsize,
+    /// Bytes reserved for the decoded form of requests: the sum for each [`DecodedPool`].
+    decoded_bytes: [AtomicUsize; 3],
     /// The bytes in `used_bytes` that gRPC calls hold until they end, such as the keys of a sorted
     /// range.
     until_call_end_bytes: AtomicUsize,
@@ -67,7 +69,7 @@ impl MemoryBudget {
         Self {
             process_limit_bytes: AtomicU64::new(limit),
             used_bytes: AtomicUsize::new(0),
-            decoded_bytes: AtomicUsize::new(0),
+            decoded_bytes: Default::default(),
             until_call_end_bytes: AtomicUsize::new(0),
             connection_bytes: AtomicUsize::new(0),
             connections: AtomicUsize::new(0),
@@ -101,9 +103,23 @@ impl MemoryBudget {
         self.used_bytes.load(Relaxed)
     }
 
+    /// The limits while requests and responses hold `requests` bytes.
+    pub(super) fn limits(&self, requests: usize) -> Shares {
+        let watchers = self.watcher_bytes.load(Relaxed);
+        Shares { requests, connections: self.connections_used(), watchers }.limits(self.budget())
+    }
+
+    /// What connections and watchers leave of the budget, which is at least half of it.
+    pub fn requests_budget(&self) -> usize {
+        self.limits(0).requests
+    }
+
     #[inline]
     pub fn pressure(&self) -> MemoryPressure {
-        let budget = self.budget();
+        if self.used() < self.budget() / 4 {
+            return MemoryPressure::Low;
+        }
+        let budget = self.requests_budget();
         match self.used() {
             used if used >= budget / 4 * 3 => MemoryPressure::Severe,
             used if used >= budget / 2 => MemoryPressure::High,
@@ -116,23 +132,24 @@ impl MemoryBudget {
     /// memory that they hold themselves.
     pub fn is_exhausted(&self) -> bool {
         let used = self.used();
-        let budget = self.budget();
+        let budget = self.requests_budget();
         used >= budget && used.saturating_sub(self.until_call_end_bytes.load(Relaxed)) >= budget / 4
     }
 
-    /// Bytes that the state of all connections and streams may use.
+    /// Bytes that the state of all connections and streams may use. It ignores requests, so that a
+    /// burst of them neither closes connections nor keeps new ones out.
     pub fn connections_budget(&self) -> usize {
-        self.budget()
+        self.limits(0).connections
     }
 
     pub fn connections_used(&self) -> usize {
         self.connection_bytes.load(Relaxed)
     }
 
-    /// Whether only the last eighth of [`MemoryBudget::connections_budget`] is left, which is kept
+    /// Whether only the last eighth of the memory for connections is left, which is kept
     /// for new connections and for those with few streams.
     pub fn is_short_of_streams(&self) -> bool {
-        self.connections_used() >= self.connections_budget() / 8 * 7
+        self.connections_used() >= self.limits(self.used()).connections / 8 * 7
     }
 
     /// The bytes that closing idle connections should free. That begins well before memory
@@ -195,7 +212,7 @@ impl Drop for MemoryBudget {
     fn drop(&mut self) {
         let counts = [
             self.used(),
-            self.decoded_bytes.load(Relaxed),
+            self.decoded_bytes.iter().map(|bytes| bytes.load(Relaxed)).sum(),
             self.until_call_end_bytes.load(Relaxed),
             self.connections_used(),
         ];
@@ -285,30 +302,35 @@ impl Drop for HeldMemory {
 #[derive(Debug)]
 pub struct Decoded {
     memory: Arc<MemoryBudget>,
+    pool: DecodedPool,
     bytes: usize,
 }
 
+/// Each kind of transaction has memory of its own, so that the others cannot starve it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DecodedPool {
+    Heavy,
+    Light,
+    OnePerConnection,
+}
+
 impl Decoded {
-    /// Reserves `bytes` for the decoded form of a request. Returns `None` if
-    /// all decoded requests would then exceed `reserved_bytes_max`.
-    pub fn reserve(
-        memory: &Arc<MemoryBudget>,
-        bytes: usize,
-        reserved_bytes_max: usize,
-    ) -> Option<Self> {
-        let reserved_bytes = memory.decoded_bytes.fetch_add(bytes, Relaxed) + bytes;
-        let reservation = Self { memory: Arc::clone(memory), bytes };
-        if reserved_bytes > reserved_bytes_max {
-            // Dropping `reservation` gives the bytes back.
-            return None;
-        }
-        Some(reservation)
+    /// Reserves `bytes` for the decoded form of a request, if `pool` has room. A request that exceeds
+    /// its pool is admitted alone.
+    pub fn reserve(memory: &Arc<MemoryBudget>, pool: DecodedPool, bytes: usize) -> Option<Self> {
+        let bytes_max = match pool {
+            DecodedPool::Heavy => memory.budget() / 4,
+            DecodedPool::Light | DecodedPool::OnePerConnection => memory.budget() / 8,
+        };
+        let add = |used| (used == 0 || used + bytes <= bytes_max).then_some(used + bytes);
+        memory.decoded_bytes[pool as usize].fetch_update(Relaxed, Relaxed, add).ok()?;
+        Some(Self { memory: Arc::clone(memory), pool, bytes })
     }
 }
 
 impl Drop for Decoded {
     fn drop(&mut self) {
-        self.memory.decoded_bytes.fetch_sub(self.bytes, Relaxed);
+        self.memory.decoded_bytes[self.pool as usize].fetch_sub(self.bytes, Relaxed);
     }
 }
 

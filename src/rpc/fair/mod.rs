@@ -13,13 +13,15 @@
 mod admission;
 mod memory;
 mod rounds;
+mod shares;
 mod turns;
 mod upload;
 mod watchers;
 
 pub use self::admission::SMALL_UPLOAD_BYTES_MAX;
 pub use self::memory::{
-    CHARGED_BYTES_MIN, Decoded, HeldMemory, MemoryBudget, MemoryPressure, charge_until_dropped,
+    CHARGED_BYTES_MIN, Decoded, DecodedPool, HeldMemory, MemoryBudget, MemoryPressure,
+    charge_until_dropped,
 };
 pub use self::rounds::{Rounds, Share};
 pub use self::turns::{Credit, Turns};

@@ -2,7 +2,7 @@
 //!
 //! Watchers last for days, and an application may have a million. If they counted toward the budget
 //! for requests and responses, they would keep the member under pressure for good. They therefore
-//! have an allowance of their own, which is as large as that budget.
+//! have an [allowance](super::shares) of their own.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -24,8 +24,11 @@ impl WatcherMemory {
     /// Whether the allowance has room for `bytes` more. Its last quarter is kept for modest clients.
     /// Counts a refusal.
     pub fn admits(&self, bytes: usize, is_modest: bool) -> bool {
-        let allowance = self.memory.budget();
-        let bytes_max = if is_modest { allowance } else { allowance / 4 * 3 };
+        let bytes_max = if is_modest {
+            self.memory.limits(0).watchers
+        } else {
+            self.memory.limits(self.memory.used()).watchers / 4 * 3
+        };
         let fits = self.memory.watcher_bytes.load(Relaxed) + bytes <= bytes_max;
         if !fits {
             self.memory.count_refused();

@@ -21,6 +21,7 @@ use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
+use urd_proto::v3lockpb::LockRequest;
 
 use super::{ANSWER_MAX, wire};
 use crate::auth::fixture::{PASSWORD, add_role, add_user, do_it, give_role};
@@ -45,6 +46,9 @@ enum Kind {
     HalfSentRequests,
     LargeHeaders,
     ManyConnections,
+    ManyWatchers,
+    WaitingLocks,
+    HeavyTransactions,
     Logins,
     LargeWrites,
     UnreadGatewayResponses,
@@ -52,7 +56,7 @@ enum Kind {
     UnreadV2Responses,
 }
 
-const KINDS: [Kind; 15] = [
+const KINDS: [Kind; 18] = [
     Kind::UnreadWatches,
     Kind::UnreadRanges,
     Kind::UnreadSorts,
@@ -63,6 +67,9 @@ const KINDS: [Kind; 15] = [
     Kind::HalfSentRequests,
     Kind::LargeHeaders,
     Kind::ManyConnections,
+    Kind::ManyWatchers,
+    Kind::WaitingLocks,
+    Kind::HeavyTransactions,
     Kind::Logins,
     Kind::LargeWrites,
     Kind::UnreadGatewayResponses,
@@ -70,15 +77,8 @@ const KINDS: [Kind; 15] = [
     Kind::UnreadV2Responses,
 ];
 
-mod long {
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "keeps both cores busy for a minute"]
-    async fn stalled_and_greedy_clients_stay_within_the_memory_limit() {
-        super::run_mix().await;
-    }
-}
-
-async fn run_mix() {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stalled_and_greedy_clients_stay_within_the_memory_limit() {
     if only_urd("etcd has no memory limit") {
         return;
     }
@@ -146,6 +146,7 @@ async fn run_mix() {
 
     server.assert_running("after the mix");
     let peak = peak.load(Relaxed);
+    println!("the peak was {:.0} MiB", process::mib(peak));
     assert!(peak < LIMIT, "seed {seed}: the member has had {:.0} MiB", process::mib(peak));
     assert!(most_charged > LIMIT / 8, "the clients have caused no memory pressure");
 }
@@ -271,6 +272,35 @@ impl BadClient {
                 let txn = framed(reading_txn("key/000").encode_to_vec());
                 self.calls("KV/Txn", 2, 300, true, |_| txn.clone());
             }
+            Kind::HeavyTransactions => {
+                let mut inner = reading_txn("key/000");
+                inner.success.truncate(64);
+                let nested = pb::RequestOp { request: Some(Request::RequestTxn(inner)) };
+                let (success, failure) = (vec![nested.clone()], vec![nested; 64]);
+                let txn = pb::TxnRequest { success, failure, ..Default::default() };
+                let txn = framed(txn.encode_to_vec());
+                self.calls("KV/Txn", 2, 12, true, |_| txn.clone());
+            }
+            Kind::ManyWatchers => {
+                let (endpoint, id) = (self.endpoint.clone(), self.rng.u64(..));
+                self.tasks.spawn(async move {
+                    let client = Client::connect(&endpoint).await;
+                    let mut client = client.log_in("root", PASSWORD).await.ok()?;
+                    let create = move |nth| watch_request(&format!("{id}/{nth:0800}"), "", 0);
+                    let requests = tokio_stream::iter((0..15_000).map(create));
+                    let mut responses: Streaming<pb::WatchResponse> =
+                        client.converse("/etcdserverpb.Watch/Watch", requests).await.ok()?;
+                    loop {
+                        responses.message().await.ok()??;
+                    }
+                });
+            }
+            Kind::WaitingLocks => self.calls("Lock/Lock", 2, 1000, true, |nth| {
+                framed(
+                    LockRequest { name: format!("lock{}", nth / 4).into(), lease: 0 }
+                        .encode_to_vec(),
+                )
+            }),
             Kind::UnreadSnapshots => {
                 self.calls("Maintenance/Snapshot", 2, 40, true, |_| framed(Vec::new()));
             }
@@ -332,11 +362,12 @@ impl BadClient {
         ends_request: bool,
         body: impl Fn(usize) -> Bytes,
     ) {
+        let package = if method.starts_with("Lock/") { "v3lockpb" } else { "etcdserverpb" };
         for _ in 0..connections {
             let bodies: Vec<_> = (0..self.rng.usize(count / 2..=count)).map(&body).collect();
             let window = [0, 100, 65_535][self.rng.usize(..3)];
             let endpoint = self.endpoint.clone();
-            let request = http::Request::post(format!("http://{endpoint}/etcdserverpb.{method}"))
+            let request = http::Request::post(format!("http://{endpoint}/{package}.{method}"))
                 .header("content-type", "application/grpc")
                 .header("token", &self.token)
                 .body(())

@@ -120,7 +120,7 @@ async fn many_streamed_ranges_wait_on_one_connection() {
     reads.join_all().await;
 }
 
-/// Reserves 64 KiB, so that 320 of them fill what is meant for transactions.
+/// Reserves 64 KiB, so that 32 of them fill what is meant for transactions.
 fn reading_txn(key: &str) -> pb::TxnRequest {
     let read = pb::RequestOp { request: Some(Request::RequestRange(get_request(key))) };
     pb::TxnRequest { success: vec![read; 128], ..Default::default() }
@@ -163,12 +163,9 @@ async fn a_heavy_transaction_does_not_wait_long_for_those_that_are_never_read() 
     let (mut stalled, connection) = connect(&endpoint, 0).await;
     tokio::spawn(connection);
     let message = prost::Message::encode_to_vec(&heavy("key"));
-    let mut unread = Vec::new();
-    for _ in 0..3 {
-        stalled = stalled.ready().await.expect("a stream");
-        let response = call(&mut stalled, &endpoint, "/etcdserverpb.KV/Txn", &message);
-        unread.push(response.await.expect("the head of a response"));
-    }
+    stalled = stalled.ready().await.expect("a stream");
+    let response = call(&mut stalled, &endpoint, "/etcdserverpb.KV/Txn", &message);
+    let _unread = response.await.expect("the head of a response");
     let served = tokio::time::timeout(Duration::from_secs(60), client.txn(heavy("none"))).await;
     assert_eq!(served.expect("in time").expect("a txn").responses.len(), 128);
 }
