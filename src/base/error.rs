@@ -9,7 +9,7 @@
 //! (`urd_wal`'s errors give the file, the offset, and the expected and actual values), and a broken
 //! invariant panics.
 //!
-//! `rpc::status` maps these errors to etcd's texts and gRPC codes.
+//! [`status`](crate::status) maps these errors to etcd's texts and gRPC codes, and back.
 
 use thiserror::Error;
 

@@ -2,7 +2,8 @@
 //!
 //! - [`ids`], [`identity`], [`history`]: revisions, indexes, member and cluster ids, origins,
 //!   timelines and directory ids
-//! - [`error`], [`limits`], [`version`]: request errors, limits, and versions with their features
+//! - [`error`], [`status`]: request errors, and their gRPC codes and texts
+//! - [`limits`], [`version`]: limits, and versions with their features
 //! - [`url`], [`values`], [`go`], [`rfc3339`], [`size`]: text as etcd and Go parse and print it
 //! - [`numbers`]: little-endian numbers and varints
 //! - [`source`], [`credentials`], [`tls`], [`pem`]: client and TLS settings, and the system's CAs
@@ -55,6 +56,7 @@ pub mod scripts;
 pub mod signal;
 pub mod size;
 pub mod source;
+pub mod status;
 pub mod takeover;
 pub mod thread;
 pub mod throttle;

@@ -12,14 +12,13 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
+use urd_base::error::Rejected;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::grpc_health_v1::health_check_response::ServingStatus;
 use urd_proto::grpc_health_v1::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::raw::Raw;
 
-/// Part of the status text of a login while authentication is disabled.
-pub const AUTH_NOT_ENABLED: &str = "authentication is not enabled";
 pub const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 
 #[derive(Clone, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -145,7 +144,11 @@ impl<T> EndpointConnection<T> {
     ) -> Result<Option<Bytes>, Status> {
         match self.unary(AUTHENTICATE, &Metadata::default(), login).await {
             Ok(pb::AuthenticateResponse { token, .. }) => Ok(Some(token.into())),
-            Err(status) if status.message().contains(AUTH_NOT_ENABLED) => Ok(None),
+            Err(status)
+                if Rejected::from_text(status.message()) == Some(Rejected::AuthNotEnabled) =>
+            {
+                Ok(None)
+            }
             Err(status) => Err(status),
         }
     }
@@ -167,11 +170,11 @@ pub fn is_reset_by_server(status: &Status) -> bool {
 /// Whether a request that was refused with this status text may succeed after a new login. The
 /// request was not carried out. `has_password`: the client can get a new token.
 pub fn needs_login(message: &str, has_password: bool) -> bool {
-    match message {
+    match Rejected::from_text(message) {
         // This error is worth a retry even without a password: a client that authenticates by
         // certificate needs no new token.
-        "etcdserver: revision of auth store is old" => true,
-        "etcdserver: invalid auth token" | "etcdserver: user name is empty" => has_password,
+        Some(Rejected::AuthOldRevision) => true,
+        Some(Rejected::InvalidAuthToken | Rejected::UserNameEmpty) => has_password,
         _ => false,
     }
 }

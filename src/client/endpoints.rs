@@ -22,6 +22,7 @@ use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig};
 use tonic::{Code, Status, Streaming};
 use urd_base::credentials::ClientCredentials;
+use urd_base::error::Unavailable;
 use urd_base::source::{SourceCluster, Timing};
 use urd_base::url::{Scheme, Url, join_host_port};
 use urd_proto::etcdserverpb as pb;
@@ -63,12 +64,6 @@ pub(super) const PAUSE: Duration = Duration::from_millis(50);
 pub(super) const RESPONSE_BYTES_MAX: usize = usize::MAX;
 const UNTRUSTED_CA_REASON: &str = "its certificate is from a CA that is not trusted";
 const NO_RESPONSE: &str = "no response in time";
-/// End of the status text with which a learner refuses a request. Its code and its beginning differ
-/// between versions of etcd.
-const REFUSED_BY_LEARNER: &str = "rpc not supported for learner";
-
-/// Status text of a member without a leader. The request has changed nothing.
-pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 /// HTTP/2 flow-control window of each stream of a [client that forwards
 /// calls](super::Client::start_forwarding) for a proxy.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
@@ -243,7 +238,8 @@ impl ServerPolicy {
 
     /// Whether a learner has refused a request that another endpoint may serve.
     fn is_refused_by_learner(&self, status: &Status) -> bool {
-        self.skips_learners() && status.message().ends_with(REFUSED_BY_LEARNER)
+        self.skips_learners()
+            && Unavailable::from_text(status.message()) == Some(Unavailable::Learner)
     }
 
     fn connect_error_text(&self, error: &(dyn Error + 'static)) -> String {
@@ -327,7 +323,7 @@ impl Policy for ServerPolicy {
     }
 
     fn needs_other_endpoint(&self, status: &Status) -> bool {
-        status.message() == NO_LEADER || self.is_refused_by_learner(status)
+        has_no_leader(status) || self.is_refused_by_learner(status)
     }
 
     fn report_leaving(&self, link: &TargetLink, reason: &str) {
@@ -386,8 +382,8 @@ impl Endpoints {
             {
                 Err(self.leave_with_error(&shared_link, &failure_text(&status)))
             }
-            Some(Err(status)) if status.message() == NO_LEADER => {
-                self.leave(&shared_link, NO_LEADER);
+            Some(Err(status)) if has_no_leader(&status) => {
+                self.leave(&shared_link, status.message());
                 Err(status)
             }
             Some(Err(status)) => Err(status),
@@ -492,6 +488,10 @@ async fn run_until_or_unusable<T>(
         Some(Err(error)) => Err(Unusable::Endpoint(error.to_string())),
         None => Err(Unusable::Endpoint(NO_RESPONSE.to_owned())),
     }
+}
+
+pub(super) fn has_no_leader(status: &Status) -> bool {
+    Unavailable::from_text(status.message()) == Some(Unavailable::NoLeader)
 }
 
 pub(super) fn failure_text(status: &Status) -> String {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_lite::stream::Stream;
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
+use urd_base::error::Unavailable;
 
 use super::endpoints::{Endpoints, PAUSE, TargetLink, failure_text, is_read};
 use super::{
@@ -19,10 +20,6 @@ use super::{
 };
 use crate::call::{Metadata, causes, is_broken};
 use crate::failover::{Policy, Timeout};
-
-/// Prefix of etcd's status texts for a timeout. The member may be cut off from its leader, so the
-/// client changes endpoints.
-const TIMED_OUT: &str = "etcdserver: request timed out";
 
 impl Client {
     /// Forwards a client's unary gRPC call to the cluster. Dropping the future cancels the call.
@@ -98,7 +95,11 @@ impl Endpoints {
                 continue;
             }
             let needs_other_endpoint = self.policy.needs_other_endpoint(&status);
-            if needs_other_endpoint || status.message().starts_with(TIMED_OUT) {
+            // After a timeout, the member may be cut off from its leader.
+            if needs_other_endpoint
+                || Unavailable::from_text(status.message())
+                    .is_some_and(Unavailable::leaves_outcome_open)
+            {
                 self.leave(&link, status.message());
             }
             let is_unavailable_read = is_read(path) && status.code() == Code::Unavailable;

@@ -60,6 +60,7 @@ use tokio::runtime;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::LocalSet;
 use tonic::{Status, Streaming};
+use urd_base::error::Rejected;
 use urd_base::ids::LeaseId;
 use urd_base::url::Url;
 use urd_proto::etcdserverpb::{
@@ -67,9 +68,9 @@ use urd_proto::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, StatusResponse,
 };
 
+use self::call::AUTHENTICATE;
 pub use self::call::Metadata;
-use self::call::{AUTH_NOT_ENABLED, AUTHENTICATE};
-use self::endpoints::{ClientRole, Endpoints, KEEP_ALIVE, NO_LEADER, ServerPolicy, TargetLink};
+use self::endpoints::{ClientRole, Endpoints, KEEP_ALIVE, ServerPolicy, TargetLink, has_no_leader};
 pub use self::endpoints::{EndpointError, StartError, UNREACHABLE};
 use self::failover::Timeout;
 pub use self::raw::Raw;
@@ -200,12 +201,16 @@ impl Client {
     /// which works with any etcd.
     pub async fn is_auth_enabled(&self) -> Result<bool, Status> {
         let login = self.unary(AUTHENTICATE, AuthenticateRequest::default());
-        match login.await {
-            Err(status) if status.message().contains(AUTH_NOT_ENABLED) => Ok(false),
+        let status = match login.await {
+            Ok(AuthenticateResponse { .. }) => return Ok(true),
+            Err(status) => status,
+        };
+        match Rejected::from_text(status.message()) {
+            Some(Rejected::AuthNotEnabled) => Ok(false),
             // A refusal of the empty name shows that authentication is enabled. Any other error
             // shows nothing.
-            Err(status) if !status.message().contains("authentication failed") => Err(status),
-            Ok(AuthenticateResponse { .. }) | Err(_) => Ok(true),
+            Some(Rejected::AuthFailed | Rejected::NoPasswordUser) => Ok(true),
+            _ => Err(status),
         }
     }
 
@@ -385,8 +390,10 @@ async fn forward_responses<A>(
         };
         let Some(message) = message.transpose() else { return };
         let is_error = message.is_err();
-        if message.as_ref().is_err_and(|status| status.message() == NO_LEADER) {
-            endpoints.leave(&link, NO_LEADER);
+        if let Err(status) = &message
+            && has_no_leader(status)
+        {
+            endpoints.leave(&link, status.message());
         }
         if sender.send(message).await.is_err() || is_error {
             return;

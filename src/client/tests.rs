@@ -6,10 +6,11 @@ use h2::server::SendResponse;
 use http::{HeaderMap, HeaderValue};
 use prost::Message;
 use tokio::net::{TcpListener, TcpStream};
+use urd_base::error::Unavailable;
 use urd_base::url::Url;
 use urd_proto::etcdserverpb as pb;
 
-use crate::endpoints::{KEEP_ALIVE, NO_LEADER};
+use crate::endpoints::KEEP_ALIVE;
 use crate::{Client, ClientCredentials, SourceCluster, tls};
 
 const TTL: i64 = 60;
@@ -60,9 +61,9 @@ async fn respond(
     let (body, trailers) = match renewal {
         _ if request.uri().path() != KEEP_ALIVE => (Some(status), grpc_status("0", "")),
         Renewal::Granted => (Some(renewed), grpc_status("0", "")),
-        Renewal::NoLeaderAfterHeaders => (None, grpc_status("14", NO_LEADER)),
+        Renewal::NoLeaderAfterHeaders => (None, grpc_status("14", Unavailable::NoLeader.text())),
         Renewal::NoLeaderAtOnce => {
-            head.headers_mut().extend(grpc_status("14", NO_LEADER));
+            head.headers_mut().extend(grpc_status("14", Unavailable::NoLeader.text()));
             responder.send_response(head, true).unwrap();
             return;
         }
@@ -93,7 +94,7 @@ fn grpc_status(code: &'static str, message: &'static str) -> HeaderMap {
 async fn renewals_leave_a_member_without_a_leader() {
     for refusal in [Renewal::NoLeaderAtOnce, Renewal::NoLeaderAfterHeaders] {
         let client = start(&[refusal, Renewal::Granted]).await;
-        assert_eq!(client.keep_alive(1).await.unwrap_err().message(), NO_LEADER);
+        assert_eq!(client.keep_alive(1).await.unwrap_err().message(), Unavailable::NoLeader.text());
         assert_eq!(client.keep_alive(1).await.ok(), Some(TTL), "{refusal:?}");
     }
 }

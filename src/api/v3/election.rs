@@ -209,7 +209,7 @@ async fn report_leaders<N: ApiNode>(
     let read_oldest = async || agent.call(Method::Range, &oldest_key_request(prefix)).await;
     let mut first_read = Some(read_oldest().await.map_err(|status| {
         let is_denied =
-            DENIALS.iter().any(|denial| Status::from(*denial).message == status.message);
+            Rejected::from_text(&status.message).is_some_and(|it| DENIALS.contains(&it));
         if is_denied { Status::OK } else { status }
     })?);
     loop {

@@ -37,7 +37,7 @@ pub(super) async fn unlock<N: ApiNode>(
     let header = match release(agent, reply, &key, None).await {
         Ok(header) => header,
         // As in etcd, the permission to write is enough. Such a user cannot have taken the lock.
-        Err(status) if status.message == Status::from(Rejected::PermissionDenied).message => {
+        Err(status) if Rejected::from_text(&status.message) == Some(Rejected::PermissionDenied) => {
             fail_if_cancelled(reply)?;
             let deletion = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
             agent.call::<DeleteRangeResponse>(Method::DeleteRange, &deletion).await?.header

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use http::header::ALLOW;
 use http::{HeaderValue, Request, Response, StatusCode};
 use prost::Message;
+use urd_base::error::Rejected;
 use urd_client::{Metadata, Raw};
 use urd_monitoring::metrics::proxy::{self as metrics, Saved};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
@@ -95,7 +96,10 @@ async fn check_read(proxy: &Proxy) -> Result<(), String> {
 }
 
 fn is_auth_error(status: &tonic::Status) -> bool {
-    ["etcdserver: permission denied", "etcdserver: user name is empty"].contains(&status.message())
+    matches!(
+        Rejected::from_text(status.message()),
+        Some(Rejected::PermissionDenied | Rejected::UserNameEmpty)
+    )
 }
 
 async fn check_watch(proxy: &Proxy) -> Result<(), String> {

@@ -4,6 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use tonic::{Code, Status};
+use urd_base::error::Rejected;
 use urd_base::ids::{MemberId, Term};
 use urd_base::throttle::Throttle;
 use urd_client::CALL_TIMEOUT;
@@ -166,8 +167,9 @@ impl Agent {
         if !self.warning_throttle.get_or_insert_with(delayed_throttle).admit() {
             return;
         }
+        let rejected = Rejected::from_text(status.message());
         let remedy = match status.code() {
-            _ if status.message().contains("authentication failed") => {
+            _ if matches!(rejected, Some(Rejected::AuthFailed | Rejected::NoPasswordUser)) => {
                 "; check --takeover-user and its password"
             }
             Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument => {

@@ -4,6 +4,8 @@ use std::fmt::{self, Display};
 use std::io;
 use std::process::ExitCode;
 
+use urd_base::error::Rejected;
+
 /// An error that ends the program.
 #[derive(Debug)]
 pub(crate) struct Failure {
@@ -13,6 +15,8 @@ pub(crate) struct Failure {
     text: Option<String>,
     /// Whether the same command may succeed later, without a change by the user.
     is_transient: bool,
+    /// Why the server has rejected a unary call.
+    rejection: Option<Rejected>,
 }
 
 impl Failure {
@@ -47,11 +51,11 @@ impl Failure {
 
     /// A failure with only an exit code, for an error that is printed already.
     pub(crate) fn silent_exit(code: u8) -> Failure {
-        Failure { code, text: None, is_transient: false }
+        Failure { code, text: None, is_transient: false, rejection: None }
     }
 
     pub(crate) fn with_exit_code(code: u8, text: impl Display) -> Failure {
-        Failure { code, text: Some(text.to_string()), is_transient: false }
+        Failure { code, text: Some(text.to_string()), is_transient: false, rejection: None }
     }
 
     /// Changes the error's text to `what (text)`, where `what` names the failed step.
@@ -77,6 +81,14 @@ impl Failure {
 
     pub(crate) fn is_transient(&self) -> bool {
         self.is_transient
+    }
+
+    pub(crate) fn with_rejection(self, rejection: Option<Rejected>) -> Failure {
+        Failure { rejection, ..self }
+    }
+
+    pub(crate) fn is(&self, rejection: Rejected) -> bool {
+        self.rejection == Some(rejection)
     }
 
     pub(crate) fn text(&self) -> Option<&str> {

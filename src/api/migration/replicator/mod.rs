@@ -36,7 +36,8 @@ use std::time::{Duration, SystemTime};
 
 use futures_lite::future::or;
 use tokio::sync::oneshot;
-use tonic::{Code, Status};
+use tonic::Status;
+use urd_base::error::Rejected;
 use urd_base::history::{ClusterHistory, Timeline};
 use urd_base::ids::{Index, LeaseId, Revision, Term};
 use urd_base::version::Feature;
@@ -427,11 +428,11 @@ impl<'a, M: MigratingMember> Proposals<'a, M> {
 }
 
 fn is_compacted(status: &Status) -> bool {
-    status.code() == Code::OutOfRange && status.message().contains("has been compacted")
+    Rejected::from_text(status.message()) == Some(Rejected::Compacted)
 }
 
 fn is_future(status: &Status) -> bool {
-    status.code() == Code::OutOfRange && status.message().contains("future revision")
+    Rejected::from_text(status.message()) == Some(Rejected::FutureRevision)
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use urd_rpc::Redacted;
 use urd_rpc::call::Call;
 use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
-use urd_rpc::status::{AUTH_NOT_ENABLED, Code, Status};
+use urd_rpc::status::{Code, Status};
 
 use super::common::{ASK_TIMEOUT, NO_CLIENT, charge_call_to_etcd, within_ask_timeout};
 use super::status;
@@ -94,7 +94,7 @@ async fn check_root<N: Tasks>(node: &N, token: Option<Redacted<Bytes>>) -> Verdi
     let empty_login = AuthenticateRequest::default().encode_to_vec().into();
     let is_auth_disabled = ask_etcd_as_caller(node, Method::Authenticate, None, empty_login)
         .await?
-        == Err(AUTH_NOT_ENABLED);
+        == Err(Rejected::AuthNotEnabled.into());
     Ok(if is_auth_disabled { Ok(()) } else { Err(Rejected::UserNameEmpty.into()) })
 }
 

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use percent_encoding::percent_decode;
+use urd_base::error::{Error, Rejected, Unavailable};
 use urd_base::go::CODE_NAMES;
 use urd_client::call::needs_login;
 use urd_proto::http2::frame::ErrorCode;
@@ -73,12 +74,17 @@ impl fmt::Debug for Code {
 /// Whether a write may have been applied although the server responded with this error. After any
 /// other error the write was not applied and never will be, so it may be repeated.
 pub fn leaves_outcome_open(code: Code, message: &str) -> bool {
-    // With these codes a proxy or gRPC itself reports that the request is invalid or impossible:
+    // With these codes, even an unknown text means that the request is invalid or impossible:
     // InvalidArgument, NotFound, AlreadyExists, ResourceExhausted, FailedPrecondition, OutOfRange
     // and Unimplemented.
     const REFUSAL_CODES: [u32; 7] = [3, 5, 6, 8, 9, 11, 12];
-    match message.strip_prefix("etcdserver: ") {
-        Some(reason) => reason.starts_with("request timed out"),
+    match Error::from_text(message) {
+        // A migration can also end a call that has already written, such as a waiting `Lock`.
+        Some(
+            Error::Unavailable(Unavailable::Incomplete) | Error::Rejected(Rejected::Migrating),
+        ) => true,
+        Some(Error::Unavailable(reason)) => reason.leaves_outcome_open(),
+        Some(Error::Rejected(_)) => false,
         None => !REFUSAL_CODES.contains(&code.0),
     }
 }
@@ -133,5 +139,10 @@ mod tests {
         assert!(of(4, "context deadline exceeded"));
         assert!(of(13, "no answer"));
         assert!(!of(12, "unknown service"));
+        assert!(of(2, "etcdserver: request timed out, possibly due to connection lost"));
+        assert!(of(2, "etcdserver: request cancelled"));
+        assert!(!of(14, "etcdserver: no leader"));
+        assert!(!of(2, "etcdserver: permission denied"));
+        assert!(!of(3, "etcdserver: request is too large"));
     }
 }

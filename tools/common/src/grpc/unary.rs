@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use futures_lite::{FutureExt, future};
 use prost::Message;
+use urd_base::error::Rejected;
 use urd_base::mutex::Mutex;
-use urd_client::call::{AUTH_NOT_ENABLED, AUTHENTICATE};
+use urd_client::call::AUTHENTICATE;
 use urd_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use urd_runtime::Timer;
 
@@ -185,7 +186,7 @@ async fn authenticate(
     match call_with_timeout::<_, AuthenticateResponse>(&dial, &request, LOGIN_TIMEOUT).await {
         Ok(response) => Ok(Some(Arc::new(response.token.into()))),
         Err(UnaryError::Call(CallError::Status { message, .. }))
-            if message.contains(AUTH_NOT_ENABLED) =>
+            if Rejected::from_text(&message) == Some(Rejected::AuthNotEnabled) =>
         {
             Ok(None)
         }

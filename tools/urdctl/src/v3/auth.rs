@@ -2,6 +2,7 @@
 
 use clap::Subcommand;
 use prost::Message;
+use urd_base::error::Rejected;
 use urd_proto::etcdserverpb as pb;
 use urd_tools::login::ClientCredentials;
 
@@ -104,7 +105,7 @@ async fn create_root_user(client: &Client) -> Result<(), Failure> {
     match client.call(&USER_ADD, &add_request).await {
         // Delete an existing root and add it again: a new password would have no effect on a user
         // added with --no-password.
-        Err(failure) if failure.text() == Some("etcdserver: user name already exists") => {
+        Err(failure) if failure.is(Rejected::UserExists) => {
             let delete_request = pb::AuthUserDeleteRequest { name: add_request.name.clone() };
             client.call(&USER_DELETE, &delete_request).await?;
             client.call(&USER_ADD, &add_request).await.map(drop)
@@ -117,12 +118,12 @@ async fn create_root_user(client: &Client) -> Result<(), Failure> {
 async fn enable(client: &Client) -> Result<(), Failure> {
     let request = pb::AuthEnableRequest {};
     let Err(failure) = client.call(&AUTH_ENABLE, &request).await else { return Ok(()) };
-    if failure.text() != Some("etcdserver: root user does not have root role") {
+    if !failure.is(Rejected::RootRoleNotFound) {
         return Err(failure);
     }
     let role = pb::AuthRoleAddRequest { name: "root".to_owned() };
     match client.call(&ROLE_ADD, &role).await {
-        Err(failure) if failure.text() != Some("etcdserver: role name already exists") => {
+        Err(failure) if !failure.is(Rejected::RoleExists) => {
             return Err(failure);
         }
         _ => {}

@@ -21,6 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use tonic::{Code, Status, Streaming};
+use urd_base::error::{Error, Rejected, Unavailable};
 use urd_client::Timing;
 use urd_client::call::{self, Metadata, is_broken};
 use urd_client::connect::Connector;
@@ -219,7 +220,8 @@ impl Client {
                 let may_be_applied = grpc::status::leaves_outcome_open(code, status.message());
                 let warning = if may_be_applied { unknown_outcome_warning(effect) } else { "" };
                 let failure =
-                    Failure::error(policy.refusal_text(&self.endpoint(), &status).await + warning);
+                    Failure::error(policy.refusal_text(&self.endpoint(), &status).await + warning)
+                        .with_rejection(Rejected::from_text(status.message()));
                 if is_transient(&status) { failure.transient() } else { failure }
             }
             CallFailure::Broken(endpoint, reason) => Failure::error(format!(
@@ -371,7 +373,7 @@ impl CommandPolicy {
 
     async fn refusal_text(&self, endpoint: &str, status: &Status) -> String {
         let text = error_text(status);
-        if text.starts_with("etcdserver: request timed out")
+        if Unavailable::from_text(status.message()).is_some_and(Unavailable::leaves_outcome_open)
             && let Some(cause) = self.explain_silence(endpoint).await
         {
             return format!("{text}: {endpoint} {cause}");
@@ -556,17 +558,14 @@ fn parse_endpoint(endpoint: &str) -> Result<EndpointTarget, Failure> {
 
 /// Whether a server's error may pass by itself.
 fn is_transient(status: &Status) -> bool {
-    const REASONS: [&str; 6] = [
-        "request timed out",
-        "no leader",
-        "not leader",
-        "leader changed",
-        "too many requests",
-        "server stopped",
-    ];
-    match status.message().strip_prefix("etcdserver: ") {
-        Some(reason) => REASONS.iter().any(|transient| reason.starts_with(transient)),
-        None => matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded),
+    use Unavailable::{LeaderChanged, NoLeader, Stopped, TooManyRequests};
+    match Error::from_text(status.message()) {
+        Some(Error::Unavailable(reason)) if reason.leaves_outcome_open() => true,
+        Some(Error::Unavailable(NoLeader | LeaderChanged | TooManyRequests | Stopped))
+        | Some(Error::Rejected(Rejected::NotLeader)) => true,
+        // etcd also uses `Unavailable` for errors that last, such as an unhealthy cluster.
+        _ if status.message().starts_with("etcdserver: ") => false,
+        _ => matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded),
     }
 }
 

@@ -1,6 +1,7 @@
 //! `du`: what takes the space.
 
 use clap::Args;
+use urd_base::error::Rejected;
 use urd_tools::usage::{self, UsageArgs};
 
 use super::client::Client;
@@ -26,7 +27,10 @@ pub(crate) async fn run(global: &Global, args: DuArgs) -> Result<(), Failure> {
     let measured = client.call_within(global.command_timeout, &USAGE, &args.usage.request()).await;
     let measured = measured.map_err(|failure| {
         failure
-            .advise_on("permission denied", "name a prefix that you may read, or log in as root")
+            .advise_on(
+                Rejected::PermissionDenied.text(),
+                "name a prefix that you may read, or log in as root",
+            )
             .advise_on("Unimplemented", "for etcd or Urd before 0.4, run `urdutl du` on a snapshot")
     })?;
     print(if is_json { format!("{}\n", usage::json(&measured)) } else { usage::text(&measured) })

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use clap::{Args, Subcommand};
+use urd_base::error::Rejected;
 use urd_proto::etcdserverpb as pb;
 
 use super::alarm::list_alarms;
@@ -101,11 +102,10 @@ async fn check_health(client: &Client, endpoint: String) -> Health {
     let request = pb::RangeRequest { key: "health".into(), ..Default::default() };
     let read = client.call(&RANGE, &request).await;
     let took = go::GoDuration(started_at.elapsed()).to_string();
-    let permission_denied = "etcdserver: permission denied";
     let error = match read {
         // "Permission denied" counts as healthy, because the server reports it only after a quorum
         // has confirmed the read.
-        Err(failure) if failure.text() != Some(permission_denied) => Some(failure.to_string()),
+        Err(failure) if !failure.is(Rejected::PermissionDenied) => Some(failure.to_string()),
         _ => alarm_error(client).await,
     };
     Health { endpoint, took, error }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Subcommand;
+use urd_base::error::Rejected;
 use urd_proto::etcdserverpb as pb;
 
 use super::arguments::one_argument;
@@ -130,7 +131,7 @@ async fn keep_alive(global: &Global, arguments: &[String], once: bool) -> Result
             .await;
     }
     if once {
-        return Err(Failure::connection("etcdserver: requested lease not found"));
+        return Err(Failure::connection(Rejected::LeaseNotFound.text()));
     }
     match printer.format {
         Format::Simple => print(format!("lease {id:016x} expired or revoked.\n")),

@@ -59,6 +59,7 @@ use std::ffi::OsString;
 use clap::{Args, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
 use global::Global;
 use urd_base::command_line::{commands_first, is_invoked_as};
+use urd_base::error::Rejected;
 use urd_base::version::ETCD_VERSION;
 
 use crate::failure::Failure;
@@ -223,8 +224,8 @@ async fn dispatch(global: &Global, command: Commands) -> Result<(), Failure> {
 fn advise_root(failure: Failure) -> Failure {
     const ADVICE: &str = "this command needs a user with the root role (--user)";
     failure
-        .advise_on("etcdserver: permission denied", ADVICE)
-        .advise_on("etcdserver: user name is empty", ADVICE)
+        .advise_on(Rejected::PermissionDenied.text(), ADVICE)
+        .advise_on(Rejected::UserNameEmpty.text(), ADVICE)
 }
 
 fn print_options() -> Result<(), Failure> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
+use urd_base::error::Rejected;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::mvccpb::event::EventType;
@@ -173,9 +174,9 @@ pub(crate) fn is_progress(response: &pb::WatchResponse) -> bool {
 /// The reason of a watch's end, in the words of etcd's client.
 pub(crate) fn why_canceled(response: &pb::WatchResponse) -> String {
     if response.compact_revision != 0 {
-        "etcdserver: mvcc: required revision has been compacted".to_owned()
+        Rejected::Compacted.text().to_owned()
     } else if response.cancel_reason.is_empty() {
-        "etcdserver: mvcc: required revision is a future revision".to_owned()
+        Rejected::FutureRevision.text().to_owned()
     } else {
         response.cancel_reason.clone()
     }

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use urd_base::error::Rejected;
 use urd_base::url::Url;
 use urd_proto::etcdserverpb as pb;
 
@@ -188,7 +189,7 @@ async fn try_next_step(
     }
     match carry_out(client, &step).await {
         Ok(description) => print(description + "\n")?,
-        Err(failure) if failure.to_string().contains("permission denied") => return Err(failure),
+        Err(failure) if failure.is(Rejected::PermissionDenied) => return Err(failure),
         Err(failure) => return Ok(StepOutcome::MustWait(failure)),
     }
     Ok(match step {

@@ -4,6 +4,7 @@
 //! The lock is a lease with a fixed id, so it changes no key and no revision. Each run grants it
 //! anew with a random TTL, by which it recognizes its own.
 
+use urd_base::error::Rejected;
 use urd_base::random;
 use urd_proto::etcdserverpb as pb;
 
@@ -33,13 +34,11 @@ impl ScaleLock {
         let random_number = random::unpredictable().map_err(Failure::error)?;
         let ttl = TTL_SECONDS_MIN + random_number.cast_signed().rem_euclid(TTL_SECONDS_MIN);
         release(client).await;
-        // "already exists": another run has granted the lease meanwhile, or revoking it has failed.
+        // `LeaseExists`: another run has granted the lease meanwhile, or revoking it has failed.
         // The caller tries again.
         match client.call(&LEASE_GRANT, &pb::LeaseGrantRequest { id: LOCK_LEASE_ID, ttl }).await {
             Ok(_) => Ok(Self::Held { ttl }),
-            Err(failure)
-                if failure.is_transient() || failure.to_string().contains("already exists") =>
-            {
+            Err(failure) if failure.is_transient() || failure.is(Rejected::LeaseExists) => {
                 Err(failure.transient())
             }
             Err(failure) => {

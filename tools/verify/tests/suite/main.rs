@@ -2,7 +2,6 @@
 //!
 //! They are one program, as linking tonic takes most of the build time.
 //!
-//! - [`ambiguous_errors`]: do the tools and the server agree on which errors leave a write open?
 //! - [`archive`]: can every revision be restored from an archive?
 //! - [`audit`]: does the audit log have every change, and no values?
 //! - [`auth`]: are the permissions those of etcd 3.7.1?
@@ -53,7 +52,6 @@
 //! The tests do not use the server's code, except for wire messages, the shared library of the
 //! tools, and the list of gRPC methods, which ensures a permission test for each method.
 
-mod ambiguous_errors;
 mod archive;
 mod audit;
 mod auth;

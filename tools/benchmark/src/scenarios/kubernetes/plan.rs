@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use clap::Args;
+use urd_base::error::Rejected;
 use urd_proto::etcdserverpb::RangeRequest;
 use urd_proto::keys::prefix_end;
 use urd_proto::mvccpb::KeyValue;
@@ -192,7 +193,7 @@ impl Kubernetes {
     }
 
     pub(super) fn is_compacted(error: &str) -> bool {
-        error.contains("required revision has been compacted")
+        error.ends_with(Rejected::Compacted.text())
     }
 
     /// Lists all objects over `channel`, and folds them into a `T` with `fold`. Returns it with the

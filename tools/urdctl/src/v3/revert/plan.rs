@@ -6,6 +6,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use urd_base::error::Rejected;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::mvccpb::KeyValue;
@@ -179,7 +180,7 @@ impl Pages {
 }
 
 fn explain_if_compacted(failure: Failure, revision: i64) -> Failure {
-    if !failure.text().is_some_and(|text| text.ends_with("revision has been compacted")) {
+    if !failure.is(Rejected::Compacted) {
         return failure;
     }
     Failure::error(format!(

@@ -4,6 +4,7 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use urd_base::error::Rejected;
 use urd_base::history::{ClusterHistory, Origin, Timeline};
 use urd_proto::etcdserverpb::{HashKvRequest, HashKvResponse, StatusRequest};
 use urd_proto::urdpb::ScrubResponse;
@@ -176,7 +177,7 @@ async fn hash_all(
     for (member, task) in members.iter().zip(tasks) {
         match task.await.map_err(Failure::error)? {
             Ok(hash) => hashes.push(hash),
-            Err(failure) if failure.to_string().contains("has been compacted") => {}
+            Err(failure) if failure.is(Rejected::Compacted) => {}
             Err(failure) => return Err(failure.context(&member.endpoint)),
         }
     }
