@@ -12,6 +12,7 @@ use prost::Message;
 use serde::Serialize;
 use tokio::sync::oneshot;
 use urd_base::ids::MemberId;
+use urd_base::link::{LinkCause, LinkFailure};
 use urd_base::mutex::Mutex;
 use urd_base::progress::{OperationKind, Progress};
 use urd_proto::etcdserverpb::Member;
@@ -20,8 +21,6 @@ use urd_proto::urdpb::{Load, Operation};
 use crate::busiest;
 use crate::migration::SourceFault;
 
-/// The error with which a member under repair responds instead of a report.
-pub const REPAIRING: &str = "repairs its files";
 /// As in etcd.
 pub const CLOCK_OFFSET_MAX: Duration = Duration::from_secs(1);
 
@@ -160,7 +159,25 @@ pub struct LinkReport {
     pub is_up: bool,
     /// Why the link is down or, if it is up, why the peer cannot be dialled.
     #[prost(string, optional, tag = "3")]
-    pub error: Option<String>,
+    error: Option<String>,
+    /// The [`LinkCause`] of `error`.
+    #[prost(uint32, tag = "4")]
+    #[serde(skip)]
+    cause: u32,
+}
+
+impl LinkReport {
+    pub fn new(peer: MemberId, is_up: bool, failure: Option<LinkFailure>) -> Self {
+        let cause = failure.as_ref().map_or(0, |it| it.cause as u32);
+        Self { peer: peer.0, is_up, error: failure.map(|it| it.text), cause }
+    }
+
+    pub(crate) fn failure(&self) -> Option<LinkFailure> {
+        let text = self.error.clone()?;
+        let cause = LinkCause::from_number(self.cause)
+            .unwrap_or_else(|| LinkCause::from_received_text(&text));
+        Some(LinkFailure { cause, text })
+    }
 }
 
 /// A member has no name until it has started.
@@ -214,7 +231,7 @@ pub struct UpkeepReport {
 #[derive(Clone, Debug)]
 pub struct Reported {
     pub member: MemberId,
-    pub report: Result<MemberReport, String>,
+    pub report: Result<MemberReport, LinkFailure>,
     /// The member's clock is at least this many nanoseconds ahead of ours, or behind if negative.
     pub clock_offset: i64,
 }

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::link::LinkCause;
+
 pub const PATH: &str = "/diagnosis";
 /// A client offers this ALPN protocol besides HTTP/1.1 if it will request [`PATH`]. It is never
 /// chosen, but lets a starting member recognize the connection before the TLS handshake. The
@@ -57,6 +59,9 @@ pub struct Finding {
     pub summary: String,
     /// The id of the member that seems to be down, for [`Check::Member`].
     pub absent_member: Option<String>,
+    /// Why its peers cannot reach that member. Read it with [`Finding::is_absent_because`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub link_causes: Vec<LinkCause>,
     pub evidence: Vec<String>,
     pub steps: Vec<Step>,
     pub page: String,
@@ -131,6 +136,7 @@ impl Check {
             severity: Severity::Degraded,
             summary: summary.into(),
             absent_member: None,
+            link_causes: Vec::new(),
             evidence: Vec::new(),
             steps: Vec::new(),
             page: self.page().to_owned(),
@@ -146,6 +152,14 @@ impl Diagnosis {
 }
 
 impl Finding {
+    #[must_use]
+    pub fn is_absent_because(&self, cause: LinkCause) -> bool {
+        if self.absent_member.is_some() && self.link_causes.is_empty() {
+            return self.evidence.iter().any(|it| LinkCause::from_received_text(it) == cause);
+        }
+        self.link_causes.contains(&cause)
+    }
+
     #[must_use]
     pub fn down(self) -> Self {
         Self { severity: Severity::Down, ..self }

@@ -13,6 +13,7 @@
 //! - [`files`], [`ownership`]: blocking file operations, and hints for "permission denied"
 //! - [`thread`], [`mutex`], [`queue`], [`waker`], [`signal`], [`race`]: threads and synchronization
 //! - [`durations`], [`traffic`], [`throttle`]: histograms, peer counters and rate-limited warnings
+//! - [`link`]: why a peer cannot be reached
 //! - [`io_scheduler`]: the pace of background I/O
 //! - [`progress`]: bytes done, rate and remaining time of long operations
 //! - [`coverage`], [`random`], [`scripts`]: coverage marks, random numbers and test scripts
@@ -41,6 +42,7 @@ pub mod identity;
 pub mod ids;
 pub mod io_scheduler;
 pub mod limits;
+pub mod link;
 pub mod manual;
 pub mod mutex;
 pub mod numbers;

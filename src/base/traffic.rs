@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::durations::{Attempts, Histogram, doubling};
 use crate::ids::MemberId;
+use crate::link::LinkFailure;
 
 /// Bucket bounds for round-trip times to a peer, as in etcd.
 const ROUND_TRIP_BOUNDS: [Duration; 16] = doubling(Duration::from_micros(100));
@@ -21,7 +22,7 @@ pub struct PeerTraffic {
     pub silence: Duration,
     /// Why the last attempt to reach the peer at its address failed. A peer that dials this member
     /// can be active all the same.
-    pub dial_error: Option<String>,
+    pub dial_error: Option<LinkFailure>,
     pub sent_bytes: u64,
     pub received_bytes: u64,
     pub sent_appends: u64,

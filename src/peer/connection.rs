@@ -15,7 +15,9 @@ use bytes::Bytes;
 use futures_lite::future::{or, poll_once};
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use thiserror::Error;
+use urd_base::link::LinkCause;
 use urd_base::race::after;
+use urd_client::tls::TlsFailure;
 
 use super::error_log;
 use super::frame::{self, Hello, MalformedFrame, PeerDeframer, PeerFrameKind};
@@ -55,6 +57,17 @@ pub(super) enum BrokenConnection {
 }
 
 impl BrokenConnection {
+    pub(super) fn cause(&self) -> LinkCause {
+        match self {
+            Self::Io(error)
+                if TlsFailure::of(error).is_some_and(TlsFailure::concerns_certificate) =>
+            {
+                LinkCause::Certificate
+            }
+            _ => LinkCause::Other,
+        }
+    }
+
     pub(super) fn unexpected_frame() -> Self {
         MalformedFrame::Body("an unexpected frame").into()
     }

@@ -3,6 +3,7 @@
 use prost::Enumeration;
 use thiserror::Error;
 use urd_base::ids::MemberId;
+use urd_base::link::{LinkCause, LinkFailure};
 
 /// Why a member refused a connection, with its number on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
@@ -62,13 +63,31 @@ pub enum RequestError {
     #[error(transparent)]
     Refused(#[from] PeerRefusal),
     #[error("{0}")]
-    Unreachable(String),
+    Unreachable(LinkFailure),
     #[error("no answer in time")]
     TimedOut,
     #[error("{0}")]
     TooMuch(&'static str),
     #[error("{0}")]
     Failed(String),
+}
+
+impl From<RequestError> for LinkFailure {
+    fn from(error: RequestError) -> Self {
+        let cause = match &error {
+            RequestError::Unreachable(failure) => failure.cause,
+            // The other use of this reason concerns only non-members.
+            RequestError::Refused(PeerRefusal { reason: RefusalReason::NotAllowed, .. }) => {
+                LinkCause::Certificate
+            }
+            RequestError::Failed(text) => LinkCause::from_received_text(text),
+            RequestError::Refused(_)
+            | RequestError::UnknownPeer(_)
+            | RequestError::TimedOut
+            | RequestError::TooMuch(_) => LinkCause::Other,
+        };
+        Self { cause, text: error.to_string() }
+    }
 }
 
 /// Why a snapshot transfer failed.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 use urd_base::limits;
+use urd_base::link::LinkFailure;
 use urd_member::admission::HandshakeIdentity;
 
 use super::address::PeerAddress;
@@ -21,14 +22,22 @@ pub(super) enum ConnectionEnd {
     #[error("{address}: {}", upgrade::explain(*.status))]
     NoUpgrade { address: String, status: u16 },
     #[error("{0}")]
-    Broken(String),
+    Broken(LinkFailure),
 }
 
 impl ConnectionEnd {
+    pub(super) fn other(text: impl Into<String>) -> Self {
+        Self::Broken(LinkFailure::other(text))
+    }
+
+    pub(super) fn to_failure(&self) -> LinkFailure {
+        RequestError::from(self.clone()).into()
+    }
+
     /// The most informative of the errors at a member's addresses.
     pub(super) fn of_all(mut ends: Vec<Self>) -> Self {
         ends.sort_by_key(|end| (end.is_verdict_of_member(), !matches!(end, Self::Broken(_))));
-        ends.pop().unwrap_or_else(|| Self::Broken("the member has no address".to_owned()))
+        ends.pop().unwrap_or_else(|| Self::other("the member has no address"))
     }
 
     /// Whether the member has refused, and would do so on any other route, too.
@@ -39,7 +48,7 @@ impl ConnectionEnd {
 
 impl From<BrokenConnection> for ConnectionEnd {
     fn from(broken: BrokenConnection) -> Self {
-        Self::Broken(broken.to_string())
+        Self::Broken(LinkFailure { cause: broken.cause(), text: broken.to_string() })
     }
 }
 
@@ -47,7 +56,10 @@ impl From<ConnectionEnd> for RequestError {
     fn from(end: ConnectionEnd) -> Self {
         match end {
             ConnectionEnd::Refused(refusal) => Self::Refused(refusal),
-            other => Self::Unreachable(other.to_string()),
+            ConnectionEnd::Broken(failure) => Self::Unreachable(failure),
+            ConnectionEnd::NoUpgrade { .. } => {
+                Self::Unreachable(LinkFailure::other(end.to_string()))
+            }
         }
     }
 }
@@ -107,8 +119,12 @@ impl Dialler<'_> {
         address: &PeerAddress,
         greeting: Greeting<'_>,
     ) -> Result<HandshakeReply, ConnectionEnd> {
-        let broken =
-            |broken: BrokenConnection| ConnectionEnd::Broken(format!("{address}: {broken}"));
+        let broken = |broken: BrokenConnection| {
+            ConnectionEnd::Broken(LinkFailure {
+                cause: broken.cause(),
+                text: format!("{address}: {broken}"),
+            })
+        };
         let no_upgrade = |status| ConnectionEnd::NoUpgrade { address: address.to_string(), status };
         let exchange = |stream| greeting.exchange(stream, address.to_string(), self.timeout);
         let (mut stream, needs_upgrade) = self.open(address).await.map_err(broken)?;

@@ -88,7 +88,7 @@ impl RemotePeer {
                     // earlier one.
                     self.logged_errors.clear();
                     match self.serve(shared, peers, purpose, stream, process).await {
-                        Ok(()) => ConnectionEnd::Broken("closed".to_owned()),
+                        Ok(()) => ConnectionEnd::other("closed"),
                         Err(broken) => broken.into(),
                     }
                 }

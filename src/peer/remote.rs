@@ -10,6 +10,7 @@ use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use tokio::sync::Notify;
 use urd_base::ids::MemberId;
+use urd_base::link::LinkFailure;
 use urd_base::traffic::PeerTraffic;
 use urd_base::version::{Feature, VersionRange};
 use urd_member::admission::{HandshakeIdentity, IdentityMismatch};
@@ -228,7 +229,8 @@ impl RemotePeer {
     pub(super) fn mark_removed(&self) {
         let former = self.standing.replace(Standing::Removed);
         debug_assert_ne!(former, Standing::Removed, "invariant: a peer is removed once");
-        self.requests.fail_all(&RequestError::Unreachable("the member was removed".to_owned()));
+        self.requests
+            .fail_all(&RequestError::Unreachable(LinkFailure::other("the member was removed")));
         self.requests.wake_writer.set();
         self.wake_connections();
     }

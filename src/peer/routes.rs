@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_lite::future::or;
 use urd_base::limits;
+use urd_base::link::LinkFailure;
 use urd_base::race::after;
 
 use super::connection::FrameStream;
@@ -81,7 +82,8 @@ impl RemotePeer {
             self.check_reply(shared, reply, Route::Dialled).await
         });
         let dialled = shared.dialler().first_success(attempts).await.map_err(ConnectionEnd::of_all);
-        self.traffic.borrow_mut().dial_error = dialled.as_ref().err().map(ToString::to_string);
+        self.traffic.borrow_mut().dial_error =
+            dialled.as_ref().err().map(ConnectionEnd::to_failure);
         dialled
     }
 
@@ -145,9 +147,9 @@ impl RemotePeer {
         self.occupant.borrow_mut().is_at_recorded_address = route == Route::Dialled;
         self.leader_priority.set(leader_priority);
         self.supported_versions.set(Some(supported_versions));
-        shared.check_versions(self.id, supported_versions).map_err(ConnectionEnd::Broken)?;
+        shared.check_versions(self.id, supported_versions).map_err(ConnectionEnd::other)?;
         if let Err(mismatch) = comparison {
-            return Err(ConnectionEnd::Broken(self.disconnect_for_mismatch(shared, mismatch)));
+            return Err(ConnectionEnd::other(self.disconnect_for_mismatch(shared, mismatch)));
         }
         self.record_disk(shared, &handshake_identity).await;
         Ok((stream, process))
@@ -202,8 +204,10 @@ impl RemotePeer {
     pub(super) async fn test_dial(&self, shared: &TransportState, timeout: Duration) {
         let dialling = Box::pin(self.process_at_recorded_address(shared));
         let error = match shared.host.within(timeout, dialling).await {
-            Some(dialled) => dialled.err().map(|end| end.to_string()),
-            None => Some(format!("a new connection got no response within {timeout:?}")),
+            Some(dialled) => dialled.err().map(|end| end.to_failure()),
+            None => Some(LinkFailure::other(format!(
+                "a new connection got no response within {timeout:?}"
+            ))),
         };
         self.traffic.borrow_mut().dial_error = error;
     }
@@ -216,7 +220,8 @@ impl RemotePeer {
             return;
         }
         let process = self.process_at_recorded_address(shared).await;
-        self.traffic.borrow_mut().dial_error = process.as_ref().err().map(ToString::to_string);
+        self.traffic.borrow_mut().dial_error =
+            process.as_ref().err().map(ConnectionEnd::to_failure);
         match process {
             Ok(process) => self.found_at_recorded_address(process),
             Err(end) => {

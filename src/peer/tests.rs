@@ -12,6 +12,7 @@ use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
 use urd_base::history::{LogId, Origin, Timeline};
 use urd_base::ids::{ClusterId, MemberId};
+use urd_base::link::LinkFailure;
 use urd_base::version::{FIRST, SUPPORTED_VERSIONS, Version, VersionRange};
 use urd_client::tls::{MaybeTlsStream, TlsIdentity};
 use urd_member::admission::HandshakeIdentity;
@@ -717,7 +718,10 @@ fn a_request_fails_when_its_peer_is_removed() {
         let request = one.transport.request(MemberId(2), NEVER, Bytes::new(), PATIENCE);
         let removal = async { one.transport.set_peers(&[]) };
         let (response, ()) = futures_lite::future::zip(request, removal).await;
-        assert_eq!(response, Err(RequestError::Unreachable("the member was removed".to_owned())));
+        assert_eq!(
+            response,
+            Err(RequestError::Unreachable(LinkFailure::other("the member was removed")))
+        );
     });
 }
 

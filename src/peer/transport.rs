@@ -11,6 +11,7 @@ use futures_lite::future::or;
 use raft::eraftpb::Message;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::limits;
+use urd_base::link::LinkFailure;
 use urd_base::race::after;
 use urd_base::traffic::PeerTraffic;
 use urd_base::version::{SUPPORTED_VERSIONS, Version};
@@ -307,6 +308,6 @@ pub async fn request_once(
 
 impl From<BrokenConnection> for RequestError {
     fn from(broken: BrokenConnection) -> Self {
-        Self::Unreachable(broken.to_string())
+        Self::Unreachable(LinkFailure { cause: broken.cause(), text: broken.to_string() })
     }
 }

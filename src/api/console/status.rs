@@ -108,6 +108,7 @@ fn members_json<N: MaintenanceAccess>(node: &N) -> Value {
     let entry = |member: &Member| {
         let id = MemberId(member.id);
         let member_report = reports.iter().find(|member_report| member_report.member == id);
+        let failure = member_report.and_then(|it| it.report.as_ref().err());
         let peer = traffic.iter().find(|peer| peer.member == id);
         json!({
             "id": id.to_string(),
@@ -116,7 +117,8 @@ fn members_json<N: MaintenanceAccess>(node: &N) -> Value {
             "learner": member.is_learner,
             "leader": published.leader == Some(id),
             "report": member_report.and_then(|member_report| member_report.report.as_ref().ok()).map(report_json),
-            "error": member_report.and_then(|member_report| member_report.report.as_ref().err()),
+            "error": failure.map(|it| &it.text),
+            "error_cause": failure.map(|it| it.cause),
             // `null` for this member itself.
             "round_trip_seconds": peer.map(|peer| peer.round_trips.last.as_secs_f64()),
             "connected": peer.map(|peer| peer.is_active),

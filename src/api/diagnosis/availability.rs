@@ -2,11 +2,11 @@
 
 use urd_base::diagnosis::{Check, Finding};
 use urd_base::ids::MemberId;
+use urd_base::link::{LinkCause, LinkFailure};
 use urd_proto::etcdserverpb::Member;
 use urd_store::members::has_run;
 
 use super::facts::Facts;
-use crate::member_report::REPAIRING;
 
 const LAG_ENTRIES_MAX: u64 = 1000;
 const EMPTY_MEMBERS: &str = "Remove and re-add a member that has lost its data once there is a quorum. \
@@ -150,25 +150,26 @@ fn reachability(facts: &Facts, member: &Member) -> Option<Finding> {
     }
     let name = facts.name(id);
     let urls = member.peer_urls.join(", ");
-    let failure = |from, error: &str| {
+    let describe = |(from, failure): &(MemberId, LinkFailure)| {
         // The error begins with the address, with or without its scheme.
+        let error = failure.text.as_str();
         let error =
             error.split_once(": ").filter(|it| urls.ends_with(it.0)).map_or(error, |it| it.1);
-        format!("{} cannot reach it at {urls}: {error}", facts.name(from))
+        format!("{} cannot reach it at {urls}: {error}", facts.name(*from))
     };
-    let mut evidence: Vec<_> = facts
-        .links_to(id)
-        .filter_map(|(from, link)| Some(failure(from, link.error.as_ref()?)))
-        .collect();
-    if let Err(error) = report {
-        if error.contains(REPAIRING) {
+    let mut failures: Vec<_> =
+        facts.links_to(id).filter_map(|(from, link)| Some((from, link.failure()?))).collect();
+    if let Err(failure) = report {
+        if failure.cause == LinkCause::Repairing {
             return Some(repair(&name));
         }
-        if evidence.is_empty() {
-            evidence.push(failure(facts.own, error));
+        if failures.is_empty() {
+            failures.push((facts.own, failure.clone()));
         }
         if facts.links_to(id).all(|(from, link)| from == facts.own || !link.is_up) {
-            return Some(absence(facts, member).because(evidence));
+            let link_causes = failures.iter().map(|(_, it)| it.cause).collect();
+            let finding = Finding { link_causes, ..absence(facts, member) };
+            return Some(finding.because(failures.iter().map(describe)));
         }
     }
     let summary = match facts.links_to(id).all(|(_, link)| link.is_up) {
@@ -178,8 +179,8 @@ fn reachability(facts: &Facts, member: &Member) -> Option<Finding> {
         _ if report.is_err() => format!("{name} does not respond to some members"),
         _ => format!("{name} is running, but some members cannot reach it"),
     };
-    (!evidence.is_empty()).then(|| {
-        let mut finding = Check::Network.finds(summary).because(evidence);
+    (!failures.is_empty()).then(|| {
+        let mut finding = Check::Network.finds(summary).because(failures.iter().map(describe));
         if facts.health().any(|(member, it)| member == id && it.starting.is_some()) {
             finding = finding.advise("It is starting, so first check again in a few seconds");
         }

@@ -2,12 +2,13 @@
 
 use urd_base::diagnosis::Severity;
 use urd_base::ids::{MemberId, Revision};
+use urd_base::link::{LinkCause, LinkFailure};
 use urd_member::serving::ServingState;
 use urd_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 
 use super::facts::{DAY_SECONDS, Details, Facts};
 use super::findings;
-use crate::member_report::{HealthReport, MemberReport, Reported};
+use crate::member_report::{HealthReport, LinkReport, MemberReport, Reported};
 
 const NOW: i64 = 100 * DAY_SECONDS;
 
@@ -220,4 +221,16 @@ fn any_member_that_cannot_reach_the_source_is_found() {
             Some(crate::migration::SourceFault::Unavailable.into());
         assert_eq!(findings(&facts)[0].severity, severity);
     }
+}
+
+#[test]
+fn the_cause_of_a_link_failure_counts_whatever_its_text() {
+    let failure = |cause| LinkFailure { cause, text: "reworded".into() };
+    let mut facts = healthy();
+    facts.details.reports[2].report = Err(failure(LinkCause::Repairing));
+    assert_eq!(checks(&facts), "damage");
+    facts.details.reports[2].report = Err(failure(LinkCause::Other));
+    let link = LinkReport::new(MemberId(2), false, Some(failure(LinkCause::Certificate)));
+    health(&mut facts, 1).links.push(link);
+    assert!(findings(&facts).iter().any(|it| it.is_absent_because(LinkCause::Certificate)));
 }

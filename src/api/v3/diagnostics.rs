@@ -60,7 +60,7 @@ pub(super) fn load<N: MaintenanceAccess>(node: &Rc<N>, message: Bytes, reply: Bo
             let reason = match &reported.report {
                 Ok(report) if report.load.is_some() => return None,
                 Ok(report) => format!("Urd {} does not report its load", report.version),
-                Err(error) => error.clone(),
+                Err(error) => error.to_string(),
             };
             Some(format!(
                 "{}: {reason}",

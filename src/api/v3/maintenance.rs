@@ -166,7 +166,7 @@ async fn progress<N: MaintenanceAccess>(
         let (operations, error) = match &reports.iter().find(|it| it.member.0 == member.id)?.report
         {
             Ok(report) => (report.operations.clone(), String::new()),
-            Err(error) => (Vec::new(), error.clone()),
+            Err(error) => (Vec::new(), error.to_string()),
         };
         Some(MemberProgress { id: member.id, name: member.name.clone(), operations, error })
     });

@@ -23,6 +23,26 @@ impl TlsFailure {
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         error.downcast_ref().or_else(|| inner?.downcast_ref())
     }
+
+    /// Whether either side has refused the other's certificate, or the lack of one.
+    pub fn concerns_certificate(&self) -> bool {
+        use AlertDescription as Alert;
+        matches!(
+            self.0,
+            Error::InvalidCertificate(_)
+                | Error::InvalidCertRevocationList(_)
+                | Error::NoCertificatesPresented
+                | Error::AlertReceived(
+                    Alert::UnknownCA
+                        | Alert::CertificateRequired
+                        | Alert::CertificateExpired
+                        | Alert::CertificateRevoked
+                        | Alert::BadCertificate
+                        | Alert::CertificateUnknown
+                        | Alert::UnsupportedCertificate
+                )
+        )
+    }
 }
 
 impl error::Error for TlsFailure {}

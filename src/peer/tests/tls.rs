@@ -5,6 +5,7 @@ use std::fs;
 use std::sync::Arc;
 
 use urd_base::limits;
+use urd_base::link::{LinkCause, LinkFailure};
 use urd_client::tls::authority::{Authority, CertificateRequest, Issued};
 use urd_client::tls::{Settings, TlsIdentity};
 use urd_runtime::unix as socket;
@@ -152,7 +153,12 @@ async fn reason(from: Option<&Arc<TlsIdentity>>, to: &PeerAddress) -> String {
         .await;
     match dialled {
         Ok(_) => "connected".to_owned(),
-        Err(end) => end.to_string(),
+        Err(end) => {
+            let LinkFailure { cause, text } = end.to_failure();
+            // A member of release 0.4.0 reads only the text.
+            assert_eq!(cause, LinkCause::from_received_text(&text), "{text}");
+            text
+        }
     }
 }
 

@@ -15,6 +15,7 @@ use urd_api::member_report::{
 };
 use urd_base::diagnosis;
 use urd_base::ids::MemberId;
+use urd_base::link::LinkFailure;
 use urd_base::traffic::PeerTraffic;
 use urd_client::tls;
 use urd_member::peer_request::PeerRequestKind;
@@ -106,7 +107,10 @@ async fn collect(
 
 /// Requests the report of `member`. Earlier releases do not know this request, and respond with an
 /// error.
-pub async fn request(transport: &PeerTransport, member: MemberId) -> Result<MemberReport, String> {
+pub async fn request(
+    transport: &PeerTransport,
+    member: MemberId,
+) -> Result<MemberReport, LinkFailure> {
     exchange(transport, member, Bytes::new(), TIMEOUT).await
 }
 
@@ -115,10 +119,9 @@ async fn exchange(
     member: MemberId,
     body: Bytes,
     timeout: Duration,
-) -> Result<MemberReport, String> {
+) -> Result<MemberReport, LinkFailure> {
     let response = transport.request(member, PeerRequestKind::Report as u8, body, timeout).await;
-    let body = response.map_err(|error| error.to_string())?;
-    MemberReport::decode(body).map_err(|error| error.to_string())
+    MemberReport::decode(response?).map_err(|error| LinkFailure::other(error.to_string()))
 }
 
 /// Only the links are read after their test, so that the members' indexes stay comparable.
@@ -197,8 +200,9 @@ fn health_report(shared: &MemberShared) -> HealthReport {
 
 fn link_report(peer: &PeerTraffic) -> LinkReport {
     let is_up = peer.is_active && peer.silence <= SILENCE_MAX;
-    let error = peer.dial_error.clone().or_else(|| (!is_up).then(|| "no response".to_owned()));
-    LinkReport { peer: peer.member.0, is_up, error }
+    let error =
+        peer.dial_error.clone().or_else(|| (!is_up).then(|| LinkFailure::other("no response")));
+    LinkReport::new(peer.member, is_up, error)
 }
 
 fn upkeep_report(shared: &MemberShared) -> UpkeepReport {

@@ -44,7 +44,7 @@ pub async fn run(shared: Arc<MemberShared>, transport: Rc<PeerTransport>) {
             if let Err(error) = report
                 && transport.connection(*member).is_none()
             {
-                tracing::warn!("remote-peer-id" = %member, error, "prober detected unhealthy status; run `urdctl doctor`");
+                tracing::warn!("remote-peer-id" = %member, error = error.text, "prober detected unhealthy status; run `urdctl doctor`");
             }
             let drift = Duration::from_nanos(clock_offset.unsigned_abs());
             if drift > CLOCK_OFFSET_MAX {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use urd_base::ids::{Index, MemberId};
 use urd_base::limits;
+use urd_base::link::REPAIRING_RESPONSE;
 use urd_base::progress::{self, OperationKind, Operations};
 use urd_base::throttle::Throttle;
 use urd_config::Config;
@@ -333,7 +334,7 @@ impl Handler for RepairService {
             (Some(_), Some(PeerRequest::Repair(_damaged_member, wanted))) => {
                 Ok(self.pieces.get(wanted).unwrap_or_default())
             }
-            _ => Err(REPAIR_STATUS.to_owned()),
+            _ => Err(REPAIRING_RESPONSE.to_owned()),
         };
         Box::pin(async { response })
     }

@@ -32,7 +32,7 @@ const names = (members) => members.map(({ name }) => name).join(", ");
 const highest = (members, field) => members.reduce((best, one) => (one[field] > best[field] ? one : best));
 
 /** Whether a member responds to its peers that it is repairing its files. It serves no clients meanwhile. */
-export const isRepairing = (member) => /repairs its files/.test(member.error ?? "");
+export const isRepairing = (member) => member.error_cause === "repairing";
 
 // Each of the next four functions describes a tile as `[CSS class of its dot, state, detail]`. `null` hides the tile.
 

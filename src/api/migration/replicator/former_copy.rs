@@ -233,7 +233,7 @@ mod tests {
             let health = Some(HealthReport { free_bytes, ..HealthReport::default() });
             Ok(MemberReport { leader: 1, health, ..MemberReport::default() })
         };
-        let silent = || Err("no response".to_owned());
+        let silent = || Err(urd_base::link::LinkFailure::other("no response"));
         let check = |second| {
             let reports = [(1, with_free(Some(0))), (2, second), (3, silent())]
                 .map(|(id, report)| Reported { member: MemberId(id), report, clock_offset: 0 });

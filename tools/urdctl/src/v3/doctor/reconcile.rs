@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use urd_base::diagnosis::{Check, DiagnosedMember, Diagnosis, Finding};
+use urd_base::link::LinkCause;
 
 #[derive(Clone, Default)]
 pub(super) struct Answer {
@@ -107,9 +108,8 @@ fn correct_for_partition(best: &mut Diagnosis, answers: &[Answer]) {
 
 /// A member with an expired certificate looks dead, but only a running process fails a handshake.
 pub(super) fn correct_for_tls_errors(diagnosis: &mut Diagnosis, is_client_rejected: bool) {
-    let absences = diagnosis.findings.iter().filter(|it| it.absent_member.is_some());
-    let mut peer_errors = absences.flat_map(|it| &it.evidence);
-    if peer_errors.any(|error| is_client_rejected || error.contains(" certificate")) {
+    let mut absences = diagnosis.findings.iter().filter(|it| it.absent_member.is_some());
+    if absences.any(|it| is_client_rejected || it.is_absent_because(LinkCause::Certificate)) {
         withdraw_last_resorts(diagnosis);
         let note = "A member that seems to be down may be running. Fix the TLS errors, and check \
             again before you give up on it";
@@ -190,9 +190,16 @@ mod tests {
 
     #[test]
     fn a_peer_that_fails_a_handshake_is_running() {
-        for (error, last_resorts) in [("Connection refused", 1), ("the certificate expired", 0)] {
+        for (cause, error, last_resorts) in [
+            (Some(LinkCause::Certificate), "reworded", 0),
+            (Some(LinkCause::Other), "no route to certificate-store", 1),
+            // Release 0.4.0 sends no cause.
+            (None, "Connection refused", 1),
+            (None, "the certificate expired", 0),
+        ] {
             let mut diagnosis = reconciled(true, running("2"));
             diagnosis.findings[0].evidence.push(error.into());
+            diagnosis.findings[0].link_causes.extend(cause);
             correct_for_tls_errors(&mut diagnosis, false);
             assert_eq!(diagnosis.findings[0].steps.len(), last_resorts);
         }
