@@ -168,98 +168,77 @@ pub enum MeasuredRead {
     HashKv,
 }
 
+/// An event for the metrics.
+#[derive(Clone, Copy, Debug)]
+pub enum ApiMeasurement {
+    RangeBegun,
+    Read(MeasuredRead, Duration),
+    /// The shard has written the responses to an entry, which readers first saw at `published`.
+    Responses {
+        published: Instant,
+        count: usize,
+    },
+    /// The download with this id from [`HostUpkeep::snapshot_begun`] has ended, complete or not.
+    SnapshotEnded(u64),
+    /// A client has been sent a complete snapshot.
+    BackedUp,
+    /// `check` names a check of `/livez` or `/readyz`, and is empty for `/health`.
+    HealthCheck {
+        endpoint: &'static str,
+        check: &'static str,
+        passes: bool,
+    },
+}
+
 /// Maintenance of this member, and its metrics.
 pub trait MaintenanceAccess: Tasks {
     /// The part that only a server has.
-    fn upkeep(&self) -> &dyn HostUpkeep;
+    fn upkeep(&self) -> &impl HostUpkeep;
     /// Starts to defragment the member's store. Returns a number with which
     /// [`HostUpkeep::defragmentation_status`] polls.
     fn defragment(&self) -> u64;
 }
 
-/// The probes, metrics and maintenance that only a server has. The defaults record and report
-/// nothing.
+/// The probes, metrics and maintenance that only a server has.
 pub trait HostUpkeep {
     /// Lets the audit log and traces follow an admitted call.
-    fn observe(&self, call: Call) -> Call {
-        call
-    }
+    fn observe(&self, call: Call) -> Call;
     /// Whether calls are traced, so that writes must report their stages.
-    fn is_traced(&self) -> bool {
-        false
-    }
-    /// Records that the shard has written the responses to an entry, which readers first saw at
-    /// `published`.
-    fn record_responses(&self, _published: Instant, _responses: usize) {}
+    fn is_traced(&self) -> bool;
     /// Requests a defragmentation, and returns the request's number.
-    fn add_defragmentation(&self) -> u64 {
-        0
-    }
+    fn add_defragmentation(&self) -> u64;
     /// The state of the defragmentation for which [`MaintenanceAccess::defragment`] returned
     /// `number`.
-    fn defragmentation_status(&self, _number: u64) -> DefragmentationStatus {
-        DefragmentationStatus::Done
-    }
+    fn defragmentation_status(&self, number: u64) -> DefragmentationStatus;
     /// Lets the engine's jobs run at full speed until the result is dropped.
-    fn urge_jobs(&self) -> Option<EngineUrgency> {
-        None
-    }
+    fn urge_jobs(&self) -> Option<EngineUrgency>;
     /// The time since the least recently active shard last ran.
-    fn longest_stop(&self) -> Duration {
-        Duration::ZERO
-    }
+    fn longest_stop(&self) -> Duration;
     /// The `HashKV` result recorded for the compaction at `revision`. `None` unless that is one of
     /// the last compactions.
-    fn compaction_hash(&self, _revision: Revision) -> Option<HashKv> {
-        None
-    }
-    fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>> {
-        Arc::default()
-    }
+    fn compaction_hash(&self, revision: Revision) -> Option<HashKv>;
+    fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>>;
     /// See [`crate::conflicts`].
-    fn conflicts(&self) -> Vec<(MemberId, String)> {
-        Vec::new()
-    }
-    fn count_range(&self) {}
-    fn measure(&self, _read: MeasuredRead, _took: Duration) {}
+    fn conflicts(&self) -> Vec<(MemberId, String)>;
+    fn measure(&self, measurement: ApiMeasurement);
     /// Records in the metrics that a client begins to download a snapshot. Returns an id for
-    /// [`HostUpkeep::snapshot_ended`].
-    fn snapshot_begun(&self) -> u64 {
-        0
-    }
-    fn snapshot_ended(&self, _number: u64) {}
-    /// Records that a client has been sent a complete snapshot.
-    fn record_backup(&self) {}
-    fn operations(&self) -> Operations {
-        Operations::default()
-    }
-    /// Counts a health check's result in the metrics. `check` names a check of `/livez` or
-    /// `/readyz`, and is empty for `/health`.
-    fn count_check(&self, _endpoint: &'static str, _check: &'static str, _passes: bool) {}
+    /// [`ApiMeasurement::SnapshotEnded`].
+    fn snapshot_begun(&self) -> u64;
+    fn operations(&self) -> Operations;
     /// The newest status report of each member. A call requests newer ones, so there are none until
     /// shortly after the first call.
-    fn member_reports(&self) -> Arc<Vec<Reported>> {
-        Arc::default()
-    }
+    fn member_reports(&self) -> Arc<Vec<Reported>>;
     /// Collects new reports, for which each member first opens a new connection to each other.
-    fn reports_with_tested_links(&self) -> oneshot::Receiver<Arc<Vec<Reported>>> {
-        oneshot::channel().1
-    }
+    fn reports_with_tested_links(&self) -> oneshot::Receiver<Arc<Vec<Reported>>>;
     /// Makes all members sample their load for a while, from the next reports on.
-    fn request_load(&self) {}
+    fn request_load(&self);
     /// The request rates and put latencies sampled later than `after` (Unix time in milliseconds),
     /// the oldest first.
-    fn samples(&self, _after: i64) -> Vec<LoadSample> {
-        Vec::new()
-    }
+    fn samples(&self, after: i64) -> Vec<LoadSample>;
     /// The text of `/metrics`.
-    fn metrics(&self, _state: &ShardState) -> String {
-        String::new()
-    }
+    fn metrics(&self, state: &ShardState) -> String;
     /// Changes the log level of the process. The error lists the levels.
-    fn set_log_level(&self, _level: &str) -> Result<(), String> {
-        Ok(())
-    }
+    fn set_log_level(&self, level: &str) -> Result<(), String>;
 }
 
 /// Everything that the API needs of a member.

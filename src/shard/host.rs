@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 use urd_api::member_report::Reported;
-use urd_api::node::MeasuredRead;
+use urd_api::node::ApiMeasurement;
 use urd_api::samples::LoadSample;
 use urd_api::shard::{HostUpkeep, Publication, ShardHost, WatcherProgress};
 use urd_api::state::ShardState;
@@ -156,10 +156,6 @@ impl HostUpkeep for ServerHost {
         self.shared.monitors.tracer.is_some()
     }
 
-    fn record_responses(&self, published: Instant, responses: usize) {
-        self.response_latency.push(published, responses);
-    }
-
     fn longest_stop(&self) -> Duration {
         self.shared.shards.progress.longest_stop(Instant::now())
     }
@@ -188,24 +184,26 @@ impl HostUpkeep for ServerHost {
         self.shared.metrics.peers.load_full()
     }
 
-    fn count_range(&self) {
-        self.ranges_since_metrics_update.set(self.ranges_since_metrics_update.get() + 1);
-    }
-
-    fn measure(&self, read: MeasuredRead, took: Duration) {
-        self.shared.metrics.record_read_duration(self.id, read, took);
+    /// Inlined, so that a get pays only for its own arms.
+    #[inline(always)]
+    fn measure(&self, measurement: ApiMeasurement) {
+        let MemberShared { metrics, console, .. } = &*self.shared;
+        match measurement {
+            ApiMeasurement::RangeBegun => self.ranges_since_metrics_update.update(|it| it + 1),
+            ApiMeasurement::Read(read, took) => metrics.record_read_duration(self.id, read, took),
+            ApiMeasurement::Responses { published, count } => {
+                self.response_latency.push(published, count)
+            }
+            ApiMeasurement::SnapshotEnded(number) => metrics.snapshot_ended(number),
+            ApiMeasurement::BackedUp => console.backed_up.store(unix_nanoseconds(), Relaxed),
+            ApiMeasurement::HealthCheck { endpoint, check, passes } => {
+                metrics.health_checked(endpoint, check, passes)
+            }
+        }
     }
 
     fn snapshot_begun(&self) -> u64 {
         self.shared.metrics.snapshot_begun()
-    }
-
-    fn snapshot_ended(&self, number: u64) {
-        self.shared.metrics.snapshot_ended(number);
-    }
-
-    fn count_check(&self, endpoint: &'static str, check: &'static str, passes: bool) {
-        self.shared.metrics.health_checked(endpoint, check, passes);
     }
 
     fn operations(&self) -> Operations {
@@ -222,10 +220,6 @@ impl HostUpkeep for ServerHost {
 
     fn request_load(&self) {
         self.shared.console.member_reports.is_load_wanted.store(true, Relaxed);
-    }
-
-    fn record_backup(&self) {
-        self.shared.console.backed_up.store(unix_nanoseconds(), Relaxed);
     }
 
     fn samples(&self, after: i64) -> Vec<LoadSample> {

@@ -24,7 +24,7 @@ use crate::diagnosis::{connected_voters, diagnose, may_lack_users};
 use crate::http::paths::query_number;
 use crate::http::user::{CallerRank, caller_rank};
 use crate::member_report::{MemberReport, Reported, UpkeepReport, cluster_load};
-use crate::node::{LogAccess, MaintenanceAccess, StateAccess};
+use crate::node::{HostUpkeep, LogAccess, MaintenanceAccess, StateAccess};
 use crate::samples::LoadSample;
 use crate::v2;
 use crate::v3::migration;

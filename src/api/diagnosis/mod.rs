@@ -19,7 +19,7 @@ use urd_store::View;
 pub(crate) use self::availability::{first_startup, repair, startup};
 use self::facts::{Details, Facts};
 use crate::member_report::{Reported, member_name};
-use crate::node::MaintenanceAccess;
+use crate::node::{HostUpkeep, MaintenanceAccess};
 use crate::required_auth;
 use crate::v3::migration;
 

@@ -16,7 +16,7 @@ use urd_rpc::scope::Scope;
 use super::user::{identify, parse_basic_auth};
 use crate::diagnosis::{diagnose, may_lack_users};
 use crate::member_report::Reported;
-use crate::node::ApiNode;
+use crate::node::{ApiNode, HostUpkeep};
 use crate::{required_auth, v3};
 
 /// With `?brief`, responds at once with what a guest may see. `?bundle` adds the raw facts.

@@ -16,7 +16,7 @@ use http::{Response, StatusCode};
 use urd_proto::etcdserverpb::AlarmType;
 use urd_rpc::responses::{TEXT, text, with_type};
 
-use crate::node::{LogAccess, MaintenanceAccess, linearizable};
+use crate::node::{ApiMeasurement, HostUpkeep, LogAccess, MaintenanceAccess, linearizable};
 use crate::required_auth;
 use crate::v3::migration;
 
@@ -164,7 +164,11 @@ impl HealthChecks {
                 continue;
             }
             let outcome = check.run(node).await;
-            node.upkeep().count_check(endpoint, check.name(), outcome.is_ok());
+            node.upkeep().measure(ApiMeasurement::HealthCheck {
+                endpoint,
+                check: check.name(),
+                passes: outcome.is_ok(),
+            });
             let is_only_reported = check == Check::DiskSpace && !is_single_check;
             match outcome {
                 Ok(()) if is_only_reported => {}
@@ -207,7 +211,11 @@ pub(super) async fn health<N: LogAccess + MaintenanceAccess>(
 ) -> Response<Bytes> {
     let fault = find_fault(node, parameters).await;
     let healthy = fault.is_none();
-    node.upkeep().count_check("health", /* check */ "", healthy);
+    node.upkeep().measure(ApiMeasurement::HealthCheck {
+        endpoint: "health",
+        check: "",
+        passes: healthy,
+    });
     let reason = fault.unwrap_or_default();
     // The JSON is formatted by hand, so that its fields have the same order as in etcd.
     let body = format!("{{\"health\":\"{healthy}\",\"reason\":{}}}", serde_json::json!(reason));

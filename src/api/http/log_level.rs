@@ -14,7 +14,7 @@ use urd_rpc::call::ClientInfo;
 use urd_rpc::responses::{method_not_allowed, text, with_status};
 
 use super::user::{CallerRank, rank_by_local_state};
-use crate::node::{LogAccess, MaintenanceAccess, linearizable};
+use crate::node::{HostUpkeep, LogAccess, MaintenanceAccess, linearizable};
 use crate::{required_auth, v2, v3};
 
 pub(super) const PATH: &str = "/config/local/log";

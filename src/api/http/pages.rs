@@ -12,7 +12,7 @@ use urd_rpc::responses::{JSON, method_not_allowed, not_found, with_type};
 use super::command_line;
 use super::health::{self, HealthChecks, HealthQuery};
 use super::paths::redirect_if_unclean;
-use crate::node::{LogAccess, MaintenanceAccess, StateAccess};
+use crate::node::{HostUpkeep, LogAccess, MaintenanceAccess, StateAccess};
 
 enum Page {
     Health,

@@ -41,6 +41,7 @@ use self::lease_requests::LeaseRequests;
 pub use self::publication::Publication;
 use self::waiter::WriteWaiter;
 pub use self::watching::WatcherProgress;
+use crate::node::ApiMeasurement;
 pub use crate::node::HostUpkeep;
 use crate::node::{StateAccess, Tasks};
 use crate::read::WaitingRead;
@@ -239,7 +240,10 @@ impl<H: ShardHost> Shard<H> {
                     }
                 }
                 if let Some(stages) = stages {
-                    self.host.record_responses(stages.published, request_count);
+                    self.host.measure(ApiMeasurement::Responses {
+                        published: stages.published,
+                        count: request_count,
+                    });
                 }
             }
             ShardResponse::Failed { key, unavailable } => {

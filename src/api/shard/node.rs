@@ -268,7 +268,7 @@ impl<H: ShardHost> MaintenanceAccess for Shard<H> {
         number
     }
 
-    fn upkeep(&self) -> &dyn HostUpkeep {
+    fn upkeep(&self) -> &impl HostUpkeep {
         &self.host
     }
 }

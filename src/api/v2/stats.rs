@@ -16,7 +16,7 @@ use urd_rpc::responses;
 use urd_store::v2::Counts;
 
 use super::json;
-use crate::node::{LeaderAccess, MaintenanceAccess, StateAccess};
+use crate::node::{HostUpkeep, LeaderAccess, MaintenanceAccess, StateAccess};
 
 pub(super) fn self_stats<N: LeaderAccess + MaintenanceAccess>(node: &N) -> Response<Bytes> {
     let published = node.published();

@@ -18,7 +18,7 @@ use super::kv::check_range_permission;
 use super::maintenance::run_in_turns;
 use super::requests::decode;
 use crate::member_report::{self, member_name};
-use crate::node::{MaintenanceAccess, Tasks, fresh_reports};
+use crate::node::{HostUpkeep, MaintenanceAccess, Tasks, fresh_reports};
 
 /// For each shard, and one more for root. The rankings of one scan can take several megabytes.
 const USAGE_SCANS_MAX: usize = 3;

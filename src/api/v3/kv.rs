@@ -35,8 +35,8 @@ use super::large::{self, ResponseOrigin};
 use super::requests::{decode, decode_txn, decode_valid};
 use super::stalls::StallGuard;
 use crate::node::{
-    DAMAGED, LogAccess, MaintenanceAccess, MeasuredRead, StateAccess, Tasks,
-    fail_if_damaged_or_rejected, read_then, run_read_step,
+    ApiMeasurement, DAMAGED, HostUpkeep, LogAccess, MaintenanceAccess, MeasuredRead, StateAccess,
+    Tasks, fail_if_damaged_or_rejected, read_then, run_read_step,
 };
 use crate::quota;
 use crate::read::WaitingRead;
@@ -213,7 +213,7 @@ pub fn answer_range<N: MaintenanceAccess>(
     if reply.congested() {
         return answer_later(node, reply, |node, reply| answer_range(node, request, reply));
     }
-    node.upkeep().count_range();
+    node.upkeep().measure(ApiMeasurement::RangeBegun);
     let published = node.published();
     if let Err(rejected) = check_range_permission(&published.view, &*reply, &request) {
         return reply.fail(rejected.into());
@@ -249,11 +249,17 @@ fn finish_or_queue_range<N: MaintenanceAccess>(
 ) {
     match fail_if_damaged_or_rejected(&**node, scan_result) {
         Err(status) => {
-            node.upkeep().measure(MeasuredRead::Range { is_success: false }, started_at.elapsed());
+            node.upkeep().measure(ApiMeasurement::Read(
+                MeasuredRead::Range { is_success: false },
+                started_at.elapsed(),
+            ));
             reply.fail(status);
         }
         Ok((RangeStart::Done(tail), encoded)) => {
-            node.upkeep().measure(MeasuredRead::Range { is_success: true }, started_at.elapsed());
+            node.upkeep().measure(ApiMeasurement::Read(
+                MeasuredRead::Range { is_success: true },
+                started_at.elapsed(),
+            ));
             finish_range(node, &published, &request, &tail, encoded, reply);
         }
         Ok((RangeStart::More(scan), encoded)) => {
@@ -298,7 +304,10 @@ impl<N: MaintenanceAccess> CallObserver for LargeRangeTimer<N> {
             CallEnding::Status(status) => status.code == Code::Ok,
             CallEnding::Dropped => false,
         };
-        self.node.upkeep().measure(MeasuredRead::Range { is_success }, self.started_at.elapsed());
+        self.node.upkeep().measure(ApiMeasurement::Read(
+            MeasuredRead::Range { is_success },
+            self.started_at.elapsed(),
+        ));
     }
 }
 
@@ -372,7 +381,7 @@ pub fn answer_range_stream<N: MaintenanceAccess>(
     request: RangeRequest,
     reply: Box<dyn Reply>,
 ) {
-    node.upkeep().count_range();
+    node.upkeep().measure(ApiMeasurement::RangeBegun);
     let published = node.published();
     if let Err(rejected) = check_range_permission(&published.view, &*reply, &request) {
         return reply.fail(rejected.into());

@@ -31,8 +31,8 @@ use urd_store::{Checked, HashScan, StoreHash};
 use super::answers::respond_in_task;
 use super::requests::decode;
 use crate::node::{
-    ApiNode, LeaderAccess, LogAccess, MaintenanceAccess, MeasuredRead, StateAccess, Tasks,
-    fresh_reports, linearizable, run_read_step,
+    ApiMeasurement, ApiNode, HostUpkeep, LeaderAccess, LogAccess, MaintenanceAccess, MeasuredRead,
+    StateAccess, Tasks, fresh_reports, linearizable, run_read_step,
 };
 use crate::scrubs::ScrubState;
 
@@ -226,7 +226,7 @@ async fn hash<N: MaintenanceAccess>(
         let mut scan = StoreHash::new(published.view.clone());
         let step = move || scan.step(limits::HASH_SLICE_BYTES);
         let hash = run_in_turns(node, &reply.scheduler_share(), step).await?;
-        node.upkeep().measure(MeasuredRead::Hash, start.elapsed());
+        node.upkeep().measure(ApiMeasurement::Read(MeasuredRead::Hash, start.elapsed()));
         Ok(Encoded::new(&HashResponse { header: Some(node.header(&published)), hash }))
     };
     unless_cancelled(reply, hashing).await
@@ -260,7 +260,7 @@ pub(super) async fn hash_history<N: MaintenanceAccess>(
             run_in_turns(node, share, move || scan.step(limits::HASH_SLICE_BYTES)).await?
         }
     };
-    node.upkeep().measure(MeasuredRead::HashKv, start.elapsed());
+    node.upkeep().measure(ApiMeasurement::Read(MeasuredRead::HashKv, start.elapsed()));
     Ok(HashKvResponse {
         header: Some(node.header(&published)),
         hash: hash.hash,

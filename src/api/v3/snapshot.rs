@@ -26,7 +26,9 @@ use urd_store::migration::Phase;
 
 use super::requests::decode;
 use super::stalls::StallGuard;
-use crate::node::{MaintenanceAccess, Tasks, fail_if_damaged, with_owned_state};
+use crate::node::{
+    ApiMeasurement, HostUpkeep, MaintenanceAccess, Tasks, fail_if_damaged, with_owned_state,
+};
 use crate::workspace::Workspace;
 
 /// Number of records that the export for `Maintenance.Snapshot` reads in one step. Its thread does
@@ -85,7 +87,7 @@ async fn download<N: MaintenanceAccess>(
     let mut stream = reply.stream();
     match send(node, export, &mut *stream, share, &tracker, &mut stall_guard).await {
         Ok(()) => {
-            node.upkeep().record_backup();
+            node.upkeep().measure(ApiMeasurement::BackedUp);
             stream.finish(Status::OK);
         }
         Err(Some(status)) => stream.finish(status),
@@ -101,7 +103,7 @@ struct SnapshotInProgress<N: MaintenanceAccess> {
 
 impl<N: MaintenanceAccess> Drop for SnapshotInProgress<N> {
     fn drop(&mut self) {
-        self.node.upkeep().snapshot_ended(self.snapshot_id);
+        self.node.upkeep().measure(ApiMeasurement::SnapshotEnded(self.snapshot_id));
     }
 }
 

@@ -22,8 +22,8 @@ use super::answers::{self, answer_later};
 use super::cost::may_have_reservation;
 use super::large::{self, ResponseOrigin};
 use crate::node::{
-    DAMAGED, MaintenanceAccess, Tasks, fail_if_damaged, fail_if_damaged_or_rejected, read_then,
-    run_read_step, with_owned_state,
+    ApiMeasurement, DAMAGED, HostUpkeep, MaintenanceAccess, Tasks, fail_if_damaged,
+    fail_if_damaged_or_rejected, read_then, run_read_step, with_owned_state,
 };
 use crate::operations::Operations;
 
@@ -120,7 +120,7 @@ fn count_ranges_and_answer<N: MaintenanceAccess>(
     let mut operations = Operations::default();
     operations.add_operation(draft.response());
     for _ in 0..operations.ranges {
-        node.upkeep().count_range();
+        node.upkeep().measure(ApiMeasurement::RangeBegun);
     }
     let view = read.view().clone();
     let request = read.into_request();

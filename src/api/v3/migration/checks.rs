@@ -17,7 +17,7 @@ use super::super::maintenance;
 use super::alarms;
 use super::common::{DIVERGED, RETRY_PAUSE, newest_etcd_revision, precondition_error};
 use crate::migration::watchers;
-use crate::node::{MaintenanceAccess, StateAccess, Tasks, with_timeout};
+use crate::node::{HostUpkeep, MaintenanceAccess, StateAccess, Tasks, with_timeout};
 use crate::quota;
 
 /// Timeout of the check that this cluster has etcd's newest revision.

@@ -11,23 +11,30 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::yield_now;
+use tokio::sync::oneshot;
 use urd_api::auth::{Authenticator, Tokens};
 use urd_api::limits::ServiceLimits;
+use urd_api::member_report::Reported;
 use urd_api::memory::ServiceMemory;
 use urd_api::migration::Migration;
-use urd_api::node::StateAccess;
+use urd_api::node::{ApiMeasurement, StateAccess};
+use urd_api::samples::LoadSample;
 use urd_api::scrubs::Scrubs;
 use urd_api::shard::{HostUpkeep, Publication, Shard, ShardHost, WatcherProgress};
 use urd_api::state::ShardState;
 use urd_api::v3::watch::WatchHub;
 use urd_base::identity::MemberIdentity;
-use urd_base::ids::{ClusterId, MemberId};
+use urd_base::ids::{ClusterId, MemberId, Revision};
+use urd_base::io_scheduler::EngineUrgency;
+use urd_base::progress::Operations;
+use urd_base::traffic::PeerTraffic;
 use urd_member::ShardRequest;
 use urd_member::defragmentation::{DefragmentationRequests, DefragmentationStatus};
+use urd_rpc::Call;
 use urd_rpc::cors::Origins;
 use urd_rpc::fair::Turns;
 use urd_rpc::slow::{SlowCalls, SlowLog};
-use urd_store::Damage;
+use urd_store::{Damage, HashKv};
 
 pub(crate) use self::executor::SteppedExecutor;
 
@@ -238,6 +245,66 @@ impl HostUpkeep for SteppedHost {
 
     fn defragmentation_status(&self, number: u64) -> DefragmentationStatus {
         self.defragmentations.as_ref().map_or(DefragmentationStatus::Done, |it| it.status(number))
+    }
+
+    fn observe(&self, call: Call) -> Call {
+        call
+    }
+
+    fn is_traced(&self) -> bool {
+        false
+    }
+
+    fn urge_jobs(&self) -> Option<EngineUrgency> {
+        None
+    }
+
+    fn longest_stop(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn compaction_hash(&self, _: Revision) -> Option<HashKv> {
+        None
+    }
+
+    fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>> {
+        Arc::default()
+    }
+
+    fn conflicts(&self) -> Vec<(MemberId, String)> {
+        Vec::new()
+    }
+
+    fn measure(&self, _: ApiMeasurement) {}
+
+    fn snapshot_begun(&self) -> u64 {
+        0
+    }
+
+    fn operations(&self) -> Operations {
+        Operations::default()
+    }
+
+    fn member_reports(&self) -> Arc<Vec<Reported>> {
+        Arc::default()
+    }
+
+    fn reports_with_tested_links(&self) -> oneshot::Receiver<Arc<Vec<Reported>>> {
+        oneshot::channel().1
+    }
+
+    fn request_load(&self) {}
+
+    fn samples(&self, _: i64) -> Vec<LoadSample> {
+        Vec::new()
+    }
+
+    fn metrics(&self, _: &ShardState) -> String {
+        String::new()
+    }
+
+    fn set_log_level(&self, _: &str) -> Result<(), String> {
+        Ok(())
     }
 }
 
