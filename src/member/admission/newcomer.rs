@@ -6,6 +6,7 @@
 //! other newcomers. After each of these calls, a changed [record](Newcomer::record) must be durable
 //! before anything is sent.
 
+mod join_plan;
 mod joining;
 mod repeated_join;
 mod wait;
@@ -83,7 +84,7 @@ pub enum NewcomerStep {
     /// A joiner has reached no running member.
     NothingToJoin,
     /// The cluster knows this member by another directory, and it must not replace itself.
-    KnownWithOtherDisk(MemberId),
+    KnownWithOtherDirectory(MemberId),
     /// The cluster runs, and has no member with this one's id or peer URLs.
     NotInCluster(Box<RunningMember>),
 }

@@ -37,7 +37,7 @@ pub struct RejoinRequest {
     /// No reachable member knows a directory of `member`, so the newcomer asks to keep that id and
     /// have its directory recorded.
     #[prost(bool, tag = "2002")]
-    pub is_first_disk: bool,
+    pub is_first_directory: bool,
 }
 
 /// The change that the leader must propose.
@@ -108,7 +108,7 @@ impl RejoinLeader<'_> {
         if request.member != 0 && request.member != former.id {
             return Err(RejoinRefusal::UrlsTaken(id));
         }
-        if request.is_first_disk {
+        if request.is_first_directory {
             return self.record_first_disk(id, request.directory_id);
         }
         if !self.rejoins {

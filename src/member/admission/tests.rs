@@ -222,9 +222,9 @@ fn a_disk_that_is_exchanged_between_two_requests_does_not_count() {
 #[test]
 fn an_empty_disk_takes_no_id_that_is_known_with_another_one() {
     let replies = || [running(2, &[]), running(3, &[(1, 7)])];
-    assert_eq!(after(false, replies()), NewcomerStep::KnownWithOtherDisk(MemberId(1)));
+    assert_eq!(after(false, replies()), NewcomerStep::KnownWithOtherDirectory(MemberId(1)));
     let NewcomerStep::Rejoin { request, .. } = after(true, replies()) else { panic!("no rejoin") };
-    assert_eq!((request.member, request.directory_id, request.is_first_disk), (1, 10, false));
+    assert_eq!((request.member, request.directory_id, request.is_first_directory), (1, 10, false));
     assert!(matches!(
         after(true, [running(2, &[(1, 10)]), Err(String::new())]),
         NewcomerStep::Admitted(_)
@@ -257,7 +257,7 @@ fn with_the_flag_an_unknown_disk_needs_all_voters_or_the_leader() {
     assert!(matches!(after(true, [running(2, &[]), running(3, &[])]), NewcomerStep::Admitted(_)));
     let one_is_silent = || [running(2, &[]), Err(String::new())];
     assert!(
-        matches!(after(true, one_is_silent()), NewcomerStep::Rejoin { request, .. } if request.is_first_disk)
+        matches!(after(true, one_is_silent()), NewcomerStep::Rejoin { request, .. } if request.is_first_directory)
     );
     assert!(matches!(after(false, one_is_silent()), NewcomerStep::Admitted(_)));
 }
@@ -280,7 +280,7 @@ fn the_leader_replaces_a_silent_member_in_one_entry_and_keeps_a_learner_one() {
             name: "m1".to_owned(),
             peer_urls: urls(1),
             directory_id: 10,
-            is_first_disk: false,
+            is_first_directory: false,
         })
     };
     for learner in [None, Some(1)] {
@@ -332,7 +332,7 @@ fn a_bootstrap_peer_that_no_quorum_has_met_may_begin_again_empty() {
     for third in [Err(String::new()), founded(3, &[(1, 7)])] {
         assert_eq!(
             after(false, [founded(2, &[]), third]),
-            NewcomerStep::KnownWithOtherDisk(MemberId(1))
+            NewcomerStep::KnownWithOtherDirectory(MemberId(1))
         );
     }
 }
@@ -403,7 +403,11 @@ fn an_interrupted_join_may_be_repeated_if_no_quorum_has_depended_on_it() {
         if voters > 1 {
             let step =
                 after(false, [reply(2), if voters == 3 { reply(3) } else { Err(String::new()) }]);
-            assert_eq!(step, NewcomerStep::KnownWithOtherDisk(MemberId(1)), "a voter is silent");
+            assert_eq!(
+                step,
+                NewcomerStep::KnownWithOtherDirectory(MemberId(1)),
+                "a voter is silent"
+            );
         }
     }
 }

@@ -234,7 +234,7 @@ impl Session {
                     discovery::refuse_etcd_peers(&self.config, &self.certificate, &self.stop)?;
                     return Err(RunError::NothingToJoin { reasons: peer_errors.join("; ") });
                 }
-                NewcomerStep::KnownWithOtherDisk(member) => {
+                NewcomerStep::KnownWithOtherDirectory(member) => {
                     return Err(RunError::AlreadyBootstrapped(member));
                 }
                 NewcomerStep::NotInCluster(running) => {

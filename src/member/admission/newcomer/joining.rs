@@ -1,12 +1,12 @@
 //! A newcomer has reached running members: decides whether it takes an id, replaces a member, or
 //! waits.
 
-use urd_base::history::DirectoryId;
 use urd_base::identity::{InitialMember, MemberIdentity};
 use urd_base::ids::MemberId;
 use urd_base::version::{Feature, Version};
 use urd_store::members::{Member, has_run};
 
+use super::join_plan::{IdUse, JoinFacts, JoinPlan, RejoinPolicy};
 use super::repeated_join::Forgetting;
 use super::wait::{Absence, Wait};
 use super::{Admitted, Newcomer, NewcomerRole, NewcomerStep};
@@ -26,7 +26,7 @@ impl Newcomer {
         self.record.restored_from?;
         let has_same_data =
             member.bootstrap.as_ref().is_some_and(|it| self.record.has_first_data_of(it));
-        let knows_other_disk = member
+        let knows_other_directory = member
             .handshake_identity
             .directory_ids
             .get(&own_identity.member)
@@ -35,7 +35,7 @@ impl Newcomer {
             const REMEDY: &str = "it knows this member with a different data directory. Move this one away, and \
                  replace the member with `member remove` and `member add`; or stop all members, \
                  and restore them all again";
-            return knows_other_disk.then(|| Absence::Other(REMEDY.to_owned()));
+            return knows_other_directory.then(|| Absence::Other(REMEDY.to_owned()));
         }
         let log = describe_log(member.handshake_identity.log);
         Some(Absence::Other(format!(
@@ -61,83 +61,70 @@ impl Newcomer {
         else {
             return NewcomerStep::Wait(Wait::Snapshot);
         };
-        // A restored backup ties the directory to its member id, and a replacement would get a new
-        // one.
-        let may_replace_itself = self.plan.rejoins && self.record.restored_from.is_none();
-        let Some(own_member) = self.find_own_member(most_advanced, find_own_id) else {
-            if may_replace_itself {
-                // An earlier release replaces a member in two entries, and may have only removed
-                // this one so far. A request without a member id asks the leader to add the
-                // replacement.
-                return self.request_rejoin(most_advanced, RejoinRequest::default());
-            }
-            return NewcomerStep::NotInCluster(Box::new(most_advanced.clone()));
+        let own_member = self.find_own_member(most_advanced, find_own_id);
+        let version = Version(most_advanced.version);
+        let facts = JoinFacts {
+            id_use: own_member
+                .map_or(IdUse::NotListed, |own| self.id_use(own, most_advanced, &members)),
+            policy: match (self.plan.rejoins, self.record.restored_from) {
+                (false, _) => RejoinPolicy::Manual,
+                (true, None) => RejoinPolicy::Automatic,
+                (true, Some(_)) => RejoinPolicy::AutomaticWithFixedId,
+            },
+            records_directories: version.has(Feature::Histories),
+            has_successors: version.has(Feature::RepeatedJoins),
+            has_leader: members.iter().any(|it| it.has_leader),
         };
-        let id = MemberId(own_member.id);
-        // An earlier release records no directory ids, so `has_run` is the fallback.
-        let known_disks: Vec<DirectoryId> = members
-            .iter()
-            .filter_map(|member| member.handshake_identity.directory_ids.get(&id).copied())
-            .collect();
-        let is_own_disk = |directory_id: &DirectoryId| *directory_id == self.record.directory_id;
-        let bootstrap_disk =
-            members.iter().find_map(|member| member.bootstrap.as_ref()?.directory_ids.get(&id));
-        let ran_on_other_disk = if known_disks.is_empty() {
-            let had_other_disk = bootstrap_disk.is_some_and(|it| !is_own_disk(it));
-            has_run(own_member) || (had_other_disk && !was_in_no_quorum(most_advanced, &members))
-        } else {
-            !known_disks.iter().all(is_own_disk)
-        };
-        let has_successors = Version(most_advanced.version).has(Feature::RepeatedJoins);
-        // Before that version, only a replacement shuts out the former directory.
-        let prefers_replacement =
-            !has_successors && may_replace_itself && members.iter().any(|it| it.has_leader);
-        let was_added = bootstrap_disk.is_none();
-        let newest_disk =
-            known_disks.iter().copied().reduce(|a, b| if b.succeeds(a) { b } else { a });
-        if let Some(former) = newest_disk
-            && ran_on_other_disk
-            && was_added
-            && !prefers_replacement
-        {
-            match self.repeated_join.judge(own_member, most_advanced, &members) {
-                Forgetting::Safe => {
-                    self.record.directory_id =
-                        if has_successors { former.successor() } else { former };
-                    return self.admit(id, most_advanced, &members);
-                }
-                Forgetting::Later if !may_replace_itself => {
-                    return NewcomerStep::Wait(Wait::LaggingVoters);
-                }
-                Forgetting::Later | Forgetting::Unsafe => {}
+        // A request without a member id asks the leader only to add the replacement.
+        let id = MemberId(own_member.map_or(0, |own| own.id));
+        let request = RejoinRequest { member: id.0, ..Default::default() };
+        match facts.plan() {
+            JoinPlan::TakeId => self.admit(id, most_advanced, &members),
+            JoinPlan::StartOverAs(directory_id) => {
+                self.record.directory_id = directory_id;
+                self.admit(id, most_advanced, &members)
             }
-        }
-        if ran_on_other_disk && may_replace_itself {
-            return self.request_rejoin(
+            JoinPlan::RecordDirectory => self.request_rejoin(
                 most_advanced,
-                RejoinRequest { member: id.0, ..Default::default() },
-            );
+                RejoinRequest { is_first_directory: true, ..request },
+            ),
+            JoinPlan::ReplaceMember => self.request_rejoin(most_advanced, request),
+            JoinPlan::WaitForVoters => NewcomerStep::Wait(Wait::LaggingVoters),
+            JoinPlan::RefuseUsedId => NewcomerStep::KnownWithOtherDirectory(id),
+            JoinPlan::RefuseUnlisted => NewcomerStep::NotInCluster(Box::new(most_advanced.clone())),
         }
-        if ran_on_other_disk {
-            return NewcomerStep::KnownWithOtherDisk(id);
+    }
+
+    /// After an interrupted join, this also remembers the ends of the voters' logs for the next
+    /// attempt.
+    fn id_use(
+        &mut self,
+        own: &Member,
+        most_advanced: &RunningMember,
+        members: &[RunningMember],
+    ) -> IdUse {
+        let id = MemberId(own.id);
+        let this = self.record.directory_id;
+        let mut known =
+            members.iter().filter_map(|it| it.handshake_identity.directory_ids.get(&id).copied());
+        let newest = known.clone().reduce(|a, b| if b.succeeds(a) { b } else { a });
+        let at_bootstrap =
+            members.iter().find_map(|it| it.bootstrap.as_ref()?.directory_ids.get(&id).copied());
+        match (newest, at_bootstrap) {
+            (Some(_), _) if known.all(|it| it == this) => IdUse::ThisDirectory,
+            (Some(_), Some(_)) => IdUse::OtherDirectory,
+            (Some(former), None) => match self.repeated_join.judge(own, most_advanced, members) {
+                Forgetting::Safe => IdUse::InterruptedJoin(former),
+                Forgetting::Later => IdUse::InterruptedJoinWhileVotersLag,
+                Forgetting::Unsafe => IdUse::OtherDirectory,
+            },
+            // An earlier release records no directory ids, so `has_run` is the fallback.
+            (None, _) if has_run(own) => IdUse::OtherDirectory,
+            (None, Some(first)) if first == this => IdUse::ThisDirectory,
+            (None, Some(_)) if !was_in_no_quorum(most_advanced, members) => IdUse::OtherDirectory,
+            (None, _) if all_other_voters_respond(id, most_advanced, members) => IdUse::Never,
+            (None, _) => IdUse::UnknownWhileVotersAreSilent,
         }
-        let can_record_disks = Version(most_advanced.version).has(Feature::Histories);
-        let took_part_in_bootstrap = bootstrap_disk.is_some_and(is_own_disk);
-        if known_disks.is_empty()
-            && !took_part_in_bootstrap
-            && self.plan.rejoins
-            && can_record_disks
-            && !all_other_voters_respond(id, most_advanced, &members)
-        {
-            // With `--auto-rejoin`, an empty directory may be a lost one; without it, the operator
-            // asserts that it is new. The id seems unused, but a silent voter may know a former
-            // disk of it, whose acknowledged entries are lost. So the leader must first write this
-            // disk to the log. That entry is committed without this member, which proves that a
-            // majority of the voters has all committed entries.
-            let request = RejoinRequest { member: id.0, is_first_disk: true, ..Default::default() };
-            return self.request_rejoin(most_advanced, request);
-        }
-        self.admit(id, most_advanced, &members)
     }
 
     fn own_initial_member(&self) -> Option<&InitialMember> {

@@ -99,7 +99,7 @@ pub(super) fn advance(site: &mut DisasterSite, machine: usize) -> Result<(), Vio
         NewcomerStep::Wait(_) if site.rng.u32(..3) > 0 => {}
         NewcomerStep::Wait(_) => starting.step = starting.newcomer.begin(),
         NewcomerStep::Admitted(admitted) => return admit(site, machine, &starting, admitted),
-        NewcomerStep::KnownWithOtherDisk(member) => {
+        NewcomerStep::KnownWithOtherDirectory(member) => {
             site.count("starts that were refused for their disk");
             site.machines[machine].refused_as = Some(member);
             return Ok(());

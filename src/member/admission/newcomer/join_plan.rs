@@ -1,0 +1,138 @@
+//! The decision table for a newcomer that has reached a running cluster. If it took an id whose
+//! votes and entries were in another directory, the cluster could lose an acknowledged write.
+
+use urd_base::history::DirectoryId;
+
+/// Where this process's member id has run, as far as the responding members know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum IdUse {
+    /// The member list has no id for this process.
+    NotListed,
+    Never,
+    /// The id seems unused, but a silent voter may know a former directory of it.
+    UnknownWhileVotersAreSilent,
+    ThisDirectory,
+    /// In that directory, whose votes and entries are [safe to forget](super::repeated_join).
+    InterruptedJoin(DirectoryId),
+    /// They will be safe to forget once the voters have caught up.
+    InterruptedJoinWhileVotersLag,
+    OtherDirectory,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RejoinPolicy {
+    /// The operator asserts that an empty directory is new.
+    Manual,
+    /// With `--auto-rejoin`, an empty directory may be a lost one.
+    Automatic,
+    /// A restored backup ties the directory to its member id, and a replacement would get a new
+    /// one.
+    AutomaticWithFixedId,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct JoinFacts {
+    pub(super) id_use: IdUse,
+    pub(super) policy: RejoinPolicy,
+    /// The cluster version can write directory ids to the log.
+    pub(super) records_directories: bool,
+    /// The cluster version shuts out a directory once it knows its [`DirectoryId::successor`].
+    pub(super) has_successors: bool,
+    pub(super) has_leader: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum JoinPlan {
+    TakeId,
+    /// Take the member id, and change the id of this directory.
+    StartOverAs(DirectoryId),
+    /// Ask the leader to write this directory's id to the log first. That entry is committed
+    /// without this member, which proves that a majority of the voters has all committed entries.
+    RecordDirectory,
+    ReplaceMember,
+    WaitForVoters,
+    RefuseUsedId,
+    RefuseUnlisted,
+}
+
+impl JoinFacts {
+    pub(super) fn plan(self) -> JoinPlan {
+        use IdUse::*;
+        use JoinPlan::*;
+        use RejoinPolicy::*;
+        match (self.id_use, self.policy) {
+            (Never | ThisDirectory, _) | (UnknownWhileVotersAreSilent, Manual) => TakeId,
+            (UnknownWhileVotersAreSilent, _) if self.records_directories => RecordDirectory,
+            (UnknownWhileVotersAreSilent, _) => TakeId,
+            (InterruptedJoin(former), _) if self.has_successors => StartOverAs(former.successor()),
+            // Without successors, only a replacement shuts out the former directory.
+            (InterruptedJoin(_), Automatic) if self.has_leader => ReplaceMember,
+            (InterruptedJoin(former), _) => StartOverAs(former),
+            (InterruptedJoinWhileVotersLag | OtherDirectory, Automatic) => ReplaceMember,
+            (InterruptedJoinWhileVotersLag, Manual | AutomaticWithFixedId) => WaitForVoters,
+            (OtherDirectory, Manual | AutomaticWithFixedId) => RefuseUsedId,
+            // An earlier release replaces a member in two entries, and may have only removed this
+            // one so far.
+            (NotListed, Automatic) => ReplaceMember,
+            (NotListed, Manual | AutomaticWithFixedId) => RefuseUnlisted,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::IdUse::*;
+    use super::JoinPlan::*;
+    use super::RejoinPolicy::*;
+    use super::*;
+
+    const FORMER: DirectoryId = DirectoryId(7);
+
+    #[test]
+    fn every_plan_is_safe_and_none_refuses_without_need() {
+        for id_use in [
+            NotListed,
+            Never,
+            UnknownWhileVotersAreSilent,
+            ThisDirectory,
+            InterruptedJoin(FORMER),
+            InterruptedJoinWhileVotersLag,
+            OtherDirectory,
+        ] {
+            for policy in [Manual, Automatic, AutomaticWithFixedId] {
+                for bits in 0..8 {
+                    let [records_directories, has_successors, has_leader] =
+                        [1, 2, 4].map(|bit| bits & bit != 0);
+                    let facts = JoinFacts {
+                        id_use,
+                        policy,
+                        records_directories,
+                        has_successors,
+                        has_leader,
+                    };
+                    assert!(is_allowed(facts, facts.plan()), "{facts:?}: {:?}", facts.plan());
+                }
+            }
+        }
+    }
+
+    fn is_allowed(facts: JoinFacts, plan: JoinPlan) -> bool {
+        let JoinFacts { id_use, policy, .. } = facts;
+        let seems_free = matches!(id_use, Never | ThisDirectory | UnknownWhileVotersAreSilent);
+        let needs_proof =
+            id_use == UnknownWhileVotersAreSilent && policy != Manual && facts.records_directories;
+        let may_replace = policy == Automatic;
+        match plan {
+            TakeId => seems_free && !needs_proof,
+            RecordDirectory => needs_proof,
+            StartOverAs(directory_id) => {
+                let can_shut_out = facts.has_successors || may_replace && facts.has_leader;
+                id_use == InterruptedJoin(FORMER) && directory_id.succeeds(FORMER) == can_shut_out
+            }
+            ReplaceMember => may_replace && !seems_free,
+            WaitForVoters => !may_replace && id_use == InterruptedJoinWhileVotersLag,
+            RefuseUsedId => !may_replace && id_use == OtherDirectory,
+            RefuseUnlisted => !may_replace && id_use == NotListed,
+        }
+    }
+}
