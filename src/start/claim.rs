@@ -3,12 +3,30 @@
 //!
 //! `identity.json` never changes. So a first start writes it only after it has opened its ports
 //! (`contents::create`): if a port is in use, the next start is a first one again.
+//!
+//! # How the identity files relate
+//!
+//! | fact | read from | recovered from | changes |
+//! |---|---|---|---|
+//! | member and cluster id, initial members | `identity.json` | `members`, which wins if they differ | never |
+//! | directory id | `disk` | `disk.copy`, the store, or else the member id | only before admission |
+//! | log id | the store, or `disk` while the store has none | `disk.copy` | with `--force-new-cluster` |
+//! | the peers' directory ids | `disk`, updated from the store | `disk.copy`, the store | as peers join, or join again |
+//! | which log belongs to these files | a [pair of tokens](crate::data_dir::log_owner) | | at each start |
+//!
+//! A first start writes `disk`, then `identity.json`, and then the log. Files that do not fit
+//! together are an operator's mistake or damage, which `contents` refuses or repairs.
+//! [`IdentityClaim::assert_invariants`] checks what startup itself has established after that.
+//!
+//! The directory id may differ from the one that the store has for this member, for example after
+//! an interrupted join. The peers judge that in the handshake.
 
 use urd_base::identity::MemberIdentity;
 use urd_base::url;
 use urd_config::{ClusterState, Config, Discovery};
 use urd_member::admission::{Admitted, DirectoryIdentity, NewcomerPlan, NewcomerRole};
 use urd_rpc::Scope;
+use urd_store::history::Recorded;
 
 use crate::admission::disk_file;
 use crate::admission::session::{self, Decision};
@@ -65,6 +83,38 @@ impl IdentityClaim {
     /// `running_members` from a peer.
     pub(crate) fn has_data(&self) -> bool {
         !self.is_first_start && self.running_members.is_none()
+    }
+
+    /// Call it before the member runs raft. `running` is what `disk` will have, and `store` is from
+    /// the opened store.
+    pub fn assert_invariants(&self, running: &DirectoryIdentity, store: &Recorded) {
+        assert!(
+            self.running_members.is_none() || self.identity.initial_members.is_empty(),
+            "invariant: a member that waits for its first snapshot has no initial members"
+        );
+        match &self.directory_identity {
+            Some(found) => assert_eq!(
+                found.directory_id, running.directory_id,
+                "invariant: opening the store does not change the directory id"
+            ),
+            None => assert!(!self.is_first_start, "invariant: admission gives a directory id"),
+        }
+        assert!(running.bootstrap_vote.is_none(), "invariant: a bootstrap ends before raft runs");
+        if store.log.is_none() {
+            return;
+        }
+        assert_eq!(running.log, store.log, "invariant: `disk` names the log of the store");
+        assert!(
+            running.restored_from.is_none() && running.last_etcd_entry.is_none(),
+            "invariant: a log id replaces the marks of a restore and a takeover"
+        );
+        for (member, &recorded) in &store.directory_ids {
+            let known = running.directory_ids.get(member);
+            assert!(
+                known.is_some_and(|it| *it == recorded || it.succeeds(recorded)),
+                "invariant: `disk` has the store's directory id of {member}, or a successor"
+            );
+        }
     }
 
     fn of_later_start(

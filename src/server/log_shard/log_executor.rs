@@ -199,6 +199,7 @@ impl LogExecutor {
             own_id,
             driver.members().recorded(),
         );
+        self.prepared.claim.assert_invariants(&record, driver.members().recorded());
         disk_file::write(&state_dir, &record)?;
         if let Some(history) = driver.members().history() {
             tracing::info!(origin = %history.origin, timeline = %history.timeline, disk = %record.directory_id, "opened the data");
