@@ -4,11 +4,9 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use urd_archive_settings::{BucketAddress, Recipients, RestoreTarget, UtcTime};
 use urd_base::ids::Revision;
 use urd_base::values;
-use urd_formats::archive::bucket::{BucketAddress, Recipients};
-use urd_formats::archive::catalogue::RestoreTarget;
-use urd_formats::archive::{ArchiveSource, UtcTime};
 
 use super::failure::ConfigFailure;
 use super::settings::FlagValues;
@@ -66,7 +64,7 @@ pub(super) fn read_restore(
         _ if has_discovery => {
             Err("it needs --initial-cluster, and cannot be used with discovery".to_owned())
         }
-        _ if ArchiveSource::is_url(text) => BucketAddress::parse(text).map(|url| url.to_string()),
+        _ if BucketAddress::is_url(text) => BucketAddress::parse(text).map(|url| url.to_string()),
         _ => Ok(text.to_owned()),
     })?;
     if backup_location.is_none() {

@@ -8,8 +8,8 @@
 //!
 //! # What it may know
 //!
-//! `urd_base`, and the settings of `urd_formats` and `urd_runtime`. It knows nothing of the server
-//! that it configures.
+//! `urd_base`, `urd_archive_settings`, and the settings of `urd_runtime`. It knows nothing of the
+//! server that it configures.
 //!
 //! # What always holds
 //!

@@ -8,6 +8,7 @@ use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use urd_archive_settings::UtcTime;
 use urd_base::limits::{ARCHIVE_QUEUE_BYTES_MAX, ARCHIVE_RETRY_MAX, ARCHIVE_RETRY_MIN};
 use urd_base::{queue, random};
 use urd_store::View;
@@ -18,7 +19,6 @@ use super::file::ArchiveOwner;
 use super::file_name::ArchiveFile;
 use super::queue::ArchiveQueue;
 use super::status::ArchiveStatus;
-use super::time::UtcTime;
 use super::uploader::{
     ArchiveStorage, Uploader, UploaderInput, UploaderRole, UploaderSettings, UploaderSizes,
 };

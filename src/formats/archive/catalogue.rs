@@ -9,8 +9,10 @@ pub use super::entry_hash::EntryHash;
 pub use super::file_name::{
     ArchiveFile, ArchiveFileKind, Moment, RestorePriority, SeriesDescent, SeriesId, UNNAMED,
 };
+pub use urd_archive_settings::RestoreTarget;
+
 use super::series::sort_key;
-pub use super::series::{NotArchived, RestorableSpan, RestoreFiles, RestoreTarget, Series};
+pub use super::series::{NotArchived, RestorableSpan, RestoreFiles, Series};
 
 /// The complete files of an archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

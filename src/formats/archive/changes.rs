@@ -5,6 +5,7 @@
 
 use std::ops::{ControlFlow, RangeInclusive};
 
+use urd_archive_settings::UtcTime;
 use urd_base::ids::Revision;
 use urd_store::{Store, StoredVersion};
 use urd_wal::disk::Disk;
@@ -12,7 +13,6 @@ use urd_wal::disk::Disk;
 use super::ArchiveSource;
 use super::catalogue::{Moment, RestorableSpan, RestoreFiles, RestoreTarget};
 use super::restore::{RestoreError, Restored};
-use super::time::UtcTime;
 
 /// Selects the changes to list: those within both a range of revisions and a range of times.
 #[derive(Clone, Debug)]

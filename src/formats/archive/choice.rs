@@ -11,10 +11,12 @@
 
 use std::collections::BTreeSet;
 
+use urd_archive_settings::RestoreTarget;
+
 use super::catalogue::Catalogue;
 use super::entry_hash::EntryHash;
 use super::file_name::{ArchiveFile, RestorePriority, SeriesId, UNNAMED};
-use super::series::{NotArchived, RestorableSpan, RestoreFiles, RestoreTarget, Series};
+use super::series::{NotArchived, RestorableSpan, RestoreFiles, Series};
 
 /// The series that a restore takes.
 #[derive(Clone, Debug)]

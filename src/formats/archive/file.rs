@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::{BufMut, Bytes};
 use thiserror::Error;
+use urd_archive_settings::UtcTime;
 use urd_base::ids::{ClusterId, Index, MemberId, Revision, Term};
 use urd_base::limits::NUMBER_MAX;
 use urd_base::numbers::{ByteReader, u32_at, u64_at};
@@ -29,7 +30,6 @@ use urd_base::version::NEWER;
 use urd_store::Damage;
 
 use super::file_name::{ArchiveFile, ArchiveFileKind, Moment};
-use super::time::UtcTime;
 
 const MAGIC: [u8; 8] = *b"urd-arch";
 const END_MAGIC: [u8; 8] = *b"urd-aend";

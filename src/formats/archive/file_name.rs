@@ -21,12 +21,13 @@
 use std::fmt;
 use std::str::Split;
 
+pub(super) use urd_archive_settings::NOT_ENCRYPTED;
+use urd_archive_settings::UtcTime;
 use urd_base::history::{ClusterHistory, Origin, Timeline};
 use urd_base::ids::{Index, Revision, Term};
 use urd_base::limits::NUMBER_MAX;
 
 use super::entry_hash::EntryHash;
-use super::time::UtcTime;
 
 const BASE: &str = "base";
 const LOG: &str = "log";
@@ -34,9 +35,6 @@ const LOG: &str = "log";
 /// The timeline of data that have no history, because an earlier release or etcd has formed their
 /// cluster.
 pub const UNNAMED: Timeline = Timeline(1);
-
-/// The value of [`ArchiveFile::public_keys_checksum`] for a file that is not encrypted.
-pub(super) const NOT_ENCRYPTED: u32 = 0;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ArchiveFileKind {

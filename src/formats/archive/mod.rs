@@ -38,7 +38,6 @@ pub mod restore;
 mod series;
 mod source;
 mod status;
-mod time;
 pub mod uploader;
 
 #[cfg(test)]
@@ -50,4 +49,4 @@ pub use file::{ArchiveFileError, ArchiveOwner};
 pub use queue::ArchiveQueue;
 pub use source::ArchiveSource;
 pub use status::ArchiveStatus;
-pub use time::UtcTime;
+pub use urd_archive_settings::UtcTime;

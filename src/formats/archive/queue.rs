@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use urd_archive_settings::UtcTime;
 use urd_base::ids::{Index, Revision, Term};
 use urd_base::queue;
 
 use super::file::UNKNOWN_REVISION;
 use super::file_name::Moment;
-use super::time::UtcTime;
 use super::uploader::AppliedRecord;
 
 /// Once this many bytes are queued, the archiver takes them without waiting for the end of its

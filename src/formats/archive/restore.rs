@@ -2,6 +2,7 @@
 //! that follow it.
 
 use thiserror::Error;
+use urd_archive_settings::UtcTime;
 use urd_base::history::{ClusterHistory, Origin};
 use urd_base::ids::Revision;
 use urd_store::command::{Batch, BatchBuilder, Command};
@@ -18,7 +19,6 @@ use super::catalogue::{
 use super::choice::choose;
 use super::file::{ArchiveFileError, ArchiveOwner, ArchivedEntry, UNKNOWN_REVISION};
 use super::input::{ArchiveReader, LogReader};
-use super::time::UtcTime;
 use super::{ArchiveSource, entry_hash, output};
 
 /// Why nothing was restored.

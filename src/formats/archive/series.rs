@@ -8,24 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use thiserror::Error;
+use urd_archive_settings::{RestoreTarget, UtcTime};
 use urd_base::ids::{Index, Revision};
 
 use super::entry_hash::EntryHash;
 use super::file_name::{
     ArchiveFile, ArchiveFileKind, Moment, RestorePriority, SeriesDescent, SeriesId,
 };
-use super::time::UtcTime;
-
-/// The point in the store's history that a restore must reach.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RestoreTarget {
-    /// The state after the newest archived entry.
-    Newest,
-    /// Restore the store as it was when it first reached this revision.
-    Revision(Revision),
-    /// The state after the last entry that was applied until this time.
-    Time(UtcTime),
-}
 
 /// A range of history that can be restored at any entry: a base snapshot, and the files that follow
 /// it without a gap.

@@ -30,16 +30,11 @@ enum Backend {
 }
 
 impl ArchiveSource {
-    /// Whether `text` is meant as a URL, and not as a path.
-    pub fn is_url(text: &str) -> bool {
-        text.split_once("://").is_some_and(|(scheme, _)| !scheme.contains('/'))
-    }
-
     /// Opens the archive at `location`, a directory or a bucket's URL. `identity_file` has the
     /// private keys to decrypt it.
     pub fn open(location: &Path, identity_file: Option<&Path>) -> Result<Self, ArchiveFileError> {
         let private_keys = identity_file.map(read_identities).transpose()?.unwrap_or_default();
-        if let Some(url) = location.to_str().filter(|text| Self::is_url(text)) {
+        if let Some(url) = location.to_str().filter(|text| BucketAddress::is_url(text)) {
             let invalid = |reason| {
                 ArchiveFileError::io("use", Path::new("the URL"))(io::Error::other(reason))
             };

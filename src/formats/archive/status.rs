@@ -4,12 +4,12 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use urd_archive_settings::UtcTime;
 use urd_base::ids::Index;
 use urd_base::progress::Operations;
 use urd_store::Damage;
 
 use super::file_name::Moment;
-use super::time::UtcTime;
 
 #[derive(Debug, Default)]
 pub struct ArchiveStatus {

@@ -30,14 +30,13 @@ use http::StatusCode;
 use md5::{Digest, Md5};
 use percent_encoding::percent_decode_str;
 use rusty_s3::{Bucket, Credentials, S3Action};
+use urd_archive_settings::{BucketAddress, Variables};
 use urd_client::http1::{HttpAnswer, HttpCause};
 
 use self::keys::AccessKeys;
 use self::retry::{FailedAttempt, Retries};
 use self::server::BucketServer;
 use self::xml::Element;
-use super::address::BucketAddress;
-use super::variables::Variables;
 use crate::archive::file::ArchiveFileError;
 
 const SIGNATURE_LIFE: Duration = Duration::from_secs(900);

@@ -5,21 +5,17 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `address` | the URL |
-//! | `variables` | the environment variables |
 //! | `client` | S3 requests, with their keys, retries and XML |
 //! | `listing` | lists and reads objects |
 //! | `upload` | writes one object, in parts if it is long |
 //! | `storage` | the bucket as the uploader uses it |
 
-mod address;
 mod client;
 mod listing;
 mod storage;
 mod upload;
-mod variables;
 
-pub use self::address::BucketAddress;
+pub use urd_archive_settings::{BucketAddress, Recipients};
+
 pub(super) use self::listing::{BucketListing, PrivateKey, read_identities};
 pub(super) use self::storage::storage;
-pub use self::upload::Recipients;

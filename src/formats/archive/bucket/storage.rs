@@ -6,10 +6,11 @@ use std::path::Path;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
-use super::address::BucketAddress;
+use urd_archive_settings::{BucketAddress, Recipients};
+
 use super::client::BucketClient;
 use super::listing::{ENCRYPTED, parse_object_name};
-use super::upload::{Recipients, Upload};
+use super::upload::Upload;
 use crate::archive::file::ArchiveFileError;
 use crate::archive::file_name::{ArchiveFile, NOT_ENCRYPTED};
 use crate::archive::uploader::{ArchiveStorage, FileTransfer, ListingScope, TransferProgress};

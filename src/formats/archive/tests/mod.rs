@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_lite::future::block_on;
+use urd_archive_settings::UtcTime;
 use urd_base::ids::{ClusterId, Index, MemberId, Revision, Term};
 use urd_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest,
@@ -27,7 +28,6 @@ use super::choice::choose;
 use super::directory::ArchiveDirectory;
 use super::file::ArchiveOwner;
 use super::restore::{RestoreError, Restored, restore};
-use super::time::UtcTime;
 use super::uploader::{
     AppliedRecord, Uploader, UploaderInput, UploaderRole, UploaderSettings, UploaderSizes,
 };

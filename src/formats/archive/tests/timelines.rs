@@ -1,5 +1,6 @@
 //! Which timeline a restore takes, judged by the names of the files.
 
+use urd_archive_settings::UtcTime;
 use urd_base::history::{Origin, Timeline};
 use urd_base::ids::{Index, Revision};
 
@@ -8,7 +9,6 @@ use crate::archive::catalogue::{
     RestoreTarget, SeriesDescent, SeriesId, UNNAMED,
 };
 use crate::archive::choice::choose;
-use crate::archive::time::UtcTime;
 
 /// A base at `since`, and a log up to `until`. Both numbers are indexes, revisions and times.
 fn series(

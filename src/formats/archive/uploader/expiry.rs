@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use urd_archive_settings::UtcTime;
+
 use super::ownership::LogEvidence;
 use crate::archive::entry_hash::EntryHash;
 use crate::archive::file_name::{ArchiveFile, ArchiveFileKind};
 use crate::archive::series::{FileOrder, Series, sort_key};
-use crate::archive::time::UtcTime;
 
 /// Most removals that may fail after one check of the archive.
 const FAILURES_MAX: u64 = 3;

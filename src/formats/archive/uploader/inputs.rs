@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use urd_archive_settings::UtcTime;
 use urd_base::ids::{ClusterId, Term};
 use urd_base::limits::{ARCHIVE_BASE_LOG_BYTES, MIB};
 use urd_store::View;
@@ -10,7 +11,6 @@ use urd_store::View;
 use crate::archive::entry_hash::hash_proposal;
 use crate::archive::file::ArchivedEntry;
 use crate::archive::file_name::{ArchiveFile, Moment};
-use crate::archive::time::UtcTime;
 
 #[derive(Clone, Debug)]
 pub struct UploaderSettings {

@@ -1,5 +1,6 @@
 //! Decides the [`RestorePriority`] of new files, and the [`SeriesDescent`] of a new series.
 
+use urd_archive_settings::UtcTime;
 use urd_base::ids::{Index, LeaseId, Revision, Term};
 use urd_store::auth::ROOT;
 use urd_store::command::{Batch, Command};
@@ -11,7 +12,6 @@ use crate::archive::catalogue::Catalogue;
 use crate::archive::file::ArchivedEntry;
 use crate::archive::file_name::{ArchiveFile, RestorePriority, SeriesDescent, SeriesId, UNNAMED};
 use crate::archive::series::Series;
-use crate::archive::time::UtcTime;
 
 /// Whether clients have stored nothing. The user root does not count, because a flag can create it.
 fn is_store_empty(view: &View) -> Checked<bool> {

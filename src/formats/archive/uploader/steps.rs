@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use urd_archive_settings::UtcTime;
 use urd_base::ids::Index;
 use urd_base::limits::ARCHIVE_RETRY_MIN;
 use urd_base::random::SplitMix64;
@@ -22,7 +23,6 @@ use crate::archive::choice::is_default;
 use crate::archive::file::ArchiveFileError;
 use crate::archive::file_name::{ArchiveFile, SeriesId, UNNAMED};
 use crate::archive::status::ArchiveStatus;
-use crate::archive::time::UtcTime;
 
 /// The most expired files that one step removes.
 const REMOVALS_MAX: usize = 32;

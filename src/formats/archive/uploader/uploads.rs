@@ -4,6 +4,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use urd_archive_settings::UtcTime;
 use urd_base::ids::MemberId;
 use urd_base::progress::OperationKind;
 use urd_store::Checked;
@@ -16,7 +17,6 @@ use crate::archive::catalogue::{Catalogue, RestoreFiles};
 use crate::archive::entry_hash::EntryHash;
 use crate::archive::file::{self, ArchiveFileError, ArchiveOwner, ArchivedEntry};
 use crate::archive::file_name::{ArchiveFile, ArchiveFileKind, Moment, SeriesDescent, SeriesId};
-use crate::archive::time::UtcTime;
 
 impl Uploader {
     /// The ids for the header of a new file. The member is 0, because any member may write the next

@@ -4,9 +4,9 @@
 use std::fs;
 
 use rusty_s3::Credentials;
+use urd_archive_settings::Variables;
 use urd_client::http1::HttpCause;
 
-use super::super::variables::Variables;
 use super::retry::FailedAttempt;
 use super::web_identity::WebIdentity;
 

@@ -6,13 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use chrono::{DateTime, NaiveDateTime, Utc};
 use http::{StatusCode, Uri};
+use urd_archive_settings::Variables;
 use urd_base::pem;
 use urd_client::http1::{
     HttpAgent, HttpAnswer, HttpCause, HttpLimits, HttpRequest, Route, Timeouts,
 };
 use urd_client::tls::web_tls_config;
 
-use super::super::variables::Variables;
 use super::retry::{FailedAttempt, RETRY_TIME};
 use super::xml::Element;
 

@@ -9,11 +9,10 @@ use std::time::{Duration, Instant};
 use chrono::DateTime;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rusty_s3::Credentials;
+use urd_archive_settings::{Variables, endpoint_of_aws};
 use urd_base::mutex::Mutex;
 use urd_client::http1::{HttpAnswer, HttpCause};
 
-use super::super::address::endpoint_of_aws;
-use super::super::variables::Variables;
 use super::retry::FailedAttempt;
 use super::server::{BucketServer, server_time};
 use super::xml::Element;

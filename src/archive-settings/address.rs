@@ -16,7 +16,7 @@ const REGION_DEFAULT: &str = "us-east-1";
 pub struct BucketAddress {
     bucket: String,
     /// The prefix of all object names. Empty, or ends with a slash.
-    pub(super) prefix: String,
+    pub prefix: String,
     endpoint: Option<String>,
     region: Option<String>,
     style: Option<Style>,
@@ -41,6 +41,11 @@ impl Style {
 }
 
 impl BucketAddress {
+    /// Whether `text` is meant as a URL, and not as a path.
+    pub fn is_url(text: &str) -> bool {
+        text.split_once("://").is_some_and(|(scheme, _)| !scheme.contains('/'))
+    }
+
     /// Only the bucket is required.
     pub fn parse(text: &str) -> Result<Self, String> {
         let hint = "write it like s3://bucket/prefix";
@@ -83,7 +88,7 @@ impl BucketAddress {
 
     /// The bucket with its endpoint and region. `variables` supply the parts that the URL omits, as
     /// for AWS' tools.
-    pub(super) fn resolve(&self, variables: &Variables) -> Result<Bucket, String> {
+    pub fn resolve(&self, variables: &Variables) -> Result<Bucket, String> {
         let region = self.region.as_deref();
         let region = region.or_else(|| variables.first(&["AWS_REGION", "AWS_DEFAULT_REGION"]));
         let region = region.unwrap_or(REGION_DEFAULT);
@@ -116,7 +121,7 @@ impl BucketAddress {
     }
 
     /// The `s3://` URL of the object `name`, to show in error and log messages.
-    pub(in crate::archive) fn object_url(&self, name: &str) -> PathBuf {
+    pub fn object_url(&self, name: &str) -> PathBuf {
         format!("{SCHEME}{}/{}{name}", self.bucket, self.prefix).into()
     }
 }
@@ -136,7 +141,7 @@ impl fmt::Display for BucketAddress {
     }
 }
 
-pub(super) fn endpoint_of_aws(service: &str, region: &str) -> String {
+pub fn endpoint_of_aws(service: &str, region: &str) -> String {
     let country = if region.starts_with("cn-") { ".cn" } else { "" };
     format!("https://{service}.{region}.amazonaws.com{country}")
 }

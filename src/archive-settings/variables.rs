@@ -4,11 +4,11 @@ use std::env;
 
 /// A copy of environment variables. It has secrets, so it cannot be printed.
 #[derive(Clone, Default)]
-pub(super) struct Variables(pub(super) Vec<(String, String)>);
+pub struct Variables(pub Vec<(String, String)>);
 
 impl Variables {
     /// The variables of this process, without those that are not UTF-8.
-    pub(super) fn of_process() -> Self {
+    pub fn of_process() -> Self {
         let texts = env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
@@ -16,13 +16,13 @@ impl Variables {
     }
 
     /// The value of the variable `name`. `None` if it is not set, or empty.
-    pub(super) fn get(&self, name: &str) -> Option<&str> {
+    pub fn get(&self, name: &str) -> Option<&str> {
         let (_, value) = self.0.iter().rfind(|(variable, _)| variable == name)?;
         (!value.is_empty()).then_some(value.as_str())
     }
 
     /// The value of the first variable in `names` that is set and not empty.
-    pub(super) fn first(&self, names: &[&str]) -> Option<&str> {
+    pub fn first(&self, names: &[&str]) -> Option<&str> {
         names.iter().find_map(|name| self.get(name))
     }
 }

@@ -39,7 +39,7 @@ impl UtcTime {
     }
 
     /// Parses a time as in file names: `20260301T120000.000Z`.
-    pub(crate) fn parse_compact(text: &str) -> Option<Self> {
+    pub fn parse_compact(text: &str) -> Option<Self> {
         let time = NaiveDateTime::parse_from_str(text, COMPACT).ok()?;
         // Accept only a text that prints back the same, because chrono also parses shorter forms.
         Self::from_date_time(time.and_utc()).filter(|time| time.compact() == text)
