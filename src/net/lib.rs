@@ -52,6 +52,7 @@ mod http1;
 mod http2;
 mod listener;
 mod options;
+mod peer_http;
 mod send_buffers;
 mod served;
 mod sniff;
@@ -66,6 +67,7 @@ pub use http1::probe as http1_probe;
 pub use http2::probe;
 pub use listener::{BindError, Bound, Listener, ListenerOptions};
 pub use options::Options;
+pub use peer_http::PeerHttp;
 pub use statistics::Statistics;
 pub use transport::ClientStream;
 

@@ -52,6 +52,7 @@ pub fn serve(member: PreparedMember, manager: &ServiceManager) -> Result<MemberE
     }
 
     let (archiver, archive_queue) = archiving::start(&member.config, &shared, &stop)?.unzip();
+    let restarter = Arc::clone(&member.restarter);
     let log_executor = LogExecutor { prepared: member, raft_options, shared: Arc::clone(&shared) };
     let (report_sender, report_receiver) = mpsc::channel();
     let body = move || async move {
@@ -61,7 +62,7 @@ pub fn serve(member: PreparedMember, manager: &ServiceManager) -> Result<MemberE
     };
     threads.push(spawn_shard("urd-log", LOG_SHARD, cpus, body)?);
 
-    let ended = supervisor::run(&report_receiver, manager, &shared, &stop)?;
+    let ended = supervisor::run(&report_receiver, manager, &shared, &restarter, &stop)?;
     for thread in threads {
         join(thread)?;
     }

@@ -8,9 +8,13 @@ use urd_base::ids::MemberId;
 use urd_base::{limits, random};
 use urd_config::Config;
 use urd_member::raft;
+use urd_monitoring::audit::AuditLog;
 use urd_monitoring::metrics::Metrics;
+use urd_monitoring::traces::Tracer;
 use urd_net as net;
 use urd_rpc::fair::MemoryBudget;
+use urd_rpc::slow::SlowLog;
+use urd_runtime as runtime;
 use urd_shard::MemberShared;
 use urd_shard::access::ClientAccess;
 use urd_shard::compaction_hashes::CompactionHashes;
@@ -19,7 +23,7 @@ use urd_shard::observers::CallMonitors;
 use urd_shard::startup::Startup;
 use urd_shard::table::ShardTable;
 use urd_start::{PreparedMember, RunError};
-use urd_system::memory_limit;
+use urd_system::{SystemError, memory_limit};
 
 /// Also starts the threads of the audit log and the tracer.
 pub fn member_shared(member: &PreparedMember) -> Result<MemberShared, RunError> {
@@ -30,9 +34,10 @@ pub fn member_shared(member: &PreparedMember) -> Result<MemberShared, RunError> 
     let shards = ShardTable::new(cpus, has_probe_shard);
     let metrics = Arc::new(Metrics::new(shards.count(), config.features()));
     let memory_limit = memory_limit::of(config.memory_limit);
-    let monitors = CallMonitors::start(config, memory_limit, &metrics, cpus)?;
+    let monitors = start_monitors(config, memory_limit, &metrics, cpus)?;
     let startup = Startup::begin(config, identity.member).map_err(RunError::Random)?;
     let console = ConsoleData::new(shards.count());
+    let restarter = Arc::clone(&member.restarter);
     Ok(MemberShared {
         identity,
         limits: api_limits(config),
@@ -48,7 +53,7 @@ pub fn member_shared(member: &PreparedMember) -> Result<MemberShared, RunError> 
         migration: Arc::new(Migration::new(member.migration_client.clone())),
         defragmentations: Arc::default(),
         compaction_hashes: CompactionHashes::default(),
-        restarter: Arc::clone(&member.restarter),
+        on_damage: Arc::new(move |damage| restarter.restart_after_failed_read(damage)),
     })
 }
 
@@ -113,4 +118,31 @@ pub fn connection_options(config: &Config, memory: &Arc<MemoryBudget>) -> net::O
         slow_after: config.monitoring.slow_apply.min(config.monitoring.slow_request),
         ..net::Options::default()
     }
+}
+
+/// Starts the threads of the audit log and the tracer on `cpus`, if they are enabled.
+fn start_monitors(
+    config: &Config,
+    memory_limit: u64,
+    metrics: &Metrics,
+    cpus: &[usize],
+) -> Result<CallMonitors, RunError> {
+    let thread_setup = || {
+        let cpus = cpus.to_vec();
+        // If this fails, the thread runs at normal priority.
+        move || drop(runtime::make_background(&cpus))
+    };
+    let monitoring = &config.monitoring;
+    let audit = monitoring.audit_log.as_ref().map(|path| {
+        let status = Arc::clone(&metrics.observers.audit);
+        AuditLog::start(path, config.log.rotation.as_ref(), memory_limit, status, thread_setup())
+    });
+    let audit = audit.transpose()?;
+    let start_tracer =
+        |options| Tracer::start(options, Arc::clone(&metrics.observers.traces), thread_setup());
+    let tracer = monitoring.traces.as_ref().map(start_tracer).transpose().map_err(|error| {
+        SystemError::Executor { what: format!("start the export of traces: {error}") }
+    })?;
+    let slow = SlowLog::new(monitoring.slow_apply, monitoring.slow_request);
+    Ok(CallMonitors { audit, tracer, slow: Arc::new(slow), v2_tally: Arc::default() })
 }

@@ -9,6 +9,7 @@ use urd_member::repair::StartStage;
 use urd_member::serving::ServingState;
 use urd_shard::MemberShared;
 use urd_start::RunError;
+use urd_start::repair::restart::Restarter;
 use urd_system::SystemError;
 use urd_system::service_manager::ServiceManager;
 use urd_system::stop::{POLL_INTERVAL, Stop};
@@ -39,9 +40,9 @@ pub fn run(
     reports: &Receiver<LogShardReport>,
     manager: &ServiceManager,
     shared: &MemberShared,
+    restarter: &Restarter,
     stop: &Stop,
 ) -> Result<MemberEnd, RunError> {
-    let restarter = &shared.restarter;
     let is_open = || restarter.stage() >= StartStage::Opened;
     let is_ready = || restarter.stage() == StartStage::Serving;
     loop {

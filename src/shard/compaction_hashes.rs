@@ -14,8 +14,10 @@ use urd_base::ids::Revision;
 use urd_base::io_scheduler::{IoClass, ThreadIoMeter};
 use urd_base::mutex::Mutex;
 use urd_runtime as runtime;
-use urd_start::repair::restart::Restarter;
-use urd_store::{HashKv, HashScan, View};
+use urd_store::{Damage, HashKv, HashScan, View};
+
+/// Reports the damage that a read has met. The member restarts for a repair, but the call returns.
+pub type OnDamage = Arc<dyn Fn(&Damage) + Send + Sync>;
 
 /// Number of recent compactions whose hashes are kept. etcd keeps as many.
 const HASHES_MAX: usize = 10;
@@ -37,7 +39,7 @@ impl CompactionHashes {
         view: &View,
         store_bytes: u64,
         cpus: &[usize],
-        restarter: &Arc<Restarter>,
+        on_damage: &OnDamage,
     ) {
         let Revision(compacted) = view.compacted();
         // Never hash revision 0, which in a `HashKV` request means the newest revision.
@@ -48,20 +50,20 @@ impl CompactionHashes {
         // superseded changes already.
         let Some(scan) = HashScan::before_compaction(view.clone()) else { return };
         let sent =
-            self.scan_queue.get_or_init(|| self.start_thread(cpus, restarter)).try_send(scan);
+            self.scan_queue.get_or_init(|| self.start_thread(cpus, on_damage)).try_send(scan);
         if let Err(TrySendError::Full(_)) = sent {
             tracing::debug!(compacted, "compactions arrive faster than they can be hashed");
         }
     }
 
     /// If the thread cannot start, no hashes are saved.
-    fn start_thread(&self, cpus: &[usize], restarter: &Arc<Restarter>) -> SyncSender<HashScan> {
+    fn start_thread(&self, cpus: &[usize], on_damage: &OnDamage) -> SyncSender<HashScan> {
         let (sender, receiver) = sync_channel(HASHES_MAX);
         let hashes = Arc::clone(&self.hashes);
         let cpus = cpus.to_vec();
-        let restarter = Arc::clone(restarter);
+        let on_damage = Arc::clone(on_damage);
         if let Err(error) = urd_base::thread::spawn("compaction-hash", move || {
-            hash_scans(&receiver, &hashes, &cpus, &restarter)
+            hash_scans(&receiver, &hashes, &cpus, &on_damage)
         }) {
             tracing::warn!(%error, "cannot start the thread that hashes compactions");
         }
@@ -78,7 +80,7 @@ fn hash_scans(
     scans: &Receiver<HashScan>,
     hashes: &Mutex<Vec<HashKv>>,
     cpus: &[usize],
-    restarter: &Restarter,
+    on_damage: &OnDamage,
 ) {
     if let Err(error) = runtime::make_background(cpus) {
         tracing::debug!(%error, "the thread that hashes compactions runs at normal priority");
@@ -89,7 +91,7 @@ fn hash_scans(
             match scan.step(STEP_BYTES) {
                 Ok(Some(hash)) => break hash,
                 Ok(None) => std::thread::sleep(meter.charge(IoClass::Engine)),
-                Err(damage) => return restarter.restart_after_failed_read(&damage),
+                Err(damage) => return on_damage(&damage),
             }
         };
         drop(scan);

@@ -10,9 +10,8 @@ use urd_api::shard::ShardHost;
 use urd_base::limits;
 use urd_member::ShardRequest;
 use urd_monitoring::metrics::ConnectionCounts;
-use urd_net::{self as net, ListenerOptions};
+use urd_net::{self as net, ListenerOptions, PeerHttp};
 use urd_runtime::{self as runtime, AcceptedTcpStream, Task, TcpStream};
-use urd_start::listeners::peer_port::PeerHttp;
 
 use crate::mesh::ToShard;
 use crate::service::{ServerShard, ShardService, start_shard};

@@ -135,7 +135,7 @@ impl ShardHost for ServerHost {
     }
 
     fn report_damage(&self, damage: &urd_store::Damage) {
-        self.shared.restarter.restart_after_failed_read(damage);
+        (self.shared.on_damage)(damage);
     }
 
     fn publication(&self) -> &Publication {

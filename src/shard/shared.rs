@@ -12,10 +12,9 @@ use urd_base::identity::MemberIdentity;
 use urd_member::defragmentation::DefragmentationRequests;
 use urd_monitoring::metrics::Metrics;
 use urd_rpc::fair::MemoryBudget;
-use urd_start::repair::restart::Restarter;
 
 use crate::access::ClientAccess;
-use crate::compaction_hashes::CompactionHashes;
+use crate::compaction_hashes::{CompactionHashes, OnDamage};
 use crate::console::ConsoleData;
 use crate::observers::CallMonitors;
 use crate::startup::Startup;
@@ -40,5 +39,5 @@ pub struct MemberShared {
     /// done.
     pub defragmentations: Arc<DefragmentationRequests>,
     pub compaction_hashes: CompactionHashes,
-    pub restarter: Arc<Restarter>,
+    pub on_damage: OnDamage,
 }

@@ -90,7 +90,8 @@ impl LogExecutor {
         let log_end = driver.writer().log().durable_end();
         let log_end_recorder =
             EndRecorder::start(&self.prepared.config.state_dir(), log_end, &shared.shards.cpus);
-        let hasher = Rc::new(Hasher::new(&shared.shards.cpus, Arc::clone(&shared.restarter)));
+        let hasher =
+            Rc::new(Hasher::new(&shared.shards.cpus, Arc::clone(&self.prepared.restarter)));
         let peer_service = self.peer_service(&inbox, &local_shard, &disk, &hasher, &roster);
         let (transport, peer_accept_tasks) = self.connect_peers(peer_service, &frontend, &driver);
         runtime::spawn_local(Rc::clone(&roster).verify_address(Rc::downgrade(&transport))).detach();
@@ -154,7 +155,7 @@ impl LogExecutor {
                 inbox: Rc::clone(&inbox),
                 transport: Rc::clone(&transport),
                 disk: disk.clone(),
-                restarter: Arc::clone(&self.shared.restarter),
+                restarter: Arc::clone(&self.prepared.restarter),
                 operations: self.shared.metrics.operations.clone(),
                 export_lock: tokio::sync::Mutex::default(),
             }),
@@ -252,6 +253,7 @@ impl LogExecutor {
                 self.prepared.config.clone(),
             ),
             hasher: Rc::clone(hasher),
+            restarter: Arc::clone(&self.prepared.restarter),
         }
     }
 
@@ -296,6 +298,7 @@ impl LogExecutor {
             request_timeout: self.shared.limits.request_timeout(),
             transport: Rc::clone(transport),
             hasher,
+            restarter: Arc::clone(&self.prepared.restarter),
         }
     }
 

@@ -24,6 +24,7 @@ use urd_start::admission::announcements::Announcer;
 use urd_start::admission::roster::Roster;
 use urd_start::admission::wire;
 use urd_start::member_list;
+use urd_start::repair::restart::Restarter;
 
 use super::rejoins::Rejoins;
 use super::snapshots::SnapshotReceiver;
@@ -33,6 +34,7 @@ pub struct PeerService {
     pub shared: Arc<MemberShared>,
     pub snapshots: Rc<SnapshotReceiver>,
     pub hasher: Rc<Hasher>,
+    pub restarter: Arc<Restarter>,
     pub rejoins: Rc<Rejoins>,
     pub roster: Rc<Roster>,
     pub announcer: Rc<Announcer>,
@@ -55,7 +57,7 @@ impl Handler for PeerService {
             (Some(PeerRequestKind::Rejoin), _) => return self.respond_to_rejoin(body),
             // The leader has found that this member's data differ from a majority's.
             (Some(PeerRequestKind::Differs), Some(_)) => {
-                self.shared.restarter.stop_to_replace_data();
+                self.restarter.stop_to_replace_data();
                 Ok(Bytes::new())
             }
             (Some(PeerRequestKind::Hash), Some(_)) => return self.respond_with_hash(&body),

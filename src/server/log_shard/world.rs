@@ -232,7 +232,7 @@ impl World for ServerWorld {
                 view,
                 store_bytes,
                 &shared.shards.cpus,
-                &shared.restarter,
+                &shared.on_damage,
             );
         }
         let is_migrating = view.migration_record().is_some() || shared.migration.is_on();

@@ -46,7 +46,7 @@ impl MigratingMember for MemberAccess {
     }
 
     fn report_damage(&self, damage: &urd_store::Damage) {
-        self.shared.restarter.restart_after_failed_read(damage);
+        (self.shared.on_damage)(damage);
     }
 
     /// Having applied an entry of its own term, a leader has applied all those of earlier leaders.

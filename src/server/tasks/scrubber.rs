@@ -121,7 +121,7 @@ impl Scrubber {
     }
 
     fn restarter(&self) -> &Restarter {
-        &self.shard.host().shared.restarter
+        &self.comparer.restarter
     }
 
     /// The members and this member's identity, to be saved for a repair. `None` while a joining

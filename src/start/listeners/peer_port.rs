@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
-use futures_util::future::LocalBoxFuture;
 use tokio::sync::Semaphore;
 use urd_base::identity::MemberIdentity;
 use urd_base::limits;
@@ -17,7 +16,7 @@ use urd_client::tls::{MaybeTlsStream, TlsIdentity};
 use urd_config::Config;
 use urd_config::network::PeerTimeouts;
 use urd_net::accept;
-use urd_net::{self as net, ListenerOptions};
+use urd_net::{self as net, ListenerOptions, PeerHttp};
 use urd_peer::{self as peer, ByteStream, PROTOCOL, PeerTransport, UPGRADE_REQUEST_START};
 use urd_runtime::{self as runtime, Task, TcpStream};
 
@@ -30,22 +29,6 @@ const PROTOCOL_BYTES: usize = UPGRADE_REQUEST_START.len();
 /// Pause before peeking again if too few bytes have arrived to identify the protocol. That hardly
 /// ever happens.
 const PEEK_PAUSE: Duration = Duration::from_millis(10);
-
-/// Serves the HTTP connections of a peer port.
-pub trait PeerHttp {
-    /// The connections of clients, with which the peer port shares the pace of TLS handshakes.
-    fn connections(&self) -> &net::Connections;
-
-    /// Serves a new connection until it ends.
-    fn serve_plain(&self, stream: TcpStream, listener: ListenerOptions) -> LocalBoxFuture<'_, ()>;
-
-    /// Serves a connection after its TLS handshake, until it ends.
-    fn serve_encrypted(
-        &self,
-        stream: net::ClientStream,
-        listener: ListenerOptions,
-    ) -> LocalBoxFuture<'_, ()>;
-}
 
 struct PeerPort {
     options: ListenerOptions,

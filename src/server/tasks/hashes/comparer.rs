@@ -1,6 +1,7 @@
 //! Collects the members' hashes of a revision. The callers decide what follows from a difference.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -8,6 +9,7 @@ use urd_base::ids::{MemberId, Revision};
 use urd_member::peer_request::{HistoryHash, PeerRequestKind};
 use urd_peer::PeerTransport;
 use urd_runtime as runtime;
+use urd_start::repair::restart::Restarter;
 use urd_store::View;
 
 use super::hasher::Hasher;
@@ -23,6 +25,7 @@ pub struct Comparer {
     pub request_timeout: Duration,
     pub transport: Rc<PeerTransport>,
     pub hasher: Rc<Hasher>,
+    pub restarter: Arc<Restarter>,
 }
 
 /// This member's hash of a revision, with which those of its peers are compared.

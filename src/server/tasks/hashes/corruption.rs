@@ -94,7 +94,7 @@ async fn compare_and_act(
     let reference_hash = poll.majority.unwrap_or(poll.own_hash);
     for &(member, _) in poll.hashes.iter().filter(|(_, hash)| *hash != reference_hash) {
         if member == comparer.own_id {
-            shard.host().shared.restarter.stop_to_replace_data();
+            comparer.restarter.stop_to_replace_data();
         } else if poll.majority.is_some() && request_replacement(comparer, member).await {
             tracing::error!(%member, revision, "a member's data differs from the majority's, so that member is replacing it");
         } else {

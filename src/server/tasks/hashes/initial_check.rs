@@ -121,7 +121,7 @@ async fn compare_until_conclusive(
             if tally.differing_members.len() > tally.agreeing_count
                 && comparer.is_outvoted(&view).await
             {
-                shard.host().shared.restarter.restart_to_replace_data();
+                comparer.restarter.restart_to_replace_data();
             }
             return Some(tally);
         }
