@@ -307,6 +307,7 @@ async fn compare(seed: u64, actions: usize) {
             < begin.elapsed().as_millis()
         {
             let events: usize = found.values().map(|received| received.events.len()).sum();
+            assert!(events > 0, "seed {seed}: no event was compared");
             println!("{events} events of {} watchers are equal", found.len());
             return;
         }

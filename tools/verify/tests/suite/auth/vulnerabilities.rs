@@ -401,6 +401,7 @@ async fn no_password_or_token_is_shown_anywhere() {
 }
 
 fn find_none<'a>(places: &[(String, Vec<u8>)], secrets: impl Iterator<Item = &'a str> + Clone) {
+    assert!(places.iter().any(|(_, bytes)| !bytes.is_empty()), "there is nothing to search");
     for (place, bytes) in places {
         for secret in secrets.clone() {
             assert!(

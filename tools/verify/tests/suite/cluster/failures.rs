@@ -54,9 +54,15 @@ async fn a_resumed_leader_serves_no_stale_reads() {
         let asked_after = cluster.read_of_paused(&leader);
         cluster.resume(&leader);
         // The first read started before the put and may miss it. The second one started after it.
-        if let Ok(answer) = asked_after.await.expect("a read") {
-            assert_eq!(answer.kvs[0].value, value.as_bytes(), "round {round}");
-        }
+        let answer = match asked_after.await.expect("a read") {
+            Ok(answer) => answer,
+            Err(status) => {
+                assert_eq!(status.code(), tonic::Code::Unavailable, "{status}");
+                cluster.wait_until_healthy(&leader);
+                cluster.client(&leader).await.range(get_request("key")).await.expect("a retry")
+            }
+        };
+        assert_eq!(answer.kvs[0].value, value.as_bytes(), "round {round}");
         drop(reading.await.expect("a read"));
     }
     cluster.assert_equal().await;

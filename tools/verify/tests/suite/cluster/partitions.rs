@@ -49,8 +49,10 @@ fn an_isolated_leader_serves_no_stale_reads() {
             let mut new = cluster.client(&other).await;
             new.put(put_request("key", b"new")).await.expect("put");
             let read = tokio::time::timeout(Duration::from_secs(2), old.range(get_request("key")));
-            if let Ok(Ok(answer)) = read.await {
-                panic!("one that is cut off answered {:?}", answer.kvs);
+            match read.await {
+                Ok(Ok(answer)) => panic!("one that is cut off answered {:?}", answer.kvs),
+                Ok(Err(status)) => assert_eq!(status.code(), tonic::Code::Unavailable, "{status}"),
+                Err(_still_waiting) => {}
             }
             assert_serves_its_own_data(&mut old).await;
             load.wait_for_progress(50).await;

@@ -281,9 +281,10 @@ async fn deadlines_end_calls_that_never_complete() {
     let (response, _sender) = client.send_request(request, false).expect("open a stream");
     let outcome =
         tokio::time::timeout(ANSWER_MAX, reply(response)).await.expect("an end before long");
-    // grpc-go resets such a stream instead of sending a status.
-    if let Ok(reply) = outcome {
-        assert_eq!(reply.grpc_status(), Some(DEADLINE_EXCEEDED), "{reply:?}");
+    match outcome {
+        Ok(reply) => assert_eq!(reply.grpc_status(), Some(DEADLINE_EXCEEDED), "{reply:?}"),
+        // grpc-go resets such a stream instead of sending a status.
+        Err(error) => assert!(error.is_reset() && error.is_remote(), "{error}"),
     }
 }
 

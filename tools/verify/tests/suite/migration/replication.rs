@@ -247,6 +247,7 @@ async fn a_follower_has_the_same_data_after_kills() {
     let mut at_urd = Client::connect(&urd.endpoint()).await;
     let checked: urdpb::FinishResponse =
         at_urd.call("/urdpb.Migration/Finish", request).await.expect("a dry run");
+    assert!(!checked.checks.is_empty(), "nothing was checked");
     assert!(checked.checks.iter().all(|check| check.passed), "{checked:?}");
 
     urd.signal(Signal::TERM);

@@ -129,10 +129,14 @@ async fn guests_are_refused_as_soon_as_etcd_has_enabled_authentication() {
         root.put(put_request("a", b"protected")).await.expect("put");
         let begun = Instant::now();
         let read = pb::RangeRequest { serializable: true, ..get_request("a") };
-        while let Ok(response) = guest.range(read.clone()).await {
-            assert_eq!(response.kvs[0].value, "open");
+        let refusal = loop {
+            match guest.range(read.clone()).await {
+                Ok(response) => assert_eq!(response.kvs[0].value, "open"),
+                Err(status) => break status,
+            }
             assert!(begun.elapsed() < PATIENCE, "the guest still reads");
-        }
+        };
+        assert_eq!(refusal.message(), "etcdserver: user name is empty");
     };
     tokio::join!(writing, reading);
     let read = log_in(&urd, "root").await.range(get_request("a")).await.expect("root reads");

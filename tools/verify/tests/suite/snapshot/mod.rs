@@ -161,6 +161,7 @@ async fn messages_have_the_remaining_size() {
         client.collect(path, pb::SnapshotRequest {}).await.expect("a snapshot");
     let (hash, pages) = messages.split_last().expect("messages");
     assert_eq!((hash.blob.len(), hash.remaining_bytes), (32, 0));
+    assert!(!pages.is_empty(), "only a hash was sent");
     let mut remaining = 0;
     for message in pages.iter().rev() {
         assert_eq!(message.remaining_bytes, remaining);
