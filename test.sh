@@ -31,7 +31,7 @@ fi
 
 case ${1:-} in
 '')
-    run tools/install-test-tools.sh
+    run tools/testing/install-test-tools.sh
     run cargo fmt --all --check
     run cargo clippy --locked --all-features --all-targets -- -D warnings
     RUSTDOCFLAGS='-D warnings' run cargo doc --locked --all-features --no-deps --document-private-items
@@ -41,38 +41,38 @@ case ${1:-} in
     else
         echo 'skipped cargo deny: it is not installed'
     fi
-    run tools/released.sh last
+    run tools/testing/released.sh last
     cargo_test -- --include-ignored --skip long::
     unset URD_TEST_MEMORY
     URD_TEST_IO=epoll cargo_test --test suite -- --include-ignored --skip long:: \
         kills_in_checkpoints crash::flushes watch::a_s watch::many a_killed_leader_loses rejoins_after_a_kill tls::clients
     ;;
 long)
-    run tools/install-test-tools.sh
-    run tools/released.sh first second third fourth last
+    run tools/testing/install-test-tools.sh
+    run tools/testing/released.sh first second third fourth last
     cargo_test --tests -- --include-ignored long::
     CUTS=all cargo_test --test suite -- --ignored power_cuts
     ;;
 kubernetes)
-    run tools/install-test-tools.sh
-    run tools/kubernetes/install
+    run tools/testing/install-test-tools.sh
+    run tools/testing/kubernetes/install
     run cargo build --locked
     etcd=$(dirname "$(command -v etcd)")
-    run tools/kubernetes/up --programs "$target/debug" tools/kubernetes/test-chart
-    run tools/kubernetes/up --programs "$target/debug" tools/kubernetes/test-takeover "$etcd"
-    run tools/kubernetes/up --programs "$target/debug" --kubeadm "$etcd" tools/kubernetes/test-kubeadm
+    run tools/testing/kubernetes/up --programs "$target/debug" tools/testing/kubernetes/test-chart
+    run tools/testing/kubernetes/up --programs "$target/debug" tools/testing/kubernetes/test-takeover "$etcd"
+    run tools/testing/kubernetes/up --programs "$target/debug" --kubeadm "$etcd" tools/testing/kubernetes/test-kubeadm
     ;;
 kernels)
-    run tools/kernels/install
+    run tools/testing/kernels/install
     run cargo build --locked
     for kernel in 5.10 6.1 6.12; do
-        run tools/kernels/run "$target/debug" cluster $kernel
+        run tools/testing/kernels/run "$target/debug" cluster $kernel
     done
-    run tools/kernels/run "$target/debug" power-cuts 5.10 xfs "${@:2}"
-    run tools/kernels/run "$target/debug" power-cuts 6.1 ext4 "${@:2}"
-    run tools/kernels/run "$target/debug" power-cuts 6.12 btrfs "${@:2}"
-    run tools/kernels/build-arm64
-    run tools/kernels/run "$target/arm64/aarch64-unknown-linux-gnu/debug" cluster 6.1-arm64
+    run tools/testing/kernels/run "$target/debug" power-cuts 5.10 xfs "${@:2}"
+    run tools/testing/kernels/run "$target/debug" power-cuts 6.1 ext4 "${@:2}"
+    run tools/testing/kernels/run "$target/debug" power-cuts 6.12 btrfs "${@:2}"
+    run tools/testing/kernels/build-arm64
+    run tools/testing/kernels/run "$target/arm64/aarch64-unknown-linux-gnu/debug" cluster 6.1-arm64
     ;;
 *)
     echo 'usage: ./test.sh [long | kubernetes | kernels]. For a quick check, run `cargo test --lib`.' >&2

@@ -14,6 +14,8 @@
 //! | [`table`], [`page`] | output, and its place in a page of the manual |
 //! | [`micro`] | runs the micro benches in `micro/`, which measure single modules |
 
+#![cfg(feature = "rigs")]
+
 pub mod cargo;
 pub mod cluster;
 pub mod comparison;

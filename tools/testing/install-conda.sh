@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs Helm, SeaweedFS and cargo-deny from conda-forge into target/conda, if one is missing and micromamba is there.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 prefix=$(realpath -m "${CARGO_TARGET_DIR:-target}")/conda
 export PATH=$PATH:$prefix/bin

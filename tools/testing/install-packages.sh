@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs Debian packages without enabling, starting, stopping or restarting any service. It needs root.
 #
-#   tools/install-packages.sh PACKAGE...
+#   tools/testing/install-packages.sh PACKAGE...
 #
 # The scripts of packages manage services through a few programs, which they look for on dpkg's search path. For this one run of
 # apt, that path begins with substitutes. So no setting of the machine changes, not even for a while.

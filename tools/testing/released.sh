@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Builds the servers of earlier releases from git's history, for tests with two versions in one cluster.
 #
-#   tools/released.sh first second third fourth last    builds target/released/NAME/urd for each name
+#   tools/testing/released.sh first second third fourth last    builds target/released/NAME/urd for each name
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 declare -A commits=(
     [first]=e6bda01b80511815a4979c7396e5f2ea593b81f5

@@ -1,7 +1,7 @@
 //! The log on real file systems, through io_uring and through blocking calls: the one of the build
 //! directory, tmpfs, and, for root, small ones that become full or do not support O_DIRECT.
 
-#[path = "../../tools/verify/tests/suite/harness/ignore.rs"]
+#[path = "../../tools/testing/integration/suite/harness/ignore.rs"]
 mod ignore;
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Which traces are sampled, and what their spans keep. `tools/verify` has tests with a collector.
+//! Which traces are sampled, and what their spans keep. `tools/testing/integration` has tests with a collector.
 
 use super::otlp::truncated_text;
 use super::{MILLION, is_sampled, sampling_threshold};

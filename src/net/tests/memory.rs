@@ -439,7 +439,7 @@ fn a_connection_with_too_many_lasting_calls_can_still_make_short_ones() {
 fn a_complete_request_behind_unread_responses_makes_room_for_others() {
     let memory = Arc::new(MemoryBudget::new(16 * BUDGET as u64));
     with_server(Options { memory, ..impatient() }, async |server| {
-        let client = server.client_with(&mut h2::client::Builder::new()).await;
+        let client = server.client_with(&h2::client::Builder::new()).await;
         let _unread = client.begin(TXN, b"5000000").await.await.unwrap();
         let used = server.memory().used();
         let held_back = client.begin(PUT, &vec![7; 100_000]).await;

@@ -1,4 +1,4 @@
-//! Starts on directories with made-up files. The cases in `tools/verify/tests/cases` use real
+//! Starts on directories with made-up files. The cases in `tools/testing/integration/cases` use real
 //! servers.
 
 use std::os::unix::fs::symlink;

@@ -1,18 +1,8 @@
-//! Checks of the server: checkers of histories, a simulator, fuzzing, and the faults of networks,
-//! disks and processes for tests across processes.
+//! Tests that start real members.
 //!
-//! # What it may know
+//! - `suite` has the integration tests, with one module per feature.
+//! - `cases` has shell scripts, which the suite runs. They use `archive` and `certificates`.
+//! - `torture` injects faults into a cluster under load, and checks what its clients saw.
+//! - `power-cuts` starts a member on each state that a power cut could leave.
 //!
-//! The server and all crates below it, and `urd_tools`. Neither the server nor a tool for users
-//! depends on it.
-//!
-//! # What always holds
-//!
-//! - The [`simulator`] runs the server's own member, shards and services. At one commit, the same
-//!   seed gives the same run.
-//! - The [`checkers`] judge a history by their own model of etcd, and not by the store's code.
-
-pub mod checkers;
-pub mod fuzz;
-mod host;
-pub mod simulator;
+//! The library is empty. The tests depend on it to turn on the feature `rigs`.

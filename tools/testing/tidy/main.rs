@@ -21,7 +21,7 @@ use self::outline::Outline;
 use self::source::{Rule, Source};
 
 /// Cargo runs a test in the folder of its package.
-const REPOSITORY: &str = "../..";
+const REPOSITORY: &str = "../../..";
 
 const RULES: &[Rule] = &[
     places::api_versions_do_not_meet,

@@ -23,7 +23,8 @@ impl<'a> Source<'a> {
 
     /// The items that are not tests. Only these count for circles.
     pub fn product(&self) -> impl Iterator<Item = &Item> {
-        let has_tests_only = self.path.split('/').any(|part| part == "tests" || part == "tests.rs");
+        let has_tests_only =
+            self.path.split('/').any(|part| matches!(part, "tests" | "tests.rs" | "suite"));
         let items = if has_tests_only { &[] } else { &self.syntax.items[..] };
         items.iter().filter(|item| test_module(item).is_none())
     }

@@ -15,7 +15,9 @@
 //! The checkers are deterministic and without I/O, so a simulator may call them at every step. They
 //! share only the wire messages with the store, so that they do not share its errors.
 
-pub(crate) mod execute;
+#![cfg(feature = "rigs")]
+
+pub mod execute;
 pub mod hashes;
 pub mod history;
 pub mod leases;

@@ -20,7 +20,7 @@ use urd_wal::disk::memory::MemoryDisk;
 use super::outcome::FuzzOutcome;
 use super::samples;
 use super::target::FuzzTarget;
-use crate::simulator::bucket::{BucketFile, MemoryBucket, UploadAgent};
+use urd_simulator::bucket::{BucketFile, MemoryBucket, UploadAgent};
 
 pub(super) struct ArchiveTarget {
     files: Vec<BucketFile>,

@@ -39,6 +39,8 @@
 //! Faults that need several members, time or a network are found by the simulator and the tests
 //! with several processes.
 
+#![cfg(feature = "rigs")]
+
 mod archive;
 mod backup;
 mod batch;

@@ -21,7 +21,7 @@ use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_store::{self as store, CommandOutcome, Store};
 
 use super::samples;
-use crate::host::{HostedShard, LIMITS, ShardParts};
+use urd_simulator::host::{HostedShard, LIMITS, ShardParts};
 
 /// How often the shard runs after a call. Tasks that are left then wait for an event.
 const RUNS_MAX: usize = 64;

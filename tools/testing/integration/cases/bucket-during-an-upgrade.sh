@@ -2,7 +2,7 @@
 # Leaders of the third release and of this one take turns with one bucket. The newest state can be restored at each stage.
 . "$(dirname "$0")/preamble.sh"
 OLD=${URD_THIRD_RELEASE:-$(dirname "$URD")/../released/third/urd}
-[ -x "$OLD" ] || untried "the third release is not built: run tools/released.sh third"
+[ -x "$OLD" ] || untried "the third release is not built: run tools/testing/released.sh third"
 . "$(dirname "$0")/../archive/steps.sh"
 export ETCDCTL_ENDPOINTS=127.0.0.1:$C,127.0.0.1:$((C + 10)),127.0.0.1:$((C + 20))
 members=()

@@ -33,7 +33,7 @@ refused() { ! render --set "$2" && grep -q "$1" "$T/helm.log" || wrong "$2 is no
 declare -A address
 started=1
 start() {
-    /usr/bin/python3 "$top/tools/verify/tests/suite/packages/pod.py" "$T/manifests" "$1" "$T" || wrong "$1 is no valid pod"
+    /usr/bin/python3 "$top/tools/testing/integration/suite/packages/pod.py" "$T/manifests" "$1" "$T" || wrong "$1 is no valid pod"
     address[$1]=192.0.2.$((++started))
     echo "${address[$1]} $(cat "$T/$1/names")" >> "$T/hosts"
     unshare --net sh -ec "ip link set lo up
@@ -92,7 +92,7 @@ renders 'ETCD_RESTORE_TO: "12345678"' --set backup.bucket=s3://b/p --set-json re
 renders urd-extra --set-json 'extraObjects=[{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "{{ .Release.Name }}-extra"}}]'
 renders runAsNonRoot --api-versions security.openshift.io/v1
 ! grep -q 65532 "$T/manifests" || wrong 'the pods have a user id on OpenShift'
-# Without a cluster to look at, as under Argo CD, there is nothing to repair. The hooks themselves run in tools/kubernetes/test-chart.
+# Without a cluster to look at, as under Argo CD, there is nothing to repair. The hooks themselves run in tools/testing/kubernetes/test-chart.
 renders urd-scale- --is-upgrade --set kubectlImage=r.example/kubectl:1
 ! grep -qE 'helm.sh/hook|kind: Role|kubectl:1' "$T/manifests" || wrong 'an ordinary upgrade needs a hook, a Role or kubectl'
 renders --only-remove --is-upgrade --set removeMembersFirst=true,kubectlImage=

@@ -5,7 +5,7 @@
 # Add a new case to the list in ../suite/cases.rs, which makes it a test.
 # Ports are fixed, so each case needs a network of its own:
 #
-#   URD=target/debug/urd unshare --net tools/verify/tests/cases/NAME.sh
+#   URD=target/debug/urd unshare --net tools/testing/integration/cases/NAME.sh
 
 : "${URD:?set it to the server to test}"
 URD=$(readlink -f "$URD") C=2379 P=2380

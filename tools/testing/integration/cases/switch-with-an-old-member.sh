@@ -1,7 +1,7 @@
 #!/bin/bash
 # A standby of release 0.3.0 keeps following during a rolling upgrade, and refuses to switch until that is complete.
 . "$(dirname "$0")/preamble.sh"
-[ -x "${URD_FOURTH_RELEASE:-}" ] || untried "the fourth release is not built: run tools/released.sh fourth"
+[ -x "${URD_FOURTH_RELEASE:-}" ] || untried "the fourth release is not built: run tools/testing/released.sh fourth"
 source=--migrate-from=http://127.0.0.1:$((C + 30))
 start_members 3 --initial-cluster="m3=http://127.0.0.1:$((P + 30))"
 URD=$URD_FOURTH_RELEASE start_members 012 "$source"

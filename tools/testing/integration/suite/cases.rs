@@ -1,5 +1,5 @@
 //! Scenarios that repeat a user's steps as shell scripts. The scripts are in
-//! `tools/verify/tests/cases`, where `preamble.sh` explains how to write one.
+//! `tools/testing/integration/cases`, where `preamble.sh` explains how to write one.
 //!
 //! Each script is a test: `lost-majority.sh` runs with
 //! `cargo test --test suite lost_majority -- --ignored`. It has its own network namespace, so that
@@ -260,7 +260,7 @@ fn every_script_is_listed_once() {
 }
 
 fn scripts() -> impl Iterator<Item = PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cases");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("cases");
     let entries = std::fs::read_dir(folder).expect("the folder of the cases");
     let paths = entries.map(|entry| entry.expect("a file of the repository").path());
     paths.filter(|path| {

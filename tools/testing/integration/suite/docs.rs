@@ -300,7 +300,7 @@ fn links_lead_somewhere() {
 
 #[test]
 fn each_finding_and_alert_has_a_runbook() {
-    let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
     let read = |path: &str| fs::read_to_string(top.join(path)).expect(path);
     let alerts = read("packaging/monitoring/alerts.yaml");
     let of_alerts = alerts.split("- alert: ").skip(1).map(|alert| {
@@ -316,7 +316,7 @@ fn each_finding_and_alert_has_a_runbook() {
 /// Whether the suite has a test such as `cluster::failures::NAME`, or a shell case
 /// `cases::TOPIC::NAME`.
 fn is_test(name: &str) -> bool {
-    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
     let Some((module, function)) = name.rsplit_once("::") else { return false };
     if let Some(topic) = module.strip_prefix("cases::") {
         return crate::cases::ALL.contains(&(topic, function));

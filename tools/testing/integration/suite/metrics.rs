@@ -227,7 +227,7 @@ async fn the_reference_lists_the_metrics() {
     }
     let table =
         String::from("| Metric | Type | Description |\n|---|---|---|\n") + &String::from_iter(rows);
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/metrics.md");
     let page = std::fs::read_to_string(path).expect("read the reference");
     let (introduction, listed) = page.split_once(MARKER).expect("the page has its marker");
     if std::env::var_os("URD_WRITE_DOCS").is_some() {
@@ -460,7 +460,7 @@ fn metrics_in(text: &str) -> BTreeSet<&str> {
 /// archive exist only with `--archive-dir`.
 fn find_metrics_of_files(page: &Page) {
     let directory =
-        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../packaging/monitoring");
+        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../packaging/monitoring");
     for (file, names_min) in [("dashboard.json", 20), ("alerts.yaml", 15)] {
         let text = std::fs::read_to_string(directory.join(file)).expect(file);
         let names = metrics_in(&text);

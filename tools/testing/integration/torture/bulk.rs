@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use urd_checkers::history::ClientRequest;
 use urd_proto::etcdserverpb::PutRequest;
 use urd_runtime::Timer;
 use urd_tools::grpc::endpoint::Endpoint;
-use urd_verify::checkers::history::ClientRequest;
 
 use crate::connection::ClientConnection;
 use crate::large_values::{LENGTHS, TEXT, VALUE_BYTES};

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use prost::Message;
+use urd_checkers::history::{ClientOperation, ClientOutcome, ClientRequest, ClientResponse};
 use urd_runtime as runtime;
 use urd_runtime::Timer;
 use urd_tools::grpc::channel::{CallStream, Channel};
@@ -12,9 +13,6 @@ use urd_tools::grpc::connection::Keep;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::status::{CallError, leaves_outcome_open};
 use urd_tools::grpc::unary::framed;
-use urd_verify::checkers::history::{
-    ClientOperation, ClientOutcome, ClientRequest, ClientResponse,
-};
 
 use crate::large_values;
 use crate::record::Record;

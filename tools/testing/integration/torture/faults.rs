@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
+use urd_checkers::history::ClientRequest;
 use urd_proto::etcdserverpb::{CompactionRequest, DefragmentRequest, DefragmentResponse};
 use urd_runtime::{self as runtime, Timer};
 use urd_tools::grpc::unary::call;
 use urd_tools::member::name;
-use urd_verify::checkers::history::ClientRequest;
 
 use crate::cluster::{Cluster, SETTLE_TIMEOUT};
 use crate::connection::ClientConnection;

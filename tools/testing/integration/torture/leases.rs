@@ -8,6 +8,8 @@ use bytes::Bytes;
 use fastrand::Rng;
 use futures_lite::FutureExt;
 use prost::Message;
+use urd_checkers::history::{ClientOutcome, ClientRequest, ClientResponse};
+use urd_checkers::leases::LeaseRecord;
 use urd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
     PutRequest,
@@ -16,8 +18,6 @@ use urd_runtime::{self as runtime, Timer};
 use urd_tools::grpc::channel::CallStream;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::unary::framed;
-use urd_verify::checkers::history::{ClientOutcome, ClientRequest, ClientResponse};
-use urd_verify::checkers::leases::LeaseRecord;
 
 use crate::connection::{ClientConnection, KEEP_ALIVE, Task};
 use crate::record::Record;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fastrand::Rng;
+use urd_checkers::history::{ClientOutcome, ClientRequest, ClientResponse};
 use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use urd_proto::etcdserverpb::request_op::Request as Op;
 use urd_proto::etcdserverpb::{
@@ -17,7 +18,6 @@ use urd_proto::etcdserverpb::{
 use urd_proto::mvccpb::KeyValue;
 use urd_runtime::{self as runtime, Timer};
 use urd_tools::grpc::endpoint::Endpoint;
-use urd_verify::checkers::history::{ClientOutcome, ClientRequest, ClientResponse};
 
 use crate::connection::ClientConnection;
 use crate::record::Record;

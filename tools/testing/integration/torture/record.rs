@@ -5,10 +5,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use urd_checkers::history::{ClientOperation, ClientOutcome, revision_of};
+use urd_checkers::leases::LeaseRecord;
+use urd_checkers::watching::WatchRecord;
 use urd_proto::mvccpb::Event;
-use urd_verify::checkers::history::{ClientOperation, ClientOutcome, revision_of};
-use urd_verify::checkers::leases::LeaseRecord;
-use urd_verify::checkers::watching::WatchRecord;
 
 pub(crate) struct Record {
     begun: Instant,

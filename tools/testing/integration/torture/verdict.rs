@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use urd_checkers::history::{
+    ClientOperation, ClientOutcome, ClientRequest, ClientResponse, EventTimeline,
+};
+use urd_checkers::watching::ExpectedEvents;
+use urd_checkers::{Violation, leases as lease_checker, linearizability, watching};
 use urd_proto::etcdserverpb::RangeRequest;
 use urd_proto::mvccpb::Event;
 use urd_runtime::Timer;
 use urd_tools::member::name;
-use urd_verify::checkers::history::{
-    ClientOperation, ClientOutcome, ClientRequest, ClientResponse, EventTimeline,
-};
-use urd_verify::checkers::watching::ExpectedEvents;
-use urd_verify::checkers::{Violation, leases as lease_checker, linearizability, watching};
 
 use crate::cluster::{Cluster, POLL_INTERVAL, SETTLE_TIMEOUT};
 use crate::connection::ClientConnection;

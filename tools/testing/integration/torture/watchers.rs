@@ -11,6 +11,8 @@ use bytes::Bytes;
 use fastrand::Rng;
 use futures_lite::FutureExt;
 use prost::Message;
+use urd_checkers::history::revision_of;
+use urd_checkers::watching::WatchRecord;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{
@@ -20,8 +22,6 @@ use urd_runtime::{self as runtime, Timer};
 use urd_tools::grpc::channel::CallStream;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::unary::framed;
-use urd_verify::checkers::history::revision_of;
-use urd_verify::checkers::watching::WatchRecord;
 
 use crate::connection::{ClientConnection, Task, WATCH};
 use crate::record::Record;

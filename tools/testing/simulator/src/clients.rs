@@ -20,7 +20,7 @@ use super::load::{self, BackgroundLoad};
 use super::settings::{SECOND, Settings, Time};
 use super::varied::{ClientKnowledge, VariedRequests};
 use super::violation::{ClusterChecker, ClusterViolation};
-use crate::checkers::history::{ClientOperation, ClientOutcome, ClientRequest, ClientResponse};
+use urd_checkers::history::{ClientOperation, ClientOutcome, ClientRequest, ClientResponse};
 
 /// The client number of the operator, who frees space when the quota is used up.
 pub(super) const OPERATOR: u32 = u32::MAX;

@@ -7,10 +7,10 @@
 //! recover within two minutes of simulated time. Then all members lose power once more. Checkers,
 //! which know nothing of the product's code, look for violations:
 //!
-//! - in the clients' history, against a model ([`crate::checkers::linearizability`]): no
+//! - in the clients' history, against a model ([`urd_checkers::linearizability`]): no
 //!   acknowledged write is lost, applied twice or visible too late, and no refused request is
 //!   applied;
-//! - in the responses to each watcher ([`crate::checkers::watching`]);
+//! - in the responses to each watcher ([`urd_checkers::watching`]);
 //! - in the permissions of users, against the users and roles in the log ([`access`]), in a third
 //!   of the seeds;
 //! - at each step: members have equal data at equal indexes, a term has one leader, and no lease
@@ -49,6 +49,8 @@
 //! This mode leaves out the connections between members, which [`transport`] runs, and the shards'
 //! sockets, which `torture` has. Disks do not write durable data to a wrong place.
 
+#![cfg(feature = "rigs")]
+
 mod access;
 mod admin;
 mod backup;
@@ -63,6 +65,7 @@ mod damage;
 mod decay;
 pub mod disasters;
 mod faults;
+pub mod host;
 mod job;
 mod load;
 mod lockers;

@@ -12,7 +12,7 @@ use urd_proto::etcdserverpb::{
 
 use super::scale::LoadShape;
 use super::settings::TXN_OPS;
-use crate::checkers::history::ClientRequest;
+use urd_checkers::history::ClientRequest;
 
 /// All keys of the load are below this one.
 pub(super) const KEYS_END: &str = "n";

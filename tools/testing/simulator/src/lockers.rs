@@ -24,7 +24,7 @@ use urd_rpc::{Method, Status};
 use urd_store::command::{Batch, BatchBuilder, Command};
 
 use super::operator_calls::OperatorCall;
-use crate::checkers::history::revision_of;
+use urd_checkers::history::revision_of;
 
 const NAME: &str = "job";
 const LEASE_TTL: i64 = 100_000;

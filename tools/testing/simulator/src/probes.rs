@@ -27,10 +27,10 @@ use super::operator_calls::OperatorCall;
 use super::settings::Settings;
 use super::v2::invalid;
 use super::v2::reads::{AnsweredV2Read, V2Read};
-use crate::checkers::execute::ModelState;
-use crate::checkers::history::{ClientOperation, ClientOutcome, ClientRequest, ClientResponse};
-use crate::checkers::model::StoreModel;
 use crate::host::SteppedHost;
+use urd_checkers::execute::ModelState;
+use urd_checkers::history::{ClientOperation, ClientOutcome, ClientRequest, ClientResponse};
+use urd_checkers::model::StoreModel;
 
 #[derive(Debug)]
 pub(super) enum ProbeResult {

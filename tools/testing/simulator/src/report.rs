@@ -10,7 +10,7 @@ use super::faults::FaultCounts;
 use super::settings::Time;
 use super::sites;
 use super::violation::ClusterChecker;
-use crate::checkers::history::ClientOperation;
+use urd_checkers::history::ClientOperation;
 
 /// The result of a run, or the sum of many.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

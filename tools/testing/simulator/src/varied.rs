@@ -12,7 +12,7 @@ use urd_proto::etcdserverpb::{
 
 use super::calls::CallId;
 use super::settings::{Settings, TXN_OPS};
-use crate::checkers::history::ClientRequest;
+use urd_checkers::history::ClientRequest;
 
 /// Upper bound of the varied requests in a run.
 const REQUESTS_MAX: u32 = 250;

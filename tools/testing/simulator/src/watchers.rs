@@ -14,8 +14,8 @@ use super::access::{self, Judged};
 use super::connection::{CallStatus, ClientEnd};
 use super::process::Process;
 use super::settings::Time;
-use crate::checkers::history::revision_of;
-use crate::checkers::watching::WatchRecord;
+use urd_checkers::history::revision_of;
+use urd_checkers::watching::WatchRecord;
 
 /// A stream that is open.
 #[derive(Debug)]

@@ -20,9 +20,9 @@ use urd_proto::mvccpb::event::EventType;
 use urd_proto::mvccpb::{Event, KeyValue};
 
 use super::violations::accuse;
-use crate::checkers::Violation;
-use crate::checkers::execute::{ModelState, Point, execute};
-use crate::checkers::history::{
+use crate::Violation;
+use crate::execute::{ModelState, Point, execute};
+use crate::history::{
     ClientOperation, ClientOutcome, ClientRequest, ClientResponse, FIRST_REVISION, in_range,
 };
 

@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use urd_proto::mvccpb::Event;
 
 use super::violations::{accuse, cut};
-use crate::checkers::Violation;
-use crate::checkers::history::{ClientOperation, ClientOutcome, ClientRequest, key_of};
-use crate::checkers::model::StoreModel;
+use crate::Violation;
+use crate::history::{ClientOperation, ClientOutcome, ClientRequest, key_of};
+use crate::model::StoreModel;
 
 pub(super) struct Unanswered<'a> {
     operations: &'a [ClientOperation],

@@ -1,7 +1,7 @@
 //! The texts of violations, with the operations concerned.
 
-use crate::checkers::Violation;
-use crate::checkers::history::ClientOperation;
+use crate::Violation;
+use crate::history::ClientOperation;
 
 /// Length of a response in a text.
 const SHOWN_CHARACTERS: usize = 600;

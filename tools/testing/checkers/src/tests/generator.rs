@@ -10,8 +10,8 @@ use urd_proto::etcdserverpb::{
     PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-use crate::checkers::history::{ClientOperation, ClientOutcome, ClientRequest, EventTimeline};
-use crate::checkers::model::StoreModel;
+use crate::history::{ClientOperation, ClientOutcome, ClientRequest, EventTimeline};
+use crate::model::StoreModel;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HistoryShape {

@@ -5,12 +5,12 @@ use fastrand::Rng;
 use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader};
 
 use super::generator::{LARGE, SMALL, history, key};
-use crate::checkers::history::{
+use crate::history::{
     ClientOperation, ClientOutcome, ClientRequest, ClientResponse, EventTimeline, FIRST_REVISION,
     key_of,
 };
-use crate::checkers::linearizability::{check, refusals_by_quota, search};
-use crate::checkers::model::StoreModel;
+use crate::linearizability::{check, refusals_by_quota, search};
+use crate::model::StoreModel;
 
 /// A history to change.
 struct Case {

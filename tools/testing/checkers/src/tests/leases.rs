@@ -2,9 +2,9 @@
 
 use urd_proto::etcdserverpb::PutRequest;
 
-use crate::checkers::history::{ClientRequest, EventTimeline};
-use crate::checkers::leases::{LeaseRecord, check};
-use crate::checkers::model::StoreModel;
+use crate::history::{ClientRequest, EventTimeline};
+use crate::leases::{LeaseRecord, check};
+use crate::model::StoreModel;
 
 const SECOND: u64 = 1_000_000_000;
 

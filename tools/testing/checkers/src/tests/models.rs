@@ -7,9 +7,9 @@ use urd_proto::etcdserverpb::{
     RangeRequest, RangeResponse, RequestOp, TxnRequest,
 };
 
-use crate::checkers::execute::{Executed, ModelRefusal, ModelState};
-use crate::checkers::history::{ClientRequest, ClientResponse, EventTimeline};
-use crate::checkers::model::StoreModel;
+use crate::execute::{Executed, ModelRefusal, ModelState};
+use crate::history::{ClientRequest, ClientResponse, EventTimeline};
+use crate::model::StoreModel;
 
 fn put(key: &str, value: &str) -> PutRequest {
     let key = Bytes::from(key.to_owned());

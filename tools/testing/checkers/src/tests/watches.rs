@@ -8,9 +8,9 @@ use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
 
 use super::generator::{LARGE, history, key};
-use crate::checkers::Violation;
-use crate::checkers::history::{EventTimeline, in_range, key_of, revision_of};
-use crate::checkers::watching::{
+use crate::Violation;
+use crate::history::{EventTimeline, in_range, key_of, revision_of};
+use crate::watching::{
     ExpectedEvents, WatchRecord, atomic, bookmarkable, check, filtered, is_create_right, ordered,
     prev_kv_right, reliable, resumable, unique,
 };

@@ -1,4 +1,4 @@
-//! `fuzz`: runs parts of the server with random inputs. See [`urd_verify::fuzz`].
+//! `fuzz`: runs parts of the server with random inputs. See [`urd_fuzz`].
 //!
 //! Exit codes: 0, no findings; 1, findings; 2, the command line is invalid, or a file cannot be
 //! read.
@@ -10,8 +10,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use urd_verify::fuzz::run::{self, FuzzBounds};
-use urd_verify::fuzz::{self, FuzzTarget};
+use urd_fuzz::FuzzTarget;
+use urd_fuzz::run::{self, FuzzBounds};
 
 /// Runs a part of the server with changed inputs, and prints findings: panics, wrong results and
 /// runs that do not end.
@@ -21,7 +21,7 @@ use urd_verify::fuzz::{self, FuzzTarget};
 /// backtrace. The same seed and number of executions give the same result, except with coverage.
 ///
 /// A release build ends with the first panic. This profile continues, and finds arithmetic
-/// overflows too: `cargo run --profile fuzz -p urd-verify --bin fuzz -- TARGET`.
+/// overflows too: `cargo run --profile fuzz --features rigs --bin fuzz -- TARGET`.
 ///
 /// With coverage: add `--target host-tuple --target-dir target/coverage` after `run`, and set the
 /// variable `RUSTFLAGS="--cfg urd_coverage -Cpasses=sancov-module
@@ -81,15 +81,17 @@ fn main() -> ExitCode {
 fn run(cli: &Cli) -> Result<bool, Box<dyn std::error::Error>> {
     let mut out = urd_tools::output::UntilClosed(io::stdout().lock());
     if cli.list {
-        for target in fuzz::targets() {
+        for target in urd_fuzz::targets() {
             writeln!(out, "{:12} {}", target.name(), target.about())?;
         }
         return Ok(true);
     }
     let name = cli.target.as_deref().unwrap_or_default();
     let targets: Vec<Box<dyn FuzzTarget>> = match name {
-        "all" => fuzz::targets(),
-        name => vec![fuzz::target(name).ok_or(format!("there is no target {name:?}, see --list"))?],
+        "all" => urd_fuzz::targets(),
+        name => {
+            vec![urd_fuzz::target(name).ok_or(format!("there is no target {name:?}, see --list"))?]
+        }
     };
     let seed = cli.seed.unwrap_or_else(|| fastrand::u64(1..1_000_000));
     let mut is_clean = true;

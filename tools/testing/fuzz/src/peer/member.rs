@@ -13,7 +13,7 @@ use urd_wal::Log;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::piece::{SentFrame, local};
-use crate::fuzz::{FuzzOutcome, samples};
+use crate::{FuzzOutcome, samples};
 
 const BLOCK: u32 = 4096;
 const SEGMENT_BYTES: u32 = 64 << 10;

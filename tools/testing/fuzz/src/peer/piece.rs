@@ -6,7 +6,7 @@ use raft::eraftpb::{Message, MessageType};
 use urd_base::ids::MemberId;
 use urd_peer::probe;
 
-use crate::fuzz::{mutate, protobuf as wire};
+use crate::{mutate, protobuf as wire};
 
 /// Events at member 1, encoded as unused kinds of requests.
 pub mod local {

@@ -20,7 +20,7 @@ impl ResponseRecord {
     /// Compares the record with a file beside these tests, or writes the file if `URD_TEST_RECORD`
     /// is set. Responses without a recording fail the test.
     pub(super) fn check(&self, file: &str, about: &str) {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/auth/record").join(file);
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("suite/auth/record").join(file);
         if std::env::var_os("URD_TEST_RECORD").is_some() {
             return std::fs::write(path, self.text(about)).expect("write the record");
         }

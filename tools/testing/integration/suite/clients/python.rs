@@ -16,7 +16,7 @@ fn run(script: &str, arguments: &[&str]) {
     let server = Launch::new(Program::Subject).argument("--enable-v2=true").start();
     let endpoint = server.endpoint();
     let (_, port) = endpoint.rsplit_once(':').expect("a port");
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/clients").join(script);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("suite/clients").join(script);
     let output = Command::new("timeout")
         .args([TIMEOUT, PYTHON])
         .arg(path)

@@ -143,7 +143,7 @@ fn lose_disk(cluster: &mut Cluster, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the last release (tools/released.sh last)"]
+#[ignore = "needs the last release (tools/testing/released.sh last)"]
 async fn members_of_the_last_release_are_upgraded_one_by_one() {
     upgrade_one_by_one(Program::LastRelease, LAST_RELEASE_VERSION).await;
 }
@@ -187,7 +187,7 @@ async fn upgrade_one_by_one(release: Program, version: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the last release (tools/released.sh last)"]
+#[ignore = "needs the last release (tools/testing/released.sh last)"]
 async fn a_bootstrap_peer_of_the_last_release_may_start_before_or_after_the_cluster_forms() {
     if only_urd("it mixes releases") || !is_built(Program::LastRelease) {
         return;

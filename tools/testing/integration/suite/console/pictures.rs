@@ -101,7 +101,7 @@ fn save(browser: &Browser, name: &str) {
     if std::env::var_os("URD_UPDATE_PICTURES").is_none() {
         return;
     }
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/images");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/images");
     std::fs::create_dir_all(&directory).expect("create docs/images");
     std::fs::write(directory.join(format!("console-{name}.webp")), picture)
         .expect("write a picture");

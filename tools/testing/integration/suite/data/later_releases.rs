@@ -126,7 +126,7 @@ async fn opens_whole(release: &str, file: &str, name: &str, prepare: impl FnOnce
     let mut found = String::new();
     transcript(&mut server, &mut found).await.expect("write to a string");
 
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/data").join(release);
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("suite/data").join(release);
     let path = folder.join(name).with_extension("txt");
     if std::env::var_os("URD_TEST_RECORD").is_some() {
         std::fs::write(&path, &found).expect("write the responses");

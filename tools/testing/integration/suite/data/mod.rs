@@ -82,7 +82,7 @@ async fn opens_whole(member: &str, expected: &str) {
 
 /// Unpacks one file or directory of an archive in this folder.
 fn unpack(archive: &str, name: &str, directory: &Path) {
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/data").join(archive);
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("suite/data").join(archive);
     let archive = std::fs::File::open(archive).expect("open the archive");
     let mut tar = Command::new("tar");
     // With `--ignore-zeros`, tar reads its input to the end instead of closing the pipe early.

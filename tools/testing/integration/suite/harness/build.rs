@@ -37,12 +37,12 @@ pub(super) fn build_once() {
 
 fn cargo_build() -> Command {
     let mut cargo = Command::new(env!("CARGO"));
-    cargo.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."));
+    cargo.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.."));
     // `--test suite` enables the features of the dev-dependencies, so that cargo reuses the
     // libraries that `cargo test` has compiled.
     cargo.args(["build", "--bins", "--test", "suite"]);
     if cfg!(feature = "etcd-client") {
-        cargo.arg("--features=urd-verify/etcd-client");
+        cargo.arg("--features=urd-integration/etcd-client");
     }
 
     // This binary is TARGET_DIR/[TRIPLE/]PROFILE/deps/suite-HASH.

@@ -122,17 +122,17 @@ pub(crate) fn only_urd(reason: &str) -> bool {
     is_etcd
 }
 
-/// Whether `tools/released.sh` has built a release. If not, skips the test.
+/// Whether `tools/testing/released.sh` has built a release. If not, skips the test.
 pub(crate) fn is_built(release: Program) -> bool {
     let path = release.path();
     let is_there = path.is_file();
     if !is_there {
-        ignore(&format!("it needs {}, which tools/released.sh builds", path.display()));
+        ignore(&format!("it needs {}, which tools/testing/released.sh builds", path.display()));
     }
     is_there
 }
 
-/// The folder with the releases: `URD_RELEASED`, or where `tools/released.sh` puts them in cargo's
+/// The folder with the releases: `URD_RELEASED`, or where `tools/testing/released.sh` puts them in cargo's
 /// target directory.
 fn releases() -> PathBuf {
     let built = || Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("released");

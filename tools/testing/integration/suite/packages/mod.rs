@@ -15,7 +15,7 @@ use machine::Machine;
 use crate::harness::{Program, directory_on_disk, only_urd};
 
 fn repository() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..")
 }
 
 /// The folder with the programs that were built with this test.
@@ -122,7 +122,7 @@ fn the_installation_of_test_packages_touches_no_service() {
         return;
     }
     let directory = directory_on_disk();
-    let script = repository().join("tools/install-packages.sh");
+    let script = repository().join("tools/testing/install-packages.sh");
     fs::copy(script, directory.path().join("install")).expect("copy the script");
     let machine = Machine::boot(directory.path());
     machine.run(PROBE);

@@ -21,7 +21,7 @@ const PASSWORD: &str = "secret";
 
 /// A login, and whether its user and password are right. `None` if the user with the password has
 /// not been added yet.
-pub(in crate::simulator) fn login(auth: &Auth, rng: &mut Rng) -> Option<(OperatorCall, bool)> {
+pub(crate) fn login(auth: &Auth, rng: &mut Rng) -> Option<(OperatorCall, bool)> {
     auth.user(PASSWORD_USER)?;
     let (name, password) = match rng.u32(0..6) {
         0 => (PASSWORD_USER, "wrong"),
@@ -33,7 +33,7 @@ pub(in crate::simulator) fn login(auth: &Auth, rng: &mut Rng) -> Option<(Operato
 }
 
 /// A change. Those that concern `root` succeed only while authentication is disabled.
-pub(in crate::simulator) fn change(auth: &Auth, rng: &mut Rng) -> OperatorCall {
+pub(crate) fn change(auth: &Auth, rng: &mut Rng) -> OperatorCall {
     let password = PASSWORD.to_owned();
     if auth.user(PASSWORD_USER).is_none() {
         let name = PASSWORD_USER.to_owned();

@@ -3,7 +3,7 @@
 use clap::ValueEnum;
 
 use super::{BucketReport, Canary, run};
-use crate::simulator::planted::assert_found;
+use crate::planted::assert_found;
 
 const SEEDS: u64 = 300;
 

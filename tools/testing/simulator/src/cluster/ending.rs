@@ -14,10 +14,10 @@ use super::super::v2::reads::V2Model;
 use super::super::violation::{ClusterChecker, ClusterViolation};
 use super::super::{MemberCounts, PathCoverage, SimulationFailure, SimulationReport, v2};
 use super::SimulatedCluster;
-use crate::checkers::history::EventTimeline;
-use crate::checkers::model::StoreModel;
-use crate::checkers::{hashes, linearizability, validity, watching};
-use crate::simulator::real_files::{MovedMember, RealWriter};
+use crate::real_files::{MovedMember, RealWriter};
+use urd_checkers::history::EventTimeline;
+use urd_checkers::model::StoreModel;
+use urd_checkers::{hashes, linearizability, validity, watching};
 
 /// How long the cluster may take to recover.
 const RECOVERY: Time = 120 * SECOND;
@@ -31,7 +31,7 @@ const EVENTS: u64 = 1_000_000;
 
 impl SimulatedCluster {
     /// Runs the cluster, lets it recover, and checks the results.
-    pub(in crate::simulator) fn run(&mut self) -> Result<SimulationReport, ClusterViolation> {
+    pub(crate) fn run(&mut self) -> Result<SimulationReport, ClusterViolation> {
         self.run_until(self.settings.duration)?;
         self.leaders = self.truth.leaders();
         self.calm();
@@ -187,10 +187,7 @@ impl SimulatedCluster {
         texts.join("; ")
     }
 
-    pub(in crate::simulator) fn failure(
-        &mut self,
-        violation: ClusterViolation,
-    ) -> SimulationFailure {
+    pub(crate) fn failure(&mut self, violation: ClusterViolation) -> SimulationFailure {
         SimulationFailure {
             checker: violation.checker,
             violation: format!("at {} us: {}", self.now, violation.text),

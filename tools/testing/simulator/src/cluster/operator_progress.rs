@@ -1,6 +1,6 @@
 //! The operator's progress in freeing space after the quota was exceeded.
 
-use crate::simulator::calls::CallId;
+use crate::calls::CallId;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum OperatorStep {

@@ -15,34 +15,34 @@ use urd_wal::Log;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::checks::Hashes;
-use crate::simulator::member::drive;
-use crate::simulator::process::MemberDriver;
-use crate::simulator::settings::{BLOCK, SEGMENT_BYTES_MIN, Settings};
-use crate::simulator::world::AppliedEntries;
+use crate::member::drive;
+use crate::process::MemberDriver;
+use crate::settings::{BLOCK, SEGMENT_BYTES_MIN, Settings};
+use crate::world::AppliedEntries;
 
 /// What `identity.json` has, and the members that a joiner has found.
 #[derive(Clone)]
-pub(in crate::simulator) struct Membership {
-    pub(in crate::simulator) identity: MemberIdentity,
-    pub(in crate::simulator) members: Vec<Member>,
+pub(crate) struct Membership {
+    pub(crate) identity: MemberIdentity,
+    pub(crate) members: Vec<Member>,
     /// `members` are the first ones of the cluster, and the store begins with them.
-    pub(in crate::simulator) is_bootstrap_peer: bool,
+    pub(crate) is_bootstrap_peer: bool,
 }
 
-pub(in crate::simulator) struct MachineDirectory {
-    pub(in crate::simulator) disk: MemoryDisk,
+pub(crate) struct MachineDirectory {
+    pub(crate) disk: MemoryDisk,
     /// The file `disk`.
-    pub(in crate::simulator) record: Option<DirectoryIdentity>,
-    pub(in crate::simulator) membership: Option<Membership>,
+    pub(crate) record: Option<DirectoryIdentity>,
+    pub(crate) membership: Option<Membership>,
     /// For the checks: the keys that this directory has had, and the members that it has met.
     pub(super) hashes: Hashes,
     pub(super) met: BTreeSet<MemberId>,
     /// The directory is a copy, whose original may have gone on.
-    pub(in crate::simulator) is_copy: bool,
+    pub(crate) is_copy: bool,
 }
 
 impl MachineDirectory {
-    pub(in crate::simulator) fn empty() -> Self {
+    pub(crate) fn empty() -> Self {
         Self {
             disk: MemoryDisk::new(BLOCK),
             record: None,
@@ -53,7 +53,7 @@ impl MachineDirectory {
         }
     }
 
-    pub(in crate::simulator) fn copy(&self) -> Self {
+    pub(crate) fn copy(&self) -> Self {
         Self {
             disk: self.disk.copy(),
             record: self.record.clone(),
@@ -93,12 +93,12 @@ impl MachineDirectory {
     }
 
     /// Whether the directory belongs to a log, or has restored data.
-    pub(in crate::simulator) fn has_data(&self) -> bool {
+    pub(crate) fn has_data(&self) -> bool {
         self.membership.is_some()
     }
 
     /// Opens the store and the log, as a start does after its admission.
-    pub(in crate::simulator) async fn open(
+    pub(crate) async fn open(
         &self,
         settings: &Settings,
         forces: bool,

@@ -8,7 +8,7 @@ use urd_member::admission::{HandshakeIdentity, IdentityMismatch, TermNonces};
 use super::checks::{Bug, Check, Violation};
 use super::network::{Packet, Transit};
 use super::site::{DisasterSite, Machine};
-use crate::simulator::world::{Effects, SentSnapshot};
+use crate::world::{Effects, SentSnapshot};
 
 /// The identity that a machine's member presents, without the parts that the planted bug ignores.
 pub(super) fn handshake_identity(machine: &Machine, bug: Option<Bug>) -> Option<HandshakeIdentity> {

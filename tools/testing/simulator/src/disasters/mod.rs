@@ -82,7 +82,7 @@ fn play(site: &mut DisasterSite) -> Result<(), Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::simulator::planted::assert_found;
+    use crate::planted::assert_found;
 
     #[test]
     fn no_disaster_loses_or_confuses_data() {

@@ -7,7 +7,7 @@ use urd_base::history::Timeline;
 use urd_base::ids::MemberId;
 use urd_member::admission::HandshakeIdentity;
 
-use crate::simulator::world::{OutgoingSnapshot, PeerCall, PeerReply};
+use crate::world::{OutgoingSnapshot, PeerCall, PeerReply};
 
 pub(super) enum Packet {
     Message(Box<Message>, Option<OutgoingSnapshot>),

@@ -7,7 +7,7 @@ use super::directory::MachineDirectory;
 use super::faults::exchange;
 use super::site::{DisasterSite, MachineState, TICK};
 use super::steps;
-use crate::simulator::operator_calls::OperatorCall;
+use crate::operator_calls::OperatorCall;
 
 /// Steps within which a cluster must recover, by itself or after each help of the operator.
 const PATIENCE: u64 = 400 * TICK;

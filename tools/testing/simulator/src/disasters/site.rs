@@ -17,13 +17,13 @@ use super::checks::{Bug, DisasterChecks};
 use super::directory::MachineDirectory;
 use super::history::DisasterLog;
 use super::network::MachineLinks;
-use crate::simulator::calls::CallId;
-use crate::simulator::job::SimulatedJob;
-use crate::simulator::process::Process;
-use crate::simulator::scale::Scale;
-use crate::simulator::settings::{Faults, MILLISECOND, SEGMENT_BYTES_MIN, Settings, Space};
-use crate::simulator::sites::{Odds, Sites};
-use crate::simulator::world;
+use crate::calls::CallId;
+use crate::job::SimulatedJob;
+use crate::process::Process;
+use crate::scale::Scale;
+use crate::settings::{Faults, MILLISECOND, SEGMENT_BYTES_MIN, Settings, Space};
+use crate::sites::{Odds, Sites};
+use crate::world;
 
 /// How often each kind of event has happened.
 pub type DisasterCounts = BTreeMap<&'static str, u64>;

@@ -22,9 +22,9 @@ use super::checks::{Bug, Check, Violation};
 use super::directory::Membership;
 use super::links;
 use super::site::{self, DisasterSite, MachineState, StartingMachine, TICK};
-use crate::simulator::member::drive;
-use crate::simulator::process::{Process, ProcessStart};
-use crate::simulator::restarter::SimulatedRestarter;
+use crate::member::drive;
+use crate::process::{Process, ProcessStart};
+use crate::restarter::SimulatedRestarter;
 
 /// The process is killed at one in this many startup steps.
 const KILL_ODDS: u32 = 60;

@@ -11,8 +11,8 @@ use super::checks::{Check, Violation};
 use super::directory::MachineDirectory;
 use super::site::{DisasterSite, Machine, MachineState, RunningMachine, SentCall, TICK};
 use super::{links, starts};
-use crate::simulator::calls::{CallId, ClientCall, ClientReply};
-use crate::simulator::process::ProcessEnd;
+use crate::calls::{CallId, ClientCall, ClientReply};
+use crate::process::ProcessEnd;
 
 pub(super) fn step(site: &mut DisasterSite) -> Result<(), Violation> {
     site.now += 1;

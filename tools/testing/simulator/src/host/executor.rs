@@ -30,7 +30,7 @@ struct Task {
 }
 
 /// The tasks and timers of one thread of the server.
-pub(crate) struct SteppedExecutor {
+pub struct SteppedExecutor {
     tasks: RefCell<Vec<Task>>,
     now: Cell<Instant>,
     /// The sleeping tasks, by the deadline and the number of their [`Sleep`].
@@ -65,7 +65,7 @@ impl Drop for Sleep {
 }
 
 impl SteppedExecutor {
-    pub(crate) fn new(now: Instant) -> Self {
+    pub fn new(now: Instant) -> Self {
         Self {
             tasks: RefCell::default(),
             now: Cell::new(now),
@@ -74,12 +74,12 @@ impl SteppedExecutor {
         }
     }
 
-    pub(crate) fn now(&self) -> Instant {
+    pub fn now(&self) -> Instant {
         self.now.get()
     }
 
     /// Sets the clock, and wakes the tasks whose sleep has ended.
-    pub(crate) fn set_clock(&self, now: Instant) {
+    pub fn set_clock(&self, now: Instant) {
         self.now.set(now);
         let mut timers = self.timers.borrow_mut();
         while let Some(timer) = timers.first_entry().filter(|timer| timer.key().0 <= now) {
@@ -88,16 +88,16 @@ impl SteppedExecutor {
     }
 
     /// When the next sleep ends.
-    pub(crate) fn next_timer(&self) -> Option<Instant> {
+    pub fn next_timer(&self) -> Option<Instant> {
         self.timers.borrow().first_key_value().map(|((at, _), _)| *at)
     }
 
-    pub(crate) fn spawn(&self, future: BoxedLocal<()>) {
+    pub fn spawn(&self, future: BoxedLocal<()>) {
         let woken = Arc::new(Woken(AtomicBool::new(true)));
         self.tasks.borrow_mut().push(Task { future, woken });
     }
 
-    pub(crate) fn sleep(self: Rc<Self>, duration: Duration) -> impl Future<Output = ()> {
+    pub fn sleep(self: Rc<Self>, duration: Duration) -> impl Future<Output = ()> {
         let deadline = self.now().checked_add(duration);
         async move {
             match deadline {
@@ -107,13 +107,13 @@ impl SteppedExecutor {
         }
     }
 
-    pub(crate) fn sleep_until(self: Rc<Self>, deadline: Instant) -> impl Future<Output = ()> {
+    pub fn sleep_until(self: Rc<Self>, deadline: Instant) -> impl Future<Output = ()> {
         let number = self.next_sleep.replace(self.next_sleep.get() + 1);
         Sleep { executor: self, deadline, number }
     }
 
     /// Polls each woken task once. False if there was none.
-    pub(crate) fn poll(&self) -> bool {
+    pub fn poll(&self) -> bool {
         let mut has_polled = false;
         let mut tasks = self.tasks.take();
         tasks.retain_mut(|task| {
@@ -130,7 +130,7 @@ impl SteppedExecutor {
         has_polled
     }
 
-    pub(crate) fn drop_tasks(&self) {
+    pub fn drop_tasks(&self) {
         self.tasks.take();
     }
 }

@@ -36,7 +36,7 @@ use urd_rpc::fair::Turns;
 use urd_rpc::slow::{SlowCalls, SlowLog};
 use urd_store::{Damage, HashKv};
 
-pub(crate) use self::executor::SteppedExecutor;
+pub use self::executor::SteppedExecutor;
 
 /// The Unix time at which a shard begins, in nanoseconds.
 const BEGIN: i64 = 1_700_000_000_000_000_000;
@@ -46,7 +46,7 @@ const PASSWORD_COST: u32 = 4;
 const POLLS_MAX: usize = 1000;
 
 /// Limits of the services, of which the simulator changes some.
-pub(crate) const LIMITS: ServiceLimits = ServiceLimits {
+pub const LIMITS: ServiceLimits = ServiceLimits {
     request_bytes: 1 << 16,
     txn_ops: 16,
     watch_progress_interval: Duration::from_secs(600),
@@ -67,29 +67,29 @@ pub(crate) const LIMITS: ServiceLimits = ServiceLimits {
     has_extensive_metrics: false,
 };
 
-pub(crate) struct ShardParts {
-    pub(crate) member: MemberId,
-    pub(crate) limits: ServiceLimits,
-    pub(crate) hub: WatchHub,
-    pub(crate) publication: Arc<Publication>,
-    pub(crate) now: Instant,
-    pub(crate) request_timeout: Duration,
+pub struct ShardParts {
+    pub member: MemberId,
+    pub limits: ServiceLimits,
+    pub hub: WatchHub,
+    pub publication: Arc<Publication>,
+    pub now: Instant,
+    pub request_timeout: Duration,
     /// Interval of the checks for timeouts.
-    pub(crate) tick: Duration,
-    pub(crate) scrubs: Arc<Scrubs>,
+    pub tick: Duration,
+    pub scrubs: Arc<Scrubs>,
     /// `None` if the member has no files, so that a defragmentation ends at once.
-    pub(crate) defragmentations: Option<Arc<DefragmentationRequests>>,
+    pub defragmentations: Option<Arc<DefragmentationRequests>>,
     /// Called when a read finds corrupt data.
-    pub(crate) on_damage: Box<dyn Fn(&Damage)>,
+    pub on_damage: Box<dyn Fn(&Damage)>,
 }
 
 /// The surroundings of a shard that its owner runs step by step.
-pub(crate) struct SteppedHost {
-    pub(crate) executor: Rc<SteppedExecutor>,
+pub struct SteppedHost {
+    pub executor: Rc<SteppedExecutor>,
     /// Requests on their way to the log shard.
-    pub(crate) requests: RefCell<VecDeque<ShardRequest>>,
+    pub requests: RefCell<VecDeque<ShardRequest>>,
     /// The wall clock, in nanoseconds of Unix time.
-    pub(crate) unix: Cell<i64>,
+    pub unix: Cell<i64>,
     publication: Arc<Publication>,
     watching: WatcherProgress,
     request_timeout: Duration,
@@ -99,10 +99,10 @@ pub(crate) struct SteppedHost {
 }
 
 /// Owns a started shard. Its tasks and calls end when this is dropped.
-pub(crate) struct HostedShard(Rc<Shard<SteppedHost>>);
+pub struct HostedShard(Rc<Shard<SteppedHost>>);
 
 impl HostedShard {
-    pub(crate) fn start(parts: ShardParts) -> Self {
+    pub fn start(parts: ShardParts) -> Self {
         let ShardParts { member, limits, hub, publication, now, request_timeout, tick, .. } = parts;
         let tokens = Tokens::Simple { ttl: Duration::from_secs(300) };
         let slow = Arc::new(SlowLog::new(Duration::MAX, Duration::MAX));
@@ -141,7 +141,7 @@ impl HostedShard {
     }
 
     /// Runs the tasks, and grants the turns of large reads, until all wait for an event.
-    pub(crate) fn run(&self) {
+    pub fn run(&self) {
         for _ in 0..POLLS_MAX {
             if !self.host().executor.poll() && !self.state().turns.grant() {
                 return;
@@ -150,7 +150,7 @@ impl HostedShard {
     }
 
     /// Drops all tasks and waiting calls. They hold the shard, which holds them.
-    pub(crate) fn end(&self) {
+    pub fn end(&self) {
         self.host().executor.drop_tasks();
         self.abandon();
     }

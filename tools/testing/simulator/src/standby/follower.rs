@@ -36,7 +36,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// A proposal has failed, or the member no longer leads.
 struct Interrupted;
 
-pub(in crate::simulator) struct Follower {
+pub(crate) struct Follower {
     shard: Rc<Shard<SteppedHost>>,
     source: Rc<RefCell<SourceCluster>>,
     /// The term in which the current attempt began.
@@ -50,7 +50,7 @@ pub(in crate::simulator) struct Follower {
 
 impl Follower {
     /// Starts a task that ends with the process of `shard`.
-    pub(in crate::simulator) fn spawn(
+    pub(crate) fn spawn(
         shard: &Rc<Shard<SteppedHost>>,
         source: &Rc<RefCell<SourceCluster>>,
         mut rng: Rng,

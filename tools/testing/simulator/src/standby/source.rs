@@ -17,14 +17,14 @@ use super::super::violation::{ClusterChecker, ClusterViolation};
 use super::super::world::Effects;
 
 /// `--bump-revision` of a take-over from a lost source.
-pub(in crate::simulator) const BUMP: i64 = 1_000_000;
+pub(crate) const BUMP: i64 = 1_000_000;
 /// The source repeats at most so many revisions. Earlier ones are in its first snapshot.
 const REVISIONS_MAX: i64 = 150;
 /// Leases without keys have ids above this one, and the leases of the run below it.
 const KEYLESS_FROM: i64 = 1 << 48;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::simulator) enum SourceStage {
+pub(crate) enum SourceStage {
     Running,
     /// The source takes no more writes, but still renews leases.
     Stopped,
@@ -33,7 +33,7 @@ pub(in crate::simulator) enum SourceStage {
     Lost,
 }
 
-pub(in crate::simulator) struct SourceCluster {
+pub(crate) struct SourceCluster {
     pub(super) changes: KeyChanges,
     /// The data after the run.
     pub(super) last: View,
@@ -56,10 +56,7 @@ pub(super) fn ttl(lease: i64) -> i64 {
 }
 
 impl SourceCluster {
-    pub(in crate::simulator) fn new(
-        changes: KeyChanges,
-        last: View,
-    ) -> Result<Self, EtcdFileError> {
+    pub(crate) fn new(changes: KeyChanges, last: View) -> Result<Self, EtcdFileError> {
         let database = Database::from_bytes(export::to_bytes(last.clone())?)?;
         let (is_enabled, revision) = restore::auth(&database)?;
         let users = MigratedUsers {
@@ -85,7 +82,7 @@ impl SourceCluster {
 
     /// Makes one of the `steps_left` equal steps to the last revision. Some compactions remove
     /// changes that the standby lacks.
-    pub(in crate::simulator) fn advance(&mut self, steps_left: i64, rng: &mut Rng) {
+    pub(crate) fn advance(&mut self, steps_left: i64, rng: &mut Rng) {
         self.revision += (self.last.revision().0 - self.revision + steps_left - 1) / steps_left;
         if rng.u32(0..5) == 0 {
             let wanted = self.revision - if rng.bool() { 0 } else { rng.i64(0..30) };
@@ -93,7 +90,7 @@ impl SourceCluster {
         }
     }
 
-    pub(in crate::simulator) fn enter(&mut self, stage: SourceStage, now: Time) {
+    pub(crate) fn enter(&mut self, stage: SourceStage, now: Time) {
         if stage == SourceStage::Stopped {
             self.compacted = self.last.compacted().0;
         }
@@ -110,13 +107,13 @@ impl SourceCluster {
     }
 
     /// A lease expires at the stopped source.
-    pub(in crate::simulator) fn expire_lease(&mut self, rng: &mut Rng) {
+    pub(crate) fn expire_lease(&mut self, rng: &mut Rng) {
         self.expired.extend(rng.choice(self.leases()));
     }
 
     /// Judges the views and the ended leases of a standby's member, and takes them out of its
     /// `effects`.
-    pub(in crate::simulator) fn judge(
+    pub(crate) fn judge(
         &mut self,
         member: u64,
         effects: &mut Effects,
@@ -184,7 +181,7 @@ impl SourceCluster {
     }
 
     /// Checks the users, the history and the hash of a standby that has taken over.
-    pub(in crate::simulator) fn check_successor(&self, view: &View) -> Result<(), String> {
+    pub(crate) fn check_successor(&self, view: &View) -> Result<(), String> {
         let copied = Revision(self.taken_over_at(view));
         same("users and roles", view.auth(), self.last.auth())?;
         if let Some(history) = self.last.members().history() {

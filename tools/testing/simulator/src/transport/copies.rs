@@ -11,7 +11,7 @@ use super::operator;
 use super::progress::{can_dial, expect_progress, patience};
 use super::site::NetworkSite;
 use super::tcp::Firewall;
-use crate::simulator::disasters::directory::MachineDirectory;
+use crate::disasters::directory::MachineDirectory;
 
 /// How long a process is watched that must not serve.
 const WATCH: Duration = Duration::from_secs(3);

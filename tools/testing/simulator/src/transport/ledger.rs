@@ -12,7 +12,7 @@ use urd_store::members::Members;
 use urd_store::{CommandResponse, View};
 
 use super::checks::{Checked, NetworkCheck};
-use crate::simulator::calls::{CallId, ClientCall, ClientReply};
+use crate::calls::{CallId, ClientCall, ClientReply};
 
 #[derive(Default)]
 pub(super) struct WriteLedger {

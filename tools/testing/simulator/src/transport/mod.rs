@@ -69,7 +69,7 @@ mod tests {
     use clap::ValueEnum;
 
     use super::*;
-    use crate::simulator::planted::assert_found;
+    use crate::planted::assert_found;
 
     #[test]
     fn no_mishap_stops_or_splits_a_cluster() {

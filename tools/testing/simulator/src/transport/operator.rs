@@ -1,7 +1,7 @@
 //! The operator, who bootstraps the cluster, changes its membership, and repairs the network.
 //!
 //! Admission is skipped here: a new directory is simply given its outcome. The
-//! [disasters](crate::simulator::disasters) simulate admission.
+//! [disasters](crate::disasters) simulate admission.
 
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ use super::address::HostAddress;
 use super::checks::{Checked, NetworkCheck};
 use super::progress::{can_dial, expect_progress, has_quorum, is_whole, patience};
 use super::site::NetworkSite;
-use crate::simulator::disasters::directory::{MachineDirectory, Membership};
-use crate::simulator::operator_calls::OperatorCall;
+use crate::disasters::directory::{MachineDirectory, Membership};
+use crate::operator_calls::OperatorCall;
 
 /// How long the operator tries a change that the cluster may refuse. The leader counts a peer only
 /// after five seconds.

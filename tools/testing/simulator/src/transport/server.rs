@@ -14,13 +14,13 @@ use urd_store::history::TermNonce;
 use super::checks::NetworkBug;
 use super::host::MachineHost;
 use super::service::MemberService;
-use crate::simulator::calls::{CallId, ClientReply};
-use crate::simulator::disasters::directory::MachineDirectory;
-use crate::simulator::member::drive;
-use crate::simulator::process::{Process, ProcessEnd, ProcessStart};
-use crate::simulator::restarter::SimulatedRestarter;
-use crate::simulator::settings::Settings;
-use crate::simulator::sites::{Odds, Sites};
+use crate::calls::{CallId, ClientReply};
+use crate::disasters::directory::MachineDirectory;
+use crate::member::drive;
+use crate::process::{Process, ProcessEnd, ProcessStart};
+use crate::restarter::SimulatedRestarter;
+use crate::settings::Settings;
+use crate::sites::{Odds, Sites};
 
 /// The server's default heartbeat interval and election timeout.
 pub(super) const TICK: Duration = Duration::from_millis(100);

@@ -29,12 +29,10 @@ use urd_wal::disk::memory::MemoryDisk;
 
 use super::checks::NetworkBug;
 use super::host::MachineHost;
-use crate::simulator::job::SimulatedJob;
-use crate::simulator::process::Process;
-use crate::simulator::settings::BLOCK;
-use crate::simulator::world::{
-    Effects, OutgoingSnapshot, PeerCall, PeerReply, Peers, SentSnapshot,
-};
+use crate::job::SimulatedJob;
+use crate::process::Process;
+use crate::settings::BLOCK;
+use crate::world::{Effects, OutgoingSnapshot, PeerCall, PeerReply, Peers, SentSnapshot};
 
 /// The server's request timeout with the default election timeout.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);

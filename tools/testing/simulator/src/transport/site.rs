@@ -16,13 +16,13 @@ use super::ledger::WriteLedger;
 use super::server::{ELECTION_TICKS, ServerStart, SimulatedServer, TICK};
 use super::service::REQUEST_TIMEOUT;
 use super::tcp::{TcpNetwork, TcpSettings};
+use crate::calls::{CallId, ClientCall};
+use crate::disasters::directory::MachineDirectory;
+use crate::disasters::history::DisasterLog;
 use crate::host::SteppedExecutor;
-use crate::simulator::calls::{CallId, ClientCall};
-use crate::simulator::disasters::directory::MachineDirectory;
-use crate::simulator::disasters::history::DisasterLog;
-use crate::simulator::process::ProcessEnd;
-use crate::simulator::scale::Scale;
-use crate::simulator::settings::{Faults, Settings, Space};
+use crate::process::ProcessEnd;
+use crate::scale::Scale;
+use crate::settings::{Faults, Settings, Space};
 
 /// How often each kind of event has happened.
 pub type NetworkCounts = BTreeMap<&'static str, u64>;

@@ -27,10 +27,7 @@ static REQUESTS: [(Method, &str, &str, u64); 8] = [
 ];
 
 /// Sends an invalid request. Fails unless it is refused with its error.
-pub(in crate::simulator) async fn send(
-    shard: &Rc<Shard<SteppedHost>>,
-    rng: &mut Rng,
-) -> Result<(), String> {
+pub(crate) async fn send(shard: &Rc<Shard<SteppedHost>>, rng: &mut Rng) -> Result<(), String> {
     let (method, path, query, expected) = &REQUESTS[rng.usize(..REQUESTS.len())];
     let response = serve_as_root(shard, request(method, path, query)).await;
     let Body::Whole(text) = response.body() else { panic!("only a watch responds in pieces") };

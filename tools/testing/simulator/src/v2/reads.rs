@@ -17,8 +17,8 @@ use urd_store::View;
 use urd_store::v2::{EventAction, EventNode, V2Event};
 
 use super::{HISTORY, PATHS, event_json, node_json, request, serve_as_root};
+use crate::Settings;
 use crate::host::SteppedHost;
-use crate::simulator::Settings;
 
 /// Paths that are read besides those that are written.
 const OTHER_PATHS: [&str; 3] = ["/", "/d/e", "/a/b/none"];
@@ -28,7 +28,7 @@ const NOT_A_DIRECTORY: u64 = 104;
 const INDEX_CLEARED: u64 = 401;
 
 #[derive(Debug)]
-pub(in crate::simulator) struct V2Read {
+pub(crate) struct V2Read {
     path: &'static str,
     is_recursive: bool,
     is_quorum: bool,
@@ -37,7 +37,7 @@ pub(in crate::simulator) struct V2Read {
 }
 
 #[derive(Debug)]
-pub(in crate::simulator) struct AnsweredV2Read {
+pub(crate) struct AnsweredV2Read {
     read: V2Read,
     /// The header `X-Etcd-Index`.
     index: u64,
@@ -48,7 +48,7 @@ pub(in crate::simulator) struct AnsweredV2Read {
 impl V2Read {
     /// A read at a member whose newest event has `index`. If members keep a short `history`, it is
     /// a wait: the tree is unknown.
-    pub(in crate::simulator) fn draw(index: u64, history: u64, rng: &mut Rng) -> Self {
+    pub(crate) fn draw(index: u64, history: u64, rng: &mut Rng) -> Self {
         let paths = if rng.u32(0..3) == 0 { &OTHER_PATHS } else { PATHS };
         let waits = history < HISTORY || rng.u32(0..3) == 0;
         let since = (index + 3).saturating_sub(rng.u64(0..20)).max(1);
@@ -62,7 +62,7 @@ impl V2Read {
 
     /// Sends the request as `root`. `None` if the member cannot serve it. A wait ends after
     /// `patience`.
-    pub(in crate::simulator) async fn send(
+    pub(crate) async fn send(
         self,
         shard: &Rc<Shard<SteppedHost>>,
         patience: Duration,
@@ -94,7 +94,7 @@ impl V2Read {
 }
 
 /// The events that a member keeps, each with whether it only refreshed a TTL.
-pub(in crate::simulator) struct V2Model {
+pub(crate) struct V2Model {
     events: Vec<(V2Event, bool)>,
     /// `--v2-history`.
     history: u64,
@@ -103,7 +103,7 @@ pub(in crate::simulator) struct V2Model {
 }
 
 impl V2Model {
-    pub(in crate::simulator) fn of(view: &View, settings: &Settings) -> Result<Self, String> {
+    pub(crate) fn of(view: &View, settings: &Settings) -> Result<Self, String> {
         let history = settings.space.v2_history;
         let mut events = Vec::new();
         view.v2_for_each_event(oldest(view.v2_index(), history), usize::MAX, |seen| {
@@ -116,7 +116,7 @@ impl V2Model {
         Ok(Self { events, history, bootstrap_index: 2 * settings.members + 1 })
     }
 
-    pub(in crate::simulator) fn check(&self, answered: &AnsweredV2Read) -> Result<(), String> {
+    pub(crate) fn check(&self, answered: &AnsweredV2Read) -> Result<(), String> {
         let AnsweredV2Read { read, index, body } = answered;
         let first_kept = self.events.first().map_or(1, |(event, _)| event.index);
         let expected = match read.since {

@@ -33,7 +33,7 @@ fn nested(depth: usize) -> pb::TxnRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the first release (tools/released.sh first)"]
+#[ignore = "needs the first release (tools/testing/released.sh first)"]
 async fn members_of_the_first_release_are_upgraded_one_by_one() {
     if only_urd("it upgrades Urd") || !is_built(Program::FirstRelease) {
         return;
@@ -85,7 +85,7 @@ async fn members_of_the_first_release_are_upgraded_one_by_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the second release (tools/released.sh second)"]
+#[ignore = "needs the second release (tools/testing/released.sh second)"]
 async fn members_of_the_second_release_are_upgraded_one_by_one() {
     if only_urd("it upgrades Urd") || !is_built(Program::SecondRelease) {
         return;
@@ -126,7 +126,7 @@ async fn members_of_the_second_release_are_upgraded_one_by_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the third release (tools/released.sh third)"]
+#[ignore = "needs the third release (tools/testing/released.sh third)"]
 async fn members_of_the_third_release_are_upgraded_one_by_one() {
     if only_urd("it upgrades Urd") || !is_built(Program::ThirdRelease) {
         return;
@@ -172,7 +172,7 @@ async fn members_of_the_third_release_are_upgraded_one_by_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the third release (tools/released.sh third)"]
+#[ignore = "needs the third release (tools/testing/released.sh third)"]
 async fn a_cluster_bootstraps_with_a_member_of_the_third_release() {
     if only_urd("it mixes releases") || !is_built(Program::ThirdRelease) {
         return;
@@ -198,7 +198,7 @@ async fn a_cluster_bootstraps_with_a_member_of_the_third_release() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the fourth release (tools/released.sh fourth)"]
+#[ignore = "needs the fourth release (tools/testing/released.sh fourth)"]
 async fn members_of_the_fourth_release_are_upgraded_one_by_one() {
     upgrade_one_by_one(Program::FourthRelease, FOURTH_RELEASE_VERSION).await;
 }

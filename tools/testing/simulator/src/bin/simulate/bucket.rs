@@ -1,4 +1,4 @@
-//! `simulate --bucket`: seeds of [`urd_verify::simulator::bucket`].
+//! `simulate --bucket`: seeds of [`urd_simulator::bucket`].
 
 use std::ops::Range;
 use std::process::ExitCode;
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Instant;
 use std::{panic, thread};
 
-use urd_verify::simulator::bucket::{BucketReport, run};
+use urd_simulator::bucket::{BucketReport, run};
 
 use crate::seed::SEED;
 

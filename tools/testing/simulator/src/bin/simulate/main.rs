@@ -1,4 +1,4 @@
-//! Simulated clusters, seed after seed: see [`urd_verify::simulator`].
+//! Simulated clusters, seed after seed: see [`urd_simulator`].
 
 #[macro_use]
 extern crate urd_tools;
@@ -16,12 +16,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use urd_verify::simulator::disasters::{self, Bug};
-use urd_verify::simulator::scenarios::{self, Scenario};
-use urd_verify::simulator::transport::{self, NetworkBug};
-use urd_verify::simulator::{
-    Canary, PathCount, Settings, SimulationFailure, SimulationReport, run,
-};
+use urd_simulator::disasters::{self, Bug};
+use urd_simulator::scenarios::{self, Scenario};
+use urd_simulator::transport::{self, NetworkBug};
+use urd_simulator::{Canary, PathCount, Settings, SimulationFailure, SimulationReport, run};
 
 use self::planted::SeedSearch;
 use self::seed::SEED;
@@ -70,7 +68,7 @@ struct Arguments {
     bucket: bool,
     /// Plant a bug in the uploaders, and succeed if its own check finds it
     #[arg(long, requires = "bucket", value_name = "BUG")]
-    uploader_bug: Option<urd_verify::simulator::bucket::Canary>,
+    uploader_bug: Option<urd_simulator::bucket::Canary>,
     /// Run the real connections between members instead: firewalls, narrow links, changed
     /// addresses, clones and old copies
     #[arg(long, conflicts_with_all = ["canary", "scenario", "hours", "settings", "disasters", "bucket"])]

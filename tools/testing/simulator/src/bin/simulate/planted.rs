@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Instant;
 use std::{panic, thread};
 
-use urd_verify::simulator::{PlantedBug, SeedVerdict};
+use urd_simulator::{PlantedBug, SeedVerdict};
 
 use crate::seed::SEED;
 
