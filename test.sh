@@ -33,6 +33,7 @@ case ${1:-} in
 '')
     run tools/testing/install-test-tools.sh
     run cargo fmt --all --check
+    run tools/testing/check-scripts.sh
     run cargo clippy --locked --all-features --all-targets -- -D warnings
     RUSTDOCFLAGS='-D warnings' run cargo doc --locked --all-features --no-deps --document-private-items
     if command -v cargo-deny >/dev/null || [ "${CI:-}" = true ]; then
