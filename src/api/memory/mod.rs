@@ -50,6 +50,8 @@ pub struct ServiceMemory {
     pub(crate) reserved_txn_lanes: Lanes,
     /// Calls that write the key of a lock or an election.
     pub(crate) queue_key_lanes: Lanes,
+    /// Calls that pass on the long value of an election's leader.
+    pub(crate) long_message_queue: FairQueue,
 }
 
 /// Without a limit.
@@ -70,6 +72,7 @@ impl ServiceMemory {
             heavy_txn_queue: FairQueue::default(),
             reserved_txn_lanes: Lanes::default(),
             queue_key_lanes: Lanes::default(),
+            long_message_queue: FairQueue::default(),
         }
     }
 

@@ -5,37 +5,32 @@
 //! also during a migration.
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
-use std::future::{Future, poll_fn};
 use std::rc::Rc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use futures_lite::future::or;
+use bytes::Bytes;
+use futures_lite::future::{or, poll_once};
 use prost::Message;
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::race::after;
-use urd_base::waker::WakerSlot;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{
     RangeRequest, RangeResponse, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
     WatchResponse,
 };
 use urd_rpc::call::{Call, Credentials};
-use urd_rpc::encoded::Encoded;
+use urd_rpc::fair::Share;
 use urd_rpc::method::Method;
-use urd_rpc::reply::{CallEvent, Cancelled, Proven, Reply, ReplyStream, Respond, unless_cancelled};
+use urd_rpc::reply::{Proven, Reply, unless_cancelled};
 use urd_rpc::status::{CANCELLED, Code, Status};
 use urd_store::auth::Caller;
 
 use super::access;
+use super::pipe::{self, Pace, ResponseReader};
 use super::requests::decode;
-use crate::fair_queue::{Lane, LaneGuard};
+use crate::fair_queue::{Lane, LaneGuard, Place};
 use crate::node::ApiNode;
 
-/// The largest part of a large response that is taken at a time.
-const PART_BYTES_MAX: usize = 256 * 1024;
 /// Pause between two attempts of [`QueueAgent::remove_leftover`].
 const REMOVAL_PAUSE: Duration = Duration::from_secs(1);
 
@@ -101,8 +96,13 @@ impl<N: ApiNode> QueueAgent<N> {
         method: Method,
         request: &impl Message,
     ) -> Result<A, Status> {
-        let mut responses =
-            self.start_call(self.routes.authenticating, method, request, /* caller */ None);
+        let mut responses = self.start_call(
+            self.routes.authenticating,
+            method,
+            request,
+            /* caller */ None,
+            Pace::Free,
+        );
         let response = responses.next().await?;
         if self.node.is_auth_enabled() && self.user.borrow().is_none() {
             let published = self.node.published();
@@ -112,14 +112,66 @@ impl<N: ApiNode> QueueAgent<N> {
         decode(&response)
     }
 
-    pub(super) fn watch(&self, request: WatchCreateRequest) -> AgentWatch {
+    pub(super) fn watch(&self, request: WatchCreateRequest, pace: Pace) -> AgentWatch {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) };
         AgentWatch(self.start_call(
             self.routes.authenticating,
             Method::Watch,
             &request,
             /* caller */ None,
+            pace,
         ))
+    }
+
+    /// Reads values that the caller passes on at once. `ready` waits until its client can take them.
+    pub(super) async fn read_for_client(
+        &self,
+        request: RangeRequest,
+        ready: &impl AsyncFn() -> Result<(), Status>,
+    ) -> Result<RangeResponse, Status> {
+        ready().await?;
+        let route = self.routes.authenticating;
+        let mut responses = self.start_call(route, Method::Range, &request, None, Pace::Paced);
+        if !responses.is_next_long().await {
+            return decode(&responses.next().await.map_err(with_code_unknown)?);
+        }
+        drop(responses);
+        let _turn = Box::pin(self.turn_for_long_message(ready)).await?;
+        // The first read has already waited for the quorum.
+        self.call(Method::Range, &RangeRequest { serializable: true, ..request }).await
+    }
+
+    /// Like [`Self::read_for_client`], for the next response of a paced watch.
+    pub(super) async fn next_for_client(
+        &self,
+        watch: &mut AgentWatch,
+        ready: &impl AsyncFn() -> Result<(), Status>,
+    ) -> Result<Option<WatchResponse>, Status> {
+        if !watch.0.is_next_long().await {
+            ready().await?;
+            return watch.next().await;
+        }
+        let _turn = Box::pin(self.turn_for_long_message(ready)).await?;
+        watch.0.unblock();
+        watch.next().await
+    }
+
+    /// A shard passes on one long message at a time, as a large read. No call keeps the turn while it
+    /// waits for its client.
+    async fn turn_for_long_message(
+        &self,
+        ready: &impl AsyncFn() -> Result<(), Status>,
+    ) -> Result<Place, Status> {
+        let state = self.node.state();
+        let share = Share { user: None, connection: self.credentials.client.connection };
+        loop {
+            ready().await?;
+            let place = state.memory.long_message_queue.enter(&(&share).into()).await;
+            state.turns.wait_for_turn(&share).await;
+            if let Some(outcome) = poll_once(ready()).await {
+                return outcome.map(|()| place);
+            }
+        }
     }
 
     /// Removes a key or a lease that a lock or election call has left, even if the client's token
@@ -141,8 +193,13 @@ impl<N: ApiNode> QueueAgent<N> {
             let auth_revision = self.node.published().view.auth().revision();
             let user =
                 self.user.borrow().clone().map(|user| Caller { revision: auth_revision, ..user });
-            let mut responses =
-                self.start_call(self.routes.already_authenticated, method, request, user);
+            let mut responses = self.start_call(
+                self.routes.already_authenticated,
+                method,
+                request,
+                user,
+                Pace::Free,
+            );
             match responses.next().await {
                 Err(status) if is_temporary(&status) && !self.node.is_draining() => {
                     self.node.sleep(REMOVAL_PAUSE).await;
@@ -182,22 +239,18 @@ impl<N: ApiNode> QueueAgent<N> {
         method: Method,
         request: &impl Message,
         caller: Option<Caller>,
+        pace: Pace,
     ) -> ResponseReader {
         let mut message = Bytes::from(request.encode_to_vec());
-        let pipe = Rc::new(RefCell::new(Pipe::default()));
-        let reply = Box::new(ResponseWriter {
-            pipe: Rc::clone(&pipe),
-            user: caller.map(|caller| Proven { caller, is_tied_to_auth_revision: true }),
-            connection: self.credentials.client.connection,
-            // A streaming method reads its request from the stream, not from `Call::message`.
-            request: method.streams_requests().then(|| std::mem::take(&mut message)),
-            partial_message: BytesMut::new(),
-            announced_bytes: 0,
-        });
+        let user = caller.map(|caller| Proven { caller, is_tied_to_auth_revision: true });
+        // A streaming method reads its request from the stream, not from `Call::message`.
+        let streamed = method.streams_requests().then(|| std::mem::take(&mut message));
+        let (reply, responses) =
+            pipe::new(pace, user, self.credentials.client.connection, streamed);
         let credentials = self.credentials.clone();
         let call = Call { method, needs_leader: false, credentials, parent: None, message, reply };
         route(&self.node, call);
-        ResponseReader(pipe)
+        responses
     }
 }
 
@@ -227,169 +280,5 @@ impl AgentWatch {
             }
             response => Ok(Some(response)),
         }
-    }
-}
-
-/// The in-memory channel of one inner call.
-#[derive(Default)]
-struct Pipe {
-    messages: VecDeque<Bytes>,
-    final_status: Option<Status>,
-    /// Set when the reader is dropped.
-    is_cancelled: bool,
-    reader_waker: WakerSlot,
-    writer_waker: WakerSlot,
-}
-
-impl Pipe {
-    fn push(&mut self, message: Bytes) {
-        self.messages.push_back(message);
-        self.reader_waker.wake();
-    }
-
-    fn end(&mut self, status: Status) {
-        self.final_status.get_or_insert(status);
-        self.reader_waker.wake();
-    }
-}
-
-struct ResponseReader(Rc<RefCell<Pipe>>);
-
-impl ResponseReader {
-    /// The next response, or the status that ended the call.
-    async fn next(&mut self) -> Result<Bytes, Status> {
-        poll_fn(|context| {
-            let mut pipe = self.0.borrow_mut();
-            if let Some(message) = pipe.messages.pop_front() {
-                pipe.writer_waker.wake();
-                return Poll::Ready(Ok(message));
-            }
-            if let Some(status) = &pipe.final_status {
-                return Poll::Ready(Err(status.clone()));
-            }
-            pipe.reader_waker.register(context.waker());
-            Poll::Pending
-        })
-        .await
-    }
-}
-
-impl Drop for ResponseReader {
-    fn drop(&mut self) {
-        let mut pipe = self.0.borrow_mut();
-        pipe.is_cancelled = true;
-        pipe.writer_waker.wake();
-    }
-}
-
-/// The end of the pipe to which the called service responds.
-struct ResponseWriter {
-    pipe: Rc<RefCell<Pipe>>,
-    /// Set only for cleanup calls.
-    user: Option<Proven>,
-    /// The connection of the client's own call.
-    connection: u64,
-    /// The request that creates a watch, until the Watch service reads it. `None` for unary calls.
-    request: Option<Bytes>,
-    /// The parts received so far of a large response, which has `announced_bytes` bytes in all.
-    partial_message: BytesMut,
-    announced_bytes: usize,
-}
-
-impl Drop for ResponseWriter {
-    fn drop(&mut self) {
-        self.pipe.borrow_mut().end(Unavailable::Stopped.into());
-    }
-}
-
-impl Respond for ResponseWriter {
-    fn unary(self: Box<Self>, message: Encoded) {
-        self.pipe.borrow_mut().push(message.into_payload());
-    }
-
-    fn fail(self: Box<Self>, status: Status) {
-        self.pipe.borrow_mut().end(status);
-    }
-
-    fn authenticated_user(&self) -> Option<&Proven> {
-        self.user.as_ref()
-    }
-
-    fn record(&mut self, _: CallEvent<'_>) {}
-}
-
-impl Reply for ResponseWriter {
-    fn connection(&self) -> u64 {
-        self.connection
-    }
-
-    fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
-        self
-    }
-
-    fn cancelled(&self) -> bool {
-        self.pipe.borrow().is_cancelled
-    }
-
-    fn poll_cancelled(&self, context: &mut Context<'_>) -> Poll<()> {
-        let mut pipe = self.pipe.borrow_mut();
-        if pipe.is_cancelled {
-            return Poll::Ready(());
-        }
-        pipe.writer_waker.register(context.waker());
-        Poll::Pending
-    }
-
-    fn congested(&self) -> bool {
-        false
-    }
-}
-
-impl ReplyStream for ResponseWriter {
-    /// Ready once all earlier responses are read, so that they do not pile up.
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cancelled>> {
-        if !self.cancelled() && self.pipe.borrow().messages.is_empty() {
-            return Poll::Ready(Ok(()));
-        }
-        // This registers the waker for a cancellation. The reader also wakes it when it takes a
-        // message.
-        Reply::poll_cancelled(self, context).map(|()| Err(Cancelled))
-    }
-
-    fn poll_cancelled(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        Reply::poll_cancelled(self, context)
-    }
-
-    /// Yields the call's only request. The stream then stays open until the call is cancelled.
-    fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
-        match self.request.take() {
-            Some(request) => Poll::Ready(Some(Ok(request))),
-            None => Reply::poll_cancelled(self, context).map(|()| None),
-        }
-    }
-
-    fn send(&mut self, message: Encoded) {
-        self.pipe.borrow_mut().push(message.into_payload());
-    }
-
-    fn begin_message(&mut self, bytes: u32) {
-        self.announced_bytes = bytes as usize;
-        self.partial_message.reserve(self.announced_bytes);
-    }
-
-    /// The receiver is in this process, so there is no flow control.
-    fn poll_capacity(&mut self, _: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
-        Poll::Ready(if self.cancelled() { Err(Cancelled) } else { Ok(PART_BYTES_MAX) })
-    }
-
-    fn send_part(&mut self, part: Bytes) {
-        self.partial_message.extend_from_slice(&part);
-        if self.partial_message.len() >= self.announced_bytes {
-            self.pipe.borrow_mut().push(self.partial_message.split().freeze());
-        }
-    }
-
-    fn finish(self: Box<Self>, status: Status) {
-        self.pipe.borrow_mut().end(status);
     }
 }

@@ -24,12 +24,13 @@ use urd_proto::v3electionpb::{
 };
 use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
-use urd_rpc::reply::{Cancelled, Reply, ReplyStream};
+use urd_rpc::reply::{Reply, ReplyStream, unless_cancelled};
 use urd_rpc::status::{Code, Status};
 
 use super::agent::{QueueAgent, fail_if_cancelled};
-use super::answers::respond_in_task;
+use super::answers::{respond_in_task, until_uncongested};
 use super::lock::{lock, unlock};
+use super::pipe::Pace;
 use super::queue::{
     QueueKey, QueueLease, is_created_at, is_modified_at, key_read_by, oldest_key_request,
     operation, prefix_of, read_key, release,
@@ -60,7 +61,7 @@ pub(super) fn call<N: ApiNode>(
         Method::Unlock => unlock(&agent, decode(&message)?, reply).await,
         Method::Campaign => campaign(&agent, decode(&message)?, reply).await,
         Method::Proclaim => proclaim(&agent, decode(&message)?, reply).await,
-        Method::Leader => leader(&agent, decode(&message)?).await,
+        Method::Leader => leader(&agent, decode(&message)?, reply).await,
         _ => resign(&agent, decode(&message)?, reply).await,
     });
 }
@@ -154,9 +155,11 @@ async fn resign<N: ApiNode>(
 async fn leader<N: ApiNode>(
     agent: &QueueAgent<N>,
     request: LeaderRequest,
+    reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
-    let oldest: RangeResponse =
-        agent.call(Method::Range, &oldest_key_request(&prefix_of(&request.name))).await?;
+    let ready = async || until_uncongested(&*agent.node, reply).await;
+    let reading = agent.read_for_client(oldest_key_request(&prefix_of(&request.name)), &ready);
+    let oldest = unless_cancelled(reply, reading).await?;
     let kv = oldest.kvs.into_iter().next().ok_or_else(|| election_error("election: no leader"))?;
     Ok(Encoded::new(&LeaderResponse { header: oldest.header, kv: Some(kv) }))
 }
@@ -182,7 +185,7 @@ pub(super) fn observe<N: ApiNode>(
         let must_end = until_leaderless_or_migration_aborted(&*node, needs_leader);
         let reporting = async {
             let Err(final_status) = report_leaders(&agent, &prefix_of(&name), &stream).await;
-            final_status
+            Some(final_status)
         };
         let final_status =
             or(or(client_gone, must_end), until_stopped(node.until_draining(), reporting)).await;
@@ -192,21 +195,17 @@ pub(super) fn observe<N: ApiNode>(
     });
 }
 
-/// The error is the stream's final status, or `None` if the client has gone. etcd ends with OK
+/// The error is the stream's final status. etcd ends with OK
 /// whenever an inner call fails, which looks like an election without news. Only a caller that may
 /// not read the election at all gets that answer here.
 async fn report_leaders<N: ApiNode>(
     agent: &QueueAgent<N>,
     prefix: &Bytes,
     stream: &RefCell<Box<dyn ReplyStream>>,
-) -> Result<Infallible, Option<Status>> {
-    let send = async |leader: LeaderResponse| {
-        let ready = poll_fn(|context| stream.borrow_mut().poll_ready(context)).await;
-        ready.map_err(|Cancelled| None)?;
-        stream.borrow_mut().send(Encoded::new(&leader));
-        Ok::<(), Option<Status>>(())
-    };
-    let read_oldest = async || agent.call(Method::Range, &oldest_key_request(prefix)).await;
+) -> Result<Infallible, Status> {
+    let ready = async || Ok(poll_fn(|context| stream.borrow_mut().poll_ready(context)).await?);
+    let send = |leader: LeaderResponse| stream.borrow_mut().send(Encoded::new(&leader));
+    let read_oldest = async || agent.read_for_client(oldest_key_request(prefix), &ready).await;
     let mut first_read = Some(read_oldest().await.map_err(|status| {
         let is_denied =
             Rejected::from_text(&status.message).is_some_and(|it| DENIALS.contains(&it));
@@ -217,19 +216,21 @@ async fn report_leaders<N: ApiNode>(
             Some(oldest) => oldest,
             None => read_oldest().await?,
         };
-        let Some(leader) = next_leader(agent, prefix, oldest).await? else { continue };
-        let mut leader_watch = agent.watch(WatchCreateRequest {
+        let Some(leader) = next_leader(agent, prefix, oldest, &ready).await? else { continue };
+        let request = WatchCreateRequest {
             key: leader.kv.as_ref().map(|kv| kv.key.clone()).unwrap_or_default(),
             start_revision: leader.header.map_or(0, |header| header.revision) + 1,
             ..WatchCreateRequest::default()
-        });
-        send(leader).await?;
-        'tenure: while let Some(response) = leader_watch.next().await? {
+        };
+        let mut leader_watch = agent.watch(request, Pace::Paced);
+        send(leader);
+        'tenure: while let Some(response) = agent.next_for_client(&mut leader_watch, &ready).await?
+        {
             for event in response.events {
                 if event.r#type() == EventType::Delete {
                     break 'tenure;
                 }
-                send(LeaderResponse { header: response.header, kv: event.kv }).await?;
+                send(LeaderResponse { header: response.header, kv: event.kv });
             }
         }
     }
@@ -241,18 +242,20 @@ async fn next_leader<N: ApiNode>(
     agent: &QueueAgent<N>,
     prefix: &Bytes,
     oldest: RangeResponse,
+    ready: &impl AsyncFn() -> Result<(), Status>,
 ) -> Result<Option<LeaderResponse>, Status> {
     if let Some(kv) = oldest.kvs.into_iter().next() {
         return Ok(Some(LeaderResponse { header: oldest.header, kv: Some(kv) }));
     }
-    let mut candidate_watch = agent.watch(WatchCreateRequest {
+    let request = WatchCreateRequest {
         key: prefix.clone(),
         range_end: prefix_end(prefix),
         start_revision: oldest.header.map_or(0, |header| header.revision) + 1,
         filters: vec![FilterType::Nodelete.into()],
         ..WatchCreateRequest::default()
-    });
-    while let Some(response) = candidate_watch.next().await? {
+    };
+    let mut candidate_watch = agent.watch(request, Pace::Paced);
+    while let Some(response) = agent.next_for_client(&mut candidate_watch, ready).await? {
         if let Some(kv) = response.events.into_iter().find_map(|event| event.kv) {
             let header = response
                 .header

@@ -18,6 +18,7 @@ mod lease_listing;
 pub(crate) mod lock;
 pub(crate) mod maintenance;
 pub mod migration;
+mod pipe;
 mod queue;
 pub mod reflection;
 pub mod requests;

@@ -44,6 +44,7 @@ use urd_rpc::reply::Reply;
 use urd_rpc::status::Status;
 
 use super::agent::{QueueAgent, fail_if_cancelled};
+use super::pipe::Pace;
 use crate::node::{ApiNode, with_timeout};
 
 /// TTL in seconds of the lease that is granted for a lock or election request without one. That
@@ -51,6 +52,8 @@ use crate::node::{ApiNode, with_timeout};
 const LEASE_TTL: i64 = 60;
 /// How long a failed call waits for its cleanup before it responds. The cleanup goes on after that.
 const CLEANUP_WAIT: Duration = Duration::from_secs(7);
+/// The copies of a queue's name that a waiting call holds, in its key and its requests.
+const NAME_COPIES: usize = 6;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct QueueLease {
@@ -149,6 +152,7 @@ impl QueueKey {
         lease: LeaseId,
         value: Option<Bytes>,
     ) -> Result<Option<Self>, Status> {
+        let _charge = agent.node.state().memory.charge_stream(NAME_COPIES * name.len());
         let lease = QueueLease::use_or_grant(agent, lease).await?;
         let prefix = prefix_of(name);
         let key: Bytes = [&prefix[..], format!("{:x}", lease.id.0).as_bytes()].concat().into();
@@ -208,8 +212,7 @@ impl QueueKey {
             self.create_revision = Revision(found.create_revision);
             // As in etcd, a repeated campaign updates the candidate's value at once, even before it
             // is elected.
-            let new_value = value.clone().filter(|value| *value != found.value);
-            if self.rewrite(agent, reply, found, new_value).await? {
+            if self.rewrite(agent, reply, found, value.clone()).await? {
                 return Ok(());
             }
         }
@@ -308,7 +311,8 @@ impl QueueKey {
     }
 
     fn read_oldest(&self) -> RequestOp {
-        operation(Request::RequestRange(oldest_key_request(&self.prefix)))
+        let request = RangeRequest { keys_only: true, ..oldest_key_request(&self.prefix) };
+        operation(Request::RequestRange(request))
     }
 }
 
@@ -358,12 +362,13 @@ async fn wait_for_deletion<N: ApiNode>(
     key: Bytes,
     from: Revision,
 ) -> Result<(), Status> {
-    let mut key_watch = agent.watch(WatchCreateRequest {
+    let request = WatchCreateRequest {
         key,
         start_revision: from.0,
         filters: vec![FilterType::Noput.into()],
         ..WatchCreateRequest::default()
-    });
+    };
+    let mut key_watch = agent.watch(request, Pace::Free);
     while let Some(response) = key_watch.next().await? {
         if !response.events.is_empty() {
             break;
@@ -391,8 +396,10 @@ pub(super) fn oldest_key_request(prefix: &Bytes) -> RangeRequest {
     }
 }
 
+/// Reads `key` without its value.
 pub(super) fn read_key(key: &Bytes) -> RequestOp {
-    operation(Request::RequestRange(RangeRequest { key: key.clone(), ..RangeRequest::default() }))
+    let request = RangeRequest { key: key.clone(), keys_only: true, ..RangeRequest::default() };
+    operation(Request::RequestRange(request))
 }
 
 /// Deletes `key` if its mod revision is `modified`, and reads it otherwise.

@@ -93,8 +93,7 @@ impl Drop for SharedEvents {
 /// events.
 #[derive(Debug)]
 pub struct Outgoing {
-    /// The encoded `WatchResponse`. It includes the events only if they are shorter than
-    /// `SHARED_BYTES_MIN`.
+    /// The encoded `WatchResponse`. It includes the events unless they are shared.
     pub head: Encoded,
     /// The shared, encoded field `events`, which is sent after `head`. Empty if the events were
     /// copied into `head`.

@@ -14,7 +14,7 @@ use prost::encoding::{int64, message};
 use urd_base::ids::Revision;
 use urd_base::waker::WakerSlot;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchResponse};
-use urd_rpc::encoded::Frames;
+use urd_rpc::encoded::{Encoded, Frames};
 use urd_store::watch::ChangeSpan;
 
 use super::events::{Outgoing, SHARED_BYTES_MIN, SharedEvents};
@@ -25,6 +25,8 @@ use crate::memory::Ledger;
 pub const NO_WATCH_ID: i64 = -1;
 /// Short watch responses are gathered into one send until they have this many bytes.
 const FRAMES_BYTES: usize = 32 * 1024;
+/// Shorter events are copied into a response even if its stream has no room for them.
+const ALWAYS_COPIED_BYTES: usize = 2048;
 /// The number of responses that etcd keeps in memory for a stream, whatever their size.
 const SHORT_OUTBOX_ENTRIES: usize = 128;
 /// Protobuf's field numbers in `WatchResponse`.
@@ -363,14 +365,17 @@ impl Outbox {
             return Some(self.take_short(header, capacity));
         };
         let watch_id = batch.unserved()[0];
+        // Events that the stream cannot take whole also stay shared until it can.
+        let shared_bytes_min = capacity.clamp(ALWAYS_COPIED_BYTES, SHARED_BYTES_MIN);
         let taken = match &batch.content {
             Content::Stored(_) | Content::Found { .. } => return None,
             // Its events are counted while they are sent.
             Content::Large(span) => (Next::Large { watch_id, span: *span }, 0),
-            Content::Encoded(events) if events.bytes.len() >= SHARED_BYTES_MIN => {
+            Content::Encoded(events) if events.bytes.len() >= shared_bytes_min => {
                 let header = Some(ResponseHeader { revision: events.revision.0, ..header });
                 let head = WatchResponse { header, watch_id, ..WatchResponse::default() };
-                (Next::Long(Outgoing::new(&head, events.bytes.clone())), events.count)
+                let message = Outgoing { head: Encoded::new(&head), events: events.bytes.clone() };
+                (Next::Long(message), events.count)
             }
             Content::Encoded(_) => return Some(self.take_short(header, capacity)),
         };

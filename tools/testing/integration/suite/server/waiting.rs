@@ -8,16 +8,19 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tonic::Code;
+use tonic::{Code, Streaming};
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use urd_proto::etcdserverpb::request_op::Request;
+use urd_proto::v3electionpb::{CampaignRequest, LeaderRequest, LeaderResponse};
 
 use super::large_responses::{call, connect};
 use crate::auth::fixture::{PASSWORD, add_role, add_user, do_it, give_role};
 use crate::harness::grpc::{get_request, prefix_request, put_request};
 use crate::harness::http::{self, RawRequest};
-use crate::harness::{Client, Launch, Program, READY_TIMEOUT, Server, only_urd, subject_is_etcd};
+use crate::harness::{
+    Client, Launch, Program, READY_TIMEOUT, Server, only_urd, process, subject_is_etcd,
+};
 
 /// Urd has its smallest memory limit, and so a budget of 16 MiB.
 fn launch() -> Launch {
@@ -168,6 +171,54 @@ async fn a_heavy_transaction_does_not_wait_long_for_those_that_are_never_read() 
     let _unread = response.await.expect("the head of a response");
     let served = tokio::time::timeout(Duration::from_secs(60), client.txn(heavy("none"))).await;
     assert_eq!(served.expect("in time").expect("a txn").responses.len(), 128);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn observers_of_long_values_wait_for_memory_and_miss_none() {
+    const SIZES: [usize; 6] = [300_000, 10, 3000, 60_000, 300_000, 20_000];
+    if only_urd("etcd has no memory limit") {
+        return;
+    }
+    let path = |method| format!("/v3electionpb.Election/{method}").leak() as &str;
+    let server = Launch::new(Program::Subject).argument("--memory-limit=128MiB").start();
+    let endpoint = server.endpoint();
+    let mut client = Client::connect(&endpoint).await;
+    client.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 1 }).await.expect("a grant");
+    let campaign = async |client: &mut Client, bytes| {
+        let request = CampaignRequest { name: "e".into(), lease: 1, value: vec![7; bytes].into() };
+        client.call::<_, ()>(path("Campaign"), request).await.expect("a campaign");
+    };
+    campaign(&mut client, 200_000).await;
+    let name = LeaderRequest { name: "e".into() };
+    let (mut stalled, connection) = connect(&endpoint, 100).await;
+    tokio::spawn(connection);
+    let mut unread = Vec::new();
+    for method in ["Observe", "Leader"].repeat(800) {
+        stalled = stalled.ready().await.expect("a stream");
+        unread.push(call(
+            &mut stalled,
+            &endpoint,
+            path(method),
+            &prost::Message::encode_to_vec(&name),
+        ));
+    }
+    let observing = client.converse(path("Observe"), tokio_stream::once(name.clone()));
+    let mut leaders: Streaming<LeaderResponse> = observing.await.expect("a stream");
+    let value_bytes = |leader: LeaderResponse| leader.kv.expect("a key").value.len();
+    let mut next = async || value_bytes(leaders.message().await.expect("news").expect("a leader"));
+    assert_eq!(next().await, 200_000);
+    for bytes in SIZES {
+        campaign(&mut client, bytes).await;
+        assert_eq!(
+            value_bytes(client.call(path("Leader"), name.clone()).await.expect("a leader")),
+            bytes
+        );
+    }
+    for bytes in SIZES {
+        assert_eq!(next().await, bytes);
+    }
+    let used = process::anonymous_bytes(server.pid());
+    assert!(used < 128 << 20, "{:.0} MiB", process::mib(used));
 }
 
 #[tokio::test]
