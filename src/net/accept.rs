@@ -14,6 +14,7 @@ use super::connections::Connections;
 use super::descriptors::{self, Shortage};
 use super::listener::{Bound, Listener, ListenerOptions};
 
+const BUDGET_BYTES_PER_RESERVED_CONNECTION: usize = 256 * 1024;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Pause between two warnings about connections that wait for descriptors.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -55,11 +56,10 @@ pub async fn accept(
     }
 }
 
-/// Probes and scrapers may exceed the budget a little, so that they still work when clients wait.
+/// Listeners for metrics have a larger reserve, so that probes still work when clients wait.
 fn has_spare_memory(scope: Scope, memory: &MemoryBudget) -> bool {
-    let budget = memory.connections_budget();
-    let reserve = if scope == Scope::Metrics { budget / 8 } else { 0 };
-    memory.connections_used() < budget + reserve
+    let reserve = memory.budget() / BUDGET_BYTES_PER_RESERVED_CONNECTION;
+    memory.admits_connection(if scope == Scope::Metrics { 2 * reserve } else { reserve })
 }
 
 /// Serves the connections of `listeners` on this executor. Dropping the tasks closes the listeners.

@@ -42,18 +42,24 @@ impl RequestTarget {
         }
     }
 
-    /// Estimates what the request keeps of its header `fields`, beyond an ordinary gRPC call.
+    /// Estimates what the request keeps beyond an ordinary gRPC call, above all of its header `fields`.
     #[inline]
     pub(super) fn retained_bytes(&self, fields: &HeaderFields) -> usize {
         const ORDINARY_TOKEN_BYTES: usize = 128;
         const HTTP_TASK_BYTES: usize = 4096;
+        /// For the watch that such a call opens inside the server. Its task is charged only once it
+        /// runs, when a whole burst of calls may have been admitted.
+        const INNER_WATCH_BYTES: usize = 2048;
         match self {
-            Self::Call(_, CallMetadata { token: Some(token), .. }) => {
-                token.0.len().saturating_sub(ORDINARY_TOKEN_BYTES)
+            Self::Call(method, CallMetadata { token, .. }) => {
+                let token_bytes = token.as_ref().map_or(0, |token| token.0.len());
+                let has_watch = matches!(method, Method::Lock | Method::Campaign | Method::Observe);
+                token_bytes.saturating_sub(ORDINARY_TOKEN_BYTES)
+                    + usize::from(has_watch) * INNER_WATCH_BYTES
             }
             // A `HeaderMap` takes more for a field than the 32 bytes that the list counts.
             Self::Http(_) => HTTP_TASK_BYTES + 4 * fields.list_bytes(),
-            Self::Call(..) | Self::Refused(..) | Self::Unsupported => 0,
+            Self::Refused(..) | Self::Unsupported => 0,
         }
     }
 }

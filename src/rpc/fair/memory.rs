@@ -34,6 +34,8 @@ pub struct MemoryBudget {
     /// The state of connections and streams, which is not part of `used_bytes`.
     connection_bytes: AtomicUsize,
     connections: AtomicUsize,
+    /// The fewest connections since their budget was used up, or else `usize::MAX`.
+    connections_when_full: AtomicUsize,
     admission: Mutex<Admission>,
     /// The sum of all [`WatcherMemory`](super::WatcherMemory) charges.
     pub(super) watcher_bytes: AtomicUsize,
@@ -73,6 +75,7 @@ impl MemoryBudget {
             until_call_end_bytes: AtomicUsize::new(0),
             connection_bytes: AtomicUsize::new(0),
             connections: AtomicUsize::new(0),
+            connections_when_full: AtomicUsize::new(usize::MAX),
             admission: Mutex::default(),
             watcher_bytes: AtomicUsize::new(0),
             waiting_reads: AtomicUsize::new(0),
@@ -104,7 +107,7 @@ impl MemoryBudget {
     }
 
     /// The limits while requests and responses hold `requests` bytes.
-    pub(super) fn limits(&self, requests: usize) -> Shares {
+    fn limits(&self, requests: usize) -> Shares {
         let watchers = self.watcher_bytes.load(Relaxed);
         Shares { requests, connections: self.connections_used(), watchers }.limits(self.budget())
     }
@@ -144,6 +147,17 @@ impl MemoryBudget {
 
     pub fn connections_used(&self) -> usize {
         self.connection_bytes.load(Relaxed)
+    }
+
+    /// Whether to accept another connection. Once their budget is used up, `reserve` more are accepted,
+    /// however far calls that were admitted before exceed it.
+    pub fn admits_connection(&self, reserve: usize) -> bool {
+        if self.connections_used() < self.connections_budget() {
+            self.connections_when_full.store(usize::MAX, Relaxed);
+            return true;
+        }
+        let open = self.connections.load(Relaxed);
+        open.saturating_sub(self.connections_when_full.fetch_min(open, Relaxed)) < reserve
     }
 
     /// Whether only the last eighth of the memory for connections is left, which is kept
@@ -378,6 +392,25 @@ mod tests {
         assert!(memory.is_exhausted());
         drop((call, responses));
         assert_eq!((memory.used(), memory.until_call_end_bytes.load(Relaxed)), (0, 0));
+    }
+
+    #[test]
+    fn streams_cannot_take_the_reserve_for_new_connections() {
+        let memory = Arc::new(MemoryBudget::new(16 * MIB as u64));
+        let mut streams = HeldMemory::streams(Arc::clone(&memory));
+        let accept = || {
+            memory.admits_connection(3).then(|| HeldMemory::connection(Arc::clone(&memory), 100))
+        };
+        let mut open = Vec::new();
+        for expected in [13, 26] {
+            streams.set(0);
+            open.extend(std::iter::from_fn(accept).take(10));
+            streams.set(16 * MIB);
+            open.extend(std::iter::from_fn(accept).take(10));
+            assert_eq!(open.len(), expected);
+        }
+        open.pop();
+        assert!(accept().is_some());
     }
 
     #[test]

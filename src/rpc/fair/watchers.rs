@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::memory::MemoryBudget;
+use super::shares::Shares;
 
 /// One shard's part of the allowance. Dropping it gives the memory back.
 #[derive(Debug)]
@@ -24,11 +25,12 @@ impl WatcherMemory {
     /// Whether the allowance has room for `bytes` more. Its last quarter is kept for modest clients.
     /// Counts a refusal.
     pub fn admits(&self, bytes: usize, is_modest: bool) -> bool {
-        let bytes_max = if is_modest {
-            self.memory.limits(0).watchers
-        } else {
-            self.memory.limits(self.memory.used()).watchers / 4 * 3
+        // Connections keep a margin, so that watchers alone neither close any nor cost them streams.
+        let connections = self.memory.connections_used() / 4 * 5;
+        let beside = |requests| {
+            Shares { requests, connections, watchers: 0 }.limits(self.memory.budget()).watchers
         };
+        let bytes_max = if is_modest { beside(0) } else { beside(self.memory.used()) / 4 * 3 };
         let fits = self.memory.watcher_bytes.load(Relaxed) + bytes <= bytes_max;
         if !fits {
             self.memory.count_refused();
