@@ -20,7 +20,7 @@
 //! Each row of `docs/operating/recovery.md` names its tests in `<!-- test: NAME... -->`, as the suite's
 //! output names them.
 //!
-//! `cargo` is a stub, and `target/release` has the programs that were built for this test.
+//! `cargo` is a stub, and `target/debug` and `target/release` have the programs that were built for this test.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -42,12 +42,12 @@ ip link set lo up
 for address in 10.0.0.1 10.0.0.2 10.0.0.3 10.0.1.1; do ip address add $address/32 dev lo; done
 programs=$0 PATH=$0:$PATH
 for folder in /var/lib /var/log; do mkdir -p .$folder && mount --bind .$folder $folder; done
-mkdir target && ln -s "$programs" target/release
+mkdir target && ln -s "$programs" target/release && ln -s "$programs" target/debug
 cargo() {
     case "$*" in
-    "run --release") "$programs/urd" ;;
-    "run -q --release --bin "*" -- "*) "$programs/$5" "${@:7}" ;;
-    "build --release") ;;
+    run) "$programs/urd" ;;
+    "run -q --bin "*" -- "*) "$programs/$4" "${@:6}" ;;
+    build | "build --release") ;;
     "build --release -p "*) [ -x "$programs/$4" ] ;;
     *) echo "this test has no substitute for: cargo $*"; return 1 ;;
     esac
