@@ -156,8 +156,8 @@ impl<N: ApiNode> QueueAgent<N> {
         watch.next().await
     }
 
-    /// A shard passes on one long message at a time, as a large read. No call keeps the turn while it
-    /// waits for its client.
+    /// A shard passes on one long message at a time, while it has memory. No call keeps the turn while
+    /// it waits for its client.
     async fn turn_for_long_message(
         &self,
         ready: &impl AsyncFn() -> Result<(), Status>,
@@ -167,7 +167,9 @@ impl<N: ApiNode> QueueAgent<N> {
         loop {
             ready().await?;
             let place = state.memory.long_message_queue.enter(&(&share).into()).await;
-            state.turns.wait_for_turn(&share).await;
+            if state.turns.memory().is_exhausted() {
+                state.turns.wait_for_turn(&share).await;
+            }
             if let Some(outcome) = poll_once(ready()).await {
                 return outcome.map(|()| place);
             }
