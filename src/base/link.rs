@@ -25,8 +25,8 @@ impl LinkFailure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LinkCause {
-    /// One side has refused the other's certificate, so a process runs at the peer's address.
-    Certificate = 1,
+    /// One side has refused the other's certificate or TLS settings, so a process runs at the peer's address.
+    Tls = 1,
     Repairing = 2,
     #[serde(other)]
     Other = 3,
@@ -34,9 +34,7 @@ pub enum LinkCause {
 
 impl LinkCause {
     pub fn from_number(number: u32) -> Option<Self> {
-        [Self::Certificate, Self::Repairing, Self::Other]
-            .into_iter()
-            .find(|it| *it as u32 == number)
+        [Self::Tls, Self::Repairing, Self::Other].into_iter().find(|it| *it as u32 == number)
     }
 
     /// Only for a failure that arrives without a cause: a failed response, or a report or diagnosis
@@ -44,7 +42,7 @@ impl LinkCause {
     pub fn from_received_text(text: &str) -> Self {
         match text {
             REPAIRING_RESPONSE => Self::Repairing,
-            _ if text.contains(" certificate") => Self::Certificate,
+            _ if text.contains(" certificate") => Self::Tls,
             _ => Self::Other,
         }
     }
@@ -58,7 +56,7 @@ mod tests {
     fn the_texts_of_earlier_releases_keep_their_causes() {
         for (text, cause) in [
             ("the member repairs its files", LinkCause::Repairing),
-            ("m1:2380: the certificate or one of its CAs is revoked", LinkCause::Certificate),
+            ("m1:2380: the certificate or one of its CAs is revoked", LinkCause::Tls),
             ("m1:2380: Connection refused (os error 111)", LinkCause::Other),
         ] {
             assert_eq!(LinkCause::from_received_text(text), cause);

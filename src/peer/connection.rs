@@ -59,10 +59,8 @@ pub(super) enum BrokenConnection {
 impl BrokenConnection {
     pub(super) fn cause(&self) -> LinkCause {
         match self {
-            Self::Io(error)
-                if TlsFailure::of(error).is_some_and(TlsFailure::concerns_certificate) =>
-            {
-                LinkCause::Certificate
+            Self::Io(error) if TlsFailure::of(error).is_some_and(TlsFailure::is_refusal) => {
+                LinkCause::Tls
             }
             _ => LinkCause::Other,
         }

@@ -78,7 +78,7 @@ impl From<RequestError> for LinkFailure {
             RequestError::Unreachable(failure) => failure.cause,
             // The other use of this reason concerns only non-members.
             RequestError::Refused(PeerRefusal { reason: RefusalReason::NotAllowed, .. }) => {
-                LinkCause::Certificate
+                LinkCause::Tls
             }
             RequestError::Failed(text) => LinkCause::from_received_text(text),
             RequestError::Refused(_)

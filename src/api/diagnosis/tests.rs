@@ -230,7 +230,7 @@ fn the_cause_of_a_link_failure_counts_whatever_its_text() {
     facts.details.reports[2].report = Err(failure(LinkCause::Repairing));
     assert_eq!(checks(&facts), "damage");
     facts.details.reports[2].report = Err(failure(LinkCause::Other));
-    let link = LinkReport::new(MemberId(2), false, Some(failure(LinkCause::Certificate)));
+    let link = LinkReport::new(MemberId(2), false, Some(failure(LinkCause::Tls)));
     health(&mut facts, 1).links.push(link);
-    assert!(findings(&facts).iter().any(|it| it.is_absent_because(LinkCause::Certificate)));
+    assert!(findings(&facts).iter().any(|it| it.is_absent_because(LinkCause::Tls)));
 }

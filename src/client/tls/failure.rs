@@ -24,24 +24,17 @@ impl TlsFailure {
         error.downcast_ref().or_else(|| inner?.downcast_ref())
     }
 
-    /// Whether either side has refused the other's certificate, or the lack of one.
-    pub fn concerns_certificate(&self) -> bool {
-        use AlertDescription as Alert;
-        matches!(
-            self.0,
+    /// Whether either side has refused the other's certificate or TLS settings. A server that does not
+    /// know our protocol is another program, so its refusal does not count.
+    pub fn is_refusal(&self) -> bool {
+        match self.0 {
+            Error::AlertReceived(alert) => alert != AlertDescription::NoApplicationProtocol,
             Error::InvalidCertificate(_)
-                | Error::InvalidCertRevocationList(_)
-                | Error::NoCertificatesPresented
-                | Error::AlertReceived(
-                    Alert::UnknownCA
-                        | Alert::CertificateRequired
-                        | Alert::CertificateExpired
-                        | Alert::CertificateRevoked
-                        | Alert::BadCertificate
-                        | Alert::CertificateUnknown
-                        | Alert::UnsupportedCertificate
-                )
-        )
+            | Error::InvalidCertRevocationList(_)
+            | Error::NoCertificatesPresented
+            | Error::PeerIncompatible(_) => true,
+            _ => false,
+        }
     }
 }
 
@@ -162,4 +155,19 @@ fn variant_as_words(variant: &dyn fmt::Debug) -> String {
         previous = letter;
     }
     words
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mismatch_of_versions_is_a_refusal_and_another_protocol_is_not() {
+        let is_refusal = |alert| TlsFailure(Error::AlertReceived(alert)).is_refusal();
+        assert!(
+            is_refusal(AlertDescription::ProtocolVersion)
+                && is_refusal(AlertDescription::UnknownCA)
+        );
+        assert!(!is_refusal(AlertDescription::NoApplicationProtocol));
+    }
 }

@@ -109,7 +109,7 @@ fn correct_for_partition(best: &mut Diagnosis, answers: &[Answer]) {
 /// A member with an expired certificate looks dead, but only a running process fails a handshake.
 pub(super) fn correct_for_tls_errors(diagnosis: &mut Diagnosis, is_client_rejected: bool) {
     let mut absences = diagnosis.findings.iter().filter(|it| it.absent_member.is_some());
-    if absences.any(|it| is_client_rejected || it.is_absent_because(LinkCause::Certificate)) {
+    if absences.any(|it| is_client_rejected || it.is_absent_because(LinkCause::Tls)) {
         withdraw_last_resorts(diagnosis);
         let note = "A member that seems to be down may be running. Fix the TLS errors, and check \
             again before you give up on it";
@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn a_peer_that_fails_a_handshake_is_running() {
         for (cause, error, last_resorts) in [
-            (Some(LinkCause::Certificate), "reworded", 0),
+            (Some(LinkCause::Tls), "reworded", 0),
             (Some(LinkCause::Other), "no route to certificate-store", 1),
             // Release 0.4.0 sends no cause.
             (None, "Connection refused", 1),
