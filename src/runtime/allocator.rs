@@ -18,6 +18,8 @@ const AMPLE_MEMORY_BYTES: u64 = 1 << 30;
 const SHORT_DELAY_MILLISECONDS: c_long = 100;
 /// Below this limit, even what a burst of large requests frees within that time is too much.
 const SCARCE_MEMORY_BYTES: u64 = 256 << 20;
+/// Without any delay, page faults would triple the CPU time of a large response.
+const SHORTEST_DELAY_MILLISECONDS: c_long = 10;
 
 // SAFETY: the signatures match `mimalloc.h`, and mimalloc checks that `option` is in range, so any
 // argument is safe.
@@ -32,7 +34,7 @@ unsafe extern "C" {
 /// `MIMALLOC_PURGE_DELAY` overrides this.
 pub fn keep_free_memory(limit_bytes: u64) {
     let delay = match limit_bytes {
-        ..SCARCE_MEMORY_BYTES => 0,
+        ..SCARCE_MEMORY_BYTES => SHORTEST_DELAY_MILLISECONDS,
         SCARCE_MEMORY_BYTES..AMPLE_MEMORY_BYTES => SHORT_DELAY_MILLISECONDS,
         AMPLE_MEMORY_BYTES.. => DELAY_MILLISECONDS,
     };
@@ -49,7 +51,7 @@ mod tests {
     fn the_option_is_the_delay() {
         assert_eq!(mi_option_get(PURGE_DELAY), 1000);
         keep_free_memory(96 << 20);
-        assert_eq!(mi_option_get(PURGE_DELAY), 0);
+        assert_eq!(mi_option_get(PURGE_DELAY), SHORTEST_DELAY_MILLISECONDS);
         keep_free_memory(512 << 20);
         assert_eq!(mi_option_get(PURGE_DELAY), SHORT_DELAY_MILLISECONDS);
         keep_free_memory(u64::MAX);
