@@ -44,7 +44,11 @@ pub(crate) struct CommonArgs {
     /// Timeout for connecting or reconnecting to an endpoint; 0 means 5s
     #[arg(long, global = true, default_value = "0", value_parser = duration)]
     dial_timeout: Duration,
-    /// Output format
+    /// End the run as failed if a request has no response after this time, including its retries,
+    /// or if requests only fail for this long; 0 is no limit
+    #[arg(long, global = true, default_value = "60s", value_parser = duration)]
+    pub(crate) request_timeout: Duration,
+    /// Output format. `etcd` is the summary of etcd's tool, with percentiles in seconds
     #[arg(long, global = true, default_value = "text")]
     pub(crate) output: ReportFormat,
     /// Threads that generate load; one suffices for several hundred thousand requests per second
@@ -89,6 +93,7 @@ pub(crate) struct CommonArgs {
 pub(crate) enum ReportFormat {
     Text,
     Json,
+    Etcd,
 }
 
 #[derive(Clone, Debug, Args)]

@@ -26,9 +26,6 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// A connection with open calls counts as failed after receiving nothing for this long. It exceeds
 /// etcd's request timeout of 7 s, so that etcd's more precise error arrives first.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(8);
-/// Timeout of a request on a connection that still receives data. Kubernetes' API servers have the
-/// same timeout.
-pub(crate) const REQUEST_MAX: Duration = Duration::from_secs(60);
 /// Reconnecting stops after this time without a successful response on any connection.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
 

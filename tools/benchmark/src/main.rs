@@ -10,7 +10,7 @@
 //! | [`cli`], [`args`] | the command line, and the flags that workloads share |
 //! | [`generate`], [`workload`] | keys and values, and the encoded requests |
 //! | [`schedule`] | the schedule of requests |
-//! | [`record`] | their results |
+//! | [`awaited`], [`record`], [`shortfall`] | the open requests, their results, and those without one |
 //! | [`run`], [`start`] | connects, starts the threads and adds up |
 //! | [`sweep`] | runs at several rates |
 //! | [`text`], [`mod@report`] | the results as text, and as a page with plots |
@@ -22,6 +22,7 @@
 //! command line is wrong.
 
 mod args;
+mod awaited;
 mod cli;
 mod control;
 mod failover;
@@ -32,6 +33,7 @@ mod report;
 mod run;
 mod scenarios;
 mod schedule;
+mod shortfall;
 mod start;
 mod sweep;
 mod text;
@@ -134,15 +136,16 @@ fn check_errors(report: &BenchmarkReport) -> Result<(), String> {
 }
 
 fn print_report(cli: &Cli, report: &BenchmarkReport) -> Result<(), String> {
+    let text = text::TextReport { report, precise: cli.common.precise, sample: cli.common.sample };
     print(&match cli.common.output {
         ReportFormat::Json => {
             serde_json::to_string_pretty(report).map_err(|error| error.to_string())? + "\n"
         }
-        ReportFormat::Text => {
-            text::TextReport { report, precise: cli.common.precise, sample: cli.common.sample }
-                .to_string()
-        }
-    })
+        ReportFormat::Text => text.to_string(),
+        ReportFormat::Etcd => text::EtcdReport(text).to_string(),
+    })?;
+    report.warnings.iter().for_each(|warning| complain(warning));
+    Ok(())
 }
 
 /// Logs in, so that requests to all endpoints use the user's token.
@@ -160,7 +163,7 @@ fn print_hash_kv(cli: &Cli, endpoint: &Endpoint) -> Result<(), String> {
     let summary = start::executor()?.run(control::hash_kv(endpoint));
     let summary = summary.map_err(|error| format!("--check-hashkv: {error}"))?;
     match cli.common.output {
-        ReportFormat::Text => print(&summary),
+        ReportFormat::Text | ReportFormat::Etcd => print(&summary),
         // With JSON output the summary goes to stderr, so that stdout stays one JSON document.
         ReportFormat::Json => {
             complain(&summary);

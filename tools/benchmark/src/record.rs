@@ -20,6 +20,16 @@ pub(crate) struct LoadMeasurements {
     pub(crate) bytes_sent: u64,
     pub(crate) bytes_received: u64,
     pub(crate) end_ns: u64,
+    pub(crate) last_response_ns: u64,
+    /// Scheduled requests that were begun.
+    pub(crate) sent: u64,
+    /// When those were due that were given up without a response.
+    pub(crate) unanswered_due_ns: Vec<u64>,
+    /// Set only after all threads are merged.
+    pub(crate) never_sent: u64,
+    /// Requests that were due while all clients were busy, and the sum of their waits.
+    pub(crate) waited_for_client: u64,
+    pub(crate) client_wait_ns: f64,
     kinds: BTreeMap<&'static str, KindMeasurements>,
     pub(crate) counters: BTreeMap<&'static str, u64>,
     /// Latencies over time. `None` without `--report`.
@@ -54,6 +64,12 @@ impl LoadMeasurements {
             bytes_sent: 0,
             bytes_received: 0,
             end_ns: 0,
+            last_response_ns: 0,
+            sent: 0,
+            unanswered_due_ns: Vec::new(),
+            never_sent: 0,
+            waited_for_client: 0,
+            client_wait_ns: 0.0,
             kinds: BTreeMap::new(),
             counters: BTreeMap::new(),
             latencies_over_time: None,
@@ -79,6 +95,7 @@ impl LoadMeasurements {
         let latency_ns = now_ns.saturating_sub(due_ns);
         self.histogram.saturating_record(latency_ns);
         self.message_bytes += message_bytes;
+        self.last_response_ns = now_ns;
         let sums = self.second_sums_mut(now_ns);
         if sums.requests == 0 || latency_ns < sums.fastest_ns {
             sums.fastest_ns = latency_ns;
@@ -94,6 +111,11 @@ impl LoadMeasurements {
     pub(crate) fn record_error(&mut self, now_ns: u64, error: String) {
         self.second_sums_mut(now_ns).errors += 1;
         *self.error_counts.entry(error).or_default() += 1;
+    }
+
+    pub(crate) fn record_unanswered(&mut self, now_ns: u64, due_ns: u64) {
+        self.second_sums_mut(now_ns).errors += 1;
+        self.unanswered_due_ns.push(due_ns);
     }
 
     /// Records an error at `now_ns` after which another member is tried.
@@ -122,6 +144,11 @@ impl LoadMeasurements {
         self.bytes_sent += other.bytes_sent;
         self.bytes_received += other.bytes_received;
         self.end_ns = self.end_ns.max(other.end_ns);
+        self.last_response_ns = self.last_response_ns.max(other.last_response_ns);
+        self.sent += other.sent;
+        self.unanswered_due_ns.extend(other.unanswered_due_ns);
+        self.waited_for_client += other.waited_for_client;
+        self.client_wait_ns += other.client_wait_ns;
         if self.sums_by_second.len() < other.sums_by_second.len() {
             self.sums_by_second.resize(other.sums_by_second.len(), SecondSums::default());
         }

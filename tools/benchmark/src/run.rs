@@ -10,6 +10,7 @@ use crate::report::timeline::Latencies;
 use crate::scenarios::Scenario;
 use crate::scenarios::thread::{Method, ScenarioThread, ThreadPlan};
 use crate::schedule::Schedule;
+use crate::shortfall;
 use crate::start::{RunStart, StartBarrier, executor, process_cpu_time};
 use std::sync::Arc;
 use std::thread;
@@ -60,6 +61,7 @@ pub(crate) fn run(
             first_endpoint: endpoints[0].clone(),
             failover: failover.clone(),
             measurements,
+            request_timeout: cli.common.request_timeout,
         }
     };
     let plans = connections.into_iter().enumerate().map(plan_thread).collect();
@@ -75,15 +77,17 @@ pub(crate) fn run(
     let longest_gap_ns =
         failover.map(|plan| plan.response_gaps.longest_gap_ns(measurements.end_ns));
     let latencies = measurements.latencies_over_time.take();
-    let report = build_report(
+    shortfall::add_missing_requests(&mut measurements, &schedule);
+    let mut report = build_report(
         cli,
         endpoints,
         thread_count,
-        measurements,
+        &measurements,
         longest_gap_ns,
         run_start,
         cpu_time_at_end,
     );
+    report.warnings = shortfall::warnings(&report, &measurements);
     Ok(FinishedRun { report, latencies, started_at: schedule.start_time() })
 }
 
@@ -173,12 +177,13 @@ fn build_report(
     cli: &Cli,
     endpoints: &[Endpoint],
     threads: usize,
-    measurements: LoadMeasurements,
+    measurements: &LoadMeasurements,
     longest_without_answer_ns: Option<u64>,
     run_start: RunStart,
     cpu_time_at_end: Duration,
 ) -> BenchmarkReport {
-    let requests = measurements.histogram.len();
+    let unanswered = measurements.unanswered_due_ns.len() as u64;
+    let requests = measurements.histogram.len() - unanswered - measurements.never_sent;
     let errors = measurements.error_counts.values().sum();
     let seconds = Duration::from_nanos(measurements.end_ns).as_secs_f64();
     let cpu_seconds = cpu_time_at_end.saturating_sub(run_start.cpu_time).as_secs_f64();
@@ -195,6 +200,10 @@ fn build_report(
         started_unix_seconds: run_start.unix_seconds,
         requests,
         errors,
+        failed: measurements.sent.saturating_sub(requests + unanswered),
+        unanswered,
+        never_sent: measurements.never_sent,
+        warnings: Vec::new(),
         seconds,
         requests_per_second: ratio_or_zero(requests as f64, seconds),
         latency: Latency::of(&measurements.histogram),
@@ -202,7 +211,7 @@ fn build_report(
         bytes_received: measurements.bytes_received,
         message_bytes_received: measurements.message_bytes,
         cpu_seconds,
-        cpu_us_per_request: ratio_or_zero(cpu_seconds * 1e6, (requests + errors) as f64),
+        cpu_us_per_request: ratio_or_zero(cpu_seconds * 1e6, measurements.sent as f64),
         over_time: measurements.over_time(),
         histogram: histogram_pairs(&measurements.histogram),
         failover: longest_without_answer_ns.map(|longest_without_answer_ns| FailoverReport {
@@ -216,7 +225,7 @@ fn build_report(
             .iter()
             .map(|(&name, &count)| (name.into(), count))
             .collect(),
-        error_counts: measurements.error_counts,
+        error_counts: measurements.error_counts.clone(),
     }
 }
 

@@ -5,8 +5,10 @@
 //! start, whether or not the server keeps up, and its latency is measured from that time.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+
+const SECOND_NS: u128 = 1_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ScheduledRequest {
@@ -25,6 +27,10 @@ pub(crate) struct Schedule {
     duration_ns: u64,
     /// When an open loop gives up the requests that are overdue.
     backlog_end_ns: u64,
+    /// A request has timed out, which ends the run on all threads.
+    pub(crate) is_aborted: AtomicBool,
+    /// The workload has done its job, and needs no further requests.
+    pub(crate) is_fulfilled: AtomicBool,
 }
 
 impl Schedule {
@@ -44,6 +50,8 @@ impl Schedule {
             requests_per_second,
             duration_ns,
             backlog_end_ns: u64::MAX,
+            is_aborted: AtomicBool::new(false),
+            is_fulfilled: AtomicBool::new(false),
         }
     }
 
@@ -117,9 +125,32 @@ impl Schedule {
         Some(ScheduledRequest { number, due_ns })
     }
 
+    /// How many requests the run should send. `None` if that depends on the server's speed.
+    pub(crate) fn planned_requests(&self) -> Option<u64> {
+        let planned = if self.is_fulfilled.load(Ordering::Relaxed) {
+            return None;
+        } else if self.duration_ns == u64::MAX {
+            self.total_requests
+        } else if self.is_open_loop() {
+            let due = u128::from(self.duration_ns) * u128::from(self.requests_per_second);
+            self.total_requests.min(u64::try_from(due.div_ceil(SECOND_NS)).unwrap_or(u64::MAX))
+        } else {
+            return None;
+        };
+        (planned < u64::MAX).then_some(planned)
+    }
+
+    /// `None` in a closed loop.
+    pub(crate) fn planned_due_ns(&self, number: u64) -> Option<u64> {
+        self.is_open_loop().then(|| self.due_ns(number))
+    }
+
+    pub(crate) fn gives_up_backlog(&self) -> bool {
+        self.backlog_end_ns < u64::MAX
+    }
+
     /// Only for an open loop.
     fn due_ns(&self, number: u64) -> u64 {
-        const SECOND_NS: u128 = 1_000_000_000;
         let due_ns = u128::from(number) * SECOND_NS / u128::from(self.requests_per_second);
         u64::try_from(due_ns).unwrap_or(u64::MAX)
     }

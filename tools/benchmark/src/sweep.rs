@@ -38,6 +38,9 @@ impl Sweep {
                     .into(),
             );
         }
+        if common.output == ReportFormat::Etcd {
+            return Err("etcd's tool has no --sweep: use --output=text or --output=json".into());
+        }
         if !common.sweep.is_sorted() {
             return Err("--sweep: list the rates in ascending order".into());
         }
@@ -77,6 +80,7 @@ impl Sweep {
             for (error, count) in &report.error_counts {
                 complain(&format!("{count} requests failed: {error}"));
             }
+            report.warnings.iter().for_each(|warning| complain(warning));
             let is_saturated = report.requests_per_second < SATURATED_BELOW * rate as f64;
             let advice = if report.errors == 0 { "; more --clients may help" } else { "" };
             reports.push(report);
@@ -108,7 +112,12 @@ impl Sweep {
         let curve = Curve { name, points: reports.iter().map(Point::of).collect() };
         let data = serde_json::to_string(&curve)?.replace('<', "\\u003c");
         let plots = curve::svg(&Vec::from_iter([curve].into_iter().chain(self.earlier)));
-        let rows: String = reports.iter().map(row).collect();
+        let mut rows: String = reports.iter().map(row).collect();
+        for report in reports {
+            rows.extend(
+                report.warnings.iter().map(|it| format!("\nAt {} per second, {it}.", report.rate)),
+            );
+        }
         let page = format!(
             "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>benchmark {workload}</title>\n\
              <body style=\"font-family:sans-serif;max-width:70em;margin:2em auto\">\n\

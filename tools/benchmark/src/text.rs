@@ -1,6 +1,8 @@
 //! The report as text, in the form of etcd's benchmark tool.
 
 use std::fmt::{self, Display, Formatter};
+use std::time::Duration;
+use urd_base::go::GoDuration;
 use urd_tools::report::BenchmarkReport;
 
 /// The number of equal steps from the fastest to the slowest response in the printed histogram.
@@ -22,10 +24,15 @@ impl Display for TextReport<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         if self.report.requests > 0 {
             self.write_summary(f)?;
+            writeln!(
+                f,
+                "  CPU/request:\t{:.2} us (of this load generator)",
+                self.report.cpu_us_per_request
+            )?;
             self.write_histogram(f)?;
             self.write_percentiles(f)?;
             if self.sample {
-                self.write_seconds_as_csv(f)?
+                self.write_seconds_as_csv(f, |ns| self.format_number(ns as f64 / MILLISECOND_NS))?
             } else {
                 self.write_seconds_as_table(f)?
             }
@@ -34,6 +41,32 @@ impl Display for TextReport<'_> {
         self.write_counters(f)?;
         self.write_failover(f)?;
         self.write_errors(f)
+    }
+}
+
+/// Only the lines that etcd's tool prints, in its units.
+pub(crate) struct EtcdReport<'a>(pub(crate) TextReport<'a>);
+
+impl Display for EtcdReport<'_> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let text = &self.0;
+        if text.report.requests > 0 {
+            text.write_summary(f)?;
+            text.write_histogram(f)?;
+            writeln!(f, "\nLatency distribution:")?;
+            let percentiles = text.report.latency.distribution();
+            for (label, ns) in percentiles.into_iter().take_while(|(label, _)| *label != "99.99%") {
+                writeln!(f, "  {label} in {} secs.", text.format_ns_as_seconds(ns as f64))?;
+            }
+            if text.sample {
+                text.write_seconds_as_csv(f, |ns| {
+                    GoDuration(Duration::from_nanos(ns)).to_string()
+                })?;
+                writeln!(f)?;
+            }
+        }
+        text.write_errors(f)?;
+        writeln!(f)
     }
 }
 
@@ -54,12 +87,7 @@ impl TextReport<'_> {
         writeln!(f, "  Fastest:\t{} secs.", self.format_ns_as_seconds(latency.fastest as f64))?;
         writeln!(f, "  Average:\t{} secs.", self.format_ns_as_seconds(latency.average))?;
         writeln!(f, "  Stddev:\t{} secs.", self.format_ns_as_seconds(latency.stddev))?;
-        writeln!(f, "  Requests/sec:\t{}", self.format_number(self.report.requests_per_second))?;
-        writeln!(
-            f,
-            "  CPU/request:\t{:.2} us (of this load generator)",
-            self.report.cpu_us_per_request
-        )
+        writeln!(f, "  Requests/sec:\t{}", self.format_number(self.report.requests_per_second))
     }
 
     /// Writes a bar chart of the latencies in equal steps from the fastest to the slowest.
@@ -112,18 +140,21 @@ impl TextReport<'_> {
         Ok(())
     }
 
-    fn write_seconds_as_csv(&self, f: &mut Formatter<'_>) -> fmt::Result {
+    fn write_seconds_as_csv(
+        &self,
+        f: &mut Formatter<'_>,
+        format_ns: impl Fn(u64) -> String,
+    ) -> fmt::Result {
         writeln!(f, "\nSample in one second (unix latency throughput):")?;
         writeln!(f, "UNIX-SECOND,MIN-LATENCY-MS,AVG-LATENCY-MS,MAX-LATENCY-MS,AVG-THROUGHPUT")?;
         for row in &self.report.over_time {
-            let milliseconds = |ns: u64| self.format_number(ns as f64 / MILLISECOND_NS);
             writeln!(
                 f,
                 "{},{},{},{},{}",
                 self.report.started_unix_seconds + row.second,
-                milliseconds(row.fastest_ns),
-                milliseconds(row.average_ns),
-                milliseconds(row.slowest_ns),
+                format_ns(row.fastest_ns),
+                format_ns(row.average_ns),
+                format_ns(row.slowest_ns),
                 row.requests
             )?;
         }
@@ -219,6 +250,14 @@ mod tests {
 
     fn text(report: &BenchmarkReport, sample: bool) -> String {
         TextReport { report, precise: false, sample }.to_string()
+    }
+
+    #[test]
+    fn the_etcd_format_has_percentiles_in_seconds_and_nothing_of_ours() {
+        let text =
+            EtcdReport(TextReport { report: &report(), precise: false, sample: false }).to_string();
+        assert!(text.ends_with("  99% in 0.0990 secs.\n  99.9% in 0.1000 secs.\n\n"), "{text}");
+        assert!(text.contains("Requests/sec:\t50.0000\n\nResponse time histogram:"), "{text}");
     }
 
     #[test]

@@ -33,9 +33,21 @@ pub struct BenchmarkReport {
     pub rate: u64,
     pub seed: u64,
     pub started_unix_seconds: u64,
-    /// Requests with the response OK. Only these are in the latencies.
+    /// Requests with the response OK.
     pub requests: u64,
-    /// Failed requests and other errors.
+    /// Requests that ended with an error. Only these are not in the latencies.
+    #[serde(default)]
+    pub failed: u64,
+    /// Requests that were sent, and given up without a response.
+    #[serde(default)]
+    pub unanswered: u64,
+    /// Scheduled requests that were left when the run ended.
+    #[serde(default)]
+    pub never_sent: u64,
+    /// What has limited the run, such as too few clients.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+    /// Requests without the response OK, and other errors.
     pub errors: u64,
     /// The number of errors by text.
     pub error_counts: BTreeMap<String, u64>,
@@ -159,6 +171,13 @@ impl Latency {
 }
 
 impl BenchmarkReport {
+    /// Whether all scheduled requests ended, and 95% of the rate was answered. `None` without a rate.
+    pub fn has_reached_rate(&self) -> Option<bool> {
+        let is_complete = self.unanswered + self.never_sent == 0;
+        (self.rate > 0)
+            .then_some(is_complete && self.requests_per_second >= 0.95 * self.rate as f64)
+    }
+
     pub fn latency_histogram(&self) -> Histogram<u64> {
         histogram_of_pairs(&self.histogram)
     }

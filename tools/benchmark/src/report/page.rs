@@ -50,10 +50,14 @@ fn format_request_rate(run: &ReportedRun) -> String {
 
 fn render_header(runs: &[&ReportedRun]) -> String {
     let report = &runs[0].report;
-    let headline = match report.requests {
+    let mut headline = match report.requests {
         0 => "No successful request".to_owned(),
         _ => format!("{} requests per second", format_request_rate(runs[0])),
     };
+    if let Some(is_reached) = report.has_reached_rate() {
+        let verdict = if is_reached { "reached" } else { "not reached" };
+        headline += &format!(" ({} requested, {verdict})", with_commas(report.rate as f64));
+    }
     let describe_run = |(nth, run): (usize, &&ReportedRun)| {
         let report = &run.report;
         let server_programs: BTreeSet<&str> = run
@@ -76,7 +80,10 @@ fn render_header(runs: &[&ReportedRun]) -> String {
             1 => String::new(),
             _ => format!("<strong class=\"run{nth}\">{}</strong> ", html_escaped(&run.name)),
         };
-        format!("<p>{name}{}</p>\n", html_escaped(&parts.join(" · ")))
+        let warning =
+            |text: &String| format!("<p><strong>Warning:</strong> {}.</p>\n", html_escaped(text));
+        let warnings: String = report.warnings.iter().map(warning).collect();
+        format!("<p>{name}{}</p>\n{warnings}", html_escaped(&parts.join(" · ")))
     };
     let descriptions: String = runs.iter().enumerate().map(describe_run).collect();
     format!(

@@ -282,7 +282,12 @@ fn duration_ends_a_run_without_servers() {
         assert!(report.requests < 100 && failover.errors > 0, "{failover:?}");
         let refused = |error: &String| error.contains("Connection refused");
         assert!(failover.error_counts.keys().any(refused), "{failover:?}");
-        assert_eq!(report.errors, 0, "{:?}", report.error_counts);
+        assert!(report.unanswered > 0 && report.failed == 0, "{:?}", report.error_counts);
+        assert_eq!(report.errors, report.unanswered + report.never_sent);
+        if !flags.is_empty() {
+            assert_eq!(report.requests + report.errors, 400);
+            assert!(report.latency.p99 > 250_000_000, "{:?}", report.latency);
+        }
         assert!(failover.longest_without_answer_ns > 0, "{failover:?}");
     }
 }
@@ -328,7 +333,8 @@ fn compactions_run_beside_puts() {
 fn idle_clients_do_not_outlast_the_server() {
     let server = Server::start(Behaviour { calls_before_crash: 2, ..Behaviour::default() });
     let report = benchmark(&server, "--clients=1000 --dial-timeout=50ms put --rate=10").unwrap();
-    assert!((1..500).contains(&report.errors), "{:?}", report.error_counts);
+    assert!((1..500).contains(&report.failed), "{:?}", report.error_counts);
+    assert_eq!(report.requests + report.failed + report.never_sent, 10_000);
 }
 
 #[test]
@@ -338,4 +344,41 @@ fn failover_skips_a_repeated_endpoint() {
     let report =
         benchmark_all(&[&dies, &dies, &lives], "--survive-failover put --total=50").unwrap();
     assert_eq!((report.requests, report.errors), (50, 0), "{:?}", report.error_counts);
+}
+
+#[test]
+fn a_request_without_a_response_ends_the_run() {
+    for workload in ["put", "put --rate=100", "txn-put", "range a b --paginate --limit=5"] {
+        let first_takes = Duration::from_secs(3600);
+        let server = Server::start(Behaviour { first_takes, ..Behaviour::default() });
+        let report =
+            benchmark(&server, &format!("--request-timeout=200ms {workload} --total=10")).unwrap();
+        assert_eq!(
+            (report.requests, report.failed, report.unanswered, report.never_sent),
+            (0, 0, 1, 9)
+        );
+        assert!(report.errors >= 10 && report.latency.p50 > 200_000_000, "{workload}: {report:?}");
+    }
+}
+
+#[test]
+fn too_few_clients_are_reported() {
+    for (clients, is_limited) in [(1, true), (20, false)] {
+        let server = Server::start(Behaviour {
+            first_takes: Duration::from_secs(2),
+            ..Behaviour::default()
+        });
+        let report =
+            benchmark(&server, &format!("--clients={clients} put --rate=5 --total=10")).unwrap();
+        let has_warning = report.warnings.iter().any(|it| it.contains("--clients"));
+        assert_eq!(has_warning, is_limited, "{:?}", report.warnings);
+    }
+}
+
+#[test]
+fn requests_that_only_fail_end_the_run() {
+    let server = Server::start(Behaviour { fails_every: 1, ..Behaviour::default() });
+    let report = benchmark(&server, "--request-timeout=200ms put --total=1000000").unwrap();
+    assert!(report.never_sent > 0);
+    assert_eq!(report.failed + report.unanswered + report.never_sent, 1_000_000);
 }

@@ -195,6 +195,7 @@ impl Fairness {
     async fn put(&self, thread: &ScenarioThread, request: ScheduledRequest) {
         let kind = if self.is_in_first_half(&request) { KIND_PUT_ALONE } else { KIND_PUT_BESIDE };
         let put = put(PUT_KEY.into(), request.number.to_string().into());
+        let _awaited = thread.begin_request(&request);
         let outcome = thread.call::<_, PutResponse>(&thread.channel(0), Method::Put, &put).await;
         match outcome {
             Ok((_, at)) => thread.record_response(kind, &request, at),

@@ -132,6 +132,7 @@ pub(super) async fn read_stream(
     request: &RangeRequest,
     on_pair: OnPair<'_>,
 ) -> Result<RangeTotals, RangeError> {
+    let _awaited = thread.begin_call();
     let stream = channel.stream(Method::RangeStream.path_index(), framed(request));
     let mut totals = RangeTotals { keys: 0, parts: 0, revision: 0, finished_at: Instant::now() };
     loop {

@@ -1,5 +1,6 @@
 //! A scenario's state on one thread: channels, clients, the schedule, and the measurements.
 
+use crate::awaited::{Awaited, AwaitedResponses};
 use crate::failover::{self, FailoverPlan, MemberChooser};
 use crate::record::LoadMeasurements;
 use crate::schedule::{Schedule, ScheduledRequest};
@@ -10,6 +11,7 @@ use prost::Message;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use urd_tools::grpc::channel::{CallAnswer, Channel};
 use urd_tools::grpc::connection::Keep;
@@ -23,6 +25,7 @@ use urd_tools::runtime::{self, Timer};
 
 /// How often a client that waits for its next request checks whether the load has ended.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The gRPC methods that scenarios call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +72,8 @@ pub(crate) struct ThreadPlan {
     /// `None` without `--survive-failover`.
     pub(crate) failover: Option<FailoverPlan>,
     pub(crate) measurements: LoadMeasurements,
+    /// Zero for none.
+    pub(crate) request_timeout: Duration,
 }
 
 pub(crate) struct ScenarioThread {
@@ -81,6 +86,8 @@ pub(crate) struct ScenarioThread {
     start_barrier: Arc<StartBarrier>,
     start_state: Cell<StartState>,
     is_stopped: Cell<bool>,
+    awaited: AwaitedResponses,
+    request_timeout: Duration,
     /// `None` without `--survive-failover`.
     failover: Option<Rc<MemberChooser>>,
     /// The server of each of the thread's connections.
@@ -149,6 +156,8 @@ impl ScenarioThread {
             start_barrier,
             start_state: Cell::new(StartState::Preparing),
             is_stopped: Cell::new(false),
+            awaited: AwaitedResponses::default(),
+            request_timeout: plan.request_timeout,
             failover,
             dials: connections,
             channels: RefCell::new(channels),
@@ -162,7 +171,7 @@ impl ScenarioThread {
         &self,
         scenario: impl Future<Output = Result<(), String>>,
     ) -> Result<LoadMeasurements, String> {
-        let outcome = scenario.await;
+        let outcome = scenario.or(self.end_at_timeout()).await;
         match self.start_state.get() {
             StartState::Preparing => {
                 // The scenario failed during its preparation. Release the other threads, which wait
@@ -179,6 +188,46 @@ impl ScenarioThread {
             measurements.bytes_received += channel.bytes_received();
         }
         Ok(measurements)
+    }
+
+    /// Returns once a response to any thread has timed out, and records the open requests.
+    async fn end_at_timeout(&self) -> Result<(), String> {
+        let timeout = self.request_timeout;
+        let (mut successes, mut checks_without_success) = (0, 0);
+        while !self.schedule.is_aborted.load(Relaxed) {
+            Timer::new(TIMEOUT_CHECK_INTERVAL).await;
+            let successes_now = self.measurements.borrow().histogram.len();
+            if std::mem::replace(&mut successes, successes_now) != successes_now {
+                checks_without_success = 0;
+            }
+            // Requests that each fail slowly, as without a quorum, count as one long wait.
+            let checks = self.awaited.check().max(checks_without_success);
+            checks_without_success += u32::from(!self.awaited.due_times_ns().is_empty());
+            if !timeout.is_zero() && TIMEOUT_CHECK_INTERVAL * checks >= timeout {
+                let error =
+                    format!("no successful response within {timeout:?} (--request-timeout)");
+                if !self.has_load_begun() {
+                    return Err(error);
+                }
+                self.measurements.borrow_mut().record_error(self.schedule.now_ns(), error);
+                self.schedule.is_aborted.store(true, Relaxed);
+            }
+        }
+        for due_ns in self.awaited.due_times_ns() {
+            self.measurements.borrow_mut().record_unanswered(self.schedule.now_ns(), due_ns);
+        }
+        Ok(())
+    }
+
+    /// Counts `request` as sent. Keep the result until its response or error is recorded.
+    pub(crate) fn begin_request(&self, request: &ScheduledRequest) -> Awaited<'_> {
+        self.measurements.borrow_mut().sent += 1;
+        self.awaited.add(Some(request.due_ns))
+    }
+
+    /// Applies `--request-timeout` to a call, which may be outside of the scheduled load.
+    pub(crate) fn begin_call(&self) -> Awaited<'_> {
+        self.awaited.add(None)
     }
 
     /// Waits until all load threads have prepared their scenario, then starts the measured run.
@@ -294,27 +343,6 @@ impl ScenarioThread {
         }
     }
 
-    /// One attempt at a call. With `--survive-failover`, disconnects from a member that takes too
-    /// long for it.
-    async fn call_once(
-        &self,
-        channel: &Channel,
-        method: Method,
-        request: &impl Message,
-    ) -> CallAnswer {
-        let answer = channel.call(method.path_index(), framed(request), Keep::Message);
-        if !self.survives_failover() {
-            return answer.await;
-        }
-        let timeout = async {
-            Timer::new(failover::REQUEST_MAX).await;
-            let error = format!("no response within {:?}", failover::REQUEST_MAX);
-            channel.leave(error.clone());
-            CallAnswer { at: Instant::now(), outcome: Err(CallError::Lost(error)) }
-        };
-        answer.or(timeout).await
-    }
-
     /// Takes the next request for a client that is idle since `idle_since_ns`, and waits until the
     /// request is due. `None` once the load has ended.
     pub(crate) async fn next_due_request(&self, idle_since_ns: u64) -> Option<ScheduledRequest> {
@@ -333,9 +361,10 @@ impl ScenarioThread {
         (!self.is_stopped.get()).then_some(request)
     }
 
-    /// Ends the thread's load: [`next_due_request`](Self::next_due_request) returns `None` from now
-    /// on.
+    /// Ends the thread's load, because the workload needs no further requests.
     pub(crate) fn stop_load(&self) {
+        let has_succeeded = self.measurements.borrow().error_counts.is_empty();
+        self.schedule.is_fulfilled.fetch_or(has_succeeded, Relaxed);
         self.is_stopped.set(true);
     }
 
@@ -384,6 +413,12 @@ impl ScenarioThread {
                 while let ClientState::Idle { since_ns } = state
                     && let Some(request) = thread.next_due_request(since_ns).await
                 {
+                    if since_ns > request.due_ns {
+                        let mut measurements = thread.measurements.borrow_mut();
+                        measurements.waited_for_client += 1;
+                        measurements.client_wait_ns += (since_ns - request.due_ns) as f64;
+                    }
+                    let _awaited = thread.begin_request(&request);
                     state = send(&thread, &client, &resumer, request).await;
                 }
                 // With `--rate`, the other clients would notice the loss only when their requests
@@ -391,7 +426,7 @@ impl ScenarioThread {
                 if matches!(state, ClientState::Ended)
                     && thread.clients.iter().all(|client| client.channel.is_dead())
                 {
-                    thread.stop_load();
+                    thread.is_stopped.set(true);
                 }
             }))
         };
@@ -440,8 +475,10 @@ impl ScenarioThread {
         method: Method,
         request: &Q,
     ) -> Result<(R, Instant), String> {
+        let _awaited = self.begin_call();
         let (at, response) = loop {
-            let CallAnswer { at, outcome } = self.call_once(channel, method, request).await;
+            let CallAnswer { at, outcome } =
+                channel.call(method.path_index(), framed(request), Keep::Message).await;
             match outcome {
                 Ok(response) => break (at, response),
                 Err(error) => {

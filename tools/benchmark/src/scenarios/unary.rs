@@ -105,7 +105,7 @@ fn record_answer(
     let at_ns = thread.schedule.ns_since_start(answer.at);
     let response = match answer.outcome {
         Ok(response) => response,
-        Err(error) => return record_failure(thread, channel, error, at_ns),
+        Err(error) => return record_failure(thread, channel, request, error, at_ns),
     };
     thread.record_availability(answer.at);
     thread.measurements.borrow_mut().record_response(at_ns, request.due_ns, response.message_bytes);
@@ -117,12 +117,14 @@ fn record_answer(
 fn record_failure(
     thread: &ScenarioThread,
     channel: &Channel,
+    request: ScheduledRequest,
     error: CallError,
     at_ns: u64,
 ) -> Option<ClientState> {
     if thread.has_failover_ended() && thread.tolerates(&error) {
-        // `--duration` is over, so the request is dropped. One that only waited for a connection
-        // counts as no error.
+        // `--duration` is over, so the request is given up. One that only waited for a connection
+        // has no error of its own.
+        thread.measurements.borrow_mut().record_unanswered(at_ns, request.due_ns);
         if error != CallError::FailoverEnded {
             thread.measurements.borrow_mut().record_tolerated_error(at_ns, error.to_string());
         }

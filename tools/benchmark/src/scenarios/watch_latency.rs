@@ -105,12 +105,14 @@ impl WatchLatency {
         let mut expected_events = 0;
         while let Some(request) = thread.next_due_request(thread.schedule.now_ns()).await {
             let put = put(self.key.clone(), value_with_due_time(request.due_ns, &self.value));
+            let awaited = thread.begin_request(&request);
             match self.writes.put(thread, channel, 0, &put).await {
                 Ok(at) => thread.record_response(KIND_PUT, &request, at),
                 // Stop after a failed put: it may have been applied or not, so the number of events
                 // to expect is unknown.
                 Err(error) => return thread.record_error(KIND_PUT, error),
             }
+            drop(awaited);
             expected_events += events_per_put;
             let deadline = Instant::now() + self.args.watching.event_timeout;
             while self.writes.received_events() < expected_events {
