@@ -11,6 +11,7 @@ use urd_tools::login::{ClientCredentials, Secret, ask_password};
 use urd_tools::tls::ClientTls;
 
 use crate::generate::{check_key_size, numbered_key, random_letters};
+use crate::threshold::Threshold;
 
 #[derive(Debug, Args)]
 pub(crate) struct CommonArgs {
@@ -48,6 +49,10 @@ pub(crate) struct CommonArgs {
     /// or if requests only fail for this long; 0 is no limit
     #[arg(long, global = true, default_value = "60s", value_parser = duration)]
     pub(crate) request_timeout: Duration,
+    /// Exit with 3 if this holds, such as 'p99>5ms', 'throughput<1000' or 'errors>0.1%'. May be
+    /// repeated
+    #[arg(long, global = true, value_name = "CONDITION")]
+    pub(crate) fail_if: Vec<Threshold>,
     /// Output format. `etcd` is the summary of etcd's tool, with percentiles in seconds
     #[arg(long, global = true, default_value = "text")]
     pub(crate) output: ReportFormat,

@@ -19,7 +19,7 @@
 //!
 //! Exit codes: 0, all requests were successful (after the errors that `--survive-failover`
 //! tolerates) and all events arrived; 1, some did not, or the load could not be prepared; 2, the
-//! command line is wrong.
+//! command line is wrong; 3, the run has missed a [`threshold`].
 
 mod args;
 mod awaited;
@@ -37,6 +37,7 @@ mod shortfall;
 mod start;
 mod sweep;
 mod text;
+mod threshold;
 mod workload;
 
 use cli::{Cli, WorkloadArgs};
@@ -46,6 +47,7 @@ use scenarios::Scenario;
 use std::process::ExitCode;
 use std::sync::Arc;
 use sweep::Sweep;
+use threshold::Threshold;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::login::ClientCredentials;
 use urd_tools::report::BenchmarkReport;
@@ -64,6 +66,7 @@ fn main() -> ExitCode {
         complain("--spin has no effect");
     }
     let prepared = cli.checked_endpoints().and_then(|endpoints| {
+        threshold::check_none_dropped(std::env::args_os(), &cli.common.fail_if)?;
         let scenario = cli::new_scenario(&cli)?;
         let mode = if cli.common.sweep.is_empty() {
             Mode::Single(scenario, HtmlReport::prepare(&cli.common, &endpoints)?.map(Box::new))
@@ -80,7 +83,10 @@ fn main() -> ExitCode {
         }
     };
     match benchmark(&mut cli, endpoints, mode) {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(missed) => {
+            missed.iter().for_each(|text| complain(text));
+            ExitCode::from(if missed.is_empty() { 0 } else { 3 })
+        }
         Err(error) => {
             complain(&error);
             ExitCode::FAILURE
@@ -88,8 +94,9 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs the workload and prints its report. Fails afterwards if the report has errors.
-fn benchmark(cli: &mut Cli, endpoints: Vec<Endpoint>, mode: Mode) -> Result<(), String> {
+/// Runs the workload and prints its report. Fails afterwards if the report has errors. Returns the
+/// thresholds that it has missed.
+fn benchmark(cli: &mut Cli, endpoints: Vec<Endpoint>, mode: Mode) -> Result<Vec<String>, String> {
     let endpoints = log_in(cli, endpoints)?;
     // Choose the endpoints to connect to at the start, and those to which lost connections may
     // move.
@@ -110,14 +117,14 @@ fn benchmark(cli: &mut Cli, endpoints: Vec<Endpoint>, mode: Mode) -> Result<(), 
     let verdict = match mode {
         Mode::Single(scenario, html_report) => {
             let finished = run(cli, scenario)?;
-            let verdict = check_errors(&finished.report);
+            let verdict = judge(&finished.report, &cli.common.fail_if);
             print_report(cli, &finished.report)?;
             html_report.map_or(Ok(()), |html_report| html_report.write(finished))?;
             verdict
         }
         Mode::Sweep(sweep) => {
             let reports = sweep.run(cli, |cli| Ok(run(cli, cli::new_scenario(cli)?)?.report))?;
-            reports.iter().try_for_each(check_errors)
+            reports.iter().try_for_each(check_errors).map(|()| Vec::new())
         }
     };
     if let WorkloadArgs::Put(put) = &cli.workload
@@ -126,6 +133,15 @@ fn benchmark(cli: &mut Cli, endpoints: Vec<Endpoint>, mode: Mode) -> Result<(), 
         print_hash_kv(cli, &endpoints[0])?;
     }
     verdict
+}
+
+/// A threshold for errors covers only requests that failed. It excuses neither a run that ended
+/// early nor a lost event.
+fn judge(report: &BenchmarkReport, thresholds: &[Threshold]) -> Result<Vec<String>, String> {
+    if report.errors > report.failed || !thresholds.iter().any(Threshold::limits_errors) {
+        check_errors(report)?;
+    }
+    Ok(thresholds.iter().filter_map(|threshold| threshold.miss(report)).collect())
 }
 
 fn check_errors(report: &BenchmarkReport) -> Result<(), String> {

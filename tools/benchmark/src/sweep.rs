@@ -41,6 +41,9 @@ impl Sweep {
         if common.output == ReportFormat::Etcd {
             return Err("etcd's tool has no --sweep: use --output=text or --output=json".into());
         }
+        if !common.fail_if.is_empty() {
+            return Err("--fail-if judges one run: use --rate instead of --sweep".into());
+        }
         if !common.sweep.is_sorted() {
             return Err("--sweep: list the rates in ascending order".into());
         }

@@ -382,6 +382,22 @@ fn caches_without_progress_notifications_are_complete_in_the_end() {
 }
 
 #[test]
+fn a_missed_threshold_ends_with_3() {
+    let server = Server::start_fresh(Program::Subject);
+    // Puts with an unknown lease fail.
+    for (flags, code) in [
+        ("--fail-if=p99>1h", 0),
+        ("--fail-if=p99>1ns --fail-if=errors>0", 3),
+        ("--lease=5 --fail-if=p99>1h", 1),
+        ("--lease=5 --fail-if=errors>9", 3),
+        ("--lease=5 --fail-if=errors>10", 0),
+    ] {
+        let run = run(&server, &format!("put --total=10 {flags}"));
+        assert_eq!(run.code, Some(code), "{flags}: {}", run.stderr);
+    }
+}
+
+#[test]
 fn invalid_command_lines_end_with_2() {
     let server = Server::start_fresh(Program::Subject);
     for (line, complaint) in [
@@ -395,6 +411,7 @@ fn invalid_command_lines_end_with_2() {
         ("watch --key-size=1 --watched-key-total=1000", "--key-size=1"),
         ("--clients=2 lease-keepalive --leases=1", "--leases=1"),
         ("kubernetes --prefix=/registry/", "--prefix"),
+        ("--fail-if=p99>1us put --fail-if=p50>1s", "same side"),
         ("no-such-workload", "no-such-workload"),
     ] {
         let run = run(&server, line);
