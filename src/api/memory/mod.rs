@@ -12,12 +12,15 @@ pub mod pins;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use urd_rpc::fair::{HeldMemory, MemoryBudget};
 
 pub(crate) use self::ledger::Ledger;
 use self::pins::Pins;
 use crate::fair_queue::{FairQueue, Lanes};
+
+/// The long messages that a shard's services pass to each other at a time. A longer one goes alone.
+const LONG_MESSAGE_BYTES_MAX: usize = 512 * 1024;
 
 /// The part of [`ServiceMemory`] that all shards share.
 pub struct SharedServiceMemory {
@@ -50,8 +53,7 @@ pub struct ServiceMemory {
     pub(crate) reserved_txn_lanes: Lanes,
     /// Calls that write the key of a lock or an election.
     pub(crate) queue_key_lanes: Lanes,
-    /// Calls that pass on the long value of an election's leader.
-    pub(crate) long_message_queue: FairQueue,
+    long_message_bytes: Semaphore,
 }
 
 /// Without a limit.
@@ -72,8 +74,14 @@ impl ServiceMemory {
             heavy_txn_queue: FairQueue::default(),
             reserved_txn_lanes: Lanes::default(),
             queue_key_lanes: Lanes::default(),
-            long_message_queue: FairQueue::default(),
+            long_message_bytes: Semaphore::new(LONG_MESSAGE_BYTES_MAX),
         }
+    }
+
+    pub(crate) async fn reserve_long_message(&self, bytes: usize) -> SemaphorePermit<'_> {
+        let permits =
+            self.long_message_bytes.acquire_many(bytes.min(LONG_MESSAGE_BYTES_MAX) as u32);
+        permits.await.expect("invariant: the semaphore is never closed")
     }
 
     /// Charges the budget for requests and responses, under whose pressure connections accept less.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::future::{or, poll_once};
 use prost::Message;
+use tokio::sync::SemaphorePermit;
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::race::after;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
@@ -28,7 +29,7 @@ use urd_store::auth::Caller;
 use super::access;
 use super::pipe::{self, Pace, ResponseReader};
 use super::requests::decode;
-use crate::fair_queue::{Lane, LaneGuard, Place};
+use crate::fair_queue::{Lane, LaneGuard};
 use crate::node::ApiNode;
 
 /// Pause between two attempts of [`QueueAgent::remove_leftover`].
@@ -132,11 +133,11 @@ impl<N: ApiNode> QueueAgent<N> {
         ready().await?;
         let route = self.routes.authenticating;
         let mut responses = self.start_call(route, Method::Range, &request, None, Pace::Paced);
-        if !responses.is_next_long().await {
+        let Some(bytes) = responses.next_long_bytes().await else {
             return decode(&responses.next().await.map_err(with_code_unknown)?);
-        }
+        };
         drop(responses);
-        let _turn = Box::pin(self.turn_for_long_message(ready)).await?;
+        let _turn = Box::pin(self.turn_for_long_message(bytes, ready)).await?;
         // The first read has already waited for the quorum.
         self.call(Method::Range, &RangeRequest { serializable: true, ..request }).await
     }
@@ -147,26 +148,27 @@ impl<N: ApiNode> QueueAgent<N> {
         watch: &mut AgentWatch,
         ready: &impl AsyncFn() -> Result<(), Status>,
     ) -> Result<Option<WatchResponse>, Status> {
-        if !watch.0.is_next_long().await {
+        let Some(bytes) = watch.0.next_long_bytes().await else {
             ready().await?;
             return watch.next().await;
-        }
-        let _turn = Box::pin(self.turn_for_long_message(ready)).await?;
+        };
+        let _turn = Box::pin(self.turn_for_long_message(bytes, ready)).await?;
         watch.0.unblock();
         watch.next().await
     }
 
-    /// A shard passes on one long message at a time, while it has memory. No call keeps the turn while
-    /// it waits for its client.
+    /// A shard passes on a few long messages at a time, while it has memory. No call keeps its turn
+    /// while it waits for its client.
     async fn turn_for_long_message(
         &self,
+        bytes: usize,
         ready: &impl AsyncFn() -> Result<(), Status>,
-    ) -> Result<Place, Status> {
+    ) -> Result<SemaphorePermit<'_>, Status> {
         let state = self.node.state();
         let share = Share { user: None, connection: self.credentials.client.connection };
         loop {
             ready().await?;
-            let place = state.memory.long_message_queue.enter(&(&share).into()).await;
+            let place = state.memory.reserve_long_message(bytes).await;
             if state.turns.memory().is_exhausted() {
                 state.turns.wait_for_turn(&share).await;
             }

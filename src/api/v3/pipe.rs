@@ -27,8 +27,8 @@ pub(super) enum Pace {
     #[default]
     Free,
     Paced,
-    /// A long message waits at its sender. If it was complete, it has been dropped instead.
-    Blocked,
+    /// A message of this many bytes waits at its sender. If it was complete, it was dropped instead.
+    Blocked(usize),
 }
 
 /// See [`ResponseWriter`] for the arguments.
@@ -61,10 +61,14 @@ impl Pipe {
     /// Whether a message of `bytes` may pass now.
     fn admit(&mut self, bytes: usize) -> bool {
         if self.pace == Pace::Paced && bytes > SHORT_BYTES_MAX {
-            self.pace = Pace::Blocked;
+            self.pace = Pace::Blocked(bytes);
             self.reader_waker.wake();
         }
-        self.pace != Pace::Blocked
+        self.blocked_bytes().is_none()
+    }
+
+    fn blocked_bytes(&self) -> Option<usize> {
+        if let Pace::Blocked(bytes) = self.pace { Some(bytes) } else { None }
     }
 
     fn push(&mut self, message: Bytes) {
@@ -81,14 +85,14 @@ impl Pipe {
 pub(super) struct ResponseReader(Rc<RefCell<Pipe>>);
 
 impl ResponseReader {
-    /// Waits for the next response or the end of the call. Returns true if the pipe is
-    /// [blocked](Pace::Blocked) instead.
-    pub(super) async fn is_next_long(&self) -> bool {
+    /// Waits for the next response or the end of the call. Returns the response's size if it is
+    /// [blocked](Pace::Blocked).
+    pub(super) async fn next_long_bytes(&self) -> Option<usize> {
         poll_fn(|context| {
             let mut pipe = self.0.borrow_mut();
-            let is_long = pipe.messages.is_empty() && pipe.pace == Pace::Blocked;
-            if is_long || !pipe.messages.is_empty() || pipe.final_status.is_some() {
-                return Poll::Ready(is_long);
+            let bytes = pipe.blocked_bytes().filter(|_| pipe.messages.is_empty());
+            if bytes.is_some() || !pipe.messages.is_empty() || pipe.final_status.is_some() {
+                return Poll::Ready(bytes);
             }
             pipe.reader_waker.register(context.waker());
             Poll::Pending
@@ -228,7 +232,7 @@ impl ReplyStream for ResponseWriter {
     }
 
     fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
-        if self.cancelled() || self.pipe.borrow().pace == Pace::Blocked {
+        if self.cancelled() || self.pipe.borrow().blocked_bytes().is_some() {
             return Reply::poll_cancelled(self, context).map(|()| Err(Cancelled));
         }
         self.partial_message.reserve(self.announced_bytes - self.partial_message.len());
