@@ -122,7 +122,16 @@ impl MemoryBudget {
         if self.used() < self.budget() / 4 {
             return MemoryPressure::Low;
         }
-        let budget = self.requests_budget();
+        self.pressure_on(self.requests_budget())
+    }
+
+    /// The pressure for queues that keep their contents as long as a client likes. They must fit the
+    /// least budget that connections and watchers can leave, or large reads could pause for ever.
+    pub fn lasting_pressure(&self) -> MemoryPressure {
+        self.pressure_on(self.budget() / 2)
+    }
+
+    fn pressure_on(&self, budget: usize) -> MemoryPressure {
         match self.used() {
             used if used >= budget / 4 * 3 => MemoryPressure::Severe,
             used if used >= budget / 2 => MemoryPressure::High,
@@ -329,14 +338,10 @@ pub enum DecodedPool {
 }
 
 impl Decoded {
-    /// Reserves `bytes` for the decoded form of a request, if `pool` has room. A request that exceeds
-    /// its pool is admitted alone.
+    /// Reserves `bytes` for the decoded form of a request, if `pool` is not full. The size does not
+    /// matter, because the smaller requests of other shards would starve a large one.
     pub fn reserve(memory: &Arc<MemoryBudget>, pool: DecodedPool, bytes: usize) -> Option<Self> {
-        let bytes_max = match pool {
-            DecodedPool::Heavy => memory.budget() / 4,
-            DecodedPool::Light | DecodedPool::OnePerConnection => memory.budget() / 8,
-        };
-        let add = |used| (used == 0 || used + bytes <= bytes_max).then_some(used + bytes);
+        let add = |used| (used == 0 || used < memory.budget() / 8).then_some(used + bytes);
         memory.decoded_bytes[pool as usize].fetch_update(Relaxed, Relaxed, add).ok()?;
         Some(Self { memory: Arc::clone(memory), pool, bytes })
     }
@@ -392,6 +397,15 @@ mod tests {
         assert!(memory.is_exhausted());
         drop((call, responses));
         assert_eq!((memory.used(), memory.until_call_end_bytes.load(Relaxed)), (0, 0));
+    }
+
+    #[test]
+    fn a_large_transaction_is_admitted_whenever_a_small_one_is() {
+        let memory = Arc::new(MemoryBudget::new(128 * MIB as u64));
+        let reserve = |bytes| Decoded::reserve(&memory, DecodedPool::Heavy, bytes);
+        let small = reserve(3 * MIB);
+        let large = reserve(20 * MIB);
+        assert!(small.is_some() && large.is_some() && reserve(1).is_none());
     }
 
     #[test]

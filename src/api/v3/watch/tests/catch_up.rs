@@ -180,7 +180,10 @@ fn stalled_streams_are_charged_and_hold_little_under_pressure() {
         let view = world.apply(&puts.collect::<Vec<_>>());
         while !world.hub.step(&view).unwrap() {}
     }
-    assert!((memory.budget() / 2..memory.budget()).contains(&memory.used()), "{}", memory.used());
+    // Connections can take half of the budget at any time, and large reads must go on then.
+    let connections = HeldMemory::connection(Arc::clone(&memory), memory.budget());
+    assert!(memory.used() > memory.budget() / 4 && !memory.is_exhausted(), "{}", memory.used());
+    drop(connections);
     for &stream in &streams {
         assert_eq!(short(&world.receive(stream)).len(), 20);
     }
