@@ -52,10 +52,10 @@ impl BodyFailure {
     }
 }
 
-/// Whether `path` is the gateway's route of Lock or Campaign, which wait for other clients. See
+/// Whether `path` is the gateway's route of Lock, Campaign or Observe, which wait for other clients. See
 /// [`ServedConnection::admit_long_wait`].
 pub(super) fn is_long_wait(path: &str) -> bool {
-    method_at(path).is_some_and(urd_rpc::Method::waits_for_others)
+    method_at(path).is_some_and(urd_rpc::Method::keeps_request)
 }
 
 /// The state that all requests of a connection share.
@@ -93,7 +93,7 @@ impl<S: Service> ServedConnection<S> {
         }
     }
 
-    /// Decides on a large Lock or Campaign. It may wait for ever, so it keeps no reservation, and only
+    /// Decides on a large Lock, Campaign or Observe. It may wait for ever, so it keeps no reservation, and only
     /// the budget limits its memory. Returns false, and counts a refusal, if the budget is short.
     pub(super) fn admit_long_wait(&self) -> bool {
         let memory = &self.connections.options().memory;

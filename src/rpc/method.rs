@@ -127,6 +127,11 @@ impl Method {
         matches!(self, Self::Lock | Self::Campaign)
     }
 
+    /// Whether the call keeps its request for as long as it waits, which may be for ever.
+    pub fn keeps_request(self) -> bool {
+        self.waits_for_others() || self == Self::Observe
+    }
+
     /// Whether the call may stay open for ever, even if its client reads all responses.
     pub fn is_lasting(self) -> bool {
         self.streams_requests()

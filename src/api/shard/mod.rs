@@ -318,6 +318,7 @@ impl<H: ShardHost> Shard<H> {
                 HeldWrite::V2(request, sender) => {
                     if let Some(request) = request.upgrade() {
                         self.append_v2(&request, sender);
+                        drop(request);
                     }
                 }
             }

@@ -176,6 +176,10 @@ fn start_watch<N: Tasks + WatchAccess>(
     Ok(with_indexes(Body::Pieces(Box::new(watch)), &published, published.view.v2_index()))
 }
 
+/// A write holds its value in the parameters, the proposal, the event and the response, and the event
+/// also has the previous value.
+const VALUE_COPIES: usize = 5;
+
 async fn write<N: LogAccess>(
     node: &Rc<N>,
     action: WriteAction,
@@ -208,6 +212,7 @@ async fn write<N: LogAccess>(
         response_to(|reply| quota::refuse(node, reply)).await.ok();
         return Err(internal_error(quota::refusal(node)));
     }
+    let _charge = node.state().memory.charge(VALUE_COPIES * change.value.len());
     let outcome = node.propose_v2(change, share).await;
     let applied_event = outcome.map_err(|error| match Status::from(error) {
         // The store has rejected a guest's write.

@@ -170,9 +170,10 @@ impl<N: ApiNode> QueueAgent<N> {
             ready().await?;
             let place = state.memory.reserve_long_message(bytes).await;
             if state.turns.memory().is_exhausted() {
+                // The places are taken in order, so waiting with one would undo the fairness of turns.
+                drop(place);
                 state.turns.wait_for_turn(&share).await;
-            }
-            if let Some(outcome) = poll_once(ready()).await {
+            } else if let Some(outcome) = poll_once(ready()).await {
                 return outcome.map(|()| place);
             }
         }

@@ -32,8 +32,8 @@ use super::answers::{respond_in_task, until_uncongested};
 use super::lock::{lock, unlock};
 use super::pipe::Pace;
 use super::queue::{
-    QueueKey, QueueLease, is_created_at, is_modified_at, key_read_by, oldest_key_request,
-    operation, prefix_of, read_key, release,
+    NAME_COPIES, QueueKey, QueueLease, is_created_at, is_modified_at, key_read_by,
+    oldest_key_request, operation, prefix_of, read_key, release,
 };
 use super::requests::decode;
 use super::waits::until_leaderless_or_migration_aborted;
@@ -179,6 +179,7 @@ pub(super) fn observe<N: ApiNode>(
     };
     let stream = RefCell::new(reply.stream());
     node.spawn_with(|node| async move {
+        let _charge = node.state().memory.charge_stream(NAME_COPIES * name.len());
         // The first future to finish gives the final status, or `None` if the client has gone.
         let client_gone =
             after(poll_fn(|context| stream.borrow_mut().poll_cancelled(context)), None);

@@ -53,7 +53,7 @@ const LEASE_TTL: i64 = 60;
 /// How long a failed call waits for its cleanup before it responds. The cleanup goes on after that.
 const CLEANUP_WAIT: Duration = Duration::from_secs(7);
 /// The copies of a queue's name that a waiting call holds, in its key and its requests.
-const NAME_COPIES: usize = 6;
+pub(super) const NAME_COPIES: usize = 6;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct QueueLease {

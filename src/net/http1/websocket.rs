@@ -230,7 +230,7 @@ impl ResponseProgress<'_> {
 
 struct Socket<'a> {
     transport: &'a ClientTransport,
-    /// [`ServedConnection::admit_long_wait`], if the call is a Lock or Campaign.
+    /// [`ServedConnection::admit_long_wait`], if the call is a Lock, Campaign or Observe.
     admit_long_wait: Option<&'a dyn Fn() -> bool>,
     /// The read buffer, after such a call has given up its reservation.
     buffer_charge: HeldMemory,

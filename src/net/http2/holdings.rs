@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use urd_proto::http2::frame::ErrorCode;
+use urd_rpc::Method;
 use urd_rpc::fair::{HeldMemory, MemoryBudget, MemoryPressure, Stalled, Upload};
 
 use super::session::{Session, SessionEvent};
@@ -29,12 +30,19 @@ pub(super) struct Holdings {
     head_bytes: usize,
     /// The part of the charge that is for [lasting](Http2Stream::is_lasting) streams.
     lasting_bytes: usize,
+    lasting_streams: usize,
 }
 
 impl Holdings {
     pub(super) fn new(memory: &Arc<MemoryBudget>) -> Self {
         let charge = HeldMemory::streams(Arc::clone(memory));
-        Self { charge, charged_streams: FREE_STREAMS, head_bytes: 0, lasting_bytes: 0 }
+        Self {
+            charge,
+            charged_streams: FREE_STREAMS,
+            head_bytes: 0,
+            lasting_bytes: 0,
+            lasting_streams: 0,
+        }
     }
 }
 
@@ -44,6 +52,14 @@ impl Session {
     pub(super) fn charge_stream(&mut self, head_bytes: usize, is_lasting: bool) -> bool {
         (head_bytes == 0 && !is_lasting && self.streams.len() < self.holdings.charged_streams)
             || self.raise_charge(head_bytes, is_lasting)
+    }
+
+    /// A connection's first streams of renewals count as short calls, so that its waiting locks cannot
+    /// cost it a lease.
+    #[inline]
+    pub(super) fn counts_as_lasting(&self, method: Method) -> bool {
+        let short_streams = || self.streams.len() - self.holdings.lasting_streams;
+        method.is_lasting() && (method != Method::LeaseKeepAlive || short_streams() >= FREE_STREAMS)
     }
 
     /// Lasting and short calls each get the connection's share, since it may take a short one, such
@@ -64,6 +80,7 @@ impl Session {
         self.holdings.charged_streams = self.holdings.charged_streams.max(streams);
         self.holdings.head_bytes += head_bytes;
         self.holdings.lasting_bytes = lasting_bytes;
+        self.holdings.lasting_streams += usize::from(is_lasting);
         self.update_stream_charge();
         true
     }
@@ -80,6 +97,7 @@ impl Session {
         let Http2Stream { head_bytes, is_lasting, .. } = self.streams.remove(slot);
         if is_lasting {
             self.holdings.lasting_bytes -= STREAM_BYTES + head_bytes;
+            self.holdings.lasting_streams -= 1;
         }
         if head_bytes > 0 {
             self.holdings.head_bytes -= head_bytes;

@@ -552,7 +552,8 @@ impl<S: Service> Connection<'_, S> {
         let body_bytes = body.as_ref().map_or(0, Bytes::len);
         self.requests_in_poll += body_bytes / BYTES_PER_EXTRA_REQUEST;
         let is_long_wait = target.method().is_some_and(Method::waits_for_others);
-        if is_long_wait && body_bytes > LOWERED_WINDOW_BYTES && !self.served.admit_long_wait() {
+        let keeps_request = target.method().is_some_and(Method::keeps_request);
+        if keeps_request && body_bytes > LOWERED_WINDOW_BYTES && !self.served.admit_long_wait() {
             return self.refuse_body(slot, &target, &Stalled.into());
         }
         match (target, body) {

@@ -456,7 +456,7 @@ impl Session {
             }
         };
         let head_bytes = head.target.retained_bytes(fields);
-        let is_lasting = head.target.method().is_some_and(urd_rpc::Method::is_lasting);
+        let is_lasting = head.target.method().is_some_and(|method| self.counts_as_lasting(method));
         if !self.charge_stream(head_bytes, is_lasting) {
             self.sender.write_reset(id, ErrorCode::REFUSED_STREAM);
             return None;

@@ -58,7 +58,7 @@ pub(super) struct Http2Stream {
     pub(super) reset: bool,
     /// The memory that the call keeps of its headers, beyond that of an ordinary call.
     pub(super) head_bytes: usize,
-    /// See [`urd_rpc::Method::is_lasting`].
+    /// Whether it is charged as a [lasting](urd_rpc::Method::is_lasting) call.
     pub(super) is_lasting: bool,
     /// Ticks under memory pressure in which the stream has held memory without progress.
     pub(super) idle_ticks: u8,

@@ -431,6 +431,8 @@ fn a_connection_with_too_many_lasting_calls_can_still_make_short_ones() {
             let refused = client.begin(path, b"").await.await.unwrap_err();
             assert_eq!(refused.reason(), Some(h2::Reason::REFUSED_STREAM));
             assert_eq!(client.call(PUT, b"resign").await.messages(), [b"resign"]);
+            let _renewals = client.begin("/etcdserverpb.Lease/LeaseKeepAlive", b"").await;
+            until(|| server.calls_open() == 101).await;
         });
     }
 }

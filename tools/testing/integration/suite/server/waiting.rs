@@ -184,11 +184,8 @@ async fn observers_of_long_values_wait_for_memory_and_miss_none() {
     let endpoint = server.endpoint();
     let mut client = Client::connect(&endpoint).await;
     client.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 1 }).await.expect("a grant");
-    let campaign = async |client: &mut Client, bytes| {
-        let request = CampaignRequest { name: "e".into(), lease: 1, value: vec![7; bytes].into() };
-        client.call::<_, ()>(path("Campaign"), request).await.expect("a campaign");
-    };
-    campaign(&mut client, 200_000).await;
+    let request = CampaignRequest { name: "e".into(), lease: 1, value: vec![7; 200_000].into() };
+    client.call::<_, ()>(path("Campaign"), request).await.expect("a campaign");
     let name = LeaderRequest { name: "e".into() };
     let (mut stalled, connection) = connect(&endpoint, 100).await;
     tokio::spawn(connection);
@@ -208,7 +205,9 @@ async fn observers_of_long_values_wait_for_memory_and_miss_none() {
     let mut next = async || value_bytes(leaders.message().await.expect("news").expect("a leader"));
     assert_eq!(next().await, 200_000);
     for bytes in SIZES {
-        campaign(&mut client, bytes).await;
+        // Unlike a large Campaign, a put waits while memory is short.
+        let put = pb::PutRequest { lease: 1, ..put_request("e/1", &vec![7; bytes]) };
+        client.put(put).await.expect("a put");
         assert_eq!(
             value_bytes(client.call(path("Leader"), name.clone()).await.expect("a leader")),
             bytes
@@ -216,6 +215,31 @@ async fn observers_of_long_values_wait_for_memory_and_miss_none() {
     }
     for bytes in SIZES {
         assert_eq!(next().await, bytes);
+    }
+    let used = process::anonymous_bytes(server.pid());
+    assert!(used < 128 << 20, "{:.0} MiB", process::mib(used));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn observers_of_long_names_stay_within_the_memory_limit() {
+    if only_urd("etcd has no memory limit") {
+        return;
+    }
+    let server = Launch::new(Program::Subject).argument("--memory-limit=128MiB").start();
+    let client = Client::connect(&server.endpoint()).await;
+    let name = LeaderRequest { name: vec![b'n'; 1_000_000].into() };
+    let mut observers = at_once(&client, 150, |mut client, _| {
+        let request = tokio_stream::once(name.clone());
+        async move {
+            let observing = client.converse("/v3electionpb.Election/Observe", request);
+            let mut leaders: Streaming<LeaderResponse> = observing.await?;
+            leaders.message().await
+        }
+    });
+    // An election without a candidate has no news, so only refused calls end.
+    for _ in 0..100 {
+        let ended = tokio::time::timeout(Duration::from_secs(120), observers.join_next()).await;
+        ended.expect("a refusal").expect("an observer").expect("a task").expect_err("no news");
     }
     let used = process::anonymous_bytes(server.pid());
     assert!(used < 128 << 20, "{:.0} MiB", process::mib(used));
